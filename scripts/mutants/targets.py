@@ -50,7 +50,7 @@ MODULES = (
     "federation/shared_keys: copies obstacles originals plan",
     "federation/primary: authority",
     "federation/primary/removal: endpoints enforcement",
-    "server: expiry",
+    "server/timers: expiry",
 )
 """The modules whose main job is to decide on access or on a deletion, by their folder in `src/proconsul`."""
 
