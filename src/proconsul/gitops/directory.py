@@ -24,11 +24,12 @@ from proconsul.domain.mesh.config_entries.kinds import ENTRY_TYPES
 from proconsul.gitops.documents import EntryVersion, Versions
 from proconsul.gitops.identity import Origin, origin_of
 from proconsul.gitops.primary import is_derived
-from proconsul.runtime import regular_file
+from proconsul.runtime import file_format, regular_file
 from proconsul.util.command_errors import CommandError, file_errors
 from proconsul.wire import hcl
 
 MANIFEST = ".directory"
+MANIFEST_VERSION = 1
 OLDER_EXPORT = ".exported"
 """The file in which `export` of release 0.3.0 noted what it had read. Remove in 0.5.0."""
 _SUFFIXES = (".hcl", ".json")
@@ -145,11 +146,16 @@ def _read_entry(path: Path) -> EntryVersion:
 
 
 def _read_manifest(path: Path) -> Manifest | None:
+    """An unreadable file stops the command. Without it, the directory would get another ID."""
     if not os.path.lexists(path):
         return None
     with file_errors("Cannot read the ID of the directory", str(path)):
-        text = regular_file.read(path)
+        text = regular_file.read(path).decode("utf-8-sig", "replace").encode()
     with suppress(msgspec.DecodeError):
+        try:
+            file_format.version_of(text, MANIFEST_VERSION)
+        except file_format.NewerFormatError as error:
+            raise CommandError(f"Cannot read {path}: {error}. Upgrade proconsul here") from None
         manifest: Manifest = msgspec.json.decode(text, type=prepared(Manifest))
         kinds = {claim.kind for claim in manifest.exported}
         if DIRECTORY_ID.fullmatch(manifest.id) and kinds <= ENTRY_TYPES.keys():
@@ -173,7 +179,8 @@ def _read_older_export(path: Path) -> list[tuple[str, str]] | None:
 
 def write_manifest(directory: EntryDirectory, manifest: Manifest) -> None:
     """Replaces the file `.directory`."""
-    text = msgspec.json.format(msgspec.json.encode(manifest), indent=2).decode()
+    content = file_format.stamp(msgspec.json.encode(manifest), MANIFEST_VERSION)
+    text = msgspec.json.format(content, indent=2).decode()
     _write(directory.root / MANIFEST, f"{text}\n")
 
 
