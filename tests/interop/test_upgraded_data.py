@@ -37,7 +37,7 @@ def test_an_upgrade_keeps_access_and_the_next_write_replaces_it(tmp_path: Path) 
         old.put("/v1/config", ENTRY)
         snapshot = old.request("GET", "/v1/snapshot")[2]
         all_allow("old", "new")
-        wait_for_refusal(new, "/v1/config", ENTRY, "upgrade the server s3 to 0.3.0 first")
+        wait_for_refusal(new, "/v1/config", ENTRY, "upgrade the server s3 to 0.4.0 first")
         assert b"upgrade the server s3" in new.request("DELETE", f"{ENTRIES}/db")[2]
         ready(restart(old, OURS, signal.SIGKILL))
         all_allow("old", "new")

@@ -21,7 +21,7 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from proconsul.compat.releases import BASELINE, THIS_BUILD
+from proconsul.compat.releases import THIS_BUILD
 from proconsul.domain.acl import types as t
 from proconsul.domain.errors import ForeignPrimaryError
 from proconsul.domain.federation.states import FederationState
@@ -40,6 +40,7 @@ from proconsul.state.config_graph import compiled
 from proconsul.state.fsm import Fsm
 from proconsul.state.table import POLICIES, ROLES
 from proconsul.util.errors import ProconsulError
+from tests.support.previous_build import TOO_OLD
 from tests.support.replication_support import MASTER, RULES, Datacenter, Pair, federated
 
 SECONDS = float(os.environ.get("FUZZ_SECONDS", "0"))
@@ -312,7 +313,7 @@ def seeds() -> Iterator[int]:
 @pytest.mark.nightly
 @pytest.mark.timeout(SECONDS + 900)
 @pytest.mark.parametrize(
-    "releases", [[THIS_BUILD], [BASELINE], [BASELINE, THIS_BUILD]], ids=["changes", "lists", "both"]
+    "releases", [[THIS_BUILD], [TOO_OLD], [TOO_OLD, THIS_BUILD]], ids=["changes", "lists", "both"]
 )
 async def test_a_secondary_converges_and_never_loses_a_row_that_the_primary_kept(
     caplog: pytest.LogCaptureFixture, releases: list[Any]

@@ -17,7 +17,7 @@ from uuid import UUID
 import pytest
 
 from proconsul.cluster.identity import Identity
-from proconsul.compat.releases import BASELINE, THIS_BUILD
+from proconsul.compat.releases import THIS_BUILD
 from proconsul.compat.servers import ServerRelease, ServerSet
 from proconsul.domain.acl import types as t
 from proconsul.domain.error_decoder import remote_error
@@ -53,6 +53,7 @@ from proconsul.util.steps import run_to_completion
 from tests.support.configs import changed
 from tests.support.endpoint_support import ServerInMemory
 from tests.support.gates import open_checks
+from tests.support.previous_build import TOO_OLD
 
 MASTER = "11111111-2222-3333-4444-555555555555"
 RULES = 'acl = "write"\noperator = "write"\nservice_prefix "" { policy = "read" }\n'
@@ -330,4 +331,4 @@ async def federated(
 def both_ways(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
     """Runs a test once with each way of replicating."""
     if request.param == "lists":
-        monkeypatch.setattr(Pair, "primary_release", BASELINE)
+        monkeypatch.setattr(Pair, "primary_release", TOO_OLD)

@@ -9,12 +9,12 @@ from unittest import mock
 import dns.message
 import pytest
 
-from proconsul.compat.releases import BASELINE
 from proconsul.federation.groups import rows, views
 from proconsul.federation.groups.follower import MemberLink
 from proconsul.federation.sync import replica
 from proconsul.server.replication.source import Primary
 from tests.sim.federation.layouts import member_and_branch, starts_from
+from tests.support.previous_build import TOO_OLD
 from tests.support.simulation.federation import Federation
 from tests.support.simulation.groups import (
     READ_ALL,
@@ -383,8 +383,8 @@ def test_an_older_branch_contributes_without_getting_the_entry(federation: Feder
     s1 = federation["s1"]
     u1 = federation["u1"]
     with (
-        mock.patch.object(Primary, "_capabilities", return_value=BASELINE.capabilities.to_tag()),
-        mock.patch.object(replica, "THIS_BUILD", BASELINE),
+        mock.patch.object(Primary, "_capabilities", return_value=TOO_OLD.capabilities.to_tag()),
+        mock.patch.object(replica, "THIS_BUILD", TOO_OLD),
     ):
         u1.restart()
         federation.until(u1.is_ready)

@@ -24,7 +24,7 @@ def test_an_outdated_server_leads_to_no_line_that_it_would_misread(
     with monkeypatch.context() as outdated_follower:
         servers = ServerSet("dc1", [ServerRelease("s2", OUTDATED)])
         outdated_follower.setattr(ReplicaTracker, "current", lambda _: servers)
-        assert "upgrade the server s2 to 0.3.0 first" in invite("-replace c2")
+        assert "upgrade the server s2 to 0.4.0 first" in invite("-replace c2")
     with monkeypatch.context() as outdated_leader:
         response = invitations.InviteResponse
 
@@ -33,6 +33,6 @@ def test_an_outdated_server_leads_to_no_line_that_it_would_misread(
 
         outdated_leader.setattr(invitations, "InviteResponse", without_trust)
         output = invite("-role client")
-        assert "to 0.3.0 first" in output
+        assert "to 0.4.0 first" in output
         assert invitations.LINE_PREFIX not in output
     assert invitations.LINE_PREFIX in invite("-replace c2")

@@ -200,7 +200,7 @@ def test_a_site_without_a_report_never_looks_healthy(federation: Federation, fau
     shows(s1, "down dc3", f"dc3 {cause}", timeout_s=45)
     if fault == "is too old":
         for result in (s1.as_root("status"), s1.status(), s1.try_run("federation status dc3")):
-            assert "agents of dc3 to proconsul 0.3.0 first" in " ".join(result.output.split())
+            assert "agents of dc3 to proconsul 0.4.0 first" in " ".join(result.output.split())
         u1.tamper = None
         shows(s1, timeout_s=75)
 
@@ -213,7 +213,7 @@ def test_an_outdated_agent_is_named_until_it_is_upgraded(federation: Federation)
     shows(s1, "dc2 release-outdated critical")
     output = " ".join(s1.status().output.split())
     assert "runs on c2 in dc2" in output
-    assert "agents of dc2 to proconsul 0.3.0 first" in output
+    assert "agents of dc2 to proconsul 0.4.0 first" in output
     c2.wait(lan.update_tags({"caps": BASELINE.capabilities.to_tag()}), unit="agent")
     shows(s1)
 

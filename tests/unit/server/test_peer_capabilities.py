@@ -11,11 +11,12 @@ from unittest.mock import Mock
 
 import pytest
 
-from proconsul.compat.releases import BASELINE, THIS_BUILD
+from proconsul.compat.releases import THIS_BUILD
 from proconsul.gossip.core.serf import Member, MemberStatus
 from proconsul.runtime import atomic_file
 from proconsul.server.capabilities.remembered import FILE, PeerCapabilities
 from proconsul.server.verification.verifier import VerifiedServer
+from tests.support.previous_build import TOO_OLD
 from tests.unit.server.test_replicas import CURRENT, server
 
 PEERS = ("s1", "s2", "s3")
@@ -54,12 +55,12 @@ async def run_s1(
 
 async def test_a_restart_keeps_the_last_capabilities_of_the_other_servers(tmp_path: Path) -> None:
     await run_s1(tmp_path, verified("s2", CURRENT), verified("s3", CURRENT))
-    await run_s1(tmp_path, verified("s3", CURRENT | {"caps": BASELINE.capabilities.to_tag()}))
+    await run_s1(tmp_path, verified("s3", CURRENT | {"caps": TOO_OLD.capabilities.to_tag()}))
     remembered = await run_s1(tmp_path)
     assert list(map(remembered.get, PEERS)) == [
         None,
         THIS_BUILD.capabilities,
-        BASELINE.capabilities,
+        TOO_OLD.capabilities,
     ]
 
 

@@ -161,7 +161,7 @@ def test_a_write_is_passed_only_to_a_server_that_can_check_it() -> None:
 @pytest.mark.parametrize("caps", ["1fffffffff", "", "no number"])
 def test_an_outdated_server_is_credited_with_nothing_of_the_oldest_release(caps: str) -> None:
     leader = Leader(RELEASE_0_2 | {"caps": caps})
-    with pytest.raises(ProconsulError, match=r"store Name: upgrade the server s2 to 0\.3\.0 first"):
+    with pytest.raises(ProconsulError, match=r"store Name: upgrade the server s2 to 0\.4\.0 first"):
         leader.replicas.check_command(MessageType.ACL_TOKEN_SET, ACLToken(name="deploy"))
 
 
@@ -189,5 +189,5 @@ def test_no_config_entry_is_sent_to_an_outdated_server(
         _router=router,
         leader=lambda: leader.destination,
     )
-    with nullcontext() if is_sent else pytest.raises(ProconsulError, match=r"s2 to 0\.3\.0 first"):
+    with nullcontext() if is_sent else pytest.raises(ProconsulError, match=r"s2 to 0\.4\.0 first"):
         ServerRoutes.check_write(routes, "dc1", request)

@@ -6,12 +6,12 @@ import asyncio
 
 import pytest
 
-from proconsul.compat.releases import BASELINE
 from proconsul.domain.federation.sync import RowKind
 from proconsul.federation.sync import publisher
 from proconsul.federation.sync.publisher import SiteProgress
 from proconsul.rpc import methods
 from proconsul.state.table import POLICIES
+from tests.support.previous_build import TOO_OLD
 from tests.support.replication_support import RULES, Pair, federated
 from tests.unit.federation.sync.test_whole_replication import (
     LARGE_RULES,
@@ -48,7 +48,7 @@ async def test_a_deletion_has_not_arrived_in_a_site_that_could_not_report_the_to
 async def test_a_deletion_has_not_arrived_in_a_site_that_got_the_token_in_a_list() -> None:
     async with federated() as pair:
         await asyncio.sleep(2)
-        pair.primary_release = BASELINE
+        pair.primary_release = TOO_OLD
         await asyncio.sleep(5)
         token = await write_token(pair.primary)
         await pair.converged()

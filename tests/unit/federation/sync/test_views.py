@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 from msgspec.structs import asdict, replace
 
-from proconsul.compat.releases import BASELINE, THIS_BUILD
+from proconsul.compat.releases import THIS_BUILD
 from proconsul.domain.acl import types as t
 from proconsul.domain.acl.authorizer import NOBODY, Authorizer
 from proconsul.domain.base import encode, raw_bytes
@@ -40,6 +40,7 @@ from proconsul.state.sorted_rows import SortedRows
 from proconsul.util.errors import ProconsulError
 from proconsul.util.steps import run_to_completion
 from tests.support.endpoint_support import authorizer_for
+from tests.support.previous_build import TOO_OLD
 from tests.support.replication_support import RULES, Datacenter, federated
 
 pytestmark = pytest.mark.virtual_time
@@ -237,6 +238,6 @@ async def test_a_branch_cannot_get_the_rows_of_another_site_or_of_a_newer_releas
             response = await ask(request, site=site)
             assert response.tag == shop.tag
             assert secret.encode() not in encode(response)
-        assert (await ask(request, capabilities=BASELINE.capabilities.to_tag())).refusal
+        assert (await ask(request, capabilities=TOO_OLD.capabilities.to_tag())).refusal
         with pytest.raises(PermissionDeniedError):
             await request_changes(primary, [RowKind.TOKENS], Call(NOBODY, None, "removed"), request)

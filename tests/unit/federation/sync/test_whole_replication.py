@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from proconsul.compat.releases import BASELINE, THIS_BUILD
+from proconsul.compat.releases import THIS_BUILD
 from proconsul.domain.acl import types as t
 from proconsul.domain.base import decode
 from proconsul.domain.error_decoder import remote_error
@@ -34,6 +34,7 @@ from proconsul.state.config_entries import replace_unchecked
 from proconsul.state.errors import StateError
 from proconsul.state.sorted_rows import SortedRows
 from proconsul.state.table import POLICIES
+from tests.support.previous_build import TOO_OLD
 from tests.support.replication_support import Datacenter, Pair, federated
 from tests.support.replication_support import both_ways as both_ways  # noqa: PLC0414 - a fixture
 
@@ -309,7 +310,7 @@ async def test_a_row_that_cannot_be_stored_holds_up_no_other(
 async def test_a_site_uses_lists_only_while_a_server_of_the_primary_needs_them() -> None:
     async with federated() as pair:
         observer = Observer(pair)
-        for release, name in ((BASELINE, "listed"), (THIS_BUILD, "sent")):
+        for release, name in ((TOO_OLD, "listed"), (THIS_BUILD, "sent")):
             pair.primary_release = release
             await asyncio.sleep(3)
             await pair.primary.write("service-defaults", name)

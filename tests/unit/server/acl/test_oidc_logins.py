@@ -14,7 +14,6 @@ from msgspec.structs import replace
 
 from proconsul.acl.auth import oidc_validator, pending_sign_in
 from proconsul.cluster.server_meta import ServerMeta
-from proconsul.compat.releases import BASELINE
 from proconsul.domain.acl import oidc
 from proconsul.domain.acl import requests as r
 from proconsul.domain.acl import types as t
@@ -26,6 +25,7 @@ from proconsul.settings.limits import Performance
 from proconsul.util.errors import ProconsulError
 from tests.support.issuer_support import DISCOVERY
 from tests.support.oidc_support import ADA, CLIENT_SECRET, REDIRECT, Provider
+from tests.support.previous_build import TOO_OLD
 from tests.support.promotion_support import Federation, federation
 
 
@@ -261,7 +261,7 @@ async def test_no_method_is_written_beside_an_older_server(
 ) -> None:
     async with staff_at(provider, tmp_path) as staff:
         consul = ServerMeta("s2", "s2", "dc1", ("127.0.0.1", 1), build="1.16.4")
-        for server in (consul, replace(consul, is_proconsul=True, announced=BASELINE.capabilities)):
+        for server in (consul, replace(consul, is_proconsul=True, announced=TOO_OLD.capabilities)):
             staff.world.servers["dc1"].context.replicas.joining = server
             with pytest.raises(ProconsulError, match="cannot sign people in"):
                 await staff.configure()
