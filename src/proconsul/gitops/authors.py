@@ -11,9 +11,9 @@ from proconsul.util.gocase import go_lower
 
 
 def last_authors(client: Client, keys: Collection[EntryKey]) -> dict[EntryKey, str]:
-    """Returns a remark for each entry with a recorded change. Older servers and outages give none.
+    """Returns a remark for each entry with a recorded change. Consul and outages give none.
 
-    It says "recorded", because the history lacks what was changed while an older server was the leader.
+    It says "recorded", because the history lacks what was changed while Consul was the leader.
     """
     remarks: dict[EntryKey, str] = {}
     with suppress(ApiError):

@@ -31,7 +31,7 @@ from proconsul.wire import hcl
 MANIFEST = ".directory"
 MANIFEST_VERSION = 1
 OLDER_EXPORT = ".exported"
-"""The file in which `export` of release 0.3.0 noted what it had read. Remove in 0.5.0."""
+"""The file in which `export` of release 0.3.0 noted what it had read."""
 _SUFFIXES = (".hcl", ".json")
 _STEM_CHARS_MAX = 200
 
@@ -72,7 +72,7 @@ class EntryDirectory:
 
     @property
     def folder(self) -> str:
-        """The name of the folder, as release 0.3.0 noted it. Remove in 0.5.0."""
+        """The name of the folder, as release 0.3.0 noted it."""
         return _file_name(Path(os.path.abspath(self.root)).name)
 
 

@@ -33,7 +33,7 @@ from proconsul.util.command_errors import CommandError, error_prefix
 HIDDEN = "<hidden>"
 """Stands for a secret key. In a file, it means the key that is stored."""
 APPLIED_NOTE = "proconsul-applied"
-"""The note that release 0.3.0 left in the entries that it applied. Remove in 0.5.0."""
+"""The note that release 0.3.0 left in the entries that it applied."""
 _NOTE_PREFIX = "proconsul-"
 _PRIVATE_KEY = re.compile(
     r"-----BEGIN [A-Z0-9 ]*PRIVATE KEY-----.*?(-----END [A-Z0-9 ]*PRIVATE KEY-----\s*|\Z)",

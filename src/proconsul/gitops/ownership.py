@@ -34,7 +34,7 @@ from proconsul.gitops.generated import without_generated
 
 UNKNOWN_DIGEST = "unknown"
 """Stands for the version that release 0.3.0 last applied. It is unknown, so an entry that differs from
-its file or is missing is a conflict. Permanent, for stored data."""
+its file or is missing is a conflict."""
 
 
 @dataclass(frozen=True)
@@ -134,7 +134,7 @@ def _pending_claims(
 
 
 def applied_by_older_release(directory: EntryDirectory, version: EntryVersion) -> bool:
-    """Returns True if release 0.3.0 has applied the entry from a folder of this name. Remove in 0.5.0."""
+    """Returns True if release 0.3.0 has applied the entry from a folder of this name."""
     return version.notes.get(APPLIED_NOTE, "").startswith(f"default/{directory.folder} ")
 
 
@@ -143,7 +143,6 @@ def _claims_of_older_release(directory: EntryDirectory, stored: Versions) -> lis
 
     That release noted `OWNER DIGEST` or `default/FOLDER DIGEST` in the entries that it wrote. Two teams may
     have the same folder, so such a note shows that the directory may have been applied, but claims nothing.
-    Remove in 0.5.0.
     """
     notes = {key: row.notes.get(APPLIED_NOTE, "").partition(" ")[0] for key, row in stored.items()}
     named = [stored[key].entry for key, note in notes.items() if note == directory.manifest.id]

@@ -45,7 +45,9 @@ _TAKE_OVER = bool_flag(
 _USAGE = "[options] DIRECTORY"
 _ATTEMPTS = 3
 """A new status of a gateway raises the index of its entry. That fails a transaction, but is no conflict."""
-_NO_RECORDS = "This agent or a server is too old to record what a directory has applied"
+_NO_RECORDS = (
+    "This agent or a server runs Consul, which does not record what a directory has applied"
+)
 
 
 class _Sides(NamedTuple):
@@ -171,8 +173,8 @@ def apply(parsed: Parsed) -> int:
         sides = _read(parsed)
         if sides.state.records is None:
             raise CommandError(
-                f"Nothing was changed. {_NO_RECORDS}: upgrade the primary's servers, and run the"
-                " command on an upgraded machine there"
+                f"Nothing was changed. {_NO_RECORDS}: replace the primary's servers with proconsul,"
+                " and run the command on a machine there that has it too"
             )
         comparison = _compare(parsed, sides)
         if not comparison.changes or _commit(parsed, sides, comparison):
