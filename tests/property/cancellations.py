@@ -18,7 +18,7 @@ import pytest
 from proconsul.interfaces.http.api import HttpApi
 from proconsul.net.http import Response
 from proconsul.net.http.protocol import HttpConnection
-from proconsul.rpc.forward import Forwarder
+from proconsul.rpc.serve import LocalCalls
 
 Work = Coroutine[Any, Any, Any]
 _VARIANTS = "op", "operation", "dry_run", "undo", "withdraw"
@@ -39,8 +39,8 @@ class Canceller:
         self._observe_http(patch)
 
     def _observe_rpcs(self, patch: pytest.MonkeyPatch) -> None:
-        serve = Forwarder._serve
-        handle = Forwarder._handle
+        serve = LocalCalls.serve
+        handle = LocalCalls.handle
 
         def observed(endpoint: Any, request: Any) -> Any:
             variant = endpoint.method.name, *(getattr(request, name, "") for name in _VARIANTS)
@@ -48,19 +48,19 @@ class Canceller:
             wrapped.handler = lambda *args: self._handle(variant, endpoint.handler(*args))
             return wrapped
 
-        def observed_serve(forwarder: Forwarder, endpoint: Any, request: Any, source: Any) -> Work:
+        def observed_serve(local: LocalCalls, endpoint: Any, request: Any, source: Any) -> Work:
             if endpoint.method.is_read:
-                return serve(forwarder, endpoint, request, source)
-            return _as_caller(serve(forwarder, observed(endpoint, request), request, source))
+                return serve(local, endpoint, request, source)
+            return _as_caller(serve(local, observed(endpoint, request), request, source))
 
-        def observed_handle(forwarder: Forwarder, endpoint: Any, request: Any, call: Any) -> Work:
-            """The requests of branches do not pass `_serve`."""
+        def observed_handle(local: LocalCalls, endpoint: Any, request: Any, call: Any) -> Work:
+            """The requests of branches do not pass `serve`."""
             if endpoint.method.is_read or not call.branch:
-                return handle(forwarder, endpoint, request, call)
-            return _as_caller(handle(forwarder, observed(endpoint, request), request, call))
+                return handle(local, endpoint, request, call)
+            return _as_caller(handle(local, observed(endpoint, request), request, call))
 
-        patch.setattr(Forwarder, "_serve", observed_serve)
-        patch.setattr(Forwarder, "_handle", observed_handle)
+        patch.setattr(LocalCalls, "serve", observed_serve)
+        patch.setattr(LocalCalls, "handle", observed_handle)
 
     def _observe_http(self, patch: pytest.MonkeyPatch) -> None:
         send = HttpConnection._finish

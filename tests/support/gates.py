@@ -5,10 +5,15 @@ from __future__ import annotations
 from typing import Any
 
 from proconsul.net.stream import PeerInfo
+from proconsul.rpc.delta import delta_hooks
 from proconsul.rpc.from_branch.gate import BranchLimits
 from proconsul.rpc.gate import CallGate
+from proconsul.rpc.hooks import CallHooks
 from proconsul.rpc.policy import CallSender, CallStage, ServerCondition
+from proconsul.rpc.serve import LocalCalls
 from proconsul.rpc.table import Method
+from proconsul.rpc.token_watches import TokenWatches
+from proconsul.runtime.shield import WriteShield
 from proconsul.telemetry.metrics import Metrics
 
 
@@ -37,11 +42,18 @@ def ordinary_gate(server: Any) -> CallGate:
     return CallGate(GivenFacts(), server, hold_s=0)
 
 
-def open_checks(server: Any) -> dict[str, Any]:
-    """Returns the checks of a `Forwarder` in a federation without branches or older servers."""
+def open_checks(
+    server: Any,
+    metrics: Metrics | None = None,
+    watches: TokenWatches | None = None,
+    gate: CallGate | None = None,
+) -> dict[str, Any]:
+    """Returns the parts of a `Forwarder` in a federation without branches or older servers."""
+    metrics = metrics or Metrics()
+    watches = watches or TokenWatches(server.resolve_token_later)
+    gate = gate or ordinary_gate(server)
     return {
-        "gate": ordinary_gate(server),
+        "local": LocalCalls(server, gate, metrics, watches, WriteShield(), lambda _token: ""),
         "check_write": lambda _datacenter, _request: None,
-        "branches": BranchLimits(Metrics()),
-        "is_branch": lambda _datacenter: False,
+        "hooks": [CallHooks(branch_limits=BranchLimits(Metrics())), delta_hooks()],
     }

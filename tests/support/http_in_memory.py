@@ -84,8 +84,7 @@ class HttpInMemory:
             self.context.table,
             self.metrics,
             random.Random(0),
-            tokens.watches,
-            **open_checks(server),
+            **open_checks(server, self.metrics, tokens.watches),
         )
         self.reader = ConditionalReads(
             forwarder,

@@ -102,7 +102,7 @@ class Datacenter(ServerInMemory):
         table = EndpointTable(endpoint for subsystem in serving for endpoint in subsystem.endpoints)
         settings = ForwardConfig(name, "dc1", 0.0, self.config.acl.enabled)
         self.forwarder = Forwarder(
-            settings, context, table, self.metrics, self.rng, **open_checks(context)
+            settings, context, table, self.metrics, self.rng, **open_checks(context, self.metrics)
         )
         self.call_datacenter = self.forwarder.call_datacenter
         self._tasks: list[asyncio.Future[None]] = []

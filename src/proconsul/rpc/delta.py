@@ -12,7 +12,7 @@ import asyncio
 import re
 from array import array
 from collections import OrderedDict
-from collections.abc import Awaitable, Callable, Hashable
+from collections.abc import Callable, Hashable
 from functools import partial
 from hashlib import sha256
 from itertools import accumulate, pairwise
@@ -21,6 +21,8 @@ from typing import Any, NamedTuple, TypeVar
 from msgspec import MsgspecError, msgpack
 from msgspec.structs import replace
 
+from proconsul.rpc.hooks import CallHooks, Send
+from proconsul.rpc.methods import METHODS
 from proconsul.runtime.sweeper import Sweeper
 from proconsul.runtime.workers import compute
 from proconsul.util.errors import WireError
@@ -105,9 +107,7 @@ class DeltaDecoder:
     def __init__(self) -> None:
         self._bases: dict[Hashable, tuple[str, bytes]] = {}
 
-    async def call(
-        self, method: str, request: Any, send: Callable[[Any], Awaitable[bytes]]
-    ) -> bytes:
+    async def call(self, method: str, request: Any, send: Send) -> bytes:
         """Returns the full body of the response to `send(request)`.
 
         Raises `WireError` for a wrong delta. The next call then gets a full response.
@@ -120,6 +120,22 @@ class DeltaDecoder:
             digest, body = await _by_size(len(base) + len(body), partial(_restore, base, body))
             self._bases[key] = digest, body
         return body
+
+
+def delta_hooks() -> CallHooks:
+    """Returns both sides of one server, for all methods whose requests have a `delta_base`."""
+    encoder = DeltaEncoder()
+    decoder = DeltaDecoder()
+
+    async def encode(request: Any, parts: list[bytes], branch: str) -> list[bytes]:
+        base = request.delta_base
+        return await encoder.encode(parts, base, branch) if isinstance(base, str) else parts
+
+    lists = [method for method in METHODS.values() if hasattr(method.request, "delta_base")]
+    return CallHooks(
+        senders={method: partial(decoder.call, method.name) for method in lists},
+        encoders=dict.fromkeys(lists, encode),
+    )
 
 
 def _compare(response: list[bytes], base: _Signature | None) -> tuple[str, _Signature, list[_Part]]:

@@ -1,21 +1,19 @@
-"""Answers a call on this server, or forwards it to its datacenter and to the leader there.
+"""Decides where a call goes: to another datacenter, to the leader, or to `rpc.serve` on this server.
 
 Follows `ForwardRPC` in agent/consul/rpc.go. While there is no leader, a call waits for up to
 `rpc_hold_timeout`, so that an election does not cause errors. It continues as soon as there is a leader
 that has applied all earlier commits. If another leader appears, calls to the old one are given up.
 A body is forwarded unchanged, unless this server has changed the request. `rpc.routing.outcome` decides
-what may be repeated, and `rpc.policy` what is served at all.
+what may be repeated, and `rpc.policy` what is served at all. Features attach through `rpc.hooks`.
 
-Once the handler of a write has begun, cancelling its caller cannot leave it half done. A write that still
-waits for a leader is dropped with its caller, because it could overwrite newer ones.
+A write that still waits for a leader is dropped with its caller, because it could overwrite newer ones.
 """
 
 from __future__ import annotations
 
 import asyncio
 import sys
-import time
-from collections.abc import Awaitable, Callable, Coroutine, Hashable, Iterable
+from collections.abc import Awaitable, Callable, Coroutine, Hashable, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any, NoReturn, Protocol, TypeAlias, cast
 
@@ -23,22 +21,20 @@ import msgspec
 from msgspec import Struct
 
 from proconsul.domain import errors
-from proconsul.domain.acl.authorizer import EVERYTHING, NOBODY, Authorizer
+from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.base import encode
 from proconsul.rpc.admission import Admission, Admit, Serve, decode_response
-from proconsul.rpc.delta import DeltaDecoder, DeltaEncoder
 from proconsul.rpc.dependencies import Dependencies, current
 from proconsul.rpc.dialer import Destination, HopError
 from proconsul.rpc.encoding import CACHE_S, Encoded, encode_response
 from proconsul.rpc.etag import ConditionalBody
-from proconsul.rpc.filters import UNPRIVILEGED_FILTER_CHARS_MAX, require_for_long_filter
 from proconsul.rpc.from_branch import rules
-from proconsul.rpc.from_branch.gate import BranchLimits
 from proconsul.rpc.from_branch.quota import BranchQuotas
-from proconsul.rpc.gate import CallGate
+from proconsul.rpc.hooks import CallHooks
 from proconsul.rpc.limits import RequestLimits
 from proconsul.rpc.routing.cross_dc import CrossDatacenter, Peers, deadline_of
 from proconsul.rpc.routing.outcome import error_for_caller, may_repeat
+from proconsul.rpc.serve import CallTokens, LocalCalls
 from proconsul.rpc.table import (
     BRANCH_SEPARATOR,
     Call,
@@ -49,13 +45,12 @@ from proconsul.rpc.table import (
     RequestT,
     ResponseT,
     Routing,
+    options_of,
+    token_of,
 )
-from proconsul.rpc.token_watches import TokenWatches
 from proconsul.runtime.budget import ByteBudget
 from proconsul.runtime.clients import BusyError, client
 from proconsul.runtime.encoder import Encoder
-from proconsul.runtime.scheduler import budget_s
-from proconsul.runtime.shield import WriteShield
 from proconsul.runtime.time_limit import TimeLimit, wait_for_event
 from proconsul.settings.limits import BlockingLimits, Limits, Performance
 from proconsul.util.errors import ProconsulError
@@ -81,7 +76,7 @@ FORWARDED_QUERIES_MAX = 16_384
 from another one, so that some remain for writes and other reads. Both follow `rpc_max_conns_per_client`."""
 
 
-class Forwarding(Peers, Protocol):
+class Forwarding(Peers, CallTokens, Protocol):
     """What the forwarder needs from its server."""
 
     request_limits: RequestLimits
@@ -104,10 +99,6 @@ class Forwarding(Peers, Protocol):
         """Returns the leader's node and address; None if unknown."""
         ...
 
-    def resolve_token(self, token: str) -> Authorizer | None:
-        """Returns the token's authorizer, or None if other servers have to be asked. Raises `DomainError`."""
-        ...
-
     def is_local_token(self, token: str) -> bool:
         """Returns True if the token exists, and is valid only in this datacenter."""
         ...
@@ -115,20 +106,6 @@ class Forwarding(Peers, Protocol):
     def discovery_token(self, local_token: str) -> str:
         """Returns the token with which its holder looks up services in other datacenters, or ""."""
         ...
-
-    async def resolve_token_later(self, token: str) -> Authorizer:
-        """Returns the token's authorizer, and asks other servers for it if necessary."""
-        ...
-
-
-class Groups(Protocol):
-    """Serves the names of groups of datacenters (ADR 99). Their feature supplies it."""
-
-    def check(self, method: Method, request: Any) -> None:
-        """Raises `DomainError` if a request uses a group for anything that groups do not serve."""
-
-    def endpoint(self, method: Method, datacenter: str) -> Endpoint | None:
-        """Returns the endpoint that answers on this server if `datacenter` is a group, or None."""
 
 
 class ForwardConfig(Struct, frozen=True):
@@ -161,32 +138,21 @@ class Forwarder:
         table: EndpointTable,
         metrics: Metrics,
         rng: Rng,
-        token_watches: TokenWatches | None = None,
-        accessor: Callable[[str], str] = lambda _token: "",
-        shield: WriteShield | None = None,
-        remote_catalog: Iterable[Endpoint] = (),
         *,
-        gate: CallGate,
+        local: LocalCalls,
         check_write: Callable[[str, Any], None],
-        branches: BranchLimits,
-        is_branch: Callable[[str], bool],
-        groups: Groups | None = None,
+        hooks: Sequence[CallHooks],
     ) -> None:
-        """`check_write(datacenter, request)` raises if a write must not be sent to the servers there.
-
-        `accessor(token)` returns the ID by which errors name a token. `shield` runs the handlers of writes.
-        While this datacenter `is_branch`, the endpoints of `remote_catalog` answer for other datacenters.
-        """
-        self._shield = shield or WriteShield()
-        self._branches = branches
-        self._is_branch = is_branch
-        self._groups = groups
-        self._remote_catalog = {endpoint.method: endpoint for endpoint in remote_catalog}
+        """`check_write(datacenter, request)` raises if a write must not be sent to the servers there."""
+        self._local = local
+        self._gate = local.gate
         self._check_write = check_write
-        self._accessor = accessor
+        self._hooks = hooks
+        (self._branches,) = (each.branch_limits for each in hooks if each.branch_limits)
+        self._checks = [each.check for each in hooks if each.check]
+        self._encoders = {key: hook for each in hooks for key, hook in each.encoders.items()}
+        self._senders = {key: hook for each in hooks for key, hook in each.senders.items()}
         self.interceptor: Interceptor | None = None
-        self._gate = gate
-        self._token_watches = token_watches or TokenWatches(server.resolve_token_later)
         self._config = config
         self._server = server
         self._table = table
@@ -195,11 +161,9 @@ class Forwarder:
         self._rng = rng
         self._cross_dc = CrossDatacenter(server, metrics, config.blocking)
         self._encoder = Encoder(CACHE_S)
-        self._delta_encoder = DeltaEncoder()
-        self._delta_decoder = DeltaDecoder()
         self._forwarded_queries = ByteBudget[Hashable](config.queries_max)
         self._admission = Admission(
-            self._known_authorizer, server.resolve_token_later, acls=config.acls
+            local.known_authorizer, server.resolve_token_later, acls=config.acls
         )
         self._changed = asyncio.Event()
         self._in_flight: dict[Destination, set[TimeLimit]] = {}
@@ -287,8 +251,8 @@ class Forwarder:
             if method.is_read:
                 raise
             raise errors.OutcomeUnknownError(str(error)) from error
-        if isinstance(base := getattr(request, "delta_base", None), str):
-            return await self._delta_encoder.encode(parts, base, branch)
+        if method in self._encoders:
+            return await self._encoders[method](request, parts, branch)
         return parts
 
     def call(
@@ -316,7 +280,9 @@ class Forwarder:
         if not (method.is_read and self.can_serve(method, request)):
             raise errors.NoLeaderError
         request = self._prepare(endpoint, request)
-        return cast("ResponseT", await self._handle(endpoint, request, Call(authorizer, None)))
+        return cast(
+            "ResponseT", await self._local.handle(endpoint, request, Call(authorizer, None))
+        )
 
     def try_call(self, method: Method[RequestT, ResponseT], request: RequestT) -> ResponseT | None:
         """Returns the response to a read if this server can give it synchronously; None if it has to wait.
@@ -326,16 +292,17 @@ class Forwarder:
         endpoint = self._table[method]
         if endpoint.prepare is not None:
             request = endpoint.prepare(request)
+        options = options_of(request)
         if (
             not method.is_synchronous
-            or bool(getattr(request, "min_query_index", 0))
-            or bool(getattr(request, "require_consistent", False))
+            or options.min_query_index
+            or options.require_consistent
             or not self.can_serve(method, request)
         ):
             return None
         self._is_trying = True
         try:
-            response = run_synchronously(self._serve(endpoint, request, None))
+            response = run_synchronously(self._local.serve(endpoint, request, None))
         finally:
             self._is_trying = False
         if response is WOULD_WAIT:
@@ -345,7 +312,7 @@ class Forwarder:
 
     def _note_call(self, method: Method, request: Any) -> None:
         if (dependencies := current()) is not None and (
-            authorizer := self._known_authorizer(getattr(request, "token", ""))
+            authorizer := self._local.known_authorizer(token_of(request))
         ) is not None:
             dependencies.called(method, request, authorizer)
 
@@ -354,22 +321,14 @@ class Forwarder:
         current."""
         return (
             self.can_serve(dependencies.method, dependencies.request)
-            and self._known_authorizer(dependencies.request.token) is dependencies.authorizer
+            and self._local.known_authorizer(dependencies.request.token) is dependencies.authorizer
         )
-
-    def _known_authorizer(self, token: str) -> Authorizer | None:
-        """Returns what the token may do, or None if that is not known here and now."""
-        try:
-            return self._server.resolve_token(token)
-        except ProconsulError:
-            return None
 
     def can_serve(self, method: Method, request: Any) -> bool:
         """Returns True if this server can answer the request itself, as things are now."""
         if method.route is Routing.HERE:
             return True
-        datacenter = getattr(request, method.datacenter_field)
-        if datacenter not in ("", self._config.datacenter):
+        if method.datacenter_of(request) not in ("", self._config.datacenter):
             return False
         if method.route is Routing.DATACENTER:
             return True
@@ -384,8 +343,8 @@ class Forwarder:
         """Sends the request to a server of `datacenter`, regardless of the method's route."""
         if self._is_trying:
             raise WouldWait
-        if (substitute := self._local_substitute(method, is_own=True)) is not None:
-            return cast("ResponseT", await self._serve(substitute, request, None))
+        if substitute := self._substitute(method, is_own=True):
+            return cast("ResponseT", await self._local.serve(substitute, request, None))
         if not method.is_read:
             self._check_write(datacenter, request)
         request = self._without_local_token(method, request)
@@ -393,27 +352,25 @@ class Forwarder:
         def send(sent: RequestT) -> Awaitable[bytes]:
             return self._cross_dc.send(method, datacenter, sent, encode(sent))
 
-        if datacenter == self.primary_datacenter and hasattr(request, "delta_base"):
-            response = await self._delta_decoder.call(method.name, request, send)
+        if datacenter == self.primary_datacenter and method in self._senders:
+            response = await self._senders[method](request, send)
         else:
             response = await send(request)
         return await decode_response(method, response, request)
 
-    def _local_substitute(self, method: Method, *, is_own: bool) -> Endpoint | None:
-        """Returns the endpoint with which a branch answers for another datacenter, or None to send the call.
-
-        Raises `PermissionDeniedError` if a branch may do neither.
-        """
-        if not self._is_branch(self._config.datacenter):
-            return None
-        if method not in self._remote_catalog:
-            own = self._config.datacenter
-            rules.check_outgoing(method, own, self.primary_datacenter, is_own=is_own)
-        return self._remote_catalog.get(method)
+    def _substitute(self, method: Method, *, is_own: bool, name: str = "") -> Endpoint | None:
+        """Returns the endpoint that answers here in place of another datacenter, or None to send the call."""
+        for hooks in self._hooks if name else ():
+            if hooks.resolve and (endpoint := hooks.resolve(method, name)):
+                return endpoint
+        for hooks in self._hooks:
+            if hooks.substitute and (endpoint := hooks.substitute(method, is_own)):
+                return endpoint
+        return None
 
     def _without_local_token(self, method: Method, request: Any) -> Any:
         """Another datacenter would not know a local token. Without it, the anonymous policy applies."""
-        token = getattr(request, "token", "")
+        token = token_of(request)
         if token and self._config.acls and self._server.is_local_token(token):
             lent = self._server.discovery_token(token) if method.is_discovery else ""
             return msgspec.structs.replace(request, token=lent)
@@ -423,109 +380,24 @@ class Forwarder:
         self, endpoint: Endpoint, request: Any, peer: PeerInfo | None = None, branch: str = ""
     ) -> Any:
         """Returns the request with the endpoint's changes; the same object if there are none."""
-        if self._groups and not branch:  # The refusal would tell a branch which groups exist.
-            self._groups.check(endpoint.method, request)
+        if not branch:
+            for check in self._checks:
+                check(endpoint.method, request)
         if endpoint.attribute is not None:
             request = endpoint.attribute(request, peer)
-        named = getattr(request, "datacenter", "")
+        method = endpoint.method
+        named = method.datacenter_of(request) if method.owner is Owner.PRIMARY else ""
         if endpoint.prepare is not None:
             request = endpoint.prepare(request)
-        method = endpoint.method
         primary = self.primary_datacenter
         is_for_primary = method.route is Routing.PRIMARY and not method.is_local(request)
         if is_for_primary and request.datacenter != primary:
             request = msgspec.structs.replace(request, datacenter=primary)
-        is_moved = method.owner is Owner.PRIMARY and getattr(request, "datacenter", "") != named
-        if is_moved and named != self._config.datacenter and self._is_branch(named):
-            raise rules.misdirected_write(named)
+        if named and named not in (self._config.datacenter, method.datacenter_of(request)):
+            for hooks in self._hooks:
+                if hooks.check_redirect:
+                    hooks.check_redirect(named)
         return request
-
-    def _serve(
-        self, endpoint: Endpoint, request: Any, source: tuple[str, int] | None
-    ) -> Coroutine[Any, Any, Any]:
-        """Answers on this server, with the permissions of the request's token."""
-        if source is None and endpoint.method.is_read:  # `_route` has admitted a write
-            self._gate.handle_now(endpoint.method)
-        if not endpoint.needs_token or (
-            endpoint.resolves is not None and not endpoint.resolves(request)
-        ):
-            return self._handle(endpoint, request, Call(NOBODY, source))
-        token: str = getattr(request, "token", "")
-        if not getattr(request, "min_query_index", 0) and (
-            authorizer := self._known_authorizer(token)
-        ):
-            return self._handle(endpoint, request, Call(authorizer, source))
-        return self._authorize(endpoint, request, source)
-
-    async def _authorize(
-        self, endpoint: Endpoint, request: Any, source: tuple[str, int] | None
-    ) -> Any:
-        """Resolves the token before the handler runs, and again after a blocking query."""
-        server = self._server
-        token = getattr(request, "token", "")
-        refusal: errors.DomainError | None = None
-        try:
-            authorizer = server.resolve_token(token) or await server.resolve_token_later(token)
-        except errors.DomainError as error:
-            refusal = error
-            authorizer = NOBODY
-        if refusal is not None:
-            if endpoint.token_last:
-                await self._raise_other_errors(endpoint, request, source)
-            raise refusal
-        if not getattr(request, "min_query_index", 0) or authorizer is EVERYTHING:
-            return await self._handle(endpoint, request, Call(authorizer, source))
-        response = None
-        with self._token_watches.while_unchanged(token, authorizer):
-            response = await self._handle(endpoint, request, Call(authorizer, source))
-        # The query may have waited for minutes. The token may have been deleted or changed since.
-        current = server.resolve_token(token) or await server.resolve_token_later(token)
-        if current is authorizer and response is not None:
-            return response
-        request = msgspec.structs.replace(request, min_query_index=0)
-        return await self._handle(endpoint, request, Call(current, source))
-
-    async def _raise_other_errors(
-        self, endpoint: Endpoint, request: Any, source: tuple[str, int] | None
-    ) -> None:
-        """Raises errors of the request that Consul reports before an unknown token.
-
-        The handler runs without any permissions, so it changes nothing.
-        """
-        if getattr(request, "min_query_index", 0):
-            request = msgspec.structs.replace(request, min_query_index=0)
-        if len(getattr(request, "filter", "")) > UNPRIVILEGED_FILTER_CHARS_MAX:
-            return
-        try:
-            await endpoint.handler(request, Call(NOBODY, source))
-        except errors.PermissionDeniedError:
-            return
-
-    async def _handle(self, endpoint: Endpoint, request: Any, call: Call) -> Any:
-        method = endpoint.method
-        if method.is_read and not method.accepts_peer and getattr(request, "peer_name", None):
-            raise errors.DomainError(f"{method.name} does not support specifying a peer")
-        if len(getattr(request, "filter", "")) > UNPRIVILEGED_FILTER_CHARS_MAX:
-            require_for_long_filter(call.authorizer)
-        timer = method.timer
-        started = time.perf_counter()  # `timing.timed` would cost every write a generator
-        limit_s = endpoint.cost.computing_s
-        before = None if budget_s.get() == limit_s else budget_s.set(limit_s)
-        try:
-            if not endpoint.is_shielded:
-                return await endpoint.handler(request, call)
-            write = partial(endpoint.handler, request, call)
-            return await self._shield.run(
-                write, client.get(), call.source[0] if call.source else ""
-            )
-        except errors.MissingPermissionError as error:
-            accessor = self._accessor(getattr(request, "token", ""))
-            raise call.authorizer.denial(error, accessor) from None
-        finally:
-            if before is not None:
-                budget_s.reset(before)
-            if timer is not None:
-                self._metrics.sample(timer, (time.perf_counter() - started) * 1000)
 
     async def _route(
         self,
@@ -545,13 +417,12 @@ class Forwarder:
         is_conditional = isinstance(body, ConditionalBody)
         keeps_encoding = is_conditional or source is not None
         routed = method.route is not Routing.HERE
-        datacenter = getattr(request, method.datacenter_field) if routed else ""
+        datacenter = method.datacenter_of(request) if routed else ""
         if datacenter not in ("", self._config.datacenter):
             if branch:
                 raise rules.refusal(branch, "have a request passed on by a server")
-            group = self._groups and self._groups.endpoint(method, datacenter)
-            if (substitute := group or self._local_substitute(method, is_own=is_own)) is not None:
-                return await self._serve(substitute, request, source)
+            if substitute := self._substitute(method, is_own=is_own, name=datacenter):
+                return await self._local.serve(substitute, request, source)
             if (stripped := self._without_local_token(method, request)) is not request:
                 request = stripped
                 body = b""
@@ -576,11 +447,11 @@ class Forwarder:
                     continue
                 if is_ours and branch:
                     call = Call(rules.access_of(method, branch).authorizer, source, branch)
-                    return await self._handle(endpoint, request, call)
+                    return await self._local.handle(endpoint, request, call)
                 if is_ours:
                     if is_conditional:
                         self._note_call(method, request)
-                    return await self._serve(endpoint, request, source)
+                    return await self._local.serve(endpoint, request, source)
                 deadline = deadline_of(request, began, self._config.blocking)
                 name = f"{method.name}{BRANCH_SEPARATOR}{branch}" if branch else method.name
                 leader = partial(self._to_leader, loop, name, deadline)
@@ -626,9 +497,9 @@ class Forwarder:
     ) -> Awaitable[bytes]:
         """Returns the response to `send(body)`."""
         if not method.is_read:
-            datacenter = getattr(request, method.datacenter_field) or self._config.datacenter
+            datacenter = method.datacenter_of(request) or self._config.datacenter
             self._check_write(datacenter, request)
-        if getattr(request, "min_query_index", 0) and client.get():
+        if client.get() and options_of(request).min_query_index:
             return self._blocking(send, body, source)
         return send(body)
 

@@ -35,6 +35,7 @@ BRANCH_SEPARATOR = "@"
 """A follower forwards the request of a branch to its leader as `<method>@<branch>`. A server that knows no
 branches finds no such method."""
 
+_NO_OPTIONS = QueryOptions()
 _ACCESS_SERVICES = frozenset((
     "ACL", "AgentCA", "ConfigEntry", "ConnectCA", "Federation", "Intention", "Invitation", "Machines",
     "Peering", "People", "Replication",
@@ -197,9 +198,28 @@ class Method(Struct, Generic[RequestT, ResponseT], frozen=True, eq=False):
         """True if a revocation may depend on this method, which may then use the rate limits' reserve."""
         return self.name.partition(".")[0] in _ACCESS_SERVICES
 
+    def datacenter_of(self, request: RequestT) -> str:
+        """Returns the datacenter that should answer; "" if the request names none."""
+        return getattr(request, self.datacenter_field, "")
+
     @override
     def __repr__(self) -> str:
         return self.name
+
+
+def options_of(request: object) -> QueryOptions:
+    """Returns the options for blocking, consistency and filters. Other requests have the defaults."""
+    return request if isinstance(request, QueryOptions) else _NO_OPTIONS
+
+
+def token_of(request: object) -> str:
+    """Returns the request's token, or "". The types that have one share no base class."""
+    return getattr(request, "token", "")
+
+
+def peer_of(request: object) -> str:
+    """Returns the cluster peer that the request is about, or ""."""
+    return getattr(request, "peer_name", "") or ""
 
 
 def write(
@@ -263,6 +283,10 @@ class Endpoint:
         """False if every caller gets the same response, so that the token need not be resolved."""
         self.token_last = token_last
         """True if Consul reports other errors of the request before an unknown token."""
+        self.refuses_peer = (
+            method.is_read and not method.accepts_peer and hasattr(method.request, "peer_name")
+        )
+        """True for a read whose request could name a cluster peer that the handler would ignore."""
         self.is_shielded = not (method.is_read or ends_with_commit)
         """True if the handler runs in a task that outlives a cancelled caller. A frequent write can avoid
         that task with `ends_with_commit` if its only effect is one command, which Raft applies atomically."""

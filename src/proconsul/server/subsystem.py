@@ -10,6 +10,7 @@ from typing_extensions import override
 
 from proconsul.cluster.server_meta import ServerMeta
 from proconsul.domain.diagnosis.findings import Finding
+from proconsul.rpc.hooks import CallHooks
 from proconsul.rpc.table import Endpoint
 from proconsul.server.replication.replicator import Replicator
 
@@ -17,7 +18,7 @@ Work: TypeAlias = Callable[[], Awaitable[None]]
 
 
 class Subsystem(Struct, frozen=True):
-    """`app.subsystems` lists all subsystems. The keys of loops are their names in the log."""
+    """`app.subsystems` lists those with endpoints or loops. The keys of loops are their names in logs."""
 
     endpoints: Sequence[Endpoint]
     prepare: Work | None = None
@@ -41,6 +42,8 @@ class Subsystem(Struct, frozen=True):
     """Runs instead of `prepare` and of all routines in a primary that has lost its state."""
     findings: Callable[[], Iterable[Finding]] = tuple
     """Returns the faults that its leader routines know of. It does no I/O."""
+    hooks: CallHooks | None = None
+    """How it takes part in the routing of calls, including those to the endpoints of others."""
 
     def routines(self, *, is_primary: bool) -> dict[str, Work]:
         """Returns all routines of a leader. After a promotion, it runs `prepare` and starts them again."""

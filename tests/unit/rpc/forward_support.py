@@ -160,5 +160,5 @@ def new_forwarder(
         ]
     )
     config = ForwardConfig(datacenter, "dc1", hold_s)
-    options = open_checks(server) | options
+    options = open_checks(server, gate=options.pop("gate", None)) | options
     return Forwarder(config, server, table, Metrics(), random.Random(0), **options)

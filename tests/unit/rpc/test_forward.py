@@ -604,3 +604,18 @@ async def test_a_write_that_another_datacenter_cannot_store_is_not_sent() -> Non
     with pytest.raises(errors.DomainError, match="dc2 is too old"):
         await forwarder.call_datacenter(methods.KVS_APPLY, "dc2", WRITE)
     assert not server.sent
+
+
+async def test_a_server_does_not_start_without_the_limits_for_branches() -> None:
+    with pytest.raises(ValueError, match="not enough values"):
+        new_forwarder(FakeServer(), hooks=[])
+
+
+def test_every_request_that_can_block_or_filter_has_the_options_that_routing_reads() -> None:
+    overlooked = {
+        method.name
+        for method in methods.METHODS.values()
+        if any(hasattr(method.request, name) for name in ("min_query_index", "filter"))
+        and not hasattr(method.request, "options")
+    }
+    assert overlooked == {"Status.Findings"}  # it has no token, and is never forwarded

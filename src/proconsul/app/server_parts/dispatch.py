@@ -9,12 +9,35 @@ from proconsul.diagnostics.sites.history.observing import ChangeObserver
 from proconsul.domain.federation.server_names import server_name
 from proconsul.federation.branch_lookups.remote_catalog import RemoteCatalog
 from proconsul.reads.tags import ConditionalReads
+from proconsul.rpc.branch_hooks import branch_hooks
+from proconsul.rpc.delta import delta_hooks
 from proconsul.rpc.forward import ForwardConfig, Forwarder
 from proconsul.rpc.from_branch.gate import BranchLimits
+from proconsul.rpc.hooks import CallHooks
+from proconsul.rpc.serve import LocalCalls
 from proconsul.rpc.table import EndpointTable
 from proconsul.server.context import ServerContext
 from proconsul.server.port import ServerPort
 from proconsul.server.subsystem import Subsystem
+
+
+def routing_subsystems(
+    context: ServerContext, cluster: ClusterParts, federation: FederationParts
+) -> list[Subsystem]:
+    """Returns the features that have no methods of their own, but change how others are routed."""
+    membership = context.membership
+    own_name = server_name(context.datacenter, context.config.identity.domain)
+    limits = BranchLimits(context.metrics, own_name, membership.branch_of)
+    membership.forget_removed_in(limits.quotas)
+    branches = branch_hooks(
+        limits,
+        context.datacenter,
+        primary=lambda: context.config.identity.primary_datacenter,
+        is_branch=lambda name: membership.roles.is_branch(name),  # noqa: PLW0108 - they are replaced
+        remote_catalog=RemoteCatalog(context, cluster.acl).endpoints(),
+    )
+    groups = CallHooks(check=federation.groups.check, resolve=federation.groups.endpoint)
+    return [Subsystem(endpoints=(), hooks=hooks) for hooks in (branches, groups, delta_hooks())]
 
 
 def create_forwarder(
@@ -26,9 +49,6 @@ def create_forwarder(
     """Returns the receiver of all RPCs of a server."""
     config = context.config
     identity = config.identity
-    own_name = server_name(identity.datacenter, identity.domain)
-    branches = BranchLimits(context.metrics, own_name, context.membership.branch_of)
-    context.membership.forget_removed_in(branches.quotas)
     observer = ChangeObserver(context, cluster.acl)
     return Forwarder(
         config=ForwardConfig(
@@ -47,15 +67,16 @@ def create_forwarder(
         ),
         metrics=context.metrics,
         rng=context.rng,
-        token_watches=cluster.acl.watches,
+        local=LocalCalls(
+            tokens=cluster.routes,
+            gate=federation.gate,
+            metrics=context.metrics,
+            token_watches=cluster.acl.watches,
+            shield=context.shield,
+            accessor=cluster.acl.accessor,
+        ),
         check_write=cluster.routes.check_write,
-        accessor=cluster.acl.accessor,
-        shield=context.shield,
-        branches=branches,
-        is_branch=lambda name: context.membership.roles.is_branch(name),  # noqa: PLW0108 - they are replaced
-        remote_catalog=RemoteCatalog(context, cluster.acl).endpoints(),
-        gate=federation.gate,
-        groups=federation.groups,
+        hooks=[subsystem.hooks for subsystem in subsystems if subsystem.hooks],
     )
 
 

@@ -32,7 +32,7 @@ from proconsul.util.steps import Steps, filter_rows, map_rows
 
 
 class GroupCatalog:
-    """Implements `rpc.forward.Groups`. `datacenters()` returns all known ones, the nearest first."""
+    """Serves the names of groups. `datacenters()` returns all known ones, the nearest first."""
 
     def __init__(
         self, context: ServerContext, reads: GroupReads, datacenters: Callable[[], list[str]]
@@ -61,7 +61,7 @@ class GroupCatalog:
         """Raises `NoPathToDatacenterError` if the request uses a group for anything but a merged read."""
         groups = self._context.groups
         groups.refuse_in_request(request)
-        name = getattr(request, method.datacenter_field, "")
+        name = method.datacenter_of(request)
         if name in ("", self._context.datacenter) or not groups.find(name):
             return
         if getattr(request, "connect", False):  # Proxies find their upstreams by this read.

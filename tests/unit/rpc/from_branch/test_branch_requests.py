@@ -16,6 +16,8 @@ from proconsul.domain.federation.states import FederationState, FederationStateR
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.net.stream import PeerInfo
 from proconsul.rpc import methods
+from proconsul.rpc.branch_hooks import branch_hooks
+from proconsul.rpc.delta import delta_hooks
 from proconsul.rpc.forward import Forwarder
 from proconsul.rpc.from_branch.gate import BRANCH_SEPARATOR, BranchLimits
 from proconsul.rpc.from_branch.quota import IN_FLIGHT_MAX, BranchQuotas, Quota
@@ -41,9 +43,8 @@ def receiver(server: FakeServer, datacenter: str = "dc1") -> Forwarder:
         return "shop7" if sender == peer("server.shop7") else ""
 
     gate = BranchLimits(Metrics(), f"server.{datacenter}.consul", branch_of)
-    forwarder = new_forwarder(
-        server, datacenter=datacenter, branches=gate, is_branch=lambda name: name == "shop7"
-    )
+    branches = branch_hooks(gate, datacenter, lambda: "dc1", lambda name: name == "shop7", ())
+    forwarder = new_forwarder(server, datacenter=datacenter, hooks=[branches, delta_hooks()])
     forwarder._table[APPLY].method = APPLY
     return forwarder
 
