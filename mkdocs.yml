@@ -177,5 +177,7 @@ nav:
       - How deployments and failures affect calls: explanation/calls.md
       - Performance: explanation/performance.md
       - Architecture: architecture.md
+      - Design:
+          - The membership record: design/membership-record.md
       - Decisions: adr/index.md
       - Contributing: contributing.md

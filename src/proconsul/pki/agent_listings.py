@@ -1,4 +1,16 @@
-"""Signs and verifies rows of the membership record, so that any peer can present them (ADR 38)."""
+"""Signs and verifies rows of the membership record, so that an untrusted peer can pass them on.
+
+docs/design/membership-record.md says which rows need a signature. A signer of the agents' CA signs machines
+and endorsements, and a machine signs its generation and its declarations with its own key.
+
+An *endorsement* is a signed copy of the list of signers, so endorsements form a chain. For example, a primary
+is restored from a snapshot that knows only the signer A, which has since been replaced by B:
+
+    a peer presents                                    `verify_signatures` accepts
+    a machine that B has signed                        nothing, since B is unknown
+    that machine, and A's endorsement that lists B     the endorsement, B, and the machine
+    both, but our record says that A is revoked        nothing
+"""
 
 from __future__ import annotations
 
@@ -81,6 +93,7 @@ def verify_signatures(
         }
 
     def revoking_superseded(proved: Membership) -> Membership:
+        """Revokes the signers of a branch if `proved` shows that its name has a later incarnation."""
         roles = record.roles.merged(proved.roles)
         for copy in copies if roles.confined else ():
             proved = proved.merged(superseded_signers(copy, roles))
@@ -99,7 +112,8 @@ def verify_signatures(
         machine for machine in rows.machines.values() if record.machines.get(machine.id) != machine
     )
     machines = [machine for machine in new if signer_of(machine) in valid]
-    # An enrolment also proves that its datacenter was admitted again.
+    # A machine of incarnation 1 proves that its datacenter was removed and admitted again. `Roles.removals`
+    # counts both events, so the count is at least 2. It is odd only while the datacenter is removed.
     roles = (
         Roles(removals={row.datacenter: 2 * row.incarnation})
         for row in machines

@@ -1,8 +1,17 @@
-"""The rows of the membership record that a branch may report (ADR 61).
+"""Selects the rows about itself that a branch may add to the membership record of another datacenter.
 
-The rules are an allow-list, so no branch can report a new kind of row. A branch chooses the IDs in
-its rows, and could choose those of others. Its revocations and grants are therefore stored with its scope
-outside of it, and return to it without that. The hashes of its tokens never leave it.
+A branch may be stolen, so the rules are an allow-list with quotas. They are the entries "its own" in the
+table of docs/design/membership-record.md. `branch_authority` handles the rows that a primary has signed.
+
+A branch chooses the IDs of its machines, and could copy one from another site to revoke that machine. Other
+datacenters therefore store its revocations and grants under a *scope*: a prefix with its name and
+incarnation. `branch_views` removes the prefix from the rows that go back to the branch. For `shop7`:
+
+    it reports the revocation of                    we store
+    its machine `abc`                               a revocation of `shop7@0:abc`
+    its machine `abc`, whose ID `shop9` also uses   the same, so the machine of `shop9` stays active
+    a machine of `dc1`                              nothing
+    a token                                         nothing, since we accept no tokens of a branch
 """
 
 from __future__ import annotations

@@ -1,6 +1,17 @@
-"""Asks the surviving servers of a federation for their membership record and gossip keys (ADR 40).
+"""Asks the surviving servers for their membership record and gossip keys during a recovery (ADR 40).
 
-The snapshot's record is not sent, since the command may still fail.
+A snapshot may predate revocations, removals and new branches, so `setup -from-snapshot` merges the copies of
+the servers that it still reaches, the *survivors*. It does not send the snapshot's record, since the command
+may still fail. A survivor may be a stolen server, so the first matching row decides what is believed:
+
+    the survivor                                                           we take
+    is revoked or removed, according to the snapshot or another survivor   nothing
+    is of our own datacenter, or is proved to be of a full member          its copy and its gossip keys
+    is any other server, which is treated as a branch                      signed rows, and its gateways
+
+For example, `shop7` joined after the snapshot, and its stolen server claims to be a full member and reports
+that `dc2` was removed. It cannot show a full member's signed row for its key, so that removal is ignored.
+docs/design/membership-record.md says which rows are signed.
 """
 
 from __future__ import annotations
@@ -86,9 +97,10 @@ def trusted_survivors(survivors: Sequence[Survivor], known: Membership) -> list[
 
 
 def distrust_branches(survivors: Sequence[Survivor], known: Membership, own: str) -> list[Survivor]:
-    """Returns the survivors, with only the signed and the own rows of each branch, and without its keys.
+    """Returns the survivors. A branch keeps only its signed rows and its gateways, and no gossip keys.
 
-    `known` may be older than a branch, so a server that it lacks has to show a full member's signed row.
+    `known` is the snapshot's record, and `own` our datacenter. A branch may have joined after the snapshot,
+    so a server that `known` lacks counts as a branch unless it shows a full member's signed row.
     """
     signed = [
         signed_updates(known, row.route.datacenter, row.record or Membership(), None)
