@@ -2,7 +2,7 @@
 
 Probes take about 200 B/s, and the keepalives of TCP and yamux 90 B/s. To notice a lost connection within
 seconds, pings during blocking queries and acknowledgements of gossip packets add about 285 B/s.
-The two persistent connections for the membership record take about 70 B/s (ADR 67).
+The two persistent connections for the membership record take about 70 B/s (docs/design/membership-record.md).
 
 Once a minute, beginning at a random time, each server also opens a connection for a push/pull.
 These are counted apart from the rest.

@@ -1,4 +1,4 @@
-"""Pruning keeps the laws of the merge, and changes no decision of a record that is never pruned (ADR 68)."""
+"""Pruning keeps the laws of the merge, and changes no decision of a record that is never pruned."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The part of the membership record by which client agents recognise their servers (ADR 38)."""
+"""The part of the membership record by which client agents recognise their servers."""
 
 from __future__ import annotations
 

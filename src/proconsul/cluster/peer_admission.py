@@ -1,4 +1,4 @@
-"""Uses the membership record to decide which TLS peers an agent accepts (ADR 38, rule 4).
+"""Uses the membership record to decide which TLS peers an agent accepts (docs/design/membership-record.md).
 
 OpenSSL has verified the certificate's chain by then. With the managed CA that proves little, since every
 server holds a signing key, and a stolen one can certify any name. So a machine is identified by its public

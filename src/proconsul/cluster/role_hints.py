@@ -1,4 +1,4 @@
-"""Notices in gossip that a server knows of a promotion, a removal or other servers (ADRs 22 and 38).
+"""Notices in gossip that a server knows of a promotion, a removal or other servers (ADR 22).
 
 Anybody with the gossip key can forge a tag, so a tag is only a reason to ask that server. The response is
 trusted because we dialled the server and verified its certificate.

@@ -22,7 +22,7 @@ PORTABLE_PREFIX = "proconsul:"
 SERVER_TOKEN = "server-management-token"
 """The key of the secret with which Consul's servers call each other. It allows everything."""
 ONLY_LISTED_KEYS = f"{KEY_PREFIX}only-listed-keys"
-"""The key of a row that keeps out the builds that would ignore the membership record (ADR 38)."""
+"""The key of a row that keeps out the builds that would ignore the membership record."""
 UPSERT = "upsert"
 DELETE = "delete"
 

@@ -1,4 +1,4 @@
-"""The record travels as changes over connections that stay, and these keep no permission (ADR 67)."""
+"""The record travels as changes over connections that stay, and these keep no permission."""
 
 from __future__ import annotations
 

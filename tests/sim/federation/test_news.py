@@ -1,4 +1,4 @@
-"""News of gateways, promotions and removals travels on whichever route still works (ADR 38)."""
+"""News of gateways, promotions and removals travels on whichever route still works."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Only enrolment creates an identity, and a revocation ends it without a rotation (ADR 38)."""
+"""Only enrolment creates an identity, and a revocation ends it without a rotation."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Makes a leader prune the membership record now, instead of within days (ADR 68)."""
+"""Makes a leader prune the membership record now, instead of within days."""
 
 from __future__ import annotations
 

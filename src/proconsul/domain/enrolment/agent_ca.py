@@ -75,7 +75,7 @@ class KnownSigner(GoStruct, frozen=True, order=True):
 
 
 class Trust(GoStruct, frozen=True):
-    """The public state of the CA. It is a row of the membership record (ADR 38)."""
+    """The public state of the CA. It is a row of the membership record (docs/design/membership-record.md)."""
 
     roots: tuple[Root, ...] = ()
     """The oldest comes first. There are several only in the phases TRUST and REISSUE."""

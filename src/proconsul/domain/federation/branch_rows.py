@@ -49,7 +49,7 @@ from proconsul.domain.federation.roles import Roles
 from proconsul.domain.federation.row_maps import grouped, lookup
 from proconsul.domain.federation.tombstones import TombstoneBatch
 
-# These count the rows of one incarnation of a branch until it prunes them (ADR 68).
+# These count the rows of one incarnation of a branch until it prunes them (docs/design/membership-record.md).
 MACHINES_MAX = 1000
 SERVERS_MAX = 50
 ROLE_CHANGES_MAX = 100

@@ -1,4 +1,4 @@
-"""The membership record: the datacenters, machines and roots that belong to a federation (ADR 38).
+"""The membership record: the datacenters, machines and roots that belong to a federation.
 
 Every server has a copy. Each `merged` is commutative, associative and idempotent, so the copies converge in
 whatever order they meet (a state-based CRDT; Shapiro et al., 2011). Nothing in it is secret.

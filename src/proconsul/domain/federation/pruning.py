@@ -1,4 +1,4 @@
-"""Decides which machines a datacenter prunes from the membership record, and how (ADR 68).
+"""Decides which machines a datacenter prunes from the membership record, and how.
 
 The rows of revoked, replaced and retired machines would otherwise stay on every server for ever. *Pruning*
 replaces them with *tombstones*, which are short hashes that count as revocations. It must not change any

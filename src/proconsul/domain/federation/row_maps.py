@@ -1,4 +1,4 @@
-"""Immutable maps of rows whose differences and secondary indexes cost as much as the change (ADR 67).
+"""Immutable maps of rows whose differences and secondary indexes cost as much as the change.
 
 The functions accept any mapping, and scan it unless it is a result of `updated`. An update still copies the
 hash tables, which takes about 10 ns for each row. Any thread may read a map.

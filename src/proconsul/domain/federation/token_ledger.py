@@ -1,4 +1,4 @@
-"""Decides from the membership record which ACL tokens belong to machines, and which are revoked (ADR 38).
+"""Decides from the membership record which ACL tokens belong to machines, and which are revoked.
 
 A restore rewinds the table of tokens. It brings back those of revoked machines, and loses those of new ones.
 The record is never rewound, so it lists the hash of each machine token's secret, and has the last word. A

@@ -1,4 +1,4 @@
-"""The tombstones that remain of pruned machines in the membership record (ADR 68).
+"""The tombstones that remain of pruned machines in the membership record (docs/design/membership-record.md).
 
 Copies of the record are merged by union, so a deleted row would return from any old copy or snapshot. A
 *tombstone* prevents that. It is a hash of 10 bytes, the *fingerprint*, of one identity, such as a key. It

@@ -1,4 +1,4 @@
-"""Adds machines to the membership record, recognises them, and revokes them (ADR 38, rules 4 and 5)."""
+"""Adds machines to the membership record, recognises them, and revokes them."""
 
 from __future__ import annotations
 

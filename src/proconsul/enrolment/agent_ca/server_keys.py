@@ -1,4 +1,4 @@
-"""Keeps a client agent's list of its servers' keys current, and refuses all other servers (ADR 38).
+"""Keeps a client agent's list of its servers' keys current, and refuses all other servers.
 
 The client asks each server whose tag announces news, so a revoked server cannot withhold its revocation. It
 also asks each server whose key it has just refused, which then presents its row.

@@ -1,1 +1,1 @@
-"""Spreads the membership record among all servers, and routes by the gateways in it (ADR 38)."""
+"""Spreads the membership record among all servers, and routes by the gateways in it."""

@@ -1,4 +1,4 @@
-"""Decides which servers may exchange the membership record, and which of their rows are accepted (ADR 38).
+"""Decides which servers may exchange the membership record, and which of their rows are accepted.
 
 The record says which machines belong to the federation, and any server passes its copy to any other. If all
 rows were believed, one stolen server of a secondary could add machines to every datacenter unnoticed. So a

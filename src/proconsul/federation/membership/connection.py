@@ -1,4 +1,4 @@
-"""One connection on which two servers exchange the membership record any number of times (ADR 67)."""
+"""One connection on which two servers exchange the membership record any number of times."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Decides with whom and when a server exchanges the membership record (ADR 67).
+"""Decides with whom and when a server exchanges the membership record (docs/design/membership-record.md).
 
 A leader calls other datacenters, and a follower calls its leader. A server without a leader calls both its
 own datacenter and others, since it may lack the very rows that an election needs. Contact in one direction

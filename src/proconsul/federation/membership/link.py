@@ -1,4 +1,4 @@
-"""The calls of one server to one partner: batching, heartbeats, and retries (ADR 67)."""
+"""The calls of one server to one partner: batching, heartbeats, and retries."""
 
 from __future__ import annotations
 

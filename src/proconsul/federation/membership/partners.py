@@ -1,4 +1,4 @@
-"""Decides with which datacenters a server exchanges the membership record, and how quickly (ADR 67).
+"""Decides with which datacenters a server exchanges the membership record, and how quickly.
 
 Connections between all pairs of datacenters would grow with the square of their number. So a server keeps
 connections only to its *partners*, which follow the topology. A *hub* is the primary or a relay, and a

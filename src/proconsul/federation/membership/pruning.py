@@ -1,4 +1,4 @@
-"""The leader routine that replaces the rows of ended machines with tombstones (ADR 68).
+"""The leader routine that replaces the rows of ended machines with tombstones.
 
 It marks them, waits until their mesh certificates have expired, and then sweeps. The wait counts the time for
 which leaders have run, so no jump of a clock shortens it. Keys and tokens stay revoked whenever it ends.

@@ -1,4 +1,4 @@
-"""Merges the membership record into a snapshot before it is restored (ADR 38, rule 3).
+"""Merges the membership record into a snapshot before it is restored (docs/design/membership-record.md).
 
 A snapshot has an old copy of the record. Restoring that would admit the machines that were revoked since, and
 lock out those that were enrolled since. So the leader adds its present copy and its CA for agents to the

@@ -1,4 +1,4 @@
-"""The leader routine that retires absent clients whose invitation had `-retire-after` (ADR 68).
+"""The leader routine that retires absent clients whose invitation had `-retire-after`.
 
 It is for autoscaling groups, whose machines nobody revokes. No other machine is ever retired for its absence.
 """

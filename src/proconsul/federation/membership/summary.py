@@ -1,4 +1,4 @@
-"""Hash trees by which two servers find the differences of their membership records (ADR 67).
+"""Hash trees by which two servers find the differences of their membership records.
 
 A tree has two levels (Merkle, 1987). A sum of hashes would be simpler, but a branch could choose rows that
 cancel out a revocation.

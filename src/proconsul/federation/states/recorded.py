@@ -1,4 +1,4 @@
-"""The gateways in the membership record, and how they rank against federation states (ADR 38).
+"""The gateways in the membership record, and how they rank against federation states.
 
 Envoy and Consul route by federation states, which travel only through the primary. The record carries the
 same states on any path, so it can repair the route to the primary itself. Of two versions, the later counts.

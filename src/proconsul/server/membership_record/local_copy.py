@@ -1,4 +1,4 @@
-"""One server's copy of the membership record (ADR 38). `federation.membership` exchanges it."""
+"""One server's copy of the membership record. `federation.membership` exchanges it."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""All that follows the changes of the record agrees with a computation from all rows (ADR 67)."""
+"""All that follows the changes of the record agrees with a computation from all rows."""
 
 from __future__ import annotations
 

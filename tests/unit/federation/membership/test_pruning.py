@@ -1,4 +1,4 @@
-"""When machines are pruned or retired, and what a forged tombstone can do (ADR 68)."""
+"""When machines are pruned or retired, and what a forged tombstone can do."""
 
 from __future__ import annotations
 
