@@ -125,6 +125,10 @@ class Capability(Flag):
     """Marks the leaves of people, and refuses those of removed ones (ADR 97)."""
     DATACENTER_GROUPS = 1 << 62
     """Stores `datacenter-group` entries, and serves their reads (ADR 99)."""
+    CHECK_AND_SET = 1 << 63
+    """Obeys `?cas=` in writes of ACL objects and intentions."""
+    CHECKOUTS = 1 << 64
+    """Stores from which commit a directory has changed each config entry."""
 
     @property
     def names(self) -> list[str]:
