@@ -51,9 +51,7 @@ def _command(name: str) -> Iterator[str]:
     command = load_command(name)
     description = command.description.strip("\n")
     yield from _usage(f"{command.usage_lines(name)}\n\n{description}")
-    yield _flags(
-        flag for flag in command.listed_flags if flag not in (*NAMESPACED_FLAGS, JSON_FLAG)
-    )
+    yield _flags(flag for flag in command.flags if flag not in (*NAMESPACED_FLAGS, JSON_FLAG))
     shared = [flag for flag in (*NAMESPACED_FLAGS, JSON_FLAG) if flag in command.flags]
     names = [f"`-{flag.name}`" for flag in shared]
     if tuple(shared[: len(CLIENT_FLAGS)]) == CLIENT_FLAGS:

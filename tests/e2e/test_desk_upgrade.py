@@ -1,4 +1,4 @@
-"""Shared keys, findings and `invite -replace` beside real servers of the last two releases (ADR 76)."""
+"""Real sites that are too old get a finding, and keep working until they are upgraded."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ import pytest
 from tests.e2e.setup_federation import GET, WITH_BUILD, Node
 from tests.e2e.typed_machines import some_machines
 from tests.support import peers
-from tests.support.previous_build import OUTDATED, extract_previous
+from tests.support.previous_build import TOO_OLD_COMMIT, extract_previous
 
 pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.nightly, pytest.mark.timeout(1200)]
 
@@ -19,7 +19,7 @@ MACHINES = (("dc1", "s1", BOTH), ("dc1", "s2", "server"), ("dc2", "t1", BOTH), (
 ENTRY = 'Kind = "shared-keys"\nName = "prices"\nPrefix = "prices/"\nDatacenters = ["*"]'
 SHARE = f"echo '{ENTRY}' | proconsul config write -"
 REPLACE = "proconsul federation invite -replace u1 shop"
-STEP = r"agents of {} to proconsul 0\.3\.0 first"
+STEP = r"agents of {} to proconsul 0\.4\.0 first"
 SCRAPE = f"{GET}/internal/federation/metrics"
 
 
@@ -47,7 +47,7 @@ def _expect_reports(hub: Node, **sites: int) -> None:
 def test_outdated_sites_are_named_and_upgrade_through_the_previous_release(tmp_path: Path) -> None:
     peers.namespaces()
     (tmp_path / "outdated").mkdir()
-    build = extract_previous(tmp_path / "outdated", commit=OUTDATED)
+    build = extract_previous(tmp_path / "outdated", commit=TOO_OLD_COMMIT)
     previous = extract_previous(tmp_path)
     with some_machines(tmp_path, range(1, 5)) as shells:
         nodes = [Node(shell, *row) for shell, row in zip(shells, MACHINES, strict=True)]
@@ -62,7 +62,6 @@ def test_outdated_sites_are_named_and_upgrade_through_the_previous_release(tmp_p
         s1.run("rm own/config/first-start.hcl")
         u1.until("proconsul services add -dir own till -port 8080")
         s1.until("proconsul kv put prices/apple 3")
-        s1.until("! BUILD= proconsul federation status shop", r"upgrade it to 0\.3\.0 first")
 
         for node in (s2, s1):
             _upgrade(node, previous)
@@ -71,8 +70,8 @@ def test_outdated_sites_are_named_and_upgrade_through_the_previous_release(tmp_p
         for site in ("dc2", "shop"):
             for command in ("status -dir own", "federation status", f"federation status {site}"):
                 s1.until(f"proconsul {command} | tr -s '\\n ' ' '; true", STEP.format(site))
-        _expect_reports(s1, dc1=1, dc2=0, shop=0)
-        s1.until(f"! {SHARE}", r"upgrade the server t1 to 0\.3\.0 first")
+            s1.until(SCRAPE, f'release-outdated[^}}]*"{site}"|"{site}"[^}}]*release-outdated')
+        _expect_reports(s1, dc1=1, dc2=1, shop=1)
         s1.until("proconsul machines revoke dc1/s2; true")
         for node in (t1, u1):  # An outdated site still learns of each revocation.
             node.until("proconsul machines list -stale", "s2[^\n]*revoked")
@@ -84,7 +83,7 @@ def test_outdated_sites_are_named_and_upgrade_through_the_previous_release(tmp_p
             node.until("proconsul kv get prices/apple", "3")
         s1.until(REPLACE, "services add till -port 8080")
         _expect_reports(s1, dc2=1, shop=1)
-        assert "release-outdated" not in s1.run(f"{SCRAPE}; proconsul federation status; true")
+        s1.until(f"! ({SCRAPE}; proconsul federation status) | grep release-outdated")
         for node in (t1, u1):
             _upgrade(node)
 

@@ -51,5 +51,5 @@ def test_forged_gossip_gets_no_vote_no_veto_and_no_datacenter(tmp_path: Path) ->
         assert s1.run(f"{GET}/operator/raft/configuration") == before
         assert json.loads(s1.run(f"{GET}/catalog/datacenters")) == ["dc1", "dc2"]
         c1.until(CALL, "hello from dc2")
-        s1.run("proconsul tls cert revoke -node c1")
+        s1.run("proconsul machines revoke c1")
         s1.run("proconsul federation remove dc2")

@@ -1,4 +1,4 @@
-"""A shop of the oldest reachable release is off for four years, while the hub renews its roots (ADR 76, 93).
+"""A shop of the previous release is off for four years, while the hub renews its roots (ADR 93).
 
 Nobody rotates anything, and at the shop the test only switches the power.
 """
@@ -12,13 +12,10 @@ from pathlib import Path
 
 import pytest
 
+from proconsul.compat.releases import BASELINE_VERSION
 from tests.e2e.nat_sites import TILL, NatSite, nat_sites
 from tests.e2e.setup_federation import GET, WITH_BUILD, Node
-from tests.support.previous_build import (
-    OLDEST_REACHABLE,
-    OLDEST_REACHABLE_VERSION,
-    extract_previous,
-)
+from tests.support.previous_build import extract_previous
 from tests.support.shifted_clock import ShiftedClock
 
 pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.timeout(1200), pytest.mark.nightly]
@@ -55,7 +52,7 @@ def _roots(hub: Node) -> set[str]:
 def test_an_old_shop_is_reached_after_four_years_and_the_renewal_of_both_roots(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    oldest = extract_previous(tmp_path, commit=OLDEST_REACHABLE)
+    oldest = extract_previous(tmp_path)
     clock = ShiftedClock(tmp_path)
     for name, value in clock.environment.items():
         monkeypatch.setenv(name, value)
@@ -72,7 +69,8 @@ def test_an_old_shop_is_reached_after_four_years_and_the_renewal_of_both_roots(
             clock.advance(STEP_YEARS * YEAR_S)
             time.sleep(3)  # Each phase of the rotation needs a step, and the leader's time to act.
         hub.until(
-            "proconsul tls ca status -json | tr -d ' \\n'", '"Phase":"stable".*"IsRenewal":true'
+            "proconsul tls ca status -format json | tr -d ' \\n'",
+            '"Phase":"stable".*"IsRenewal":true',
         )
         assert _roots(hub).isdisjoint(first_roots)
         hub.stop()  # No process may still hold an old certificate.
@@ -84,4 +82,4 @@ def test_an_old_shop_is_reached_after_four_years_and_the_renewal_of_both_roots(
         _start_sidecar(shop)
         hub.until(CALL)
         print(f"[measured] reached {time.monotonic() - switched_on_at:.0f} s after power-on")
-        assert f"proconsul={OLDEST_REACHABLE_VERSION}" in shop.run("proconsul members -detailed")
+        assert f"proconsul={BASELINE_VERSION}" in shop.run("proconsul members -detailed")

@@ -1,4 +1,4 @@
-"""Shops of the oldest reachable release stay in reach of a hub of this build, which then upgrades them.
+"""Shops of the previous release stay in reach of a hub of this build, which then upgrades them.
 
 The world is that of tutorials/shops.md, and the boxes have the real packages of that release. The test
 types only at the hub.
@@ -13,21 +13,18 @@ from pathlib import Path
 
 import pytest
 
+from proconsul.compat.releases import BASELINE_VERSION
 from tests.e2e.bare_machines import NEW, SLOW_S, add_layer, deb_options, packages, run, steps_of
 from tests.e2e.test_shops_tutorial import Retailer
 from tests.e2e.typed_machines import Machine, until_seen
-from tests.support.previous_build import (
-    OLDEST_REACHABLE,
-    OLDEST_REACHABLE_VERSION,
-    extract_previous,
-)
+from tests.support.previous_build import extract_previous
 
 __all__ = ["packages"]
 
 pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.nightly, pytest.mark.timeout(2400)]
 
 SHOPS = ("shop1", "shop2")
-OLDEST = OLDEST_REACHABLE_VERSION
+OLDEST = BASELINE_VERSION
 UPGRADE = steps_of("how-to/upgrading.md")["upgrade_shops"]
 UNITS = "proconsul proconsul-gateway proconsul-sidecar@ssh"
 DROP_IN = "/run/systemd/system/proconsul.service.d/fault.conf"
@@ -44,7 +41,7 @@ def retailer(tmp_path: Path, packages: Path) -> Iterator[Retailer]:
 def _install_oldest(directory: Path) -> Path:
     """Builds the packages with that release's own script, and returns a layer that has them installed."""
     directory.mkdir()
-    source = extract_previous(directory, ".", OLDEST_REACHABLE)
+    source = extract_previous(directory, ".")
     dist = directory / "packages"
     run(sys.executable, source / "packaging/build.py", dist, *deb_options().split())
     script = "apt-get install -y /mnt/proconsul_*.deb /mnt/proconsul-envoy_*.deb"

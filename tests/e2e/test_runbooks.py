@@ -270,7 +270,7 @@ def test_a_refused_renewal_and_an_expired_root_of_the_mesh(machines: list[Machin
     server, client, *_ = machines
     _set_up(server)
     _enrol(server, steps, client)
-    server.types("proconsul tls cert revoke -node s2")
+    server.types("proconsul machines revoke s2")
     client.types("systemctl restart proconsul", SLOW_S)
     until_seen(client, LOG, "enrol the machine again")
     client.types(steps["stop"], SLOW_S)

@@ -1,4 +1,4 @@
-"""Outbound-only branches of release 0.3.0 upgrade under calls, in any order (ADR 79)."""
+"""Outbound-only branches of the previous release upgrade under calls, in any order (ADR 79)."""
 
 from __future__ import annotations
 
@@ -60,7 +60,6 @@ def _upgrade_agent(node: Node, hub: Node, online: list[str]) -> None:
     node.run("BUILD=")
     node.start("agent")
     node.wait_until_ready()
-    node.until("! ss -Htln sport 8309 | grep . && ! ss -Hxl | grep proconsul-tunnel-exit")
     time.sleep(5)
     assert _failures(hub, online) == before
     assert hub.run(ENDED_SESSIONS) == sessions
@@ -113,28 +112,3 @@ def test_sites_upgrade_before_the_hub_after_it_and_after_an_absence(
         for step in steps:
             step(away, hub, [*PORTS])
         hub.until("proconsul federation status")
-
-
-def test_a_relay_that_has_recorded_the_addresses_of_its_sites_can_be_downgraded(
-    tmp_path: Path,
-) -> None:
-    """Release 0.3.0 applies the record from the log, keeps it, and restores a snapshot with it."""
-    has_record = "proconsul snapshot save hub.snap && tar xzOf hub.snap | grep -ac known-addresses"
-
-    def restart(build: object) -> None:
-        hub.stop("agent", signal="TERM")
-        hub.run(f"BUILD={build}")
-        hub.start("agent")
-        hub.until(WRITE + "shop")
-        hub.until("proconsul federation status")
-
-    with nat_sites(tmp_path, "shop", build=extract_previous(tmp_path)) as (hub, (shop,)):
-        shop.join(hub, "-branch -outbound-only")
-        previous = hub.run("echo $BUILD").strip()
-        restart("")
-        hub.until(has_record)
-        restart(previous)
-        hub.run(has_record)
-        hub.run("proconsul snapshot restore hub.snap")
-        hub.until(WRITE + "shop")
-        restart("")

@@ -238,7 +238,7 @@ def test_a_branch_follows_a_hub_of_either_release_with_either_release(tmp_path: 
         check_changes("both-upgraded")
         run_build(branch, previous)
         check_changes("older-branch")
-        wait_for_report("Unknown: dc2", 2)
+        wait_for_report("Arrived in 2 of 2", 45)
         run_build(branch, "")
         wait_for_report("Arrived", 45)
         run_build(hub, previous)

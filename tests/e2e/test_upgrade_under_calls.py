@@ -1,4 +1,4 @@
-"""With one gateway in each datacenter, an upgrade from 0.3.0 loses calls only when an Envoy restarts."""
+"""With one gateway in each datacenter, an upgrade loses calls only when an Envoy restarts."""
 
 from __future__ import annotations
 

@@ -57,7 +57,7 @@ def _start_sidecar(node: Node) -> None:
 
 def _authorities(node: Node) -> dict[str, float]:
     """Returns the ends of the roots and the intermediate in use, by their names in the status."""
-    output = node.until("proconsul federation status -json | tr -d ' \\n'")
+    output = node.until("proconsul federation status -format json | tr -d ' \\n'")
     rows = re.findall(
         r'"Use":"(meshrootCA|meshsigningCA|agentCA)".*?"ValidUntil":"([^"]+)"', output
     )
@@ -94,7 +94,9 @@ def _rotate_under_calls(clock: ShiftedClock, hub: Node, sites: list[NatSite]) ->
             )
             caller.run(f"rm -f stop; ({loop}) >> calls 2>&1 & disown")
     clock.advance(3.1 * HOUR_S)
-    hub.until("proconsul tls ca status -json | tr -d ' \\n'", '"Phase":"stable".*"IsRenewal":true')
+    hub.until(
+        "proconsul tls ca status -format json | tr -d ' \\n'", '"Phase":"stable".*"IsRenewal":true'
+    )
     time.sleep(60)  # Agents renew their leaves within 30 s.
     for node, roots in zip(nodes, before, strict=True):
         outcomes = node.run("touch stop; sleep 1; cat calls; rm calls").split()

@@ -10,7 +10,7 @@ import pytest
 
 from tests.interop.agent_support import OURS, AgentProcess, Agents, ready, until
 from tests.interop.intention_histories import ENTRIES, IXN
-from tests.interop.test_mixed_builds import build_in, let_lead, quorum, restart, wait_for_refusal
+from tests.interop.test_mixed_builds import build_in, let_lead, quorum, restart
 from tests.support.previous_build import OUTDATED, extract_previous
 
 pytestmark = [pytest.mark.peer, pytest.mark.nightly]
@@ -37,8 +37,6 @@ def test_an_upgrade_keeps_access_and_the_next_write_replaces_it(tmp_path: Path) 
         old.put("/v1/config", ENTRY)
         snapshot = old.request("GET", "/v1/snapshot")[2]
         all_allow("old", "new")
-        wait_for_refusal(new, "/v1/config", ENTRY, "upgrade the server s3 to 0.4.0 first")
-        assert b"upgrade the server s3" in new.request("DELETE", f"{ENTRIES}/db")[2]
         ready(restart(old, OURS, signal.SIGKILL))
         all_allow("old", "new")
         assert {row["Name"] for row in old.get(f"{ENTRIES}/db?stale")["Sources"]} == {

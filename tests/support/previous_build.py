@@ -13,11 +13,10 @@ from proconsul.compat.releases import proconsul_release
 
 PREVIOUS = "fc58f76ca"
 """Release 0.4.0."""
-OLDEST_REACHABLE = "78fef59ed"
-"""The oldest release that a hub reaches by SSH. It stays for four years, whatever `PREVIOUS` is (ADR 76)."""
-OLDEST_REACHABLE_VERSION = "0.3.0"
 OUTDATED = "ebf0695aa"
-"""Release 0.2.0, whose data stay readable, and whose agents get a finding."""
+"""Release 0.2.0, whose data stay readable."""
+TOO_OLD_COMMIT = "78fef59ed"
+"""Release 0.3.0, whose sites get a finding."""
 TOO_OLD = proconsul_release(Capability(0x38E8FC7BFFFFFF))
 """What release 0.3.0 announces."""
 

@@ -430,9 +430,9 @@ class ClientCore:
         request = DCSpecificRequest(datacenter=self.config.identity.datacenter, token=token)
         try:
             report = await self.call(methods.FEDERATION_STATUS, request)
-        except errors.UnknownMethodError:  # Remove in 0.5.0.
+        except errors.UnknownMethodError:
             raise DefinitionError(
-                "this client's server runs Consul or 0.3.0: run this on a server, or upgrade the servers"
+                "this client's server runs Consul: run this on a server of proconsul"
             ) from None
         await load("proconsul.federation.status.status_report")
         from proconsul.federation.status.status_report import FederationStatus

@@ -123,7 +123,7 @@ def conclude_repeatable(
         out(text)
     deadline = began + parsed.given.get("wait", DEFAULT_WAIT_S)
     latest = document
-    while _is_awaited(parsed, report := _report_in(latest)) and time.monotonic() < deadline:
+    while _is_awaited(parsed, report := latest["Arrival"]) and time.monotonic() < deadline:
         time.sleep(min(POLL_S, max(deadline - time.monotonic(), 0)))
         with suppress(ApiError):  # The first write has succeeded.
             latest = repeat()
@@ -134,14 +134,6 @@ def conclude_repeatable(
     line = describe(report)
     out_result(parsed, document, line and f"\n{line}")
     return _exit_status(parsed, report)
-
-
-def _report_in(document: dict[str, Any]) -> Report:
-    """Returns the response's `Arrival`. That of 0.3.0 has none, but lists names. Remove in 0.5.0."""
-    if report := document.get("Arrival"):
-        return dict(report)
-    names = [*document["Unconfirmed"], *document.get("Offline", ())]
-    return {"Pending": [{"Datacenter": name} for name in names]}
 
 
 def _exit_status(parsed: Parsed, report: Report) -> int:
@@ -229,10 +221,10 @@ def _request_report(client: Client, kind: str, wait_s: float, *, awaits_all: boo
 
 
 def _without_report(client: Client, error: ApiError, *, is_strict: bool) -> Report:
-    """An older agent or server cannot report, which matters only if there are other datacenters."""
+    """Consul cannot report, which matters only if there are other datacenters."""
     if error.status not in (HTTPStatus.NOT_FOUND, HTTPStatus.NOT_IMPLEMENTED):
         return {"Error": error.body.strip() or str(error)}
     with suppress(CommandError):
         if not is_strict and len(client.catalog.datacenters()) == 1:
             return {"Sites": 1, "Pending": []}
-    return {"Error": "the agent or a server runs Consul or an older release."}
+    return {"Error": "the agent or a server runs Consul."}

@@ -80,18 +80,11 @@ class Command(NamedTuple):
     failed: int = 1
     """The exit status after an error."""
 
-    @property
-    def listed_flags(self) -> list[Flag]:
-        """The flags without their old spellings."""
-        return [flag for flag in self.flags if flag.is_listed]
-
     def execute(self, args: Sequence[str]) -> int:
         """Parses the arguments, and returns the exit status. Raises `FlagError`, `CommandError`."""
         if JSON_FLAG not in self.flags:
             return self.run(parse(self.flags, args)) or 0
-        parsed = parse([*self.flags, _OLD_JSON_FLAG], args, anywhere=True)
-        if parsed.given.pop(_OLD_JSON_FLAG.name, False):
-            parsed.given["format"] = "json"
+        parsed = parse(self.flags, args, anywhere=True)
         if parsed["format"] not in {"pretty", "json"}:
             raise UsageError(f'Unknown format "{parsed["format"]}": use pretty or json')
         previous = _gives_json.set(wants_json(parsed))
@@ -104,7 +97,7 @@ class Command(NamedTuple):
         """Returns the text that -h prints."""
         has_api = any(f in API_FLAGS for f in self.flags)
         api = [f for f in self.flags if has_api and f.name in _HTTP_NAMES]
-        own = [f for f in self.listed_flags if f not in api]
+        own = [f for f in self.flags if f not in api]
         parts = [self.usage_lines(name), self.description.strip("\n")]
         for title, flags in (("HTTP API Options", api), ("Command Options", own)):
             if flags:
@@ -275,7 +268,6 @@ JSON_FLAG = string_flag(
     "pretty",
 )
 """For all commands that Consul lacks. They call `out_result`, and their flags may follow their arguments."""
-_OLD_JSON_FLAG = bool_flag("json", "Like -format json.")._replace(is_listed=False)
 
 
 def wants_json(parsed: Parsed) -> bool:

@@ -244,12 +244,6 @@ COMMANDS: dict[str, tuple[str, str]] = {
 }
 """For each command, its module and attribute, and a description in one line."""
 
-OLD_COMMANDS: dict[str, tuple[str, str]] = {
-    "federation matrix": (".federation.matrix:old_matrix", "federation status -matrix"),
-    "federation test": (".mesh.why:old_path_test", "mesh why"),
-    "tls cert revoke": (".enrolment.machines:revoke_certificate", "machines revoke"),
-}
-"""Commands that work but are not listed, with their module and attribute, and their new spelling."""
 
 _HELP = frozenset({"-h", "-help", "--help"})
 _VERSION = frozenset({"-v", "-version", "--version"})
@@ -288,7 +282,7 @@ def _dispatch(args: list[str]) -> int:
         return status
     for words in (3, 2, 1):
         name = " ".join(args[:words])
-        if len(args) >= words and (name in COMMANDS or name in OLD_COMMANDS):
+        if len(args) >= words and name in COMMANDS:
             return _run(name, args[words:])
         if len(args) >= words and name in GROUPS:
             asked = any(a in _HELP for a in args[words:])
@@ -301,8 +295,8 @@ def _dispatch(args: list[str]) -> int:
 
 
 def load_command(name: str) -> Command:
-    """Imports the command that has this key in `COMMANDS` or `OLD_COMMANDS`."""
-    module_name, _, attribute = (COMMANDS | OLD_COMMANDS)[name][0].partition(":")
+    """Imports the command that has this key in `COMMANDS`."""
+    module_name, _, attribute = COMMANDS[name][0].partition(":")
     target = getattr(import_module(module_name, "proconsul.cli"), attribute)
     command: Command = target if isinstance(target, Command) else target()
     return command
@@ -311,8 +305,6 @@ def load_command(name: str) -> Command:
 def _run(name: str, args: list[str]) -> int:
     command = load_command(name)
     if any(a in _HELP for a in _before_terminator(args)):
-        if name in OLD_COMMANDS:
-            out(f"This is the old spelling of `proconsul {OLD_COMMANDS[name][1]}`.\n")
         out(command.help(name))
         return 0
     try:
@@ -334,7 +326,7 @@ def _completions(line: str) -> list[str]:
         if len(typed) < len(words) and words[: len(typed)] == typed:
             candidates.add(words[len(typed)])
         elif prefix.startswith("-") and typed[: len(words)] == words:
-            candidates.update(f"-{flag.name}" for flag in load_command(name).listed_flags)
+            candidates.update(f"-{flag.name}" for flag in load_command(name).flags)
     return sorted(word for word in candidates if word.startswith(prefix))
 
 

@@ -20,7 +20,6 @@ from proconsul.cluster.server_meta import SERVERS_MAX, ServerMeta
 from proconsul.compat.capabilities import Capability
 from proconsul.compat.servers import ServerSet
 from proconsul.domain.errors import DomainError
-from proconsul.domain.mesh.config_entries.messages import ConfigEntryRequest
 from proconsul.domain.requirements import requirements
 from proconsul.rpc.client.liveness import QUIET_S
 from proconsul.rpc.client.pings import PingTable
@@ -208,12 +207,7 @@ class Router:
         """Raises `DomainError` if a server there would drop a part of a write that it forwards or commits.
 
         If the next hop `via` announces all that the write needs, it makes the remaining checks itself.
-        An outdated server gets no config entry, because it may confirm one and keep what that replaces.
         """
-        if isinstance(request, ConfigEntryRequest):
-            receivers = ServerSet(datacenter, [via.replica]) if via else self.server_set(datacenter)
-            if problem := receivers.outdated("may apply a config entry only in part"):
-                raise DomainError(problem.reason)
         if not (found := requirements(request)):
             return
         if via and via.announced and all(via.has(needs) for _, needs in found):

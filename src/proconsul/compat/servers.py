@@ -8,7 +8,7 @@ from operator import and_
 from typing import NamedTuple
 
 from proconsul.compat.capabilities import Capability
-from proconsul.compat.releases import BASELINE, BASELINE_VERSION, Release
+from proconsul.compat.releases import BASELINE_VERSION, Release
 from proconsul.util.refusal import Refusal
 
 
@@ -76,11 +76,6 @@ class ServerSet(NamedTuple):
             f"{self.datacenter} {'may have' if server.is_assumed else 'has'} a server of "
             f"{server.release.label}, which {consequence}: {server.remedy}"
         )
-
-    def outdated(self, consequence: str) -> Refusal | None:
-        """Returns the error if a server runs a release of ours that is no longer supported, or None."""
-        servers = [server for server in self.replicas if server.release.is_outdated]
-        return ServerSet(self.datacenter, servers).refusal(BASELINE.capabilities, consequence)
 
     def unstorable(self, requirements: Iterable[Requirement]) -> Refusal | None:
         """Returns the error for the first requirement that a server does not meet, or None."""

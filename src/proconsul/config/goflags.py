@@ -54,8 +54,6 @@ class Flag(NamedTuple):
     value_name: str = "value"
     dest: str = ""
     """The name for the value, if it differs from the flag's."""
-    is_listed: bool = True
-    """False for an old spelling, which works but appears in no help."""
 
     @property
     def is_bool(self) -> bool:
@@ -128,8 +126,8 @@ def parse(flags: Sequence[Flag], argv: Sequence[str], *, anywhere: bool = False)
         name, equals, text = name.partition("=")
         flag = by_name.get(name)
         if flag is None:
-            listed = [flag.name for flag in flags if flag.is_listed]
-            raise FlagError(f"flag provided but not defined: -{name}{_suggestion(name, listed)}")
+            known = [flag.name for flag in flags]
+            raise FlagError(f"flag provided but not defined: -{name}{_suggestion(name, known)}")
         if not equals:
             if flag.is_bool:
                 text = "true"

@@ -22,7 +22,6 @@ from proconsul.settings.http import UiMetrics
 from proconsul.settings.network import ListenAddress
 from proconsul.telemetry.log_outputs import FACILITIES
 from proconsul.util.address import host_port
-from proconsul.util.defaults import REMOVED_TUNNEL_KEY, REMOVED_TUNNEL_WARNING
 
 _DATACENTER = re.compile(r"[a-z0-9_-]+")
 _BAD_NODE_NAME = re.compile(r"[^A-Za-z0-9-]")
@@ -362,7 +361,4 @@ def validate(
             "client_addr is empty, client services (DNS, HTTP, HTTPS, GRPC) will not be listening for"
             " connections"
         )
-    # Remove in 0.5.0. The key can be at any depth of a service or an entry.
-    if REMOVED_TUNNEL_KEY in repr((config.service_definitions, config.config_entries)).lower():
-        rules.warn(REMOVED_TUNNEL_WARNING)
     check_providers(config, merged)

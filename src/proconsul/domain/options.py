@@ -136,7 +136,7 @@ class ServiceSpecificRequest(QueryOptions, frozen=True, gc=False):
     peer_name: str | UnsetType = UNSET
     health_filter_type: int | UnsetType = UNSET
     """1 leaves out critical instances, and 2 also those with a warning. Since 1.19, Consul's agents rely on
-    this for DNS and `?passing`. Ours filter for themselves, because older servers ignore it."""
+    this for DNS and `?passing`. Ours filter for themselves, because Consul's servers ignore it."""
 
     def wanted_tags(self) -> list[str]:
         """Returns the tags that an instance must have. Old clients send a single tag."""

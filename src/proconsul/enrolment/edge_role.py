@@ -17,8 +17,8 @@ def check_edge(context: ServerContext, datacenter: str, *, is_branch: bool) -> R
             f" up in a full member, and run `proconsul services publish -datacenter {datacenter}` there"
         )
     # A server of Consul would not confine the token to its machine.
-    older = context.replicas.refusal_anywhere(Capability.EDGE, "does not know the role edge")
-    return older or check_edge_name(context.membership.refresh())
+    refusal = context.replicas.refusal_anywhere(Capability.EDGE, "does not know the role edge")
+    return refusal or check_edge_name(context.membership.refresh())
 
 
 def check_edge_name(record: Membership) -> Refusal | None:

@@ -83,11 +83,6 @@ async def change(context: ServerContext, request: GrantRequest, call: Call) -> l
             is_active=not request.withdraw,
             cuts=not request.keep_connections,
         )
-    consequence = "accepts the certificates of withdrawn names"
-    if request.withdraw and (
-        older := context.replicas.refusal_anywhere(Capability.WITHDRAWALS, consequence)
-    ):
-        log.warning("%s", older.reason)
     await tokens.reconcile(context)
     if issuer.is_other_branch(context, request.target):
         await _repeat_in_branch(context, request)

@@ -16,7 +16,7 @@ from proconsul.util.address import is_ip, is_resolvable
 from proconsul.util.defaults import ADMIN_PORT_KEY
 
 USUAL_PORTS = frozenset(range(19000, 20000))
-"""These cover Envoys that report no port, such as those that Consul or an earlier release has started."""
+"""These cover Envoys that report no port, such as those that Consul has started."""
 HARMLESS_PATHS = ("/ready", "/stats/prometheus")
 REFUSAL = f"it is Envoy's admin interface, of which only {' and '.join(HARMLESS_PATHS)} may be used"
 

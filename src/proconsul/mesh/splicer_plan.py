@@ -6,7 +6,6 @@ The agent may be of a later release than the splicer. So fields are only ever ad
 from __future__ import annotations
 
 import json
-from collections.abc import Mapping
 from typing import NamedTuple
 
 PLAN_SOCKET = "plan"
@@ -50,10 +49,9 @@ class SplicerPlan(NamedTuple):
     sites: tuple[SiteGateway, ...] = ()
     relays: tuple[RelayGateway, ...] = ()
 
-    def encode(self, suffixes: Mapping[SiteGateway | RelayGateway, tuple[str | int, ...]]) -> bytes:
-        """Returns one line of JSON. `suffixes` has further fields for splicers of another release."""
-        tables = [[(*row, *suffixes.get(row, ())) for row in rows] for rows in self]
-        return json.dumps(tables).encode() + b"\n"
+    def encode(self) -> bytes:
+        """Returns one line of JSON."""
+        return json.dumps(self).encode() + b"\n"
 
     @classmethod
     def decode(cls, line: bytes) -> SplicerPlan:

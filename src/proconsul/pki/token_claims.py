@@ -40,6 +40,6 @@ def verify_claim(claim: TokenClaim) -> AgentCertificate:
 
 def _signed_bytes(claim: TokenClaim) -> bytes:
     held = [(token.kind, token.secret, token.is_own) for token in claim.held]
-    # An older server drops the options, and so rejects the signature instead of ignoring them.
+    # The options are signed, so a server that drops one of them rejects the claim.
     options = [claim.service] if claim.service and claim.service.has_options else []
     return json.encode(("proconsul token claim 1", held, claim.retired, *options))

@@ -1,8 +1,8 @@
 """Saves the derived data that depend on the order of commands, so that a restore is exact (ADR 55).
 
 Consul derives them anew in each restore. Later commands read them, so its replicas can drift apart. Our
-snapshots have them in additional records of the type `CHUNKING_STATE`. Consul and older releases read these
-as empty, and the real record follows.
+snapshots have them in additional records of the type `CHUNKING_STATE`. Consul reads these as empty, and the
+real record follows.
 """
 
 from __future__ import annotations

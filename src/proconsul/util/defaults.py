@@ -40,12 +40,6 @@ AGENT_CERT_FILE = "tls/agent.pem"
 
 SPLICER_KEY = "splicer"
 """This key in the metadata of an Envoy's node has the directory of its splicer (ADR 79)."""
-REMOVED_TUNNEL_KEY = "refuse_legacy_tunnels"
-"""A key that release 0.3.0 knew in the config of a proxy. Remove in 0.5.0."""
-REMOVED_TUNNEL_WARNING = (
-    f"{REMOVED_TUNNEL_KEY} has no effect, because legacy tunnels no longer exist:"
-    " remove it once the mesh gateways have been restarted"
-)
 ADMIN_PORT_KEY = "x-proconsul-admin-port"
 """The gRPC header in which an Envoy reports the port of its admin interface."""
 DNS_LOOKUP_KINDS = frozenset({"service", "connect", "ingress", "node", "query", "addr", "virtual"})

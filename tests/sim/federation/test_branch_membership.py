@@ -198,7 +198,7 @@ def test_confine_names_obstacles_and_secrets_and_is_audited(federation: Federati
 
     announce(older)
     for command in ("confine dc2", "invite shop7 -branch"):
-        assert "an older proconsul runs on t1.dc2" in _refusal(s1, f"federation {command}")
+        assert "Consul runs on t1.dc2" in _refusal(s1, f"federation {command}")
     announce(current)
     assert "Nothing was changed" in s1.run("federation confine dc2 -dry-run")
     assert not _record(s1).roles.confined
@@ -217,7 +217,7 @@ def test_confine_names_obstacles_and_secrets_and_is_audited(federation: Federati
     announce(older)
     status = s1.status()
     assert not status
-    assert "an older proconsul runs on t1.dc2" in status.output
+    assert "Consul runs on t1.dc2" in status.output
     t1.stop("agent")
     events = [json.loads(line)["payload"] for line in file.read_text().splitlines()]
     changes = [(row["request"], row["object"]) for row in events if "Membership" in row["type"]]

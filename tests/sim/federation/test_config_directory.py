@@ -6,12 +6,9 @@ import json
 import re
 from pathlib import Path
 from typing import Any
-from unittest import mock
 
 import pytest
 
-from proconsul.cluster.server_meta import ServerMeta
-from proconsul.compat.capabilities import Capability
 from tests.sim.federation.layouts import (
     client_in_secondary,
     hub_and_branch,
@@ -130,22 +127,6 @@ def test_prune_and_conflicts_outlast_a_promotion(federation: Federation, is_appl
     s1.run(f"intention delete vendor {'web' if is_applied else 'cache'}")
     assert "was deleted since" in s1.try_run(f"config apply {folder}").output
     federation.until(lambda: _records(s1) == _records(federation["t1"]), 5)
-
-
-@starts_from(two_datacenters)
-def test_only_the_servers_of_the_primary_need_the_transaction(federation: Federation) -> None:
-    folder = federation.directory / "policy"
-    _add(folder, protocol("web"))
-    has = ServerMeta.has
-
-    def has_unless_secondary(server: ServerMeta, needed: Capability) -> bool:
-        is_older = server.datacenter == "dc2" and Capability.CONFIG_TRANSACTIONS in needed
-        return has(server, needed) and not is_older
-
-    with mock.patch.object(ServerMeta, "has", has_unless_secondary):
-        federation["s1"].run(f"config apply {folder}")
-        refusal = federation["s1"].try_run("federation promote dc2").output
-    assert "would lose what `config apply` has recorded: first upgrade t1" in refusal
 
 
 @starts_from(hub_and_branch)

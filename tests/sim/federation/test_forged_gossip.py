@@ -150,7 +150,7 @@ def test_forged_versions_block_no_write_revocation_or_promotion(federation: Fede
     federation.sleep(5.01)
     assert "old" in in_gossip(s1)
     assert s1.put("/v1/config", NEWER)
-    s1.run("tls cert revoke -node c1")
+    s1.run("machines revoke c1")
     assert "gossip reports HashiCorp Consul on old.dc2, x_Run__rm_.dc2," in federation.promote(
         "dc2"
     )

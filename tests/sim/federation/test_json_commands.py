@@ -11,7 +11,6 @@ from unittest import mock
 
 import pytest
 
-from proconsul.cli.main import OLD_COMMANDS
 from tests.sim.federation.layouts import (
     client_in_secondary,
     only_primary,
@@ -45,7 +44,7 @@ def document(machine: Machine, command: str, *, as_root: bool = False) -> Any:
 def test_every_command_of_our_own_is_run_for_its_document() -> None:
     lines = re.findall(r'document\(\s*\w+, f?"([^"]+)"', Path(__file__).read_text(encoding="utf-8"))
     tested = {name for name in OWN for line in lines if f"{line} ".startswith(f"{name} ")}
-    assert {*OWN} - tested == {*ELSEWHERE, *OLD_COMMANDS}
+    assert {*OWN} - tested == {*ELSEWHERE}
     for path in ELSEWHERE.values():
         assert "-format=json" in (TESTS / path).read_text(encoding="utf-8")
 

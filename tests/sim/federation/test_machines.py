@@ -121,7 +121,7 @@ def test_a_machine_that_its_datacenter_needs_is_revoked_only_by_force(
     assert "lose its quorum" in s1.try_run("machines revoke s2").output
     assert "revoked" not in s1.run("machines list")
     s1.run("machines revoke s3")
-    s1.run("tls cert revoke -force -node gw1")
+    s1.run("machines revoke -force gw1")
     federation.until(lambda: nodes(s1) == {"s1", "s2"}, 3)
 
 

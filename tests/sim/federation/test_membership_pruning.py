@@ -30,7 +30,7 @@ def _revoke(federation: Federation, server: Machine, name: str) -> Thief:
     victim = federation.machines.pop(name)
     thief = Thief(victim)
     assert thief.valid_tokens(server)
-    assert "Revoked" in server.try_run(f"machines revoke -timeout 1s {name}").output
+    assert "Revoked" in server.try_run(f"machines revoke -wait 1s {name}").output
     return thief
 
 

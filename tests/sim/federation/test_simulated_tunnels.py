@@ -72,6 +72,6 @@ def test_a_gateway_without_a_splicer_is_named_with_its_remedy(federation: Federa
             text = observer.status().output
             cause = "tunnels-unsupported" if observer is machine else "no-tunnel"
             assert f"({cause}): the gateway of {machine.datacenter} on {machine.name} " in text
-            assert "by `proconsul connect envoy` of release 0.3.0 or later" in text
+            assert "by `proconsul connect envoy`" in text
         machine.restart("gateway")
         federation.until(lambda: primary.status().status == 0)

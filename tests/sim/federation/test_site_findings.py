@@ -179,7 +179,7 @@ def test_a_shop_that_still_calls_is_not_taken_to_be_switched_off(federation: Fed
 @starts_from(two_shops)
 def test_a_site_without_a_report_never_looks_healthy(federation: Federation, fault: str) -> None:
     async def refuse(method: str, body: bytes) -> bytes:  # noqa: ASYNC124 - the hook is awaited
-        if method in (methods.STATUS_FINDINGS.name, methods.INTERNAL_LINKS.name):
+        if method in (methods.STATUS_FINDINGS.name, methods.CONNECT_CA_LEAF_HOLDERS.name):
             raise UnknownMethodError(f"method {method}")
         return body
 

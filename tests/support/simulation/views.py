@@ -138,6 +138,6 @@ def unknown_commands(text: str) -> list[str]:
         names = (" ".join(words[:count]) for count in (3, 2, 1))
         name = next((name for name in names if name in COMMANDS), None)
         flags = {word[1:].partition("=")[0] for word in words if re.match(r"-\w", word)}
-        return name is not None and flags <= {flag.name for flag in load_command(name).listed_flags}
+        return name is not None and flags <= {flag.name for flag in load_command(name).flags}
 
     return [line for line in re.findall(r"`proconsul ([^`]+)`", text) if not exists(line.split())]

@@ -30,11 +30,11 @@ def _wait_for(*responses: object) -> int:
 
 
 @pytest.mark.parametrize("status", [404, 501])
-def test_an_older_agent_or_server_fails_the_wait(
+def test_an_agent_or_server_of_consul_fails_the_wait(
     status: int, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert _wait_for(ApiError("", status)) == 2
-    assert "runs Consul or an older release" in capsys.readouterr().err
+    assert "runs Consul" in capsys.readouterr().err
 
 
 def test_the_wait_ends_when_only_sites_remain_that_cannot_confirm() -> None:

@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 
 import proconsul
-from proconsul.cli.main import COMMANDS, OLD_COMMANDS
+from proconsul.cli.main import COMMANDS
 
 SOURCE = Path(proconsul.__file__).parent.parent
 OF_SERVERS = "proconsul.raft", "proconsul.state"
@@ -74,7 +74,7 @@ def _loaded_on_demand(module: str, function: str) -> Iterator[str]:
 
 def _chain_to_a_server(command: str) -> list[str]:
     """Returns the shortest chain of imports from the command to `OF_SERVERS`, if there is one."""
-    relative, _, function = (COMMANDS | OLD_COMMANDS)[command][0].partition(":")
+    relative, _, function = COMMANDS[command][0].partition(":")
     start = resolve_name(relative, "proconsul.cli")
     chains = [[start], *([start, module] for module in _loaded_on_demand(start, function))]
     seen = {start}
@@ -87,7 +87,7 @@ def _chain_to_a_server(command: str) -> list[str]:
     return []
 
 
-@pytest.mark.parametrize("command", sorted({*COMMANDS, *OLD_COMMANDS} - DO_MORE_THAN_ASK.keys()))
+@pytest.mark.parametrize("command", sorted(COMMANDS.keys() - DO_MORE_THAN_ASK.keys()))
 def test_a_command_that_only_asks_an_agent_imports_neither_raft_nor_the_state(command: str) -> None:
     chain = _chain_to_a_server(command)
     assert not chain, " -> ".join(chain)

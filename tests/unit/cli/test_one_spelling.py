@@ -1,4 +1,4 @@
-"""Our own commands give JSON in one way, the help lists each by its task, and old spellings are unlisted."""
+"""Our own commands give JSON in one way, and the help lists each by its task."""
 
 from __future__ import annotations
 
@@ -7,21 +7,20 @@ import json
 import re
 import sys
 from collections.abc import Callable, Iterator
-from pathlib import Path
 from types import CodeType
+from urllib.parse import parse_qsl
 
 import pytest
 
 from proconsul.cli.command import JSON_FLAG, command, out, out_result
 from proconsul.cli.groups import GROUPS
-from proconsul.cli.main import COMMANDS, OLD_COMMANDS, load_command, main
+from proconsul.cli.main import COMMANDS, load_command, main
 from proconsul.cli.setup import this_machine  # noqa: F401 - `setup` imports it only when it runs
 from proconsul.cli.tasks import TASKS, task_of
 from proconsul.config.goflags import Parsed, strings_flag
 from tests.unit.cli.cli_support import Agent, fake_agent
 
 Output = pytest.CaptureFixture[str]
-ROOT = Path(__file__).resolve().parents[3]
 CONSULS = re.compile(
     r"acl (auth-method|binding-rule|policy|role|templated-policy|token) .*"
     r"|acl (bootstrap|set-agent-token|translate-rules)|catalog (datacenters|nodes|services)"
@@ -37,13 +36,7 @@ CONSULS = re.compile(
 """The commands that Consul has. They keep its flags and its output."""
 STREAMS = {"connect dial"}
 """Our commands whose standard output carries an application's bytes."""
-OWN = [
-    name for name in COMMANDS | OLD_COMMANDS if not CONSULS.fullmatch(name) and name not in STREAMS
-]
-OLD_SPELLING = re.compile(
-    r"federation[\s\",]+(matrix|test)\b|tls cert revoke|(?<![\w>/-])-json\b|-no-(spoke|outbound|often)"
-    r"|federation[\s\",]+relays[\s\",]+-(spoke|outbound-only|often-offline)"
-)
+OWN = [name for name in COMMANDS if not CONSULS.fullmatch(name) and name not in STREAMS]
 
 
 def _names_in(code: CodeType) -> Iterator[str]:
@@ -93,7 +86,7 @@ def _sample(parsed: Parsed) -> None:
     out_result(parsed, [parsed.args, parsed["tag"]], "done")
 
 
-@pytest.mark.parametrize("option", ["-format json", "-format=json", "--format json", "-json"])
+@pytest.mark.parametrize("option", ["-format json", "-format=json", "--format json"])
 def test_standard_output_has_only_the_document_wherever_the_option_is(
     option: str, capsys: Output
 ) -> None:
@@ -128,40 +121,6 @@ def agent(monkeypatch: pytest.MonkeyPatch) -> Iterator[Agent]:
 
 
 @pytest.mark.parametrize(
-    ("old", "new"),
-    [
-        ("federation matrix -all -json", "federation status -matrix -all -format json"),
-        ("federation test dc1 dc2", "mesh why dc:dc1 dc:dc2"),
-        ("federation test server:s1@dc2 dc1", "mesh why server:s1@dc2 dc:dc1"),
-        ("federation test service:web service:api@dc2", "mesh why web service:api@dc2"),
-        ("federation test service:till@shop7 1234", "mesh why dc:shop7/till dc:1234"),
-        ("federation relays -spoke dc2,DC3", "federation site -spoke dc2 dc3"),
-        ("federation relays -no-spoke dc2", "federation site -spoke=false dc2"),
-        (
-            "federation relays -outbound-only dc2 -no-often-offline dc2",
-            "federation site dc2 -outbound-only -often-offline=false",
-        ),
-        (
-            "federation relays -no-outbound-only dc2 -often-offline dc2",
-            "federation site -outbound-only=false -often-offline dc2",
-        ),
-        ("tls cert revoke -node web7", "machines revoke web7"),
-    ],
-)
-def test_an_old_spelling_sends_the_same_request_as_the_new_one(
-    old: str, new: str, agent: Agent
-) -> None:
-    for path in ("/v1/internal/federation/matrix", "/v1/internal/federation/test"):
-        agent.responses[path] = (403, "denied")
-    agent.responses["/v1/operator/machines/revoke"] = (403, "denied")
-    status = main(old.split())
-    request = agent.requests.pop()
-    agent.requests.clear()
-    assert main(new.split()) == status
-    assert agent.requests == [request]
-
-
-@pytest.mark.parametrize(
     ("flag", "field"),
     [("spoke", "Spokes"), ("outbound-only", "OutboundOnly"), ("often-offline", "OftenOffline")],
 )
@@ -175,35 +134,25 @@ def test_a_flag_of_a_site_changes_only_its_own_property(
         assert "Relays" not in body
 
 
+@pytest.mark.parametrize(
+    ("ends", "query"),
+    [
+        ("dc:dc1 dc:dc2", {"from": "dc1", "to": "dc2"}),
+        ("server:s1@dc2 dc:dc1", {"from": "server:s1@dc2", "to": "dc1"}),
+        ("web service:api@dc2", {"from": "service:web", "to": "service:api@dc2"}),
+        ("dc:shop7/till dc:1234", {"from": "service:till@shop7", "to": "1234"}),
+    ],
+)
+def test_a_place_as_an_end_selects_the_test_of_a_path(
+    ends: str, query: dict[str, str], agent: Agent
+) -> None:
+    agent.responses["/v1/internal/federation/test"] = (403, "denied")
+    main(["mesh", "why", *ends.split()])
+    path, _, sent = agent.requests[0][1].partition("?")
+    assert (path, dict(parse_qsl(sent))) == ("/v1/internal/federation/test", query)
+
+
 def test_an_upstream_with_a_port_is_no_place(agent: Agent) -> None:
     agent.responses["/v1/internal/mesh/why"] = (403, "denied")
     main(["mesh", "why", "web", "server:8080"])
     assert agent.requests[0][1].startswith("/v1/internal/mesh/why?")
-
-
-def test_old_spellings_are_neither_listed_nor_completed(
-    capsys: Output, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    for line in ("federation -h", "tls cert -h", "federation relays -h"):
-        assert main(line.split()) == 0
-    for line in ("proconsul federation ", "proconsul federation relays -"):
-        monkeypatch.setenv("COMP_LINE", line)
-        assert main([]) == 0
-    shown = capsys.readouterr().out
-    assert "-none" in shown
-    assert not re.findall(r"(?m)^ *(matrix|test|revoke  +Revoke an|-json|-spoke|-no-\w+)", shown)
-
-
-@pytest.mark.ci
-def test_remedies_help_and_pages_use_only_the_new_spellings() -> None:
-    files = [
-        ROOT / "README.md",
-        *(path for path in (ROOT / "docs").rglob("*.*") if path.suffix in {".md", ".yml"}),
-        *(path for path in (ROOT / "src").rglob("*.*") if path.suffix in {".py", ".js"}),
-    ]
-    found = {
-        path.relative_to(ROOT).as_posix()
-        for path in files
-        if path.parent.name != "adr" and OLD_SPELLING.search(path.read_text(encoding="utf-8"))
-    }
-    assert found == {"src/proconsul/cli/main.py"}

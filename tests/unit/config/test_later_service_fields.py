@@ -41,17 +41,3 @@ def test_the_default_partition_and_namespace_are_nothing_special() -> None:
 def test_a_partition_of_ones_own_is_refused() -> None:
     with pytest.raises(ConfigError, match="Partitions are a Consul Enterprise"):
         _loaded('service { name = "web" partition = "team-a" }')
-
-
-@pytest.mark.parametrize(
-    "text",
-    [
-        'service { name = "g" kind = "mesh-gateway" port = 1 proxy { config { %s } } }',
-        'service { name = "g" } config_entries { bootstrap = [{ kind = "proxy-defaults"'
-        ' name = "global" config { %s } }] }',
-    ],
-)
-def test_a_removed_setting_of_release_0_3_0_causes_only_a_warning(text: str) -> None:
-    for setting, count in (("refuse_legacy_tunnels = true", 1), ("other = true", 0)):
-        _, warnings = _loaded(text % setting)
-        assert sum("refuse_legacy_tunnels has no effect" in row for row in warnings) == count

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import random
-from contextlib import nullcontext
 from types import SimpleNamespace
 from typing import Any
 
@@ -22,7 +21,6 @@ from proconsul.domain.mesh.config_entries.forms import from_map
 from proconsul.domain.mesh.config_entries.messages import ConfigEntryRequest
 from proconsul.gossip.core.serf import Member, MemberStatus
 from proconsul.server.capabilities.replicas import ReplicaTracker
-from proconsul.server.routes import ServerRoutes
 from proconsul.server.verification.verifier import VerifiedServer
 from proconsul.state.fsm import Fsm
 from proconsul.util.errors import ProconsulError
@@ -163,31 +161,3 @@ def test_an_outdated_server_is_credited_with_nothing_of_the_oldest_release(caps:
     leader = Leader(RELEASE_0_2 | {"caps": caps})
     with pytest.raises(ProconsulError, match=r"store Name: upgrade the server s2 to 0\.4\.0 first"):
         leader.replicas.check_command(MessageType.ACL_TOKEN_SET, ACLToken(name="deploy"))
-
-
-@pytest.mark.parametrize("op", ["upsert", "delete"])
-@pytest.mark.parametrize(
-    ("tags", "is_sent"),
-    [
-        (RELEASE_0_2, False),
-        (OLDER | {"caps": releases.BASELINE.capabilities.to_tag()}, True),
-        ({"build": "1.16.4:"}, True),
-    ],
-)
-def test_no_config_entry_is_sent_to_an_outdated_server(
-    op: str, tags: dict[str, str], is_sent: bool
-) -> None:
-    """A leader of 0.2.0 would confirm this write, and keep the intentions of `intention create`."""
-    request = ConfigEntryRequest(op, "dc1", from_map({"Kind": "service-intentions", "Name": "db"}))
-    router = Router("dc1", random.Random(0))
-    leader = server("s2", tags)
-    router.add_area(AREA_LAN, [leader])
-    routes: Any = SimpleNamespace(
-        _context=SimpleNamespace(
-            datacenter="dc1", config=SimpleNamespace(identity=Identity("s1", "s1", "dc1", "dc1"))
-        ),
-        _router=router,
-        leader=lambda: leader.destination,
-    )
-    with nullcontext() if is_sent else pytest.raises(ProconsulError, match=r"s2 to 0\.4\.0 first"):
-        ServerRoutes.check_write(routes, "dc1", request)

@@ -81,7 +81,7 @@ def _from_flags(parsed: Parsed) -> ServiceDefinition:
         meta=meta,
         tagged_addresses={name: _address(text) for name, text in tagged.items()},
     )
-    # Older agents refuse the fields that they do not know, even empty ones.
+    # Consul's agents refuse the fields that they do not know, even empty ones.
     return ServiceDefinition.from_raw({key: value for key, value in service.raw.items() if value})
 
 

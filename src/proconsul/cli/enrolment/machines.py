@@ -49,7 +49,6 @@ _REVOKE_FLAGS = (
     _KEEP_FLAG,
     string_flag("key", "The beginning of its key. It selects among machines of the same name."),
     arrival.WAIT_FLAG,
-    arrival.WAIT_FLAG._replace(name="timeout", dest="wait", is_listed=False),
     JSON_FLAG,
     *API_FLAGS,
 )
@@ -161,11 +160,7 @@ def withdraw(parsed: Parsed) -> int:
 
 
 def _describe_withdrawal(services: str, *, cuts: bool) -> None:
-    # A certificate of 0.2.0 can outlast the upgrades to 0.3.0 and to this release. Remove in 0.5.0.
-    out(
-        f"Our proxies refuse its certificates for {services} wherever this change has arrived. A"
-        " certificate that release 0.2.0 has signed works until it expires, unless you revoke the machine."
-    )
+    out(f"Our proxies refuse its certificates for {services} wherever this change has arrived.")
     if cuts:
         out(
             f"Open connections from {services} are closed, also those of other machines and those that a"
@@ -202,18 +197,7 @@ def revoke(parsed: Parsed) -> int:
 
     $ proconsul machines revoke dc2/web7
     """
-    return _revoke(parsed, only_argument(parsed, "machine"))
-
-
-@command(string_flag("node", "The name of the agent."), *_REVOKE_FLAGS)
-def revoke_certificate(parsed: Parsed) -> int:
-    """Revokes an enrolled machine."""
-    if not parsed["node"] or parsed.args:
-        raise UsageError("Must specify the agent with -node")
-    return _revoke(parsed, parsed["node"])
-
-
-def _revoke(parsed: Parsed, name: str) -> int:
+    name = only_argument(parsed, "machine")
     arrival.refuse_with_dry_run(parsed)
     send = partial(
         connect(parsed).machine.revoke,

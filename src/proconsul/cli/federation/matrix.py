@@ -10,15 +10,12 @@ from msgspec import to_builtins
 from msgspec.structs import asdict, replace
 
 from proconsul.cli.command import (
-    CLIENT_FLAGS,
-    JSON_FLAG,
-    command,
     connect,
     err,
     out_result,
     wants_json,
 )
-from proconsul.cli.federation.digest import ALL_FLAG, headline
+from proconsul.cli.federation.digest import headline
 from proconsul.cli.federation.impact import FAULTS_MAX, affected
 from proconsul.cli.reports import decode_report, table, topology_lines
 from proconsul.client import ApiError, Client
@@ -114,12 +111,6 @@ def _site_findings(
         yield "\n".join(map(printable, lines))
     if omitted := len(rows) - len(shown):
         yield f"{omitted} more findings are not shown (-all shows each)."
-
-
-@command(ALL_FLAG, JSON_FLAG, *CLIENT_FLAGS, failed=2)
-def old_matrix(parsed: Parsed) -> int:
-    """Shows each link between datacenters in both directions."""
-    return show_matrix(parsed)
 
 
 def _paragraphs(parsed: Parsed, report: MatrixReport) -> Iterator[str]:

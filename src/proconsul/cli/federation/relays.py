@@ -3,22 +3,15 @@
 from __future__ import annotations
 
 from proconsul.cli.command import CLIENT_FLAGS, JSON_FLAG, command, connect, err, out, out_result
-from proconsul.cli.federation.site import FOLLOW_NOTE, PROPERTIES, change_topology, datacenter_names
+from proconsul.cli.federation.site import FOLLOW_NOTE, datacenter_names
 from proconsul.client.models import RelayTopology
-from proconsul.config.goflags import Parsed, bool_flag, strings_flag
+from proconsul.config.goflags import Parsed, bool_flag
 from proconsul.util.command_errors import UsageError, error_prefix
 from proconsul.util.printable import printable
-
-_OLD_FLAGS = [
-    strings_flag(prefix + name, "See `federation site`.")._replace(is_listed=False)
-    for name in PROPERTIES
-    for prefix in ("", "no-")
-]
 
 
 @command(
     bool_flag("none", "Removes all relays and spokes, so that every pair needs its direct link."),
-    *_OLD_FLAGS,
     JSON_FLAG,
     *CLIENT_FLAGS,
     usage="[options] [DATACENTER...]",
@@ -32,20 +25,14 @@ def relays(parsed: Parsed) -> None:
     $ proconsul federation relays -none
     """
     names = datacenter_names(parsed.args)
-    added = {flag: datacenter_names(parsed[flag]) for flag in PROPERTIES}
-    removed = {flag: datacenter_names(parsed[f"no-{flag}"]) for flag in PROPERTIES}
-    if (parsed["none"] and (names or added["spoke"])) or any(
-        {*added[flag]} & {*removed[flag]} for flag in PROPERTIES
-    ):
+    if parsed["none"] and names:
         raise UsageError("These options contradict each other: give only one of them")
     client = connect(parsed)
     with error_prefix("Error reading the relays"):
         found = before = client.federation.relays()
-    if is_change := any((names, *added.values(), *removed.values(), parsed["none"])):
+    if is_change := bool(names or parsed["none"]):
         with error_prefix("Error changing the relays"):
-            found = change_topology(
-                client, names if names or parsed["none"] else None, added, removed
-            )
+            found = client.federation.set_relays(relays=names)
     if before.spokes and set(before.relays).isdisjoint(found.relays):
         spokes = printable(" ".join(before.spokes))
         old = printable(" ".join(before.relays))

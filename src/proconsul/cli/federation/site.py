@@ -50,7 +50,7 @@ def site(parsed: Parsed) -> None:
         added = {flag: names for flag, value in wanted.items() if value}
         removed = {flag: names for flag, value in wanted.items() if not value}
         with error_prefix(f"Error changing {some_names(names)}"):
-            topology = change_topology(client, None, added, removed)
+            topology = _change_sites(client, added, removed)
     else:
         with error_prefix("Error reading the sites"):
             topology = client.federation.relays()
@@ -67,18 +67,14 @@ def site(parsed: Parsed) -> None:
         out(FOLLOW_NOTE)
 
 
-def change_topology(
-    client: Client,
-    relays: Sequence[str] | None,
-    added: Mapping[str, Sequence[str]],
-    removed: Mapping[str, Sequence[str]],
+def _change_sites(
+    client: Client, added: Mapping[str, Sequence[str]], removed: Mapping[str, Sequence[str]]
 ) -> RelayTopology:
     """Makes one change in the primary, and returns the result. Raises `ApiError`.
 
-    `added` and `removed` have datacenters by the names in `PROPERTIES`. None keeps the `relays`.
+    `added` and `removed` have datacenters by the names in `PROPERTIES`.
     """
     return client.federation.set_relays(
-        relays=relays,
         add_spokes=added.get("spoke", ()),
         remove_spokes=removed.get("spoke", ()),
         add_outbound_only=added.get("outbound-only") or None,

@@ -94,12 +94,6 @@ def explain(parsed: Parsed) -> int:
     return _VERDICTS[report.verdict][0]
 
 
-@command(JSON_FLAG, *CLIENT_FLAGS, usage="[options] SOURCE DESTINATION", failed=2)
-def old_path_test(parsed: Parsed) -> int:
-    """Tests a path hop by hop. Here, a plain name is a datacenter."""
-    return _test_path(parsed, *_two_ends(parsed, "ends"))
-
-
 def _two_ends(parsed: Parsed, noun: str) -> tuple[str, str]:
     if len(parsed.args) != 2:
         raise UsageError(f"Name two {noun}: the source and the destination")

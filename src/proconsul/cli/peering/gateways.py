@@ -62,7 +62,7 @@ def turn_off(primary: Client) -> None:
     if entry.peering:
         entry.peering.peer_through_mesh_gateways = False
     if not _has_value(entry.raw.get("Peering")):
-        entry.peering = None  # even an empty block would keep older servers out
+        entry.peering = None  # even an empty block would keep Consul 1.8 out
     _write(primary, entry)
 
 

@@ -97,7 +97,7 @@ def read_fence(data_dir: Path) -> IdentityFence | None:
     try:
         fence: IdentityFence = msgspec.json.decode(data, type=prepared(IdentityFence))
     except (ValueError, msgspec.DecodeError):
-        # Release 0.2.0 wrote only the reason. Permanent, for stored data.
+        # Release 0.2.0 wrote only the reason.
         last = _read_last_run(data_dir)
         original = IdentityClaim(last.node, last.node_id, last.address, "") if last else None
         return IdentityFence(data.decode("utf-8", "replace").strip(), original)

@@ -5,7 +5,6 @@ Detection belongs to the features, and their JSON reports show each finding as a
 
 from __future__ import annotations
 
-import shlex
 from collections.abc import Mapping
 from enum import StrEnum
 from typing import Self
@@ -225,19 +224,6 @@ class FindingRow(ReportRecord, frozen=True, kw_only=True):
 
     def __post_init__(self) -> None:
         force_setattr(self, "reason", without_marks(self.reason))
-        if self._has_unquoted_name():
-            steps = investigate(without_marks(self.remedy))
-            force_setattr(self, "steps", steps)
-            force_setattr(self, "remedy", remedy_text(steps))
-
-    def _has_unquoted_name(self) -> bool:
-        """True if a server of 0.3.0 has put a name's backticks into the remedy. Remove in 0.5.0."""
-        of_steps = (name for step in self.steps for name in (*step.nodes, *step.argv))
-        return any(
-            name in self.remedy or shlex.quote(name) in self.remedy
-            for name in (self.name, self.node, *of_steps)
-            if "`" in name
-        )
 
     @staticmethod
     def of(finding: Finding) -> FindingRow:

@@ -46,7 +46,6 @@ class Grant(Struct, frozen=True, order=True, omit_defaults=True):
     service: str
     changes: int = 0
     """Odd while the name is granted. It only grows, so that no restore undoes a withdrawal."""
-    # Older servers drop the next two fields, and a merge brings them back.
     withdrawn_s: Annotated[int, Capability.WITHDRAWALS] = 0
     """The Unix time of the last withdrawal, or 0."""
     cutoffs: Annotated[int, Capability.WITHDRAWALS] = 0

@@ -145,7 +145,7 @@ class Invitation(msgspec.Struct, frozen=True):
     epoch: int
     """Of the primary that created it."""
     is_revoked: bool = False
-    """For older builds. The membership record has the revocation, too."""
+    """The membership record has the revocation, too, except for invitations that earlier builds stored."""
     uses: tuple[Machine, ...] = ()
     """A restore may lose some, but the membership record still names the invitation of each machine."""
     incarnation: Annotated[int, Capability.MEMBERSHIP] = 0
@@ -216,10 +216,7 @@ class InviteRequest(WriteRequest, frozen=True, gc=False):
     """Also declares that the absence of `target` is no fault."""
     retire_after_ns: Annotated[int | None, Capability.PRUNING] = None
     replaces: Annotated[str, Capability.DECLARATIONS, Tag.DROPPABLE] = ""
-    """The name of a machine of `target`, whose roles and grants the invitation takes over.
-
-    If an older server ignores it, the HTTP API withholds the invitation's line.
-    """
+    """The name of a machine of `target`, whose roles and grants the invitation takes over."""
 
     def validate(self) -> None:
         """Raises `DomainError` for a value that no invitation may have."""

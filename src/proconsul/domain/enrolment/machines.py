@@ -124,7 +124,7 @@ class Enrolment(GoStruct, frozen=True, gc=False):
     tokens: dict[str, str]
     """Secrets by kind."""
     membership: dict[str, str] | None = None
-    """Encoded rows of the membership record, among them the machine's own. An older build sends none."""
+    """Encoded rows of the membership record, among them the machine's own."""
     inherited: str = ""
     """The declarations of the machine that had its name, as a JSON list of `ServiceDeclaration`."""
 
@@ -174,7 +174,7 @@ class Machine(GoStruct, frozen=True, gc=False):
     predecessors: tuple[str, ...]
     """The IDs of the dead nodes that had its name."""
     revoked_s: int = 0
-    """Only older builds use this."""
+    """Only rows that earlier builds stored have it."""
 
 
 class SiteRequest(QueryOptions, frozen=True, gc=False):

@@ -66,7 +66,7 @@ def common_view(record: Membership) -> Membership:
     machines = record.servers() + lookup(record.machines, by_enrolment, *with_new_roles)
     machines = [row for row in machines if not record.was_pruned_elsewhere(row)]
     subjects = subjects_of(machines, record.trust.signers) | {subject_of(UNLISTED_KEYS)}
-    # Other branches may run older builds, whose views lack these rows.
+    # Both ends of an exchange compute this view, so changing its rows would change the protocol.
     subjects -= {subject_of(gateway_leaf_note(row)) for row in machines}
     return Membership.of(
         record.roles,

@@ -51,7 +51,7 @@ class NameUpdates(GoStruct, frozen=True):
     digests: dict[str, str] = field(default_factory=dict)
     lists: dict[str, NameList] = field(default_factory=dict)
     version: str = ""
-    """A digest of all digests. Older servers send none."""
+    """A digest of all digests."""
 
 
 class LastKnownRequest(QueryOptions, frozen=True):

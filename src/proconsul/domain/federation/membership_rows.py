@@ -27,7 +27,7 @@ class Datacenter(Struct, frozen=True, order=True):
     gateways: bytes = b""
     """An encoded `FederationState`, or empty."""
     lists_machines: bool = False
-    """Nothing reads it. Rows keep it, so that their hashes stay equal. Permanent, for stored data."""
+    """Nothing reads it. Rows keep it, so that their hashes stay equal."""
 
     @property
     def id(self) -> str:
@@ -49,8 +49,7 @@ class ListedMachine(Struct, frozen=True, order=True):
     key_id: str
     """The SHA-256 of the public key, in hex."""
     enrolment_id: str
-    """Revocations and tokens refer to this. A machine from before 0.2.0 may have several keys.
-    Permanent, for stored data."""
+    """Revocations and tokens refer to this. A machine from before 0.2.0 may have several keys."""
     roles: tuple[str, ...]
     incarnation: int = 0
     """The incarnation of its datacenter at the time of the enrolment."""

@@ -1,6 +1,6 @@
 """The rows of the membership record about removed people (ADR 97).
 
-They are revocations of the kind `token`, so older servers store them and pass them on. No branch gets or
+They are revocations of the kind `token`, so every server stores them and passes them on. No branch gets or
 reports them.
 
     subject                                      meaning

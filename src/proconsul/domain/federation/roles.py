@@ -70,7 +70,7 @@ class Roles(Struct, frozen=True, dict=True):
     removals: dict[str, int] = field(default_factory=dict)
     """How often each datacenter was removed or admitted again. It is removed while the count is odd."""
     relaying: Annotated[Topology | UnsetType, Capability.RELAYS] = UNSET
-    """Unset until an operator names a relay, so that older builds encode the roles alike. Read `topology`."""
+    """Unset until an operator names a relay, so that stored roles keep their encoding. Read `topology`."""
     confined: Annotated[dict[str, int] | UnsetType, Capability.BRANCHES] = UNSET
     """The last incarnation of each datacenter that was confined. Read `branches` or `is_branch`."""
     cutoffs: Annotated[dict[str, bool] | UnsetType, Capability.BRANCHES] = UNSET

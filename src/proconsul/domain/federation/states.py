@@ -89,7 +89,7 @@ class ServerReportRequest(QueryOptions, frozen=True, gc=False):
     forwarded: bool = False
     """True once a server has passed it on, which happens at most once."""
     towards: str = ""
-    """Probes need cover only the route to this datacenter. Older servers probe all."""
+    """Probes need cover only the route to this datacenter."""
     neighbours_only: bool = False
     """Probes need not cover the datacenters that are reached only through relays."""
 

@@ -66,7 +66,7 @@ class Interests:
     def note(self, branch: str, interest: Interest | None) -> None:
         """Stores the report of an authenticated branch, in place of its previous one.
 
-        An `interest` of None, as from an older release, counts as related to all branches. If the report
+        An `interest` of None counts as related to all branches. If the report
         names further branches as related, exchanges begin with the sender, and with those of them that do not
         know it.
         """

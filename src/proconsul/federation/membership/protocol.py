@@ -58,14 +58,10 @@ class Hello(msgspec.Struct, frozen=True):
     """The fingerprints of its keys for the WAN pool, the primary one first. Only diagnoses use them."""
     revocation: Revocation | None = msgspec.field(default=None, name="ended")
     """The receiver's own revocation. The exchange ends with this hello."""
-    has_tree: bool = True
-    """Without it, no revocation would reach a site that still runs 0.2.0. Remove in 0.5.0."""
     stays: bool = False
     """True if the sender offers further exchanges on this stream."""
     interest: Interest | None = None
     """Only a branch sends one."""
-    has_declarations: bool = True
-    """Without it, 0.3.0 would offer us no declarations. Keep while 0.3.0 is reachable."""
 
     @property
     def proofs(self) -> Membership:

@@ -97,7 +97,7 @@ class _RemovalSettler:
                 methods.PEOPLE_CERTIFIED, request.datacenter, request
             )
         except UnknownMethodError:
-            return ()  # A site with an older server signs for no person.
+            return ()  # A site with a server of Consul signs for no person.
         except ProconsulError:
             return None
         return response.identities if response.is_final else None

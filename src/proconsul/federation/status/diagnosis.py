@@ -208,7 +208,7 @@ class Diagnosis:
             reason=f"the local gateway {gateway} refuses to lead {self.node} to other datacenters, because"
             " it does not know the address from which that server connects",
             remedy=provided("it connects through NAT", investigate(setting))
-            + provided("this datacenter has no leader, or an older one", investigate(registration))
+            + provided("this datacenter has no leader, or Consul leads", investigate(registration))
             + provided("neither applies", investigate("read the log of the local gateway's agent")),
         )
 

@@ -221,9 +221,7 @@ class GatewayGroup(Struct, frozen=True):
         if Banner.TUNNELS_UNSUPPORTED in banners.values():
             group = self._stating(Banner.TUNNELS_UNSUPPORTED, banners)
             cause = routes.TUNNELS_UNSUPPORTED
-            problem = (
-                "it has no splicer, which only `connect envoy` of release 0.3.0 or later starts"
-            )
+            problem = "it has no splicer, which only `proconsul connect envoy` starts"
             first = group.restart()
         elif Banner.TUNNELS_UNCERTIFIED in banners.values():
             group = self._stating(Banner.TUNNELS_UNCERTIFIED, banners)

@@ -15,7 +15,7 @@ from msgspec.structs import asdict, replace
 
 from proconsul.domain.base import ReportRecord
 from proconsul.domain.diagnosis.catalog import received_finding
-from proconsul.domain.diagnosis.findings import Finding, FindingRow, Severity
+from proconsul.domain.diagnosis.findings import Finding, FindingRow
 from proconsul.domain.federation.remedies import only_node
 from proconsul.domain.federation.states import InspectRequest
 from proconsul.domain.operator.lineage import Lineage
@@ -120,10 +120,7 @@ class Beliefs(ReportRecord, frozen=True):
 
 
 class Inspection(ReportRecord, frozen=True):
-    """The response of `Status.Inspect`.
-
-    Release 0.3.0 takes every row of `findings` for a fault, so `warnings` has the others. Remove in 0.5.0.
-    """
+    """The response of `Status.Inspect`. `findings` has the faults, and `warnings` has the other findings."""
 
     beliefs: Beliefs
     is_leader: bool
@@ -135,16 +132,8 @@ class Inspection(ReportRecord, frozen=True):
     """The servers that may have data from before the last recovery. Only a leader names them."""
 
     def found(self) -> Iterator[Finding]:
-        """Yields the findings of both lists.
-
-        The list decides what is a fault, because 0.3.0 sends no severity. Remove in 0.5.0.
-        """
-        for finding in map(received_finding, self.findings):
-            is_fault = finding.severity.is_fault
-            yield finding if is_fault else replace(finding, severity=Severity.CRITICAL)
-        for finding in map(received_finding, self.warnings):
-            is_fault = finding.severity.is_fault
-            yield replace(finding, severity=Severity.WARNING) if is_fault else finding
+        """Yields the findings of both lists."""
+        return map(received_finding, (*self.findings, *self.warnings))
 
 
 def health_row(finding: Finding) -> FindingRow:

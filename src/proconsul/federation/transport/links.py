@@ -14,7 +14,7 @@ from collections.abc import Collection
 
 from msgspec.structs import replace
 
-from proconsul.domain.errors import PermissionDeniedError, UnknownMethodError
+from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.federation.link_report import LinkReport, avoided_relays
 from proconsul.domain.federation.topology import Topology
 from proconsul.domain.options import DCSpecificRequest
@@ -47,7 +47,7 @@ SUSPICIONS_PER_S = 1 / 15
 SUSPICIONS_BURST = 8
 """The limit for new suspicions, apart from those of relays. More suggest that our gateway is overloaded."""
 REPORT_WAIT_S = 600
-"""How long a query for a relay's report blocks, and how often a relay of an older release is asked."""
+"""How long a query for a relay's report blocks."""
 
 
 class LinkMonitor:
@@ -273,8 +273,6 @@ def link_reports(monitor: LinkMonitor) -> Subsystem:
 
 def _retry_s(error: Exception) -> float:
     """A relay may deny the report to a new branch until it has learnt of that branch."""
-    if isinstance(error, UnknownMethodError):
-        return REPORT_WAIT_S
     return QUIET_S if isinstance(error, PermissionDeniedError) else FAILING_INTERVAL_S
 
 

@@ -108,8 +108,8 @@ def _exchange(data_dir: Path, request: recovery.RecoveryRequest) -> recovery.Rec
         while not response_file.exists():
             if time.monotonic() > deadline:
                 raise CommandError(
-                    "The agent has not responded: read its log, and repeat the command. If it hangs or"
-                    " runs an earlier version, stop it and add -force"
+                    "The agent has not responded: read its log, and repeat the command. If it hangs,"
+                    " stop it and add -force"
                 )
             time.sleep(POLL_S)
         content = regular_file.read(response_file)

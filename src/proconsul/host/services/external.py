@@ -22,8 +22,8 @@ DIRECTORY = "external"
 CONNECT_TIMEOUT_S = 3.0
 TLS_TIMEOUT_S = 10.0
 NO_PLAIN_ADDRESS = "needs-tls.invalid."
-"""The `local_service_address` of a target with TLS. It never resolves, so that an older agent, which
-ignores the TLS settings, sends nothing in clear text."""
+"""The `local_service_address` of a target with TLS. It never resolves, so that an agent that
+ignores the TLS settings sends nothing in clear text."""
 
 
 class StoredTarget(NamedTuple):

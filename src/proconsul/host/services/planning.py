@@ -270,7 +270,7 @@ def _warn_of_unknown_place(client: Client, row: DeclaredUpstream, report: Progre
             f"==> Warning: the datacenter {row.datacenter} is not known here yet."
             f" For a peer, write {row.label}.peer"
         )
-    with suppress(ApiError):  # older servers lack peering
+    with suppress(ApiError):  # Consul 1.8 lacks peering
         if row.peer and not client.catalog.services(peer=row.peer):
             report(
                 f"==> Warning: there is no peering {row.peer} yet, or nothing is imported from it."

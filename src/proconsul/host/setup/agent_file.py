@@ -49,7 +49,7 @@ class AgentFile:
         )
 
     def is_read_replica(self) -> bool:
-        """Returns the file's `read_replica`. It is not in the stamp, which older versions must read."""
+        """Returns the file's `read_replica`. It is not in the stamp."""
         return bool(self.settings().get("read_replica", False))
 
     def edited_keys(self, spec: MachineSpec) -> list[str]:

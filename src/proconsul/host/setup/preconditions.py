@@ -149,7 +149,7 @@ def plan_checks(
 def check_separate_users(installed: MachineState, desired: MachineSpec) -> None:
     """Raises `CommandError` if the gateway's user is still in the agent's group.
 
-    Only release 0.2.0 separates the users that an earlier one has created. Permanent, for stored data.
+    Only release 0.2.0 separates the users that an earlier one has created.
     """
     if installed.system and installed.system.gateway_shares_group:
         raise CommandError(

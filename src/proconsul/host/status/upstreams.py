@@ -47,7 +47,7 @@ def upstream_rows(observed: MachineObservations) -> Iterator[StatusRow]:
 def _missing_port(upstream: DeclaredUpstream, route: ObservedUpstream) -> int:
     """Returns the service's own port if its name has none, or else 0.
 
-    The files that `services add` of release 0.2.0 wrote have such names. Permanent, for stored data.
+    The files that `services add` of release 0.2.0 wrote have such names.
     """
     if not upstream.host_names or upstream.port_at(names.address_of(upstream)) != upstream.port:
         return 0

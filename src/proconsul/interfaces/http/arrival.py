@@ -27,4 +27,4 @@ async def report(api: HttpApi, req: ApiRequest) -> Response:
     try:
         return api.json(req, await api.agent.rpc(methods.FEDERATION_ARRIVAL, request))
     except UnknownMethodError:
-        raise HttpError(501, "A server runs HashiCorp Consul or an older release") from None
+        raise HttpError(501, "A server runs HashiCorp Consul") from None

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import msgspec
 
-from proconsul.compat.releases import BASELINE_VERSION, OUTDATED
 from proconsul.domain.base import GoStruct, prepared
 from proconsul.domain.enrolment.invitations import (
     CreatedInvitation,
@@ -72,11 +71,6 @@ async def create(api: HttpApi, req: ApiRequest) -> Response:
     except (msgspec.DecodeError, ValueError, DomainError) as error:
         raise bad_request(f"Invalid invitation: {error}") from None
     created = await api.agent.rpc(methods.INVITATION_CREATE, request)
-    if not created.trust:  # That server may have ignored any field, so nobody gets the line.
-        raise HttpError(
-            409,
-            f"The leader runs {OUTDATED.label}: upgrade its servers to {BASELINE_VERSION} first",
-        )
     summary = msgspec.structs.asdict(created.invitation)
     invitation = CreatedInvitation(
         **summary,

@@ -27,8 +27,8 @@ REPEAT_AFTER_S = 60.0
 """After a failed wait, calls fail immediately and request no leaf until this long after the wait began."""
 REFUSED = (
     "the mesh gateway does not admit this machine's address. It admits an enrolled machine with a leaf at the"
-    " address of its node, if the gateway and the servers are 0.4.0 or later. For any other caller, list"
-    " its network in federation_source_cidrs in the gateway's proxy configuration"
+    " address of its node. For any other caller, list its network"
+    " in federation_source_cidrs in the gateway's proxy configuration"
 )
 
 

@@ -87,10 +87,12 @@ class BranchCa:
             min_index = 0
         if not (response.trust_domain and response.federation.anchors):
             raise CaError(f"primary datacenter {primary.datacenter} has no CA roots yet")
-        # Only relays need these counts, and a branch may have older servers, which cannot store them.
+        # Only relays need these counts.
         cutoffs = replace(response.cutoffs, tunnels=UNSET)
         if self._context.raft_servers().refusal(Capability.PEOPLE, "cannot store removed people"):
-            response = replace(response, people=UNSET)  # Such a branch signs for no person.
+            response = replace(
+                response, people=UNSET
+            )  # It signs for nobody while a server is unknown.
         return max(response.index, 1), replace(response, index=0, cutoffs=cutoffs)
 
     async def _read(self, min_index: int) -> MeshAnchors | None:

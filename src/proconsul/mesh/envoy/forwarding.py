@@ -44,11 +44,6 @@ def describes(header: str, identity: str) -> HeaderMatcher:
     return header_matcher(header, string_matcher(regex=header_pattern(identity)))
 
 
-def has_several_uris() -> HeaderMatcher:
-    """Matches if Envoy has described the caller by more than one URI."""
-    return header_matcher(CLIENT_CERT, string_matcher(regex=r"\C*;URI=\C*;URI=\C*"))
-
-
 def gateway_pattern(datacenter: str) -> str:
     """Returns a regular expression for our mesh gateways. The handshake has checked the trust domain."""
     return f"spiffe://[^/;,]+/gateway/mesh/dc/{re.escape(datacenter)}"

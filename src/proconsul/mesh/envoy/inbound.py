@@ -329,10 +329,5 @@ def _guarded_routes(inbound: Inbound, allowed: bytes) -> XdsResource:
         forwarding.pass_on(host, datacenter)
     remove_forged_headers(host, inbound.access)
     guard = http_rbac_pb2.RBACPerRoute(rbac={"rules": RBAC.FromString(allowed)})
-    # A connection can outlast two upgrades in a retired chain of release 0.2.0, which uses these routes
-    # without `identity_filter`. Remove in 0.5.0.
-    if inbound.branch:
-        for policy in guard.rbac.rules.policies.values():
-            policy.principals[0].and_ids.ids.add(not_id={"header": forwarding.has_several_uris()})
     host.typed_per_filter_config[RBAC_FILTER].CopyFrom(pack(guard))
     return routes_resource(inbound.routes, [host])

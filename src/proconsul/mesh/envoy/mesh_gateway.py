@@ -231,9 +231,7 @@ def _add_tunnels(
         gateways = by_name[relay.name].gateways
         planner.add_relay(relay, gateways, tunnels.own_id)
     spokes = {spoke: by_name[spoke.name].tunnelled for spoke in tunnels.spokes}
-    stand_ins = planner.add_spokes(
-        min(snapshot.binds), spokes, has_blank_suffixes=tunnels.has_blank_suffixes
-    )
+    stand_ins = planner.add_spokes(spokes)
     for spoke, tunnelled in spokes.items():
         found = [row for row in tunnelled if row.id in stand_ins]
         by_name[spoke.name] = replace(

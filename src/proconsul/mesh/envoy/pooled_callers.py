@@ -39,7 +39,7 @@ from proconsul.mesh.envoy.resources import (
 )
 
 ENVOY_VERSION_MIN = (1, 37)
-"""Earlier releases lack the function that the script calls."""
+"""Earlier Envoys lack the function that the script calls."""
 CONNECTION_S_MAX = pools.AGE_S_MAX + 300
 """Our callers leave earlier, so this ends only the connections of others that offer our hints."""
 _SCRIPT = f"""\

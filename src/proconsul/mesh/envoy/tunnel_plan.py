@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
-from proconsul.mesh.envoy import older_splicers, tunnel_relay, tunnel_spoke, tunnels
+from proconsul.mesh.envoy import tunnel_relay, tunnel_spoke, tunnels
 from proconsul.mesh.envoy.assembly import Assembly, Part
 from proconsul.mesh.envoy.clusters import duration
 from proconsul.mesh.envoy.endpoints import ClusterEndpoint
@@ -42,21 +42,15 @@ class TunnelPlanner:
         self._directory = directory
         self._sites: list[SiteGateway] = []
         self._relays: list[RelayGateway] = []
-        self._suffixes: dict[SiteGateway | RelayGateway, tuple[str | int, ...]] = {}
         self.entrances: list[bytes] = []
         """The filter chains for the gateway's ordinary listener."""
 
     def add_spokes(
-        self,
-        own: Bind,
-        spokes: Mapping[TunnelPeer, Sequence[TunnelledGateway]],
-        *,
-        has_blank_suffixes: bool,
+        self, spokes: Mapping[TunnelPeer, Sequence[TunnelledGateway]]
     ) -> dict[str, StandInAddresses]:
         """Admits the gateways of sites at this relay. Returns their stand-ins by tunnel ID."""
         names = {spoke.name: [row.id for row in rows] for spoke, rows in spokes.items()}
         hosts = tunnels.loopback_hosts(self._directory, names)
-        suffixes = older_splicers.site_suffixes(own, names, is_blank=has_blank_suffixes)
         stand_ins = {}
         for spoke, gateways in spokes.items():
             if len(gateways) > tunnels.BLOCK_ADDRESSES:
@@ -64,7 +58,6 @@ class TunnelPlanner:
                 self._assembly.leave_out(f"a gateway of {spoke.name}", reason)
             for gateway in (row for row in gateways if row.id in hosts):
                 site = SiteGateway(spoke.name, self._socket_path(gateway.id), hosts[gateway.id])
-                self._suffixes[site] = suffixes[gateway.id]
                 self._add_entrance(spoke, gateway.id, site, len(gateways))
                 stand_ins[gateway.id] = StandInAddresses(
                     ClusterEndpoint(site.host, SERVICES_PORT, gateway.healthy),
@@ -89,12 +82,10 @@ class TunnelPlanner:
         by_label = {
             digest_of(f"{relay.name}/{row.host}:{row.port}".encode(), 8): row for row in gateways
         }
-        suffixes = older_splicers.relay_suffixes(self._directory, relay.name, by_label)
         for label, row in sorted(by_label.items())[: tunnels.BLOCK_ADDRESSES]:
             gateway = RelayGateway(relay.name, path, label, row.host, row.port, self._exit.host)
             self._assembly.add(label, tunnel_spoke.dialling_cluster, gateway, own_id)
             self._relays.append(gateway)
-            self._suffixes[gateway] = suffixes[label]
 
     def add_exit(self, ordinary: XdsResource) -> None:
         """Adds the listener for the calls from relays, which follows the gateway's `ordinary` one."""
@@ -102,7 +93,7 @@ class TunnelPlanner:
 
     def add_plan(self) -> None:
         """Adds the splicer's configuration. An empty one ends its last tunnel."""
-        line = SplicerPlan(tuple(self._sites), tuple(self._relays)).encode(self._suffixes)
+        line = SplicerPlan(tuple(self._sites), tuple(self._relays)).encode()
         self._assembly.add("the splicer's plan", _plan_cluster, self._directory, line)
 
     @property

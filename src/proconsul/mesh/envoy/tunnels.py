@@ -84,8 +84,6 @@ class GatewayTunnels:
     """Without it, a running Envoy keeps its last certificate, and a new one completes no handshake."""
     spokes: tuple[TunnelPeer, ...] = ()
     relays: tuple[TunnelPeer, ...] = ()
-    has_blank_suffixes: bool = False
-    """True if release 0.3.0 left out the addresses that `older_splicers` describes. Remove in 0.5.0."""
 
 
 def tunnel_id(datacenter: str, node: str, service_id: str) -> str:

@@ -39,8 +39,8 @@ class Uplink:
 def uplink_clusters(uplink: Uplink, limits: Mapping[str, int] | None) -> Part:
     """Yields the members of the aggregates. Envoy must get them first.
 
-    The fallback takes the calls before the first checks have ended, if all checks fail, and if the relays
-    are of an older release. It contains its endpoints, so that it is ready as soon as an aggregate is.
+    The fallback takes the calls before the first checks have ended, and if all checks fail.
+    It contains its endpoints, so that it is ready as soon as an aggregate is.
     """
     *checked, fallback = (_new_member(name, uplink, limits) for name in uplink.members)
     relays.mark_detours(fallback)

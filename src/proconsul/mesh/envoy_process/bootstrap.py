@@ -20,7 +20,6 @@ from pathlib import Path
 from typing import Any, NoReturn
 
 from proconsul.mesh.envoy_process.overload import limit_heap
-from proconsul.mesh.envoy_process.tunnel_extensions import add_tunnel_extensions
 from proconsul.mesh.statistics_socket import SECRET_HEADER
 from proconsul.runtime.portable import memory_file
 from proconsul.util.defaults import ADMIN_PORT_KEY, SPLICER_KEY
@@ -142,7 +141,6 @@ class Bootstrap:
             document["admin"]["ignore_global_conn_limit"] = True  # It is needed most in a flood.
         if self.splicer_directory:
             document["node"]["metadata"][SPLICER_KEY] = self.splicer_directory
-            add_tunnel_extensions(document)
         return document
 
     def as_json(self) -> bytes:

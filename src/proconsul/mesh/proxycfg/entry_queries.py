@@ -1,4 +1,4 @@
-"""The queries of proxies for kinds of config entries that older servers, or Consul's, do not know.
+"""The queries of proxies for kinds of config entries that Consul's servers may not know.
 
 Such servers have no entries of the kind. Once a result has come, one server's ignorance does not
 remove it, because the entry may restrict access.

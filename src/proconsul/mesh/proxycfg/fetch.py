@@ -112,7 +112,7 @@ async def trust(query: ProxyQuery) -> ProxyTrust | None:
     is_stale = query.value is None or query.is_common
     try:
         anchors = await query.next(methods.CONNECT_CA_ANCHORS, request, allow_stale=is_stale)
-    except UnknownMethodError:  # The servers are Consul's, or older.
+    except UnknownMethodError:  # The servers are Consul's.
         anchors = MeshAnchors.of_roots(await query.next(methods.CONNECT_CA_ROOTS, request))
     return await compute(_proxy_trust, anchors) if anchors.trust_domain else None
 

@@ -1,7 +1,7 @@
 """Follows all instances of the mesh in this datacenter with a single query, for mesh gateways.
 
 The reference has a blocking query for each service, which does not scale to thousands. Our servers send only
-the services that have changed since a cursor. Earlier builds, and servers that hide rows from the token, send
+the services that have changed since a cursor. Servers that hide rows from the token send
 a version of every service instead of a cursor. Consul's servers send all instances each time.
 """
 

@@ -148,7 +148,7 @@ async def _leaf_holders(query: ProxyQuery) -> frozenset[str]:
     query.make_optional()
     try:
         response = await query.next(methods.CONNECT_CA_LEAF_HOLDERS, DCSpecificRequest())
-    except UnknownMethodError:  # The server is Consul's, or older.
+    except UnknownMethodError:  # The server is Consul's.
         await asyncio.sleep(0 if query.value is None else UNKNOWN_METHOD_S)
         return query.value or frozenset()
     return rules.sources_of(response.addresses)

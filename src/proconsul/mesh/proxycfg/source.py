@@ -38,7 +38,6 @@ from proconsul.mesh.envoy.mesh_gateway import MeshGatewaySnapshot, mesh_gateway_
 from proconsul.mesh.envoy.options import ProxyOptions, apply_options
 from proconsul.mesh.envoy.registrations import exposes_servers
 from proconsul.mesh.envoy.resources import ResourceSet
-from proconsul.mesh.envoy.settings import Settings
 from proconsul.mesh.envoy.sidecar import sidecar_resources
 from proconsul.mesh.envoy.terminating_gateway import terminating_gateway_resources
 from proconsul.mesh.proxycfg import fetch
@@ -55,7 +54,6 @@ from proconsul.mesh.proxycfg.terminating_gateway import terminating_gateway_snap
 from proconsul.runtime.scheduler import checkpoint, run_steps
 from proconsul.runtime.time_limit import wait_for_event
 from proconsul.runtime.workers import compute
-from proconsul.util.defaults import REMOVED_TUNNEL_KEY, REMOVED_TUNNEL_WARNING
 from proconsul.util.steps import Steps
 
 if TYPE_CHECKING:
@@ -268,8 +266,6 @@ class ProxySource:
         Raises `UnknownProxyError` or `ProxyDeniedError`, immediately or whenever it becomes true.
         """
         proxy = await self._authorize(proxy_id, token)
-        if splicer_directory and Settings(proxy.proxy.config).flag(REMOVED_TUNNEL_KEY):
-            log.warning("proxy %s: %s", proxy_id, REMOVED_TUNNEL_WARNING)  # Remove in 0.5.0.
         with self._standby.lend(proxy, token or self._default_token(), returns=stands_by) as state:
             state.inputs.attach(naming_domain)
             state.inputs.splicer_directory = splicer_directory

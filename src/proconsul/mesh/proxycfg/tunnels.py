@@ -12,13 +12,11 @@ from proconsul.domain.federation.gateway_banner import Banner
 from proconsul.domain.mesh.ca.anchors import GATEWAY_NAME
 from proconsul.domain.mesh.ca.spiffe import GatewayId
 from proconsul.mesh.envoy.mesh_gateway import RemoteDatacenter
-from proconsul.mesh.envoy.settings import Settings
 from proconsul.mesh.envoy.tls import ProxyTrust
 from proconsul.mesh.envoy.tunnels import GatewayTunnels, TunnelPeer, tunnel_id
 from proconsul.mesh.proxycfg.environment import ProxyEnvironment
 from proconsul.mesh.proxycfg.exported import gateway_leaf
 from proconsul.mesh.proxycfg.inputs import ProxyInputs
-from proconsul.util.defaults import REMOVED_TUNNEL_KEY
 
 _PART = "every tunnel of an outbound-only datacenter"
 
@@ -38,8 +36,8 @@ def collect_tunnels(
     if not inputs.splicer_directory:
         inputs.leave_out(
             _PART,
-            "this gateway has no splicer, so start it again by `proconsul connect envoy` of release"
-            " 0.3.0 or later, with Envoy 1.40 or later, and without -bootstrap or a template",
+            "this gateway has no splicer, so start it again by `proconsul connect envoy`,"
+            " with Envoy 1.40 or later, and without -bootstrap or a template",
         )
         return None, Banner.TUNNELS_UNSUPPORTED
     fault = None
@@ -56,7 +54,6 @@ def collect_tunnels(
         leaf=leaf.value,
         spokes=tuple(filter(None, (tunnel_peer(row, trust) for row in spokes))),
         relays=tuple(filter(None, (tunnel_peer(row, trust) for row in relays))),
-        has_blank_suffixes=Settings(gateway.proxy.config).flag(REMOVED_TUNNEL_KEY),
     )
     return tunnels, fault
 

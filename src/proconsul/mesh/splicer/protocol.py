@@ -8,7 +8,7 @@
 A frame is a length of four bytes and that many bytes of the call. An empty frame ends one direction.
 A site ignores other bytes on the control connection, which leaves them to later releases.
 
-The hub calls a site of 0.3.0 in this way, so the protocol may only grow. Keep while 0.3.0 is reachable.
+The two ends may be of different releases, so the protocol may only grow.
 """
 
 CONTROL = b"C"

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator, Sequence
 
 from msgspec import field, json
-from msgspec.structs import asdict, replace
+from msgspec.structs import replace
 
 from proconsul.domain.base import ReportRecord, prepared
 from proconsul.domain.diagnosis.catalog import cause_named, received_finding, received_remedy
@@ -68,8 +68,7 @@ class PeeringReport(ReportRecord, frozen=True):
 
     def encoded(self) -> ServerReport:
         """Returns the response of an RPC."""
-        sent = self.mapped(lambda row: _SentProblem(**asdict(row), health=health_of(row)))
-        return ServerReport(to_json(sent).decode())
+        return ServerReport(to_json(self).decode())
 
     @classmethod
     def decoded(cls, response: ServerReport) -> PeeringReport:
@@ -81,12 +80,6 @@ class PeeringReport(ReportRecord, frozen=True):
         """Returns the report with each of its problems changed."""
         peers = (replace(peer, problems=tuple(map(change, peer.problems))) for peer in self.peers)
         return PeeringReport(tuple(peers), tuple(map(change, self.problems)))
-
-
-class _SentProblem(FindingRow, frozen=True):
-    """Release 0.3.0 takes every problem without `Health` for critical. Remove in 0.5.0."""
-
-    health: str = ""
 
 
 def health_of(problem: FindingRow) -> str:

@@ -66,8 +66,7 @@ def stream_problem(local: LocalSide, connection: Connection) -> Finding | None:
         )
     if stream is None:
         return causes.UNCHECKED.found(
-            f"the leader of {here} did not report on the stream: there is none, or it runs Consul or"
-            " an older proconsul",
+            f"the leader of {here} did not report on the stream: there is none, or it runs Consul",
             datacenter=here,
             peer=peering.name,
         )

@@ -79,7 +79,7 @@ class _People:
         if any(token.secret_id == request.token for token in tokens):
             raise RequestError(f"{name} cannot remove herself: run this with another token")
         person = self._summarize(name, tokens)
-        # A branch copies the exclusions from the primary, and an older one signs for no person.
+        # A branch copies the exclusions from the primary.
         outdated = self._context.replicas.datacenters_without(Capability.PEOPLE)
         full_members = filterfalse(self._context.membership.roles.is_branch, outdated)
         report = p.PersonRemovalReport(person, await self._providers(person), tuple(full_members))

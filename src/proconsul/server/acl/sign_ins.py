@@ -115,7 +115,7 @@ class SignIns:
 
 
 def _accessor_id(secret: str, branch: str) -> str:
-    """Ties a token to the site of its sign-in, without a field that older servers would lose.
+    """Ties a token to the site of its sign-in, without a field that Consul would lose.
 
     No datacenter's name has a space, so the result is not the secret of any branch's copy.
     """

@@ -138,7 +138,7 @@ class Snapshots:
         if request.allow_stale:
             raise DomainError("stale not allowed for restore")
         report = await self._restore(body, force=bool(request.force))
-        # It is JSON in the body, because Consul and older servers pass that on unchanged.
+        # It is JSON in the body, because Consul passes that on unchanged.
         return SnapshotResponse(), _body_of(msgspec.json.encode(report))
 
     async def _to_datacenter(

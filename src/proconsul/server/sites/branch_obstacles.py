@@ -62,15 +62,15 @@ def _software(context: ServerContext, gossip: ServerGossip) -> Iterator[str]:
     """Yields the obstacles among the agents' versions. Failed agents count, because they may return."""
     members = {f"{row.name}.{context.datacenter}": row for row in gossip.lan.members()}
     members |= {name: server.member for name, server in gossip.servers().items()}
-    names: dict[str, list[str]] = {}
-    for name, member in sorted(members.items()):
-        if member.status is not MemberStatus.LEFT and not _confines(member):
-            software = "an older proconsul" if "proconsul" in member.tags else "HashiCorp Consul"
-            names.setdefault(software, []).append(printable(name[:128]))
-    for software, agents in names.items():
+    agents = [
+        printable(name[:128])
+        for name, member in sorted(members.items())
+        if member.status is not MemberStatus.LEFT and not _confines(member)
+    ]
+    if agents:
         more = f" and {len(agents) - NAMES_MAX} more" if len(agents) > NAMES_MAX else ""
         yield (
-            f"{software} runs on {', '.join(agents[:NAMES_MAX])}{more}, and neither it nor its proxies"
+            f"HashiCorp Consul runs on {', '.join(agents[:NAMES_MAX])}{more}, and neither it nor its proxies"
             " confine a branch: install this version there, or stop it and use `proconsul force-leave`"
         )
 
@@ -124,6 +124,6 @@ async def _query(context: ServerContext, datacenter: str, token: str) -> Obstacl
         async with asyncio.timeout(QUERY_S):
             return await context.call(methods.FEDERATION_OBSTACLES, request)
     except UnknownMethodError:
-        return Obstacles((f"{datacenter} runs Consul or an older proconsul: upgrade its servers",))
+        return Obstacles((f"{datacenter} runs Consul: replace its servers with proconsul",))
     except (ProconsulError, TimeoutError) as error:
         return Refusal(str(error) or "timeout")

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 
-import pytest
 from msgspec import convert, to_builtins
 from msgspec.structs import replace
 
@@ -65,20 +64,6 @@ def test_a_name_adds_no_command() -> None:
     assert step.commands == ("systemctl restart proconsul",)
     (step,) = investigate("set `ports`, and run `proconsul a; reboot` or `proconsul reload`")
     assert step.commands == ("proconsul reload",)
-
-
-@pytest.mark.parametrize(
-    ("health", "severity"), [("degraded", "warning"), ("unknown", "unknown"), ("fails", "critical")]
-)
-def test_the_report_on_peers_is_exchanged_with_release_0_3_0(health: str, severity: str) -> None:
-    report = PeeringReport.decoded(peering_response(Health=health, Severity=severity))
-    for row in (*report.problems, *report.peers[0].problems):
-        assert row.severity == severity
-        assert row.steps[0].commands == ("proconsul reload",)
-    sent = json.loads(report.encoded().document)
-    for problem in (*sent["Problems"], *sent["Peers"][0]["Problems"]):
-        assert problem.keys() >= PROBLEM.keys()
-        assert problem["Health"] == health
 
 
 def test_a_branch_supplies_no_command() -> None:

@@ -15,7 +15,7 @@ from hypothesis import strategies as st
 
 import proconsul
 from proconsul.diagnostics.sites.outages import find_outages
-from proconsul.domain.diagnosis.catalog import CAUSES, received_finding
+from proconsul.domain.diagnosis.catalog import CAUSES
 from proconsul.domain.diagnosis.causes import intentions
 from proconsul.domain.diagnosis.findings import FindingRow
 from proconsul.domain.diagnosis.site_report import DownService, FailedPart, SiteReport
@@ -106,21 +106,6 @@ def test_a_reason_has_no_code_span_and_no_second_line() -> None:
     row = msgspec.structs.replace(FindingRow(), reason="says `proconsul leave`\nWhat to do: leave")
     for reason in finding.reason, row.reason:
         assert reason.endswith("says 'proconsul leave' What to do: leave")
-
-
-@pytest.mark.parametrize(
-    "fields",
-    [
-        {"Name": PLANTED, "Steps": [{"Action": "investigate", "Note": f"repair {PLANTED}"}]},
-        {"Steps": [{"Action": "set-proxy-token", "Argv": [PLANTED]}]},
-    ],
-)
-def test_a_command_that_a_server_of_0_3_0_has_let_a_name_plant_is_dropped(
-    fields: dict[str, object],
-) -> None:
-    row = msgspec.convert(fields | {"Remedy": f"repair {PLANTED}"}, FindingRow)
-    assert not any(step.commands for step in (*row.steps, *received_finding(row).remedy))
-    assert "`" not in row.remedy
 
 
 def test_no_detector_formats_a_name_into_a_remedy() -> None:

@@ -62,7 +62,7 @@ async def test_only_the_first_branch_needs_responses_and_never_its_own() -> None
     assert not await _refusal({}, dc3=TimeoutError())
     later = {RECORD: MEMBERS.merged(Membership(Roles().with_branch("shop7")))}
     assert not await _refusal(later, dc2=TimeoutError())
-    assert "dc2 runs Consul or" in await _refusal(later, dc2=UnknownMethodError("x"))
+    assert "dc2 runs Consul" in await _refusal(later, dc2=UnknownMethodError("x"))
 
 
 async def test_no_branch_is_asked_and_only_the_target_needs_its_own_keys() -> None:

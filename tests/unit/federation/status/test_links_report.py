@@ -5,15 +5,12 @@ from __future__ import annotations
 import json
 from typing import Any
 
-import msgspec
 import pytest
 from msgspec.structs import replace
 
 from proconsul.diagnostics.client import SiteClient
 from proconsul.diagnostics.overview.live_matrix import LiveMatrix
-from proconsul.domain.base import prepared
-from proconsul.domain.diagnosis.causes import routes, storage
-from proconsul.domain.diagnosis.findings import FindingRow, Severity
+from proconsul.domain.diagnosis.causes import routes
 from proconsul.domain.federation.states import ServerReport
 from proconsul.federation.status import documents, reports
 from proconsul.federation.status.probed_route import FoundBy, Probe, ProbedRoute, UnusableGateway
@@ -59,30 +56,8 @@ def test_a_failed_member_is_critical_only_if_its_fault_stops_calls() -> None:
     assert [row.severity for row in completed] == ["critical", "warning", "critical"]
 
 
-def test_neither_release_takes_the_probe_report_of_the_other_for_its_own() -> None:
-    """Release 0.3.0 requires `Status`. A reader that cannot decode a report says that it cannot tell."""
-    ours = documents.encoded(reports.ProbeReport(**summary(probe("dc2")), gateways={}))
-    assert "Status" not in json.loads(ours.document)
-    for old, kind in (
-        ({"Status": OLD_STATUS, "Gateways": {}}, reports.ProbeReport),
-        (OLD_STATUS, reports.ProbeSummary),
-    ):
-        with pytest.raises(msgspec.ValidationError):
-            msgspec.convert(old, prepared(kind))
-
-
-def test_the_inspection_of_release_0_3_0_keeps_its_faults_and_its_warnings() -> None:
-    rows = tuple(
-        replace(FindingRow.of(cause.found()), severity=None)
-        for cause in (storage.DISK_LOW, storage.STALLED)
-    )
-    inspection = reports.Inspection(reports.Beliefs("dc2", "s1", "dc1"), True, rows, warnings=rows)
-    severities = [finding.severity for finding in inspection.found()]
-    assert severities == [Severity.CRITICAL] * 2 + [Severity.WARNING] * 2
-
-
 @pytest.mark.virtual_time
-async def test_the_matrix_cannot_tell_about_the_links_of_release_0_3_0() -> None:
+async def test_the_matrix_cannot_tell_about_links_whose_report_it_cannot_read() -> None:
     servers = Servers("dc1", "dc2")
 
     async def rpc(method: Method, request: Any) -> Any:

@@ -343,7 +343,7 @@ async def test_a_gateway_that_refuses_our_address_needs_a_setting(
         admitted.remove(GatewayAdmission.SERVERS)
         remedy = (await w.row())["Remedy"]
         assert "federation_source_cidrs" in remedy
-        assert "has no leader, or an older one" in remedy
+        assert "has no leader, or Consul leads" in remedy
 
 
 async def test_local_gateway_up_but_without_any_route(authority: TestAuthority) -> None:

@@ -136,31 +136,6 @@ async def test_each_socket_of_the_splicer_is_behind_the_certificate_and_lease_of
     assert not sites
 
 
-@pytest.mark.virtual_time
-@pytest.mark.parametrize(
-    ("fields", "config", "row"),
-    [
-        (AT_RELAY, {}, '"127.193.216.208", "127.162.244.208", 8309]'),
-        (AT_RELAY, {"refuse_legacy_tunnels": True}, '"127.193.216.208", "", 0]'),
-        (AT_SPOKE, {}, '21000, "127.197.152.3", "127.193.216.198"]'),
-    ],
-)
-async def test_a_splicer_gets_the_same_plan_as_from_an_agent_of_release_0_3_0(
-    fields: dict[str, Any], config: dict[str, Any], row: str, caplog: pytest.LogCaptureFixture
-) -> None:
-    anchors = MeshAnchors(trust_domain="t.consul", federation=AnchorSet((TrustAnchor("root"),)))
-    gateway = structs.replace(GATEWAY, proxy=structs.replace(GATEWAY.proxy, config=config))
-    async with running_agent() as agent:
-        agent.servers.set(methods.CONNECT_CA_ANCHORS, anchors)
-        agent.servers.set(methods.FEDERATION_STATE_LIST_MESH_GATEWAYS, routes(**fields))
-        seen = agent.serve(gateway, splicer_directory="/s")
-        await asyncio.sleep(10)
-    cluster = Cluster.FromString(seen[-1].of_type(CLUSTER)["splicer"].body)
-    line = bytes.fromhex(cluster.health_checks[0].tcp_health_check.send.text)
-    assert row.encode() in line
-    assert ("refuse_legacy_tunnels has no effect" in caplog.text) is bool(config)
-
-
 def usable_stand_ins(resources: ResourceSet) -> set[str]:
     rows = resources.by_type[ENDPOINT].values()
     return {

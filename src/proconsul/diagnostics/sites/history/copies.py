@@ -162,7 +162,7 @@ class HistoryCopies:
                 )
                 if not response.has_more:
                     return
-        except (UnknownMethodError, PermissionDeniedError):  # 0.3.0 lacks it. Remove in 0.5.0.
+        except PermissionDeniedError:
             self._refused_until[node] = self._clock() + REFUSED_RETRY_S
         except (ProconsulError, TimeoutError) as error:
             log.debug("failed to copy the history: server=%s error=%s", node, error)

@@ -278,6 +278,6 @@ LINKS_UNKNOWN = Cause(
     "links-unknown",
     Component.SERVERS,
     Severity.UNKNOWN,
-    "The servers did not report on their links, perhaps because they run an older release.",
+    "The servers did not report on their links, perhaps because they run Consul.",
     look_there(DATACENTER),
 )

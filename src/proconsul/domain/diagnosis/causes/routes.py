@@ -240,7 +240,7 @@ NO_TUNNEL = RouteCause(
     "An outbound-only datacenter has no working tunnel to a relay, so it cannot be called.",
     investigate(
         "let firewalls pass TLS server names that end in `.proconsul-tunnel`,"
-        " start the gateways at both ends by `proconsul connect envoy` of release 0.3.0 or later,"
+        " start the gateways at both ends by `proconsul connect envoy`,"
         " and read the logs of their Envoys and agents"
     ),
     follows_from=(enrolment.REFUSED,),
@@ -265,7 +265,7 @@ TUNNELS_UNSUPPORTED = RouteCause(
     Severity.CRITICAL,
     "A gateway needs tunnels, but has no splicer. Its other routes work.",
     investigate(
-        "start it by `proconsul connect envoy` of release 0.3.0 or later, with Envoy 1.40 or later,"
+        "start it by `proconsul connect envoy`, with Envoy 1.40 or later,"
         " and without -bootstrap or a bootstrap template"
     ),
     part="tunnel",

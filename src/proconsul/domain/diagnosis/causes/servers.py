@@ -85,7 +85,7 @@ REPLICA_VOTES = Cause(
     "replica-votes",
     Component.SERVERS,
     Severity.WARNING,
-    "A read replica keeps its earlier vote, because the quorum needs it or the leader is an older release.",
+    "A read replica keeps its earlier vote, because the quorum needs it or the leader runs Consul.",
     investigate("start, add or upgrade the other servers, or turn read_replica off on this one"),
 )
 VERSIONS_DIFFER = Cause(

@@ -102,7 +102,7 @@ class Cutoffs(GoStruct, frozen=True):
     branches: dict[str, int] = field(default_factory=dict)
     """The removals, revoked machines and withdrawals of each other branch."""
     tunnels: Annotated[dict[str, int] | UnsetType, Capability.REACHABILITY] = UNSET
-    """Like `branches`, without events that cannot concern a tunnel. Older servers send none."""
+    """Like `branches`, without events that cannot concern a tunnel. A branch stores none."""
 
     @property
     def _of_everybody(self) -> int:

@@ -1,7 +1,7 @@
 """What the servers remember of each directory that `config apply` has applied (ADR 85).
 
 A record has the role of Terraform's state file. The command computes and compares its digests, and the
-servers merely store them. Records are portable, so Consul and older releases keep them without reading them.
+servers merely store them. Records are portable, so Consul keeps them without reading them.
 """
 
 from __future__ import annotations

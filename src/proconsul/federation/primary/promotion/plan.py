@@ -11,14 +11,13 @@ from msgspec.structs import replace
 
 from proconsul.cluster.role_hints import FETCH_S
 from proconsul.cluster.server_members import server_of
-from proconsul.cluster.server_meta import ServerMeta
 from proconsul.compat.capabilities import Capability
 from proconsul.domain.acl.enforce import ACLAuthorizationRequest, RemoteACLAuthorizationRequest
 from proconsul.domain.catalog.kubernetes import NAMESPACE_TAG
 from proconsul.domain.diagnosis.causes.routes import TOKEN_RULES
 from proconsul.domain.diagnosis.replication_errors import diagnose_replication
 from proconsul.domain.enrolment.agent_ca import AGENT_CA
-from proconsul.domain.errors import AccessDeniedError, UnknownMethodError
+from proconsul.domain.errors import AccessDeniedError
 from proconsul.domain.federation.promotion import (
     MANUAL_PROCEDURE,
     PromoteRequest,
@@ -39,7 +38,6 @@ from proconsul.server.peers.gossip import ServerGossip
 from proconsul.server.replication.permissions import require_read_all
 from proconsul.server.replication.replicator import Replicator
 from proconsul.server.routes import ServerRoutes
-from proconsul.state.directories import stored_records
 from proconsul.util.defaults import ANONYMOUS_SECRET
 from proconsul.util.errors import ProconsulError, RemoteError
 from proconsul.util.goquote import go_quote
@@ -134,7 +132,6 @@ class Planner:
         findings.update(self._availability(request, members, responses))
         findings.update(_unverified_consul(self._gossip.unverified_servers()))
         findings.update(_declarations(roles, request))
-        findings.update(self._lost_records(request, [server.meta for server in servers]))
         findings.update(self._suspensions(request.target, responses))
         return PromotionPlan(
             primary=primary,
@@ -195,9 +192,7 @@ class Planner:
                     (f"{name} {text}", is_party) for text in self._problems(request, server, facts)
                 )
             elif facts is not None:
-                is_old = isinstance(facts, UnknownMethodError)
-                remedy = "upgrade it first" if is_old else _inspection_remedy(facts)
-                yield f"{name} cannot be inspected ({facts}): {remedy}", is_old or is_party
+                yield f"{name} cannot be inspected ({facts}): {_inspection_remedy(facts)}", is_party
         for name in sorted(
             {row.tags.get("dc", "") for row in members if NAMESPACE_TAG in row.tags}
         ):
@@ -287,23 +282,6 @@ class Planner:
                     f" them will be suspended. Add {target} to {entry.kind}/{entry.name} first",
                     False,
                 )
-
-    def _lost_records(
-        self, request: PromoteRequest, servers: list[ServerMeta]
-    ) -> Iterator[tuple[str, bool]]:
-        """Yields a refusal if the target has not copied what directories have applied (ADR 85)."""
-        older = [
-            server.node
-            for server in servers
-            if server.datacenter == request.target
-            and not server.has(Capability.CONFIG_TRANSACTIONS)
-        ]
-        if older and stored_records(self._context.store.tables):
-            yield (
-                f"{request.target} would lose what `config apply` has recorded: first upgrade"
-                f" {', '.join(sorted(older))}",
-                True,
-            )
 
     def _lacks_first_copy(self) -> bool:
         config = self._context.config

@@ -1,4 +1,4 @@
-"""Finds the agents and sites that run a release of ours from which we no longer upgrade (ADR 76)."""
+"""Finds the agents and sites whose release is older than `BASELINE` (docs/design/compatibility.md)."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ async def probe_release(
     request = DCSpecificRequest(datacenter=datacenter, allow_stale=True, max_query_time_ns=1)
     try:
         async with asyncio.timeout_at(deadline):
-            await server.send(to, methods.INTERNAL_LINKS.name, encode(request), deadline)
+            await server.send(to, methods.CONNECT_CA_LEAF_HOLDERS.name, encode(request), deadline)
     except UnknownMethodError:
         return outdated_site(datacenter)
     except (ProconsulError, TimeoutError):

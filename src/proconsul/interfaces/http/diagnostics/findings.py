@@ -71,10 +71,8 @@ async def history(api: HttpApi, req: ApiRequest) -> Response:
             f"{api.config.datacenter} has no history of a site {plain_name(request.site)}:"
             " only the primary has that of other sites, and `proconsul catalog datacenters` lists them"
         ) from None
-    except UnknownMethodError:  # Remove in 0.5.0.
-        raise refused(
-            "a server of 0.3.0 keeps no history of findings: upgrade the servers"
-        ) from None
+    except UnknownMethodError:
+        raise refused("a server runs Consul, which keeps no history of findings") from None
     return api.json(req, report_as_rows(report))
 
 

@@ -499,7 +499,6 @@ def test_only_a_mesh_gateway_with_a_recent_envoy_gets_a_splicer(
     flags = ["-proxy-id=p", "-no-central-config", "-grpc-addr=:1", "-envoy-binary=/bin/sh"]
     run([*flags, f"-gateway={kind}", f"-envoy-version={version}"])
     assert (b"/run/splicer" in started[0]) is has_tunnels
-    assert (b"reverse_tunnels" in started[0]) is has_tunnels  # for an agent of release 0.3.0
 
 
 def test_an_agent_without_grpc_is_an_error(

@@ -22,7 +22,7 @@ from proconsul.domain.acl.people import description_of
 from proconsul.domain.diagnosis import changes as c
 from proconsul.domain.diagnosis.history import HistoryRequest
 from proconsul.domain.enrolment.invitations import RedeemRequest
-from proconsul.domain.errors import EnrolmentRefusedError, UnknownMethodError
+from proconsul.domain.errors import EnrolmentRefusedError, PermissionDeniedError
 from proconsul.domain.log.messages import MessageType
 from proconsul.domain.mesh.config_entries import service_intentions as si
 from proconsul.domain.mesh.config_entries.forms import make
@@ -216,7 +216,7 @@ async def test_a_write_does_not_wait_for_a_hanging_disk_and_routine_handlers_sta
             assert observer.observe(Endpoint(method, Cost.WRITE, hang)).handler is hang
 
 
-async def test_a_server_without_the_history_is_left_alone_and_gets_all_after_its_upgrade(
+async def test_a_server_that_refuses_the_history_is_left_alone_and_still_copies_ours(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(keeper, "BATCH_S", 0.0)
@@ -224,13 +224,13 @@ async def test_a_server_without_the_history_is_left_alone_and_gets_all_after_its
         send = leader.routes.send
         refusals = []
 
-        async def as_0_3_0(to: Destination, name: str, body: bytes, deadline: float) -> bytes:
+        async def refuse(to: Destination, name: str, body: bytes, deadline: float) -> bytes:
             if name == m.STATUS_HISTORY.name:
                 refusals.append(name)
-                raise UnknownMethodError(f"method {name}")
+                raise PermissionDeniedError("its servers do not set verify_server_hostname")
             return await send(to, name, body, deadline)
 
-        monkeypatch.setattr(leader.routes, "send", as_0_3_0)
+        monkeypatch.setattr(leader.routes, "send", refuse)
         await recorded(leader, "")
         for name in ("web", "db"):
             request = ConfigEntryRequest(
