@@ -178,6 +178,7 @@ nav:
       - Performance: explanation/performance.md
       - Architecture: architecture.md
       - Design:
+          - Compatibility: design/compatibility.md
           - The membership record: design/membership-record.md
       - Decisions: adr/index.md
       - Contributing: contributing.md
