@@ -8,8 +8,8 @@ from proconsul.domain.enrolment.grants import MANAGED_BY
 from proconsul.domain.enrolment.machines import EDGE_SERVICE
 from proconsul.domain.mesh.config_entries import kinds
 from proconsul.domain.mesh.edge.issued import is_issued
+from proconsul.domain.mesh.edge.published import AUTHOR, MARK
 from proconsul.gitops.documents import EntryVersion
-from proconsul.publishing.changes import AUTHOR, MARK
 
 ACME = "ACME"
 _EMPTY_MESH = {"Kind": kinds.MESH}

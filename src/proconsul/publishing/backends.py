@@ -6,7 +6,7 @@ resolver redirects to one datacenter. The service's own routing is never changed
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Iterator, Sequence
+from collections.abc import Collection, Iterator
 from typing import NamedTuple
 
 from proconsul.domain.enrolment.grants import MANAGED_BY
@@ -16,9 +16,9 @@ from proconsul.domain.mesh.config_entries import kinds
 from proconsul.domain.mesh.config_entries.service_defaults import protocol_of
 from proconsul.domain.mesh.config_entries.service_failover import NEAREST
 from proconsul.domain.mesh.discovery_chain.graph import HTTP_PROTOCOLS, Graph
-from proconsul.domain.mesh.edge.binding import backends_of
+from proconsul.domain.mesh.discovery_chain.types import DiscoveryTarget
+from proconsul.domain.mesh.edge.published import MARK, name_of
 from proconsul.publishing.changes import (
-    MARK,
     EntryChange,
     PlannedWrite,
     StoredEntries,
@@ -28,9 +28,8 @@ from proconsul.publishing.changes import (
     put,
 )
 from proconsul.publishing.placement import Placement
-from proconsul.publishing.routes import SiteRoute, edge_routes
+from proconsul.publishing.routes import SiteRoute
 from proconsul.util.command_errors import CommandError
-from proconsul.util.gocase import go_lower
 
 
 class SiteBackend(NamedTuple):
@@ -185,32 +184,23 @@ def _other_callers(service: str, stored: StoredEntries) -> str:
     return "all services" if stored.allows_strangers(service) else listing(names)
 
 
-def targets_of(names: Iterable[str], stored: StoredEntries) -> set[str]:
-    """Returns the services of this mesh whose sidecars may get the calls for these names."""
-    services: set[str] = set()
-    for name in names:
-        graph = Graph(name, "", stored.chain)
-        graph.assemble()
-        services.update(target.service for target in graph.targets.values() if not target.peer)
-    return services
+def targets_of(name: str, stored: StoredEntries) -> set[str]:
+    """Returns the services of this mesh whose sidecars may get the calls for a name."""
+    return {target.service for target in _targets(name, stored) if not target.peer}
 
 
-def services_behind(
-    backend: SiteBackend, jwt_providers: Sequence[str], stored: StoredEntries
-) -> list[str]:
-    """Returns the services that a route names beside its backend (ADR 71).
+def with_services_behind(route: SiteRoute, stored: StoredEntries, service: str) -> SiteRoute:
+    """Returns the route with all that the chain of its service leads to at present."""
+    return route._replace(
+        behind=sorted({service, *targets_of(service, stored)} - {route.backend}),
+        of_peers=sorted({name_of(row) for row in _targets(service, stored) if row.peer}),
+    )
 
-    A name also permits calls, and the backend's owner writes its chain. So this leaves out the targets
-    that another service's route has on other terms.
-    """
-    names = targets_of([backend.service], stored) if jwt_providers else set()
-    for entry in edge_routes(stored):
-        route = SiteRoute.of(entry)
-        is_sibling = route and SiteBackend.named(route.backend, stored).service == backend.service
-        if not (is_sibling or (route and list(route.jwt_providers) == list(jwt_providers))):
-            taken = set(map(go_lower, backends_of(entry)))
-            names = {name for name in names if go_lower(name) not in taken}
-    return sorted({backend.service, *names} - {backend.name})
+
+def _targets(name: str, stored: StoredEntries) -> Collection[DiscoveryTarget]:
+    graph = Graph(name, "", stored.chain)
+    graph.assemble()
+    return graph.targets.values()
 
 
 def _aliases(service: str, stored: StoredEntries) -> list[SiteBackend]:

@@ -19,11 +19,11 @@ from proconsul.domain.mesh.config_entries.acme_certificate import (
 from proconsul.domain.mesh.config_entries.certificates import InlineCertificateConfigEntry
 from proconsul.domain.mesh.config_entries.status import ResourceReference
 from proconsul.domain.mesh.edge.hostnames import certificate_covers, hostname_covers
+from proconsul.domain.mesh.edge.published import MARK
 from proconsul.pki.certificates import facts, key_pem_of, load_certificate, load_key
 from proconsul.pki.public_certificates import dns_names
 from proconsul.publishing import listeners
 from proconsul.publishing.changes import (
-    MARK,
     EntryChange,
     StoredEntries,
     delete,

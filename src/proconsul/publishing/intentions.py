@@ -13,12 +13,14 @@ from typing import NamedTuple
 from proconsul.domain.enrolment.machines import EDGE_SERVICE
 from proconsul.domain.mesh.config_entries import kinds
 from proconsul.domain.mesh.config_entries.http_route import HTTPMatch
-from proconsul.domain.mesh.edge.binding import backends_of, gateways_of
+from proconsul.domain.mesh.edge.binding import RouteEntry, backends_of, gateways_of
 from proconsul.domain.mesh.edge.paths import PathSet, normalize_path, path_sets
+from proconsul.domain.mesh.edge.published import is_published
 from proconsul.publishing.backends import SiteBackend, targets_of
 from proconsul.publishing.changes import ALL_PATHS, IntentionChange, StoredEntries, admitted_paths
 from proconsul.publishing.routes import edge_routes
 from proconsul.util.command_errors import CommandError
+from proconsul.util.gocase import go_lower
 
 
 class _Demand(NamedTuple):
@@ -31,7 +33,7 @@ class _Demand(NamedTuple):
 def plan_intentions(service: str, planned: StoredEntries) -> Iterator[IntentionChange]:
     """Plans the intentions for the routes of a service, which `planned` has. Raises `CommandError`."""
     demands = _demands(planned)
-    for target in sorted(targets_of([service], planned)):
+    for target in sorted(targets_of(service, planned)):
         if (present := _changeable_paths(target, planned)) is None:
             continue
         own = [row.paths for row in demands[target] if row.service == service]
@@ -46,7 +48,7 @@ def plan_intentions(service: str, planned: StoredEntries) -> Iterator[IntentionC
 def plan_narrowing(service: str, planned: StoredEntries) -> Iterator[IntentionChange]:
     """Plans to remove the paths that no route of `planned` needs from a service's unedited intentions."""
     demands = _demands(planned)
-    targets = {service, *targets_of([service], planned)}
+    targets = {service, *targets_of(service, planned)}
     for row in planned.intentions:
         target = row.destination_name
         if target in targets and (present := admitted_paths(row)):
@@ -101,26 +103,29 @@ def _changeable_paths(service: str, stored: StoredEntries) -> tuple[PathSet, ...
 def _demands(stored: StoredEntries) -> defaultdict[str, list[_Demand]]:
     """Returns the paths that may reach each service."""
     demands: defaultdict[str, list[_Demand]] = defaultdict(list)
-    for backend, sent in _sent_paths(stored):
+    for route, backend, sent in _sent_paths(stored):
         service = SiteBackend.named(backend, stored).service
         arriving = [sent, *_rewritten(sent, stored.chain.router(backend))]
-        for target in targets_of([backend], stored):
-            demands[target] += (_Demand(service, paths) for paths in arriving)
+        listed = set(map(go_lower, backends_of(route)))
+        for target in targets_of(backend, stored):
+            if go_lower(target) in listed or not is_published(route):
+                demands[target] += (_Demand(service, paths) for paths in arriving)
     return demands
 
 
-def _sent_paths(stored: StoredEntries) -> Iterator[tuple[str, PathSet]]:
-    """Yields the backends of all routes of the edge, with the paths after each route's own rewrite."""
+def _sent_paths(stored: StoredEntries) -> Iterator[tuple[RouteEntry, str, PathSet]]:
+    """Yields all routes of the edge, with each backend and the paths after the route's own rewrite."""
     for tcp_route in stored.all(kinds.TCPRouteConfigEntry):
         if EDGE_SERVICE in gateways_of(tcp_route):
-            yield from ((name, ALL_PATHS) for name in backends_of(tcp_route))
-    for rule in (rule for entry in edge_routes(stored) for rule in entry.rules or ()):
+            yield from ((tcp_route, name, ALL_PATHS) for name in backends_of(tcp_route))
+    rules = ((entry, rule) for entry in edge_routes(stored) for rule in entry.rules or ())
+    for entry, rule in rules:
         for backend in (row for row in rule.services or () if row.weight):
             rewrite = backend.filters.url_rewrite or rule.filters.url_rewrite
             for match in rule.matches or [HTTPMatch()]:
                 for paths in path_sets(normalize_path(match.path), rewrite.path if rewrite else ""):
                     sent = PathSet(paths.kind, paths.rewrite or paths.value)
-                    yield backend.name, ALL_PATHS if paths.kind == "regex" else sent
+                    yield entry, backend.name, ALL_PATHS if paths.kind == "regex" else sent
 
 
 def _rewritten(sent: PathSet, router: kinds.ServiceRouterConfigEntry | None) -> Iterator[PathSet]:

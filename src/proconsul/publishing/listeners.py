@@ -13,7 +13,8 @@ from proconsul.domain.mesh.config_entries.api_gateway import (
 )
 from proconsul.domain.mesh.config_entries.status import ResourceReference
 from proconsul.domain.mesh.edge.hostnames import hostname_covers, listener_pattern
-from proconsul.publishing.changes import MARK, StoredEntries, foreign_entry, is_same
+from proconsul.domain.mesh.edge.published import MARK
+from proconsul.publishing.changes import StoredEntries, foreign_entry, is_same
 from proconsul.util.defaults import EDGE_HTTP_PORT, EDGE_HTTPS_PORT
 
 HTTP = "http"

@@ -19,7 +19,7 @@ from proconsul.publishing.backends import (
     choose_backend,
     plan_alias_removal,
     plan_backends,
-    services_behind,
+    with_services_behind,
 )
 from proconsul.publishing.certificates import AcmeOptions, SiteCertificate
 from proconsul.publishing.changes import (
@@ -98,8 +98,14 @@ def plan_publication(
                 present = present._replace(timeout_ms=request.options.timeout_ms)
             backend = _backend(present, request, placement, stored)
             route = present._replace(backend=backend.name)
+            route = with_services_behind(route, stored, backend.service)
             route, options = with_protection(route, request.options, stored.after(plan.gateway))
-            route = _add_route(plan, route, backend, options, stored)
+            _add_route(plan, route, options, stored)
+            if others := sorted(route.listed - present.listed - {backend.name, backend.service}):
+                plan.notes.append(
+                    f"Visitors of {route.url} also reach {', '.join(others)}, by the routing of"
+                    f" {backend.service}"
+                )
         _protect_narrower(plan, route, stored)
         plan.routes.append(route)
         backends.add(backend)
@@ -108,20 +114,10 @@ def plan_publication(
     if placement.has_native_instances:
         _require_whole(request.service, intentions)
     plan.backend += intentions
-    if lacks_default(stored):
-        _add_default_denial(plan, stored)
+    if lacks_default(stored) and not may_rely_on_default(stored):
+        plan.backend.append(DefaultDenial())
     _add_certificates(plan, request, stored, ask_consent)
     return plan
-
-
-def _add_default_denial(plan: PublishPlan, stored: StoredEntries) -> None:
-    if may_rely_on_default(stored):
-        plan.notes.append(
-            "Warning: a published service's resolver can lead visitors to any other service. Allow the"
-            f" calls that the edge needs, and run `proconsul intention create -deny {EDGE_SERVICE} '*'`"
-        )
-    else:
-        plan.backend.append(DefaultDenial())
 
 
 def _require_whole(service: str, intentions: Iterable[IntentionChange]) -> None:
@@ -134,13 +130,8 @@ def _require_whole(service: str, intentions: Iterable[IntentionChange]) -> None:
 
 
 def _add_route(
-    plan: PublishPlan,
-    route: SiteRoute,
-    backend: SiteBackend,
-    options: RouteOptions,
-    stored: StoredEntries,
-) -> SiteRoute:
-    route = route._replace(behind=services_behind(backend, route.jwt_providers, stored))
+    plan: PublishPlan, route: SiteRoute, options: RouteOptions, stored: StoredEntries
+) -> None:
     # The policy comes first, so that the route never runs without its limit.
     writes = [*routes.plan_policy(route.name, options, stored), *routes.plan_route(route, stored)]
     plan.gateway += writes
@@ -150,14 +141,13 @@ def _add_route(
                 f"{route.url} inherits -{flag} from a wider path. To remove it, publish this path"
                 f" with -{flag} none"
             )
-    return route
 
 
 def _protect_narrower(plan: PublishPlan, wider: SiteRoute, stored: StoredEntries) -> None:
     for present in narrower_routes(wider, stored):
         route, options = with_protection(present, RouteOptions(), stored.after(plan.gateway))
         if route != present or options.rate_limit:
-            _add_route(plan, route, SiteBackend.named(route.backend, stored), options, stored)
+            _add_route(plan, route, options, stored)
 
 
 def _backend(

@@ -43,7 +43,10 @@ def apply_all(
 
 
 class Rollout:
-    """One run of `services publish`. `diagnose` takes a URL, and returns what `mesh why` finds wrong."""
+    """One run of `services publish`. `diagnose` takes a URL, and returns what `mesh why` finds wrong.
+
+    `close_streams` is called as soon as the routes are written.
+    """
 
     def __init__(
         self,
@@ -53,6 +56,7 @@ class Rollout:
         *,
         wait_s: float,
         diagnose: Callable[[str], Refusal | None],
+        close_streams: Callable[[], None],
         report: Callable[[str], None],
     ) -> None:
         self._primary = primary
@@ -62,6 +66,7 @@ class Rollout:
         self._wait_s = wait_s
         self._deadline = time.monotonic() + wait_s
         self._diagnose = diagnose
+        self._close_streams = close_streams
         self._report = report
         self._retried: set[str] = set()
         """The certificates whose first failure was reported."""
@@ -75,6 +80,7 @@ class Rollout:
         if plan.backend:
             self._settle(self._has_intentions)
         self._apply(plan.gateway)
+        self._close_streams()
         if plan.orders:
             self._settle(self._takes_challenges)  # CAs limit the number of failed validations.
             self._apply(plan.orders)

@@ -26,8 +26,8 @@ from proconsul.domain.mesh.config_entries.route_policy import (
 from proconsul.domain.mesh.config_entries.status import ResourceReference
 from proconsul.domain.mesh.edge.binding import gateways_of
 from proconsul.domain.mesh.edge.open_paths import JWT, RATE_LIMIT
+from proconsul.domain.mesh.edge.published import MARK, PEER_SERVICES
 from proconsul.publishing.changes import (
-    MARK,
     EntryChange,
     StoredEntries,
     delete,
@@ -68,12 +68,14 @@ class SiteRoute(NamedTuple):
     """It is empty if the route is not planned yet, or is an operator's."""
     jwt_providers: Sequence[str] = ()
     behind: Sequence[str] = ()
-    """Services to which `backend` leads. They have the weight 0, so that a JWT protects them too."""
+    """The only services to which `backend` may lead. They have the weight 0, and a JWT protects them too."""
     timeout_ms: int = 0
     """The limit for a whole response, or 0. It also replaces the edge's limit for silence, if longer."""
     jwt_origin: str = ""
     limit_origin: str = ""
     """Each is `INHERITED`, `TURNED_OFF` or empty."""
+    of_peers: Sequence[str] = ()
+    """The services of peers to which `backend` may lead, such as `api.acme.peer`."""
 
     @classmethod
     def of(cls, entry: r.HTTPRouteConfigEntry) -> SiteRoute | None:
@@ -89,6 +91,7 @@ class SiteRoute(NamedTuple):
             route = route._replace(timeout_ms=timeouts.request_timeout_ns // 10**6)
         meta = entry.meta or {}
         route = route._replace(jwt_origin=meta.get(JWT, ""), limit_origin=meta.get(RATE_LIMIT, ""))
+        route = route._replace(of_peers=meta.get(PEER_SERVICES, "").split())
         return route if is_same(route.entry(), entry) else None
 
     @property
@@ -101,9 +104,16 @@ class SiteRoute(NamedTuple):
         return f"https://{self.host}{self.path}"
 
     @property
+    def listed(self) -> set[str]:
+        """All that visitors may reach."""
+        return {self.backend, *self.behind, *self.of_peers}
+
+    @property
     def revision(self) -> str:
         """Responses carry it. Otherwise a probe could not tell this route from the one that it replaces."""
-        settings = " ".join((self.url, self.backend, *self.jwt_providers, *self.behind))
+        settings = " ".join(
+            (self.url, self.backend, *self.jwt_providers, *self.behind, *self.of_peers)
+        )
         return short_digest(f"{settings} {self.timeout_ms}" if self.timeout_ms else settings)
 
     @property
@@ -129,8 +139,12 @@ class SiteRoute(NamedTuple):
             ],
         )
         parent = ResourceReference(kinds.API_GATEWAY, EDGE_SERVICE, HTTPS)
-        origins = {JWT: self.jwt_origin, RATE_LIMIT: self.limit_origin}
-        meta = MARK | {key: origin for key, origin in origins.items() if origin}
+        notes = {
+            JWT: self.jwt_origin,
+            RATE_LIMIT: self.limit_origin,
+            PEER_SERVICES: " ".join(self.of_peers),
+        }
+        meta = MARK | {key: note for key, note in notes.items() if note}
         return r.HTTPRouteConfigEntry(
             name=self.name, parents=[parent], hostnames=[self.host], rules=[rule], meta=meta
         )

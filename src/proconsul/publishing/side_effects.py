@@ -1,8 +1,8 @@
-"""Finds what a plan would do to the edge's routes with a JWT, and to their neighbors (ADR 73)."""
+"""Finds what a plan would do beyond its purpose: the routes that fail, and what opens (ADR 73)."""
 
 from __future__ import annotations
 
-from collections.abc import Container, Iterator, Sequence
+from collections.abc import Collection, Container, Iterator, Sequence
 
 from proconsul.domain.mesh.config_entries import kinds
 from proconsul.domain.mesh.config_entries.intention_permissions import provider_names
@@ -15,6 +15,7 @@ from proconsul.domain.mesh.edge.binding import (
     check_route,
 )
 from proconsul.domain.mesh.edge.derived import route_referents
+from proconsul.domain.mesh.edge.hostnames import patterns_for
 from proconsul.domain.mesh.edge.open_paths import TURNED_OFF, open_paths
 from proconsul.domain.mesh.edge.precedence import (
     EdgeRequest,
@@ -23,12 +24,14 @@ from proconsul.domain.mesh.edge.precedence import (
     route_table,
 )
 from proconsul.domain.mesh.edge.protection import blocked_routes
+from proconsul.domain.mesh.edge.published import chosen_services
 from proconsul.domain.mesh.edge.tokens import required_token
 from proconsul.publishing import listeners, routes
 from proconsul.publishing.backends import SiteBackend
 from proconsul.publishing.changes import IntentionChange, PlannedWrite, StoredEntries
 from proconsul.publishing.inheritance import is_within
 from proconsul.publishing.routes import SiteRoute
+from proconsul.util.gocase import go_lower
 
 _ANY_DATACENTER = "any"
 """The services in a chain are the same in all datacenters."""
@@ -41,6 +44,7 @@ def side_effects(writes: Sequence[PlannedWrite], stored: StoredEntries) -> list[
     known = set(_faults(stored, before))
     # The path of a deleted route still counts, because a wider route may take its requests.
     faults = set(_faults(planned, before | _generated(planned))) - known
+    faults.update(_further_services(stored, planned))
     faults.update(
         f"the resolver, router or splitter of {write.widened_for} makes further paths of"
         f" {write.service} public"
@@ -48,6 +52,27 @@ def side_effects(writes: Sequence[PlannedWrite], stored: StoredEntries) -> list[
         if isinstance(write, IntentionChange) and write.widened_for
     )
     return sorted(faults)
+
+
+def services_losing_visitors(writes: Sequence[PlannedWrite], stored: StoredEntries) -> list[str]:
+    """Returns the services whose open streams a plan forbids: their route ends, or demands another JWT."""
+    before = _generated(stored)
+    after = _generated(stored.after(writes))
+    losing = [route for name, route in before.items() if name not in after]
+    for route in (row for row in after.values() if row.jwt_providers):
+        former = before.get(route.name) or _nearest_wider(route, before.values())
+        if former and not set() < set(former.jwt_providers) <= set(route.jwt_providers):
+            losing.append(former)
+    names = {name for route in losing for name in (route.backend, *route.behind)}
+    return sorted({SiteBackend.named(name, stored).service for name in names})
+
+
+def _nearest_wider(route: SiteRoute, others: Collection[SiteRoute]) -> SiteRoute | None:
+    """Returns the route that has taken the requests of a new one."""
+    for host in patterns_for(route.host):
+        if wider := [row for row in others if row.host == host and is_within(route.path, row.path)]:
+            return max(wider, key=lambda row: len(row.path))
+    return None
 
 
 def open_path_warnings(stored: StoredEntries, names: Container[str]) -> list[str]:
@@ -73,6 +98,23 @@ def _generated(stored: StoredEntries) -> dict[str, SiteRoute]:
     return {route.name: route for route in routes.generated_routes(stored)}
 
 
+def _further_services(stored: StoredEntries, planned: StoredEntries) -> Iterator[str]:
+    """Finds the services that the routing of a published service has gained.
+
+    Its owner writes that routing, so renewing a certificate or adding a host must not publish them.
+    """
+    by_service: dict[str, dict[str, set[str]]] = {}
+    for route in routes.generated_routes(stored):
+        service = SiteBackend.named(route.backend, stored).service
+        by_service.setdefault(service, {})[route.name] = route.listed
+    for route in routes.generated_routes(planned):
+        service = SiteBackend.named(route.backend, planned).service
+        if lists := by_service.get(service):
+            known = lists.get(route.name) or set.union(*lists.values())
+            for name in route.listed - known - {route.backend, service}:
+                yield f"visitors of {route.url} also reach {name}, by the routing of {service}"
+
+
 def _faults(stored: StoredEntries, generated: dict[str, SiteRoute]) -> Iterator[str]:
     gateway = listeners.edge_gateway(stored)
     entries: list[RouteEntry] = [
@@ -80,10 +122,6 @@ def _faults(stored: StoredEntries, generated: dict[str, SiteRoute]) -> Iterator[
         *stored.all(kinds.TCPRouteConfigEntry),
     ]
     protected = [route for route in generated.values() if route.jwt_providers]
-    rules = (rule for entry in routes.edge_routes(stored) for rule in entry.rules or ())
-    has_switch = gateway.ext_authz or any(rule.filters.ext_authz for rule in rules)
-    if not (protected or has_switch or any(entry.jwt_providers() for entry in (gateway, *entries))):
-        return
     checked = (
         check_route(entry, route_referents(entry, stored.find, _ANY_DATACENTER))
         for entry in entries
@@ -124,7 +162,7 @@ def _ways_around(route: SiteRoute, table: RouteTable, stored: StoredEntries) -> 
         taker = find_candidate(table, EdgeRequest(host, route.path))
         for candidate in candidates:
             services = candidate.rule.services or ()
-            if not any(row.name == own.service for row in services):
+            if go_lower(own.service) not in chosen_services(candidate):
                 continue
             called = (SiteBackend.named(row.name, stored) for row in services if row.weight)
             places = {backend.datacenter for backend in called if backend.service == own.service}

@@ -15,8 +15,8 @@ from proconsul.domain.mesh.config_entries import kinds
 from proconsul.domain.mesh.config_entries.forms import from_map
 from proconsul.domain.mesh.config_entries.messages import ConfigEntryRequest
 from proconsul.domain.mesh.edge.issued import issued_entry
+from proconsul.domain.mesh.edge.published import AUTHOR, MARK
 from proconsul.gitops.documents import EntryVersion
-from proconsul.publishing.changes import AUTHOR, MARK
 from tests.support.certs import TestAuthority
 from tests.support.edge_entries import Json, gateway, http_route, inline_certificate, protocol
 from tests.support.filled_structs import filled

@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 
 from proconsul.domain.enrolment.grants import MANAGED_BY
+from proconsul.domain.mesh.edge.published import AUTHOR, MARK
 from proconsul.gitops.identity import origin_of
-from proconsul.publishing.changes import AUTHOR, MARK
 from tests.support.edge_entries import Json, protocol
 from tests.support.gitops.desk import Desk, lose_response
 from tests.support.simulation.commands import block_on

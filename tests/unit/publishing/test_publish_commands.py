@@ -12,8 +12,9 @@ from typing import Any
 import pytest
 
 from proconsul.cli.main import main
+from proconsul.domain.mesh.edge.published import AUTHOR
 from proconsul.publishing.backends import SiteBackend, choose_backend
-from proconsul.publishing.changes import AUTHOR, StoredEntries
+from proconsul.publishing.changes import StoredEntries
 from proconsul.publishing.placement import EdgeInstance, Placement
 from proconsul.publishing.planner import plan_withdrawal
 from proconsul.testing.agent import DevAgent, running_agent
@@ -26,7 +27,7 @@ from tests.support.edge_routes import route, rule, token_of
 KINDS = (
     "http-route", "route-policy", "api-gateway", "acme-certificate", "inline-certificate",
     "service-intentions", "service-router", "service-splitter", "service-resolver",
-    "service-failover", "service-defaults", "jwt-provider",
+    "service-failover", "service-defaults", "jwt-provider", "mesh",
 )  # fmt: skip
 CA = "-acme-directory https://127.0.0.1:1/dir"
 
@@ -57,7 +58,8 @@ class Operator:
         return f"-cert-file {files.certificate} -key-file {files.key}"
 
     def entries(self) -> set[str]:
-        found = {f"{kind}/{row['Name']}" for kind in KINDS for row in self.client.config.list(kind)}
+        rows = (row for kind in KINDS for row in self.client.config.list(kind))
+        found = {f"{row['Kind']}/{row.get('Name', '')}" for row in rows}
         return found | {
             f"{row.source_name}>{row.destination_name}" for row in self.client.intention.list()
         }
@@ -92,7 +94,7 @@ def operator(agent: DevAgent, tmp_path: Path) -> Iterator[Operator]:
     client = agent.client
     for kind in KINDS:
         for entry in client.config.list(kind):
-            client.config.delete(kind, entry["Name"])
+            client.config.delete(kind, entry.get("Name", kind))
     for row in client.intention.list():
         client.intention.delete_by_id(row.id)
 
@@ -121,7 +123,7 @@ def test_unpublishing_keeps_what_other_routes_need_and_finally_only_the_protocol
     operator.run("publish api -host a.shop.test -path /api -rate-limit 5/s -datacenter dc1")
     assert "Change" in operator.run("publish api -host a.shop.test -path /api -datacenter *")
     everything = operator.entries()
-    operator.run("unpublish web -host b.shop.test")
+    operator.run("unpublish web -host b.shop.test -keep-connections")
     assert everything - operator.entries() == {"http-route/b.shop.test"}
     operator.run("unpublish web")
     assert everything - operator.entries() == {
@@ -131,7 +133,7 @@ def test_unpublishing_keeps_what_other_routes_need_and_finally_only_the_protocol
         "edge>web",
     }
     operator.run("unpublish api")
-    assert operator.entries() == {"service-defaults/web", "service-defaults/api"}
+    assert operator.entries() == {"service-defaults/web", "service-defaults/api", "mesh/"}
 
 
 def test_a_dry_run_writes_nothing_and_shows_no_key_even_of_a_combined_file(
@@ -200,6 +202,7 @@ def test_a_jwt_protects_what_is_behind_an_alias_or_splitter_and_spares_the_open_
     protect = _open_site(operator, of_open)
     if target != "web":
         _split(operator, "web", target)
+        operator.run("publish web -host a.shop.test -force")
     operator.run(f"{protect} {of_admin}")
     assert not operator.run(protect)
     assert "not published" in operator.run("unpublish v2")
@@ -214,6 +217,57 @@ def test_a_jwt_breaks_no_other_route_without_consent(operator: Operator) -> None
     assert "b.shop.test responds with 500" in operator.refused(protect)
     assert "Warning" in operator.run(f"{protect} -force")
     assert not operator.run(protect)
+
+
+def _listed(operator: Operator, name: str) -> list[str]:
+    [only] = operator.client.config.get("http-route", name)["Rules"]
+    return [row["Name"] for row in only["Services"]]
+
+
+def test_only_the_first_publication_and_force_add_what_a_services_routing_leads_to(
+    operator: Operator,
+) -> None:
+    _split(operator, "web", "v2")
+    line = f"publish web -host a.shop.test {operator.files('*.shop.test')}"
+    assert "also reach v2, by the routing of web" in operator.run(line)
+    operator.run("publish web -host b.shop.test")
+    assert _listed(operator, "a.shop.test") == _listed(operator, "b.shop.test") == ["web", "v2"]
+
+    _split(operator, "web", "wiki")
+    for again in (line, "publish web -host c.shop.test"):
+        assert "also reach wiki" in operator.refused(again)
+    operator.run(f"{line} -force")
+    assert _listed(operator, "a.shop.test") == ["web", "wiki"]
+    assert "also reach wiki" in operator.refused("publish web -host b.shop.test")
+
+
+def test_the_service_of_a_peer_is_listed_apart_from_its_local_namesake(operator: Operator) -> None:
+    operator.write("service-defaults", "web", Protocol="http")
+    failover = {"*": {"Targets": [{"Service": "wiki", "Peer": "acme"}]}}
+    operator.write("service-resolver", "web", Failover=failover)
+    line = f"publish web -host a.test {operator.files('a.test')}"
+    assert "also reach wiki.acme.peer" in operator.run(line)
+    assert "http-route" not in operator.run(line)
+    assert _listed(operator, "a.test") == ["web"]
+    assert "Delete the http-route" in operator.run("unpublish web")
+
+
+def test_streams_are_closed_when_their_route_ends_or_demands_another_jwt(
+    operator: Operator,
+) -> None:
+    def closes(line: str) -> bool:
+        operator.client.config.delete("mesh", "mesh")
+        is_announced = "open streams to web" in operator.run(line)
+        assert is_announced == ("mesh/" in operator.entries())
+        return is_announced
+
+    protect = _open_site(operator)
+    assert not closes("publish web -host b.shop.test")
+    assert closes("unpublish web -host b.shop.test")
+    assert closes(protect)
+    assert not closes(f"{protect} -rate-limit 5/s")
+    assert not closes("publish web -host a.shop.test -path /admin/export")
+    assert not closes("unpublish web -keep-connections")
 
 
 def test_a_protected_path_is_not_opened_by_accident(operator: Operator) -> None:
@@ -344,7 +398,7 @@ def test_where_all_calls_are_allowed_the_edge_still_reaches_only_published_servi
     assert intentions.check(source="edge", destination="web").allowed
     assert not intentions.check(source="edge", destination="api").allowed
     intentions.delete(source="edge", destination="*")
-    assert "intention create -deny edge '*'" in operator.run(line)
+    assert not operator.run(line)  # Routes of the operator may rely on the default by now.
 
 
 def test_an_intention_of_an_earlier_release_narrows_and_follows_rewrites(
@@ -372,7 +426,7 @@ def test_the_entries_of_an_operator_are_neither_changed_nor_deleted(operator: Op
     operator.write("route-policy", "a.test", RateLimit={"Requests": 7})
     assert "An operator" in operator.refused("publish web -host a.test -rate-limit 6/s")
     operator.write("api-gateway", "edge", Meta={"team": "ops"})
-    assert operator.run("unpublish web") == "==> Delete the http-route a.test\n"
+    assert operator.run("unpublish web -keep-connections") == "==> Delete the http-route a.test\n"
 
     operator.run("publish web -host a.test")
     operator.write("http-route", "a.test", Hostnames=["a.test", "b.test"])

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import re
+import shlex
 import time
 from collections.abc import Sequence
 from functools import cache, partial
@@ -19,12 +20,14 @@ from proconsul.cli.command import (
     out,
     out_result,
 )
+from proconsul.cli.mesh.disconnect import request_disconnect
 from proconsul.cli.mesh.primary import in_primary
 from proconsul.cli.mesh.why import explain_url
 from proconsul.cli.reports import only_argument
 from proconsul.cli.timeout_flag import TIMEOUT_FLAG, timeout_ms
 from proconsul.client import Client
 from proconsul.config.goflags import Parsed, bool_flag, string_flag, strings_flag
+from proconsul.domain.enrolment.machines import EDGE_SERVICE
 from proconsul.domain.mesh.config_entries.acme_certificate import LETS_ENCRYPT
 from proconsul.domain.mesh.discovery_chain.graph import HTTP_PROTOCOLS
 from proconsul.publishing.certificates import AcmeOptions, SiteCertificate, from_files
@@ -38,7 +41,11 @@ from proconsul.publishing.planner import (
 )
 from proconsul.publishing.rollout import Rollout, apply_all
 from proconsul.publishing.routes import RouteOptions
-from proconsul.publishing.side_effects import open_path_warnings, side_effects
+from proconsul.publishing.side_effects import (
+    open_path_warnings,
+    services_losing_visitors,
+    side_effects,
+)
 from proconsul.util.command_errors import CommandError, UsageError, error_prefix
 from proconsul.util.errors import ProconsulError
 from proconsul.util.refusal import Refusal
@@ -50,7 +57,12 @@ _PATH = re.compile(r"(/\.?[\w-][\w.-]*)*/?", re.ASCII)
 _UNITS_S = {"s": 1, "m": 60, "h": 3600}
 _DRY_RUN = bool_flag("dry-run", "Print the changes, without any private key, and make none.")
 _FORCE = bool_flag(
-    "force", "Go on although a route would fail, or a protected or unpublished path would be open."
+    "force",
+    "Go on although a route would fail, or a protected path or a further service would be open.",
+)
+_KEEP_CONNECTIONS = bool_flag(
+    "keep-connections",
+    "Let the streams continue that have begun without a JWT or on an ended route.",
 )
 
 
@@ -93,6 +105,7 @@ _FORCE = bool_flag(
         default=120.0,
     ),
     _FORCE,
+    _KEEP_CONNECTIONS,
     _DRY_RUN,
     JSON_FLAG,
     *CLIENT_FLAGS,
@@ -123,6 +136,7 @@ def publish(parsed: Parsed) -> int:
         ask_consent = cache(_mention_terms if parsed["dry-run"] else _ask_consent)
         plan = plan_publication(request, placement, stored, ask_consent)
         _check_side_effects(parsed, plan.writes, stored)
+        losing = services_losing_visitors(plan.writes, stored)
         names = {route.name for route in plan.routes}
         for warning in open_path_warnings(stored.after(plan.writes), names):
             out(f"==> Warning: {warning}")
@@ -131,11 +145,17 @@ def publish(parsed: Parsed) -> int:
     writes = [*plan.writes]
     if parsed["dry-run"]:
         writes += plan_succession(plan, stored)
+        _close_streams(parsed, primary, losing)
         _print_writes(writes)
     else:
-        diagnose = partial(_diagnose, client)
         Rollout(
-            primary, plan, placement, wait_s=parsed["wait"], diagnose=diagnose, report=out
+            primary,
+            plan,
+            placement,
+            wait_s=parsed["wait"],
+            diagnose=partial(_diagnose, client),
+            close_streams=partial(_close_streams, parsed, primary, losing),
+            report=out,
         ).run()
     document = _document(parsed, request.service, writes)
     if parsed["dry-run"] or not parsed["wait"]:
@@ -151,6 +171,7 @@ def publish(parsed: Parsed) -> int:
     string_flag("path", "Withdraw only the route with this -path."),
     arrival.WAIT_FLAG,
     _FORCE,
+    _KEEP_CONNECTIONS,
     _DRY_RUN,
     JSON_FLAG,
     *CLIENT_FLAGS,
@@ -159,7 +180,8 @@ def publish(parsed: Parsed) -> int:
 def unpublish(parsed: Parsed) -> int:
     """Undoes "proconsul services publish". It deletes the service's routes, and the
     intentions and certificates that no other route needs. The service's protocol
-    stays, and so does every entry that you have written or edited.
+    stays, and so does every entry that you have written or edited. The visitors'
+    open streams end, including those on the service's other routes.
 
     $ proconsul services unpublish web
     $ proconsul services unpublish -host shop.example.com -path /api api
@@ -174,10 +196,15 @@ def unpublish(parsed: Parsed) -> int:
         stored = StoredEntries(primary)
         writes, foreign = plan_withdrawal(service, hosts, path, stored)
         _check_side_effects(parsed, writes, stored)
+        losing = services_losing_visitors(writes, stored)
     if parsed["dry-run"]:
+        _close_streams(parsed, primary, losing)
         _print_writes(writes)
     elif writes:
-        apply_all(writes, primary, out)
+        try:
+            apply_all(writes, primary, out)
+        finally:  # A repeated command no longer knows the routes that are deleted by now.
+            _close_streams(parsed, primary, losing)
     elif not foreign:
         out(f"==> {service} is not published{' there' if hosts or path else ''}")
     if foreign:
@@ -195,6 +222,16 @@ def _document(parsed: Parsed, service: str, writes: Sequence[PlannedWrite]) -> d
     return {"Service": service, "DryRun": parsed["dry-run"], "Changes": changes}
 
 
+def _close_streams(parsed: Parsed, primary: Client, services: Sequence[str]) -> None:
+    """The services' sidecars close them, because the edge could only close those of all sites."""
+    for service in () if parsed["keep-connections"] else services:
+        out(f"==> Close the edge's open streams to {service}, on all its routes")
+        remedy = f"Run `proconsul intention disconnect {shlex.join((EDGE_SERVICE, service))}`"
+        if not parsed["dry-run"]:
+            with error_prefix(f"{remedy}, because that has failed"):
+                request_disconnect(primary, "", EDGE_SERVICE, service)
+
+
 def _check_side_effects(
     parsed: Parsed, writes: Sequence[PlannedWrite], stored: StoredEntries
 ) -> None:
@@ -202,7 +239,7 @@ def _check_side_effects(
     if effects and not parsed["force"]:
         lines = "".join(f"  - {effect}\n" for effect in effects)
         raise CommandError(
-            f"After this change,\n{lines}Change those routes first, give a path its -jwt-provider for"
+            f"After this change,\n{lines}Change that routing first, give a path its -jwt-provider for"
             " every -host, or add -force if you intend this"
         )
     for effect in effects:

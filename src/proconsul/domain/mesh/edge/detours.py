@@ -13,6 +13,7 @@ from proconsul.domain.mesh.config_entries.http_route import HTTPMatch, HTTPValue
 from proconsul.domain.mesh.edge.binding import ListenerBinding
 from proconsul.domain.mesh.edge.paths import path_start
 from proconsul.domain.mesh.edge.precedence import SharedLimit, candidates_of
+from proconsul.domain.mesh.edge.published import chosen_services
 from proconsul.util.gocase import go_lower
 
 
@@ -44,7 +45,7 @@ LimitedServices: TypeAlias = Mapping[str, set[LimitedPaths]]
 def limited_services(
     listeners: Iterable[ListenerBinding], limited: Container[str]
 ) -> LimitedServices:
-    """Returns the services that the routes with these names have, with any weight."""
+    """Returns the services that the routes with these names have chosen."""
     candidates = (
         candidate
         for bound in listeners
@@ -55,7 +56,10 @@ def limited_services(
     services: dict[str, set[LimitedPaths]] = {}
     for candidate in candidates:
         match = candidate.match
-        for backend in candidate.rule.services or ():
+        chosen = chosen_services(candidate)
+        for backend in (
+            row for row in candidate.rule.services or () if go_lower(row.name) in chosen
+        ):
             rewrite = backend.filters.url_rewrite or candidate.rule.filters.url_rewrite
             paths = LimitedPaths(
                 route=candidate.route.entry.name,

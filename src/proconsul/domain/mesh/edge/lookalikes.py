@@ -24,7 +24,8 @@ from proconsul.domain.mesh import spellings
 from proconsul.domain.mesh.config_entries.http_route import HTTPMatch, HTTPPathMatch, HTTPValueMatch
 from proconsul.domain.mesh.edge.paths import path_start
 from proconsul.domain.mesh.edge.precedence import Candidate, RouteTable, SharedLimit
-from proconsul.domain.mesh.edge.protection import services_of, token_of
+from proconsul.domain.mesh.edge.protection import token_of
+from proconsul.domain.mesh.edge.published import services_of
 
 _UNUSUAL = HTTPValueMatch("regex", ":path", spellings.UNUSUAL_PATH)
 

@@ -15,7 +15,8 @@ from proconsul.domain.mesh.config_entries.http_route import HTTPPathMatch, HTTPR
 from proconsul.domain.mesh.edge.binding import ListenerBinding, RouteEntry
 from proconsul.domain.mesh.edge.paths import path_start, value_matches
 from proconsul.domain.mesh.edge.precedence import Candidate, route_table
-from proconsul.domain.mesh.edge.protection import services_of, token_of
+from proconsul.domain.mesh.edge.protection import token_of
+from proconsul.domain.mesh.edge.published import services_of
 from proconsul.domain.mesh.spellings import fold_path
 
 JWT = "jwt-provider"

@@ -1,7 +1,8 @@
 """Closes the ways around a rule that demands a JWT, or an authorizer (ADR 71, 90).
 
 The owner of another backend could lead that service's requests to the protected one, whose intentions
-allow the gateway. `lookalikes` covers the other spellings of a path.
+allow the gateway. `lookalikes` covers the other spellings of a path, and `published` the further limits
+of a route of `services publish`.
 """
 
 from __future__ import annotations
@@ -18,6 +19,13 @@ from proconsul.domain.mesh.discovery_chain.types import (
 )
 from proconsul.domain.mesh.edge.binding import ListenerBinding, RouteEntry
 from proconsul.domain.mesh.edge.precedence import Candidate, candidates_of
+from proconsul.domain.mesh.edge.published import (
+    chosen_services,
+    is_published,
+    published_chain,
+    services_of,
+    unpublished_targets,
+)
 from proconsul.domain.mesh.edge.tokens import required_token
 from proconsul.util.gocase import go_lower
 
@@ -94,10 +102,17 @@ def forbidden_nodes(
 ) -> dict[str, str]:
     """Returns the keys of the resolvers that a rule must not use, each with the reason.
 
-    A rule may reach a protected service if it names that service, or demands as much.
+    A rule may reach a protected service if it has chosen that service, or demands as much.
     So may the backend behind which the service stands, since that gets the protected requests anyway.
+    A published route reaches only what it lists, too.
     """
-    forbidden = {}
+    unpublished = unpublished_targets(candidate, chain)
+    forbidden = {
+        key: unpublished[node.resolver.target]
+        for key, node in (chain.nodes or {}).items()
+        if node.resolver and node.resolver.target in unpublished
+    }
+    mark = " and deleting managed-by from its Meta" if is_published(candidate.route.entry) else ""
     for key, name, demands in _foreign_demands(candidate, chain, protected):
         if unmet := [row for row in demands if not row.is_met_by(candidate)]:
             lacking = (
@@ -107,7 +122,7 @@ def forbidden_nodes(
             )
             forbidden[key] = (
                 f"it can lead to {name} without {lacking}, or allow it by adding {name} to the "
-                "rule with Weight 0"
+                f"rule with Weight 0{mark}"
             )
     return forbidden
 
@@ -130,9 +145,9 @@ def _foreign_demands(
     candidate: Candidate, chain: CompiledDiscoveryChain, protected: ProtectedServices
 ) -> Iterator[tuple[str, str, list[TokenDemand]]]:
     """Yields a resolver's key, a service behind it that the rule does not name, and the demands for that."""
-    named = services_of(candidate)
+    named = chosen_services(candidate)
     backend = go_lower(chain.service_name)
-    for key, targets in resolver_targets(chain).items():
+    for key, targets in resolver_targets(published_chain(candidate, chain)).items():
         for name, demands in reached_services(targets, protected).items():
             if name not in named:
                 yield key, name, [row for row in demands if backend not in row.fronts]
@@ -152,16 +167,17 @@ def resolver_targets(chain: CompiledDiscoveryChain) -> dict[str, list[DiscoveryT
 def blocked_routes(
     listeners: Sequence[ListenerBinding], entries: ChainEntries, datacenter: str
 ) -> Iterator[tuple[RouteEntry, str]]:
-    """Yields the routes that fail for another's protection, each with the predicate of a sentence."""
+    """Yields the routes that do not follow a backend's chain, each with the predicate of a sentence."""
     protected = protected_services(listeners)
-    for bound in listeners if protected else ():
+    for bound in listeners:
         for route in (attachment.route for attachment in bound.attachments):
-            for backend in route.valid_backends:
+            for backend in route.valid_backends if protected or is_published(route.entry) else ():
                 chain = chain_of(backend, entries, datacenter)
-                if bound.listener.protocol == "tcp" and is_unverified(chain):
+                if bound.listener.protocol == "tcp" and protected and is_unverified(chain):
                     yield route.entry, f"has its port closed: {UNVERIFIED_BACKEND}"
                 for candidate in candidates_of(bound.listener, route):
-                    if predicate := describe_block(candidate, chain, protected):
+                    predicate = describe_block(candidate, chain, protected)
+                    if predicate := predicate or _describe_lost_failover(candidate, chain):
                         yield route.entry, predicate
 
 
@@ -180,18 +196,25 @@ def describe_block(
 ) -> str | None:
     """Returns the predicate of a sentence about the route, if the rule calls a forbidden node."""
     backend = chain.service_name
-    if any(row.name == backend and row.weight for row in candidate.rule.services or ()):
+    if _calls(candidate, backend):
         for reason in forbidden_nodes(candidate, chain, protected).values():
             return f"responds with 500 to some or all requests for {backend}: {reason}"
     return None
+
+
+def _describe_lost_failover(candidate: Candidate, chain: CompiledDiscoveryChain) -> str | None:
+    """It presumes that `describe_block` has found nothing, so only failover targets can be left."""
+    if _calls(candidate, chain.service_name):
+        for reason in unpublished_targets(candidate, chain).values():
+            return f"leaves out a failover target of {chain.service_name}: {reason}"
+    return None
+
+
+def _calls(candidate: Candidate, backend: str) -> bool:
+    return any(row.name == backend and row.weight for row in candidate.rule.services or ())
 
 
 def token_of(candidate: Candidate) -> str:
     """Describes the JWT that a rule demands, equally for equal requirements. It is "" for none."""
     required = required_token(candidate.listener, candidate.rule)
     return repr(required) if required else ""
-
-
-def services_of(candidate: Candidate) -> set[str]:
-    """Returns the backends of a rule in lower case, with any weight."""
-    return {go_lower(service.name) for service in candidate.rule.services or ()}

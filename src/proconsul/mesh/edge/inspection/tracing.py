@@ -49,6 +49,7 @@ from proconsul.domain.mesh.edge.protection import (
     describe_block,
     protected_services,
 )
+from proconsul.domain.mesh.edge.published import is_published
 from proconsul.domain.mesh.edge.tokens import required_token
 from proconsul.domain.mesh.spellings import UNUSUAL_PATH, fits
 from proconsul.mesh.edge.inspection.certificates import certificate_step
@@ -291,7 +292,8 @@ def _routing_fault(
     for conflict in candidate.route.conflicts:
         if (conflict.rule_index, conflict.match_index, conflict.backend) == place:
             return entry_fault(causes.BACKEND_ROUTING, candidate.route.entry, conflict.describe())
-    if protected := protected_services(state.listeners(gateway)):
+    protected = protected_services(state.listeners(gateway))
+    if protected or is_published(candidate.route.entry):
         chain = chain_of(backend, ChainEntries.of(state.find), state.datacenter)
         if predicate := describe_block(candidate, chain, protected):
             return entry_fault(causes.BACKEND_ROUTING, candidate.route.entry, predicate)

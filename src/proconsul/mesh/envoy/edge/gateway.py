@@ -20,6 +20,7 @@ from proconsul.domain.mesh.config_entries.upstream_config import (
     UpstreamLimits,
     gateway_upstream_config,
 )
+from proconsul.domain.mesh.discovery_chain.types import CompiledDiscoveryChain
 from proconsul.domain.mesh.edge.binding import (
     GatewayBinding,
     ListenerBinding,
@@ -37,11 +38,13 @@ from proconsul.domain.mesh.edge.ports import (
     routed_hostnames,
     secure_ports,
 )
+from proconsul.domain.mesh.edge.precedence import candidates_of
 from proconsul.domain.mesh.edge.protection import (
     UNVERIFIED_BACKEND,
     is_unverified,
     protected_services,
 )
+from proconsul.domain.mesh.edge.published import is_published, published_chain
 from proconsul.mesh.envoy import tls
 from proconsul.mesh.envoy.assembly import Assembly
 from proconsul.mesh.envoy.edge.authorizers import skip_by_default
@@ -143,11 +146,37 @@ def _add_backends(
     gateway = snapshot.leaf.service
     defaults = snapshot.entry.defaults or UpstreamLimits()
     limits = route_limits(binding)
+    narrowed = _narrowed_chains(binding, snapshot.upstreams)
     for name in sorted(binding.backends, key=lambda name: (name not in limits, name)):
         upstream = snapshot.upstreams[name]
         if config := gateway_upstream_config(defaults, limits.get(name, UpstreamLimits())):
             upstream = structs.replace(upstream, config=config)
         assembly.share_group(name, (gateway, name), add_visitor_clusters, gateway, upstream)
+        for digest, chain in sorted(narrowed.get(name, {}).items()):
+            variant = structs.replace(upstream, chain=chain)
+            label = f"{name} (variant {digest})"
+            assembly.share_group(label, (gateway, label), add_visitor_clusters, gateway, variant)
+
+
+def _narrowed_chains(
+    binding: GatewayBinding, upstreams: Mapping[str, ResolvedUpstream]
+) -> dict[str, dict[str, CompiledDiscoveryChain]]:
+    """Returns the chains from which published routes have removed failover, by backend and by hash."""
+    candidates = (
+        candidate
+        for bound in binding.listeners
+        for attachment in bound.attachments
+        if is_published(attachment.route.entry)
+        for candidate in candidates_of(bound.listener, attachment.route)
+    )
+    narrowed: dict[str, dict[str, CompiledDiscoveryChain]] = {}
+    for candidate in candidates:
+        for backend in candidate.rule.services or ():
+            if backend.weight and (upstream := upstreams.get(backend.name)):
+                chain = published_chain(candidate, upstream.chain)
+                if chain is not upstream.chain:
+                    narrowed.setdefault(backend.name, {})[chain.customization_hash] = chain
+    return narrowed
 
 
 def _add_listeners(

@@ -33,8 +33,8 @@ from proconsul.domain.mesh.edge.protection import (
     forbidden_nodes,
     reached_services,
     resolver_targets,
-    services_of,
 )
+from proconsul.domain.mesh.edge.published import chosen_services, published_chain
 from proconsul.domain.mesh.edge.tokens import required_token
 from proconsul.domain.mesh.spellings import header_twins
 from proconsul.mesh.envoy.assembly import Assembly
@@ -281,6 +281,7 @@ def _protected_routes(
 ) -> Iterator[Route]:
     if (compiled := inputs.chains.get(backend.name)) is None:
         raise ValueError("set its protocol to http, http2 or grpc")
+    compiled = published_chain(candidate, compiled)
     required = required_token(candidate.listener, candidate.rule)
     protection = token_settings(required, inputs.providers)
     protection.MergeFrom(authorizer_settings(candidate.authorization))
@@ -317,8 +318,8 @@ def _protected_routes(
 def _count_detours(
     route: Route, candidate: Candidate, services: set[str], inputs: RouteInputs
 ) -> None:
-    """Applies the rate limits of the services that the route reaches, but that its rule does not name."""
-    unnamed = services - services_of(candidate)
+    """Applies the rate limits of the services that the route reaches, but that its rule has not chosen."""
+    unnamed = services - chosen_services(candidate)
     rewrite = route.route.prefix_rewrite or route.route.regex_rewrite.substitution
     for paths in sorted({paths for name in unnamed for paths in inputs.limited.get(name, ())}):
         if paths.route != candidate.route.entry.name:
