@@ -23,13 +23,13 @@ MODULES = (
     "server/kv: txn_permissions hidden_keys",
     "diagnostics/sites: collector",
     # Tokens, logins and people
-    "server/acl: tokens source bootstrap logins sign_ins people machine_tokens branch_view reaper replicated",
+    "server/acl: tokens source bootstrap logins sign_ins people machine_tokens branch_view reaper",
     "acl/auth: jwt_validator oidc_validator pending_sign_in kubernetes",
     "domain/acl: bindings claims oidc people",
     # Intentions
     "mesh/envoy: access rbac branch_callers peer_callers caller_leases",
-    "mesh/config_entries: destinations replication",
-    "mesh/intentions: endpoints replication transition",
+    "mesh/config_entries: destinations",
+    "mesh/intentions: endpoints",
     # Signing and revocation
     "mesh/ca: endpoints signing requesters people anchors early_pruning",
     "enrolment/agent_ca: listing renewal readmission",
@@ -46,6 +46,8 @@ MODULES = (
     "enrolment/token_recovery: claims",
     # Deletions by replication, removal and expiry
     "federation/sync: acl_plan config_plan",
+    "federation/sync/lists: acl_kinds entries intentions intention_stages",
+    "federation/sync: acl_commands",
     "server/replication: fingerprint permissions",
     "federation/shared_keys: copies obstacles originals plan",
     "federation/primary: authority",

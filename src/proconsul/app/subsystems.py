@@ -38,6 +38,7 @@ from proconsul.federation.status.history.endpoints import history
 from proconsul.federation.status.history.service_names import ServiceNames
 from proconsul.federation.sync.arrival import arrival
 from proconsul.federation.sync.endpoints import synchronisation
+from proconsul.federation.sync.lists.endpoints import list_replication
 from proconsul.federation.sync.publisher import ChangePublisher
 from proconsul.federation.transport.links import link_reports
 from proconsul.mesh.ca.endpoints import certificate_authority
@@ -165,6 +166,7 @@ def _core_subsystems(
         gateway_statuses(context),
         datacenter_ranking(context, network.router, network.pings),
         intentions(context),
+        list_replication(context),
         acme_certificates(context),
         live_traffic(context, network.gossip.lan),
         edge_inspection(context),

@@ -24,10 +24,10 @@ from proconsul.domain.federation.token_ledger import token_row
 from proconsul.domain.log.messages import MessageType
 from proconsul.enrolment import grants, roles, service_settings, tokens
 from proconsul.enrolment.token_recovery.claims import TokenClaims
+from proconsul.federation.sync.lists.acl_kinds import ReplicatedTokens
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call
 from proconsul.server.acl.machine_tokens import before_write, return_lost
-from proconsul.server.acl.replicated import ReplicatedTokens
 from proconsul.util.errors import ProconsulError
 from tests.support.endpoint_support import authorizer_for
 from tests.support.listed_machines import leader_with

@@ -18,11 +18,11 @@ from proconsul.domain.errors import DomainError
 from proconsul.domain.federation import states as f
 from proconsul.domain.log.messages import MessageType
 from proconsul.federation.states import anti_entropy
+from proconsul.federation.sync.lists.acl_kinds import ReplicatedPolicies, ReplicatedTokens
 from proconsul.mesh.ca.provider import CaError
 from proconsul.pki import certificates
 from proconsul.rpc import methods
 from proconsul.server.acl import leader
-from proconsul.server.acl.replicated import ReplicatedPolicies, ReplicatedTokens
 from proconsul.server.kv.leader import LockDelays
 from tests.support.acl_in_memory import AclInMemory
 from tests.support.authority_support import made_primary

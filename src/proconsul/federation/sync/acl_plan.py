@@ -23,16 +23,11 @@ from proconsul.domain.acl import types as t
 from proconsul.domain.acl.builtin import CURRENT_RULES
 from proconsul.domain.base import bytes_of, encode
 from proconsul.domain.federation.sync import RowKind
-from proconsul.federation.sync.acl_rows import decode_acl, id_of, live_value
+from proconsul.federation.sync.acl_commands import AclCommands
+from proconsul.federation.sync.acl_rows import ACL_TABLES, decode_acl, id_of, live_value
 from proconsul.federation.sync.plan import Plan, PlannedCommand, TreeDifference
+from proconsul.server.acl.batches import BATCH_DELETES_MAX, batches
 from proconsul.server.acl.machine_tokens import return_lost
-from proconsul.server.acl.replicated import (
-    ReplicatedKind,
-    ReplicatedPolicies,
-    ReplicatedRoles,
-    ReplicatedTokens,
-)
-from proconsul.server.acl.replication import BATCH_DELETES_MAX, batches
 from proconsul.server.context import ServerContext
 from proconsul.util.steps import Steps, batched
 
@@ -45,11 +40,7 @@ class AclPlanner:
 
     def __init__(self, context: ServerContext) -> None:
         self._context = context
-        self._kinds: dict[RowKind, ReplicatedKind] = {
-            RowKind.POLICIES: ReplicatedPolicies(context),
-            RowKind.ROLES: ReplicatedRoles(context),
-            RowKind.TOKENS: ReplicatedTokens(context),
-        }
+        self._commands = {kind: AclCommands(context, kind) for kind in ACL_TABLES}
         self._returned: set[str] = set()
         """The tokens that the primary has just taken back. If it still lacks one, it is deleted here."""
 
@@ -70,7 +61,7 @@ class AclPlanner:
 
     def plan(self, difference: TreeDifference) -> Steps[Plan]:
         plan = Plan()
-        for kind, replicated in self._kinds.items():
+        for kind, commands in self._commands.items():
             gone = []
             rows = []
             for key in difference.keys(kind):
@@ -81,11 +72,11 @@ class AclPlanner:
                 elif key in difference.local[kind].rows and not row:
                     gone.append(key.removeprefix(kind.prefix))
                 yield
-            _delete(plan, replicated, gone + replicated.superseded(rows))
+            _delete(plan, commands, gone + commands.superseded(rows))
             # A deleted row has given up its name, and writing it under another one would bring it back.
             deleted = set(gone)
-            displaced = [row for row in replicated.displaced(rows) if id_of(row) not in deleted]
-            _write(plan, replicated, [*displaced, *rows])
+            displaced = [row for row in commands.displaced(rows) if id_of(row) not in deleted]
+            _write(plan, commands, [*displaced, *rows])
         return plan
 
     def plan_urgent(self, difference: TreeDifference) -> Steps[Plan]:
@@ -97,7 +88,7 @@ class AclPlanner:
                 ended.append(accessor)
             yield
         plan = Plan()
-        _delete(plan, self._kinds[RowKind.TOKENS], ended)
+        _delete(plan, self._commands[RowKind.TOKENS], ended)
         return plan
 
     def problems(self, _plan: Plan, _log: logging.Logger) -> list[str]:
@@ -116,13 +107,13 @@ class AclPlanner:
         return row is None or bytes_of(row.raw_value) != live_value(token)
 
 
-def _delete(plan: Plan, kind: ReplicatedKind, ids: list[str]) -> None:
+def _delete(plan: Plan, commands: AclCommands, ids: list[str]) -> None:
     deletable = [row_id for row_id in ids if row_id not in _BUILT_IN]
     for some in batched(deletable, BATCH_DELETES_MAX):
-        subject = f"the deletion of ACL {kind.plural}"
-        plan.commands.append(PlannedCommand(*kind.deletion(some), subject, deleted=tuple(some)))
+        subject = f"the deletion of {commands.kind}"
+        plan.commands.append(PlannedCommand(*commands.deletion(some), subject, deleted=tuple(some)))
 
 
-def _write(plan: Plan, kind: ReplicatedKind, rows: list[Any]) -> None:
+def _write(plan: Plan, commands: AclCommands, rows: list[Any]) -> None:
     for some in batches(rows, lambda row: len(encode(row))):
-        plan.commands.append(PlannedCommand(*kind.upsert(some), f"ACL {kind.plural}"))
+        plan.commands.append(PlannedCommand(*commands.upsert(some), commands.kind))

@@ -42,11 +42,10 @@ from proconsul.federation.sync.config_rows import (
     row_key,
 )
 from proconsul.federation.sync.plan import Plan, PlannedCommand, TreeDifference
+from proconsul.federation.sync.problems import denials_message, unsupported_message, warn_of_exports
 from proconsul.federation.sync.tree import StoredTree
 from proconsul.mesh.config_entries.own_protocols import overridden, override_warning
-from proconsul.mesh.config_entries.replication import unsupported_message, warn_of_exports
 from proconsul.mesh.intentions.migration import migrate
-from proconsul.mesh.intentions.replication import denials_message
 from proconsul.server.context import ServerContext
 from proconsul.state import intention_graph, records
 from proconsul.state.config_entries import change_rank

@@ -14,7 +14,6 @@ from proconsul.compat.capabilities import Capability
 from proconsul.domain.base import encode
 from proconsul.domain.catalog.bounds import excess_in_entry
 from proconsul.domain.errors import UnknownKindError
-from proconsul.domain.federation.sync import RowKind
 from proconsul.domain.log.messages import MessageType
 from proconsul.domain.mesh.config_entries import kinds as c
 from proconsul.domain.mesh.config_entries import messages as ce
@@ -55,7 +54,6 @@ from proconsul.mesh.config_entries.intentions import (
     validate_entry,
 )
 from proconsul.mesh.config_entries.reads import ConfigEntryReads
-from proconsul.mesh.config_entries.replication import replicator
 from proconsul.mesh.config_entries.transition import content
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Cost, Endpoint
@@ -241,5 +239,4 @@ def config_entries(context: ServerContext) -> Subsystem:
             ),
         ],
         prepare=partial(bootstrap_config_entries, context),
-        replicators={RowKind.ENTRIES.value: replicator(context)},
     )

@@ -33,7 +33,6 @@ from proconsul.domain.mesh.intentions.entries import (
 )
 from proconsul.mesh.config_entries.destinations import change_source, delete_row, exclusively
 from proconsul.mesh.config_entries.jwt_providers import claim_forwarding, providers_for
-from proconsul.mesh.intentions.replication import replicator, write_datacenter
 from proconsul.rpc import methods
 from proconsul.rpc.filters import load_filter
 from proconsul.rpc.table import Call, Cost, Endpoint
@@ -334,10 +333,17 @@ def _refuse_duplicate(other: ixn.Intention | None) -> None:
         raise RequestError(f"duplicate intention found: {other.summary}")
 
 
+def write_datacenter(context: ServerContext) -> str:
+    """Returns the primary if this datacenter copies its intentions; "" if they are written here."""
+    identity = context.config.identity
+    if context.config.connect.enabled and not identity.is_primary:
+        return identity.primary_datacenter
+    return ""
+
+
 def intentions(context: ServerContext) -> Subsystem:
     """All of `Intention`. The leader of a secondary copies the primary's intentions, and writes go there."""
     endpoints = Intentions(context)
-    copying = replicator(context)
 
     def to_primary(request: ixn.IntentionRequest) -> ixn.IntentionRequest:
         if context.membership.roles.is_branch(request.datacenter):
@@ -352,5 +358,4 @@ def intentions(context: ServerContext) -> Subsystem:
             Endpoint(methods.INTENTION_MATCH, Cost.ROWS, endpoints.match),
             Endpoint(methods.INTENTION_CHECK, Cost.ROWS, endpoints.check),
         ],
-        replicators={"intentions": copying} if copying is not None else {},
     )

@@ -13,7 +13,7 @@ from proconsul.domain.log.messages import MessageType
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.runtime.scheduler import run_steps
-from proconsul.server.acl.replication import BATCH_DELETES_MAX
+from proconsul.server.acl.batches import BATCH_DELETES_MAX
 from proconsul.server.acl.system import TOKEN_LIFE_NS_MAX, TOKEN_LIFE_NS_MIN, AclSystem
 from proconsul.server.reads import RequestError, read, refuse
 from proconsul.state.table import AUTH_METHODS

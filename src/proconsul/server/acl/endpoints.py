@@ -71,5 +71,4 @@ def access_control(context: ServerContext, resolver: TokenResolver) -> Subsystem
             "token-watches": resolver.watches.run,
             "revoked-tokens": partial(machine_tokens.follow_record, context, resolver),
         },
-        replicators=system.replication.by_kind if system.replication is not None else {},
     )

@@ -20,9 +20,9 @@ from proconsul.domain.catalog.validate import is_uuid
 from proconsul.domain.log.messages import MessageType
 from proconsul.domain.system_metadata import SERVER_TOKEN
 from proconsul.rpc.blocking import next_change
+from proconsul.server.acl.batches import batches
 from proconsul.server.acl.bootstrap import management_token
 from proconsul.server.acl.reaper import reap_forever
-from proconsul.server.acl.replication import batches
 from proconsul.server.acl.system import AclSystem
 from proconsul.server.replication.fingerprint import FINGERPRINT, federation_fingerprint
 from proconsul.server.subsystem import Work

@@ -131,13 +131,6 @@ class Legacy:
         )
         return with_meta(self._context, response)
 
-    async def replication_status(
-        self, _request: DCSpecificRequest, _call: Call
-    ) -> r.ACLReplicationStatus:
-        """Needs no permissions, since health checks ask it."""
-        replication = None if self._system.is_primary else self._system.replication
-        return r.ACLReplicationStatus() if replication is None else replication.status()
-
 
 def endpoints(system: AclSystem) -> list[Endpoint]:
     legacy = Legacy(system)
@@ -148,10 +141,4 @@ def endpoints(system: AclSystem) -> list[Endpoint]:
         Endpoint(methods.ACL_GET, Cost.POINT, legacy.get, check, needs_token=False),
         Endpoint(methods.ACL_LIST, Cost.ROWS, legacy.list, check),
         Endpoint(methods.ACL_GET_POLICY, Cost.ROWS, legacy.get_policy, needs_token=False),
-        Endpoint(
-            methods.ACL_REPLICATION_STATUS,
-            Cost.POINT,
-            legacy.replication_status,
-            needs_token=False,
-        ),
     ]

@@ -16,7 +16,7 @@ from proconsul.domain.acl.types import ACLToken
 from proconsul.domain.base import encode
 from proconsul.domain.log.messages import MessageType
 from proconsul.runtime.scheduler import run_steps
-from proconsul.server.acl.replication import BATCH_DELETES_MAX, batches
+from proconsul.server.acl.batches import BATCH_DELETES_MAX, batches
 from proconsul.server.acl.system import AclSystem
 from proconsul.server.timers.expiry import ExpiryClock
 from proconsul.state.errors import StateError

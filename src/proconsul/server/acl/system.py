@@ -1,4 +1,4 @@
-"""What the endpoints, the replication and the leader routines for ACLs share on one server.
+"""What the endpoints and the leader routines for ACLs share on one server.
 
 Which datacenter answers depends on the request (agent/consul/acl_endpoint.go). Policies, roles and global
 tokens are written in the primary. Local tokens are written where they are used, which needs token
@@ -25,7 +25,6 @@ from proconsul.domain.options import QueryMeta, QueryOptions
 from proconsul.rpc.table import Method, ResponseT
 from proconsul.runtime.scheduler import run_steps
 from proconsul.runtime.workers import compute
-from proconsul.server.acl.replication import AclReplication
 from proconsul.server.acl.validator_cache import ValidatorCache
 from proconsul.server.context import ServerContext
 from proconsul.server.reads import RequestError, scan
@@ -53,7 +52,6 @@ class AclSystem:
         self.settings = context.config.acl
         self.rows = context.store.acl
         self.validators = ValidatorCache(context)
-        self.replication = AclReplication(context) if self.settings.enabled else None
 
     @property
     def is_primary(self) -> bool:

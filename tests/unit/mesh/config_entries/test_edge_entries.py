@@ -25,7 +25,7 @@ from proconsul.domain.mesh.config_entries.status import (
     ResourceReference,
     StatusCondition,
 )
-from proconsul.mesh.config_entries.replication import ConfigEntryReplica
+from proconsul.federation.sync.lists.entries import ConfigEntryReplica
 from proconsul.state.fsm import Fsm
 from tests.support.edge_samples import GATEWAY, HTTP_ROUTE, JWT, TCP_ROUTE, inline_certificate
 from tests.support.http_in_memory import HttpInMemory

@@ -20,12 +20,12 @@ from proconsul.domain.mesh.config_entries.messages import (
     ConfigEntryRequest,
     IndexedGenericConfigEntries,
 )
-from proconsul.mesh.config_entries.bootstrap import bootstrap_config_entries
-from proconsul.mesh.config_entries.replication import (
+from proconsul.federation.sync.lists.entries import (
     ConfigEntryReplica,
     difference,
     in_order,
 )
+from proconsul.mesh.config_entries.bootstrap import bootstrap_config_entries
 from proconsul.rpc import methods
 from proconsul.runtime.backoff import RateLimiter
 from proconsul.server.replication.replicator import (

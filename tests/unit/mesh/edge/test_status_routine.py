@@ -16,8 +16,8 @@ from proconsul.domain.mesh.config_entries.forms import from_map
 from proconsul.domain.mesh.config_entries.messages import ConfigEntryRequest
 from proconsul.domain.mesh.config_entries.opaque import opaque
 from proconsul.domain.operator.types import SnapshotOp, SnapshotRequest
+from proconsul.federation.sync.lists.entries import ConfigEntryReplica
 from proconsul.mesh.config_entries.intentions import commit_entry
-from proconsul.mesh.config_entries.replication import ConfigEntryReplica
 from proconsul.mesh.edge import statuses
 from proconsul.rpc import methods
 from proconsul.server.context import ServerContext

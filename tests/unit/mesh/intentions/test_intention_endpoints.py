@@ -20,6 +20,7 @@ from proconsul.domain.mesh.config_entries.intention_permissions import (
 )
 from proconsul.domain.mesh.intentions import types as ixn
 from proconsul.domain.options import DCSpecificRequest
+from proconsul.federation.sync.lists.endpoints import list_replication
 from proconsul.mesh.intentions import endpoints
 from proconsul.rpc import methods
 from proconsul.util.errors import ProconsulError
@@ -337,7 +338,7 @@ def test_a_new_source_stores_an_id_only_if_all_others_do(have_ids: bool) -> None
 def test_intentions_are_copied_only_with_a_mesh(has_mesh: bool) -> None:
     server: Any = Server()
     server.config = changed(server.config, connect_enabled=has_mesh)
-    assert bool(endpoints.intentions(server).replicators) == has_mesh
+    assert ("intentions" in list_replication(server).replicators) == has_mesh
 
 
 def test_an_entry_replaces_a_row_that_no_entry_can_hold_without_an_empty_one_in_between() -> None:

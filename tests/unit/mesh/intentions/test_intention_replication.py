@@ -22,13 +22,12 @@ from proconsul.domain.mesh.config_entries.intention_permissions import (
 from proconsul.domain.mesh.intentions import types as ixn
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.domain.requirements import command_requirements
-from proconsul.mesh.intentions.replication import (
+from proconsul.federation.sync.lists.intention_stages import row_changes, stages
+from proconsul.federation.sync.lists.intentions import (
     IntentionReplica,
     Remote,
-    replicator,
-    write_datacenter,
 )
-from proconsul.mesh.intentions.transition import row_changes, stages
+from proconsul.mesh.intentions.endpoints import write_datacenter
 from proconsul.rpc import methods
 from proconsul.state.intentions import Stored
 from proconsul.util.errors import ProconsulError
@@ -131,7 +130,6 @@ def test_intentions_are_written_where_they_are_copied_from(
 ) -> None:
     server: Any = Secondary(is_primary=primary, connect=connect)
     assert write_datacenter(server) == writes_to
-    assert (replicator(server) is not None) == server.connect
 
 
 def test_entries_are_rows_until_the_last_server_of_consul_has_gone() -> None:

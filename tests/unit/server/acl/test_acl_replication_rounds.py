@@ -16,11 +16,16 @@ from proconsul.domain.acl import requests as r
 from proconsul.domain.acl import types as t
 from proconsul.domain.base import ZERO_TIME, raw_time
 from proconsul.domain.log.messages import MessageType
+from proconsul.federation.sync.lists import acls as acl
+from proconsul.federation.sync.lists.acl_kinds import (
+    ReplicatedPolicies,
+    ReplicatedRoles,
+    ReplicatedTokens,
+)
 from proconsul.rpc import methods
 from proconsul.rpc.table import Method
 from proconsul.runtime.backoff import RateLimiter
-from proconsul.server.acl import replication as acl
-from proconsul.server.acl.replicated import ReplicatedPolicies, ReplicatedRoles, ReplicatedTokens
+from proconsul.server.acl.batches import BATCH_BYTES, batches
 from proconsul.server.replication.replicator import (
     RateLimits,
     ReplicationSource,
@@ -56,11 +61,11 @@ def test_rows_without_an_id_are_not_compared() -> None:
     )
 
 
-@given(st.lists(st.integers(1, acl.BATCH_BYTES), max_size=20))
+@given(st.lists(st.integers(1, BATCH_BYTES), max_size=20))
 def test_batches_hold_all_in_order_and_none_too_much(sizes: list[int]) -> None:
-    parts = list(acl.batches(sizes, lambda size: size))
+    parts = list(batches(sizes, lambda size: size))
     assert [size for part in parts for size in part] == sizes
-    assert all(sum(part[:-1]) < acl.BATCH_BYTES for part in parts)
+    assert all(sum(part[:-1]) < BATCH_BYTES for part in parts)
 
 
 class Secondary(AclInMemory):
@@ -283,7 +288,7 @@ def test_beside_consul_a_warning_appears_only_if_a_token_loses_a_field(
 ) -> None:
     server = Secondary().server
     server.raft_servers = lambda: mock.Mock(**{"has.return_value": False})
-    _, command = ReplicatedTokens(server).upsert([t.ACLToken(**fields)])
+    _, command = ReplicatedTokens(server).commands.upsert([t.ACLToken(**fields)])
     assert command.tokens == [t.ACLToken()]
     assert len(caplog.records) == warnings
 
@@ -291,4 +296,4 @@ def test_beside_consul_a_warning_appears_only_if_a_token_loses_a_field(
 async def test_a_policy_that_keeps_its_name_is_not_renamed_in_between() -> None:
     server = Secondary().server
     await server.apply(MessageType.ACL_POLICY_SET, r.ACLPolicyBatchSetRequest([_policy(1)]))
-    assert ReplicatedPolicies(server).displaced([_policy(1, rules="# new")]) == []
+    assert ReplicatedPolicies(server).commands.displaced([_policy(1, rules="# new")]) == []

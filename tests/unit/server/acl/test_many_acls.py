@@ -11,10 +11,10 @@ from proconsul.domain.acl import requests as r
 from proconsul.domain.acl import types as t
 from proconsul.domain.base import NIL, raw_time
 from proconsul.domain.log.messages import MessageType
+from proconsul.federation.sync.lists.acls import difference
 from proconsul.rpc.table import Call
 from proconsul.server.acl.checks import rows_of_token
 from proconsul.server.acl.legacy import Legacy
-from proconsul.server.acl.replication import difference
 from proconsul.server.acl.tokens import Tokens
 from proconsul.state.table import TOKENS
 from proconsul.util.steps import Steps, run_to_completion

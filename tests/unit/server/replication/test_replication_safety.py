@@ -14,8 +14,8 @@ from proconsul.domain.diagnosis.causes.routes import TOKEN_RULES
 from proconsul.domain.diagnosis.replication_errors import diagnose_replication
 from proconsul.domain.errors import ForeignPrimaryError, PermissionDeniedError
 from proconsul.domain.federation.states import FederationState
+from proconsul.federation.sync.lists.acl_kinds import ReplicatedTokens
 from proconsul.rpc import methods
-from proconsul.server.acl.replicated import ReplicatedTokens
 from proconsul.server.replication.fingerprint import FINGERPRINT, Fingerprint
 from proconsul.util.errors import ProconsulError
 from tests.support.replication_support import MASTER, RULES, Pair, federated
@@ -216,7 +216,7 @@ async def test_a_local_token_is_anonymous_in_other_datacenters() -> None:
 async def _copy_token(pair: Pair, **fields: Any) -> t.ACLToken:
     """Applies a token of the primary in the secondary, and returns the stored row."""
     token = t.ACLToken(pair.new_id(), pair.new_id(), **fields)
-    await pair.secondary.apply(*ReplicatedTokens(pair.secondary).upsert([token]))
+    await pair.secondary.apply(*ReplicatedTokens(pair.secondary).commands.upsert([token]))
     return pair.secondary.store.acl.token_by_secret(token.secret_id).value
 
 

@@ -19,17 +19,17 @@ from proconsul.domain.federation.roles import Promotion
 from proconsul.domain.golang.json import to_json
 from proconsul.domain.mesh.config_entries.keys import key_of
 from proconsul.domain.mesh.intentions.entries import as_entries
-from proconsul.mesh.config_entries.replication import ConfigEntryReplica
-from proconsul.mesh.config_entries.transition import content
-from proconsul.mesh.intentions.replication import IntentionReplica
-from proconsul.runtime.scheduler import run_steps
-from proconsul.server.acl.replicated import (
+from proconsul.federation.sync.lists.acl_kinds import (
     ReplicatedKind,
     ReplicatedPolicies,
     ReplicatedRoles,
     ReplicatedTokens,
 )
-from proconsul.server.acl.replication import batches
+from proconsul.federation.sync.lists.entries import ConfigEntryReplica
+from proconsul.federation.sync.lists.intentions import IntentionReplica
+from proconsul.mesh.config_entries.transition import content
+from proconsul.runtime.scheduler import run_steps
+from proconsul.server.acl.batches import batches
 from proconsul.server.context import ServerContext
 from proconsul.state.intentions import Stored
 from proconsul.state.store import Store

@@ -1,7 +1,7 @@
-"""Copies policies, roles and tokens into a secondary's Raft by lists, where `federation.sync` cannot run.
+"""Copies policies, roles and tokens into a secondary's Raft by lists.
 
 Follows agent/consul/acl_replication.go. The primary's list tells by their hashes which rows
-differ. Only these are fetched whole, and committed in batches. `replicated` knows what differs between
+differ. Only these are fetched whole, and committed in batches. `acl_kinds` knows what differs between
 policies, roles and tokens.
 """
 
@@ -11,32 +11,28 @@ import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager
 from functools import partial
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from msgspec import UNSET, Raw
 
 from proconsul.domain.acl.requests import ACLReplicationStatus
 from proconsul.domain.base import ZERO_TIME, encode, raw_time
 from proconsul.domain.errors import PermissionDeniedError
-from proconsul.runtime.scheduler import run_steps
-from proconsul.server.acl.replicated import (
+from proconsul.federation.sync.lists.acl_kinds import (
     ReplicatedKind,
     ReplicatedPolicies,
     ReplicatedRoles,
     ReplicatedTokens,
     ReplicationError,
 )
+from proconsul.runtime.scheduler import run_steps
+from proconsul.server.acl.batches import BATCH_DELETES_MAX, batches
 from proconsul.server.context import ServerContext
 from proconsul.server.replication.replicator import RateLimits, Replicator, RoundProgress
 from proconsul.telemetry.timing import timed
 from proconsul.util.errors import ProconsulError
 from proconsul.util.steps import Steps, batched
 
-S = TypeVar("S")
-
-BATCH_DELETES_MAX = 4096
-BATCH_BYTES = 64 * 1024
-"""A batch ends once it has this many bytes, because a command is encoded and decoded in one call."""
 RATE_LIMITS = RateLimits(applies_per_s=100.0, applies_burst=10)
 
 
@@ -74,19 +70,6 @@ def difference(
     return ReplicationDiff(sorted(ours), sorted(upserts))
 
 
-def batches(rows: Sequence[S], size: Callable[[S], int]) -> Iterator[Sequence[S]]:
-    """The rows in order, in parts of about `BATCH_BYTES`."""
-    start = total = 0
-    for position, row in enumerate(rows):
-        total += size(row)
-        if total >= BATCH_BYTES:
-            yield rows[start : position + 1]
-            start = position + 1
-            total = 0
-    if start < len(rows):
-        yield rows[start:]
-
-
 class AclReplica:
     """The `Replica` of one kind of ACLs."""
 
@@ -101,7 +84,7 @@ class AclReplica:
     async def fetch(self, min_index: int, token: str) -> tuple[int, AclChanges]:
         """Returns the primary's index and what differs. Its lists are denied rather than filtered."""
         kind = self._kind
-        if not (token or self._context.is_branch):
+        if not token:
             raise PermissionDeniedError("no replication token is set")
         with _naming(f"retrieve remote ACL {kind.plural}"), self._timed("fetch"):
             index, listed = await kind.listed(min_index, token)
@@ -116,7 +99,7 @@ class AclReplica:
                 missing = set(todo.upserts).difference(map(kind.key, updates))
                 if missing.intersection(map(kind.key, (await kind.listed(0, token))[1])):
                     raise ProconsulError("the primary lists rows that it did not return")
-        return index, AclChanges(todo.deletes + kind.superseded(updates), updates)
+        return index, AclChanges(todo.deletes + kind.commands.superseded(updates), updates)
 
     async def commit(self, rows: AclChanges, _last_index: int, progress: RoundProgress) -> None:
         """Deletions first, then what is new or differs."""
@@ -129,13 +112,17 @@ class AclReplica:
         progress.begin(len(todo.deletes) + len(updates))
         with _naming(f"delete local ACL {kind.plural}"):
             for ids in batched(todo.deletes, BATCH_DELETES_MAX):
-                await progress.apply(partial(self._context.apply, *kind.deletion(ids)), len(ids))
+                await progress.apply(
+                    partial(self._context.apply, *kind.commands.deletion(ids)), len(ids)
+                )
                 progress.log_deleted(ids)
-        updates = [*kind.displaced(updates), *updates]
+        updates = [*kind.commands.displaced(updates), *updates]
         progress.begin(len(updates))
         with _naming(f"update local ACL {kind.plural}"):
             for batch in batches(updates, lambda row: len(encode(row))):
-                await progress.apply(partial(self._context.apply, *kind.upsert(batch)), len(batch))
+                await progress.apply(
+                    partial(self._context.apply, *kind.commands.upsert(batch)), len(batch)
+                )
 
 
 @contextmanager

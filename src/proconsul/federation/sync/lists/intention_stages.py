@@ -29,7 +29,7 @@ from msgspec.structs import replace
 from proconsul.domain.mesh.config_entries.kinds import ServiceIntentionsConfigEntry, SourceIntention
 from proconsul.domain.mesh.intentions import types as ixn
 from proconsul.domain.mesh.intentions.entries import whole_entry, without_conditions
-from proconsul.mesh.config_entries.replication import difference
+from proconsul.federation.sync.lists.entries import difference
 from proconsul.state.intentions import Stored
 from proconsul.util.gocase import go_lower
 

@@ -1,38 +1,29 @@
 """The kinds of ACLs that a secondary copies: policies, roles and tokens.
 
-Each class reads one kind in the primary and in our own state, and makes the commands that change it here.
-`server.acl.replication` compares and writes.
+Each class reads one kind in the primary and in our own state. `acls` compares and writes.
 """
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Sequence
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 
-from msgspec import UNSET
 from msgspec.structs import replace
 
-from proconsul.compat.capabilities import Capability
 from proconsul.domain.acl import requests as r
 from proconsul.domain.acl import types as t
 from proconsul.domain.base import bytes_of
 from proconsul.domain.errors import PermissionDeniedError
-from proconsul.domain.log.messages import MessageType
+from proconsul.domain.federation.sync import RowKind
+from proconsul.federation.sync.acl_commands import AclCommands
 from proconsul.rpc import methods
 from proconsul.runtime.scheduler import run_steps
 from proconsul.server.acl.machine_tokens import return_lost
 from proconsul.server.context import ServerContext
-from proconsul.state.acl import Named
-from proconsul.state.acl_queries import AclQueries
-from proconsul.state.table import POLICIES, ROLES, Table
+from proconsul.state.table import POLICIES, ROLES
 from proconsul.util.errors import ProconsulError
 from proconsul.util.steps import batched
 from proconsul.wire.gotime import decode_time
-
-log = logging.getLogger("proconsul.replication")
-
-Owner = TypeVar("Owner", t.ACLRole, t.ACLToken)
 
 READ_IDS_MAX = 4096
 """How many rows are requested in one call. A request is encoded in one call, and its size is limited."""
@@ -47,6 +38,7 @@ class ReplicatedKind(Protocol):
 
     noun: str
     plural: str
+    commands: AclCommands
 
     async def listed(self, min_index: int, secret: str) -> tuple[int, Sequence[Any]]:
         """The primary's index and its list, in which rules and secrets may be missing."""
@@ -72,21 +64,6 @@ class ReplicatedKind(Protocol):
         """
         ...
 
-    def superseded(self, rows: Sequence[Any]) -> list[str]:
-        """Returns the ids of our rows that must be deleted, because the primary has reused their IDs."""
-        ...
-
-    def displaced(self, rows: Sequence[Any]) -> list[Any]:
-        """Our rows whose names `rows` are about to take, with temporary names. To be written first.
-
-        Names are unique, so of two rows that changed names with each other, neither could be written.
-        """
-        ...
-
-    def deletion(self, ids: list[str]) -> tuple[MessageType, Any]: ...
-
-    def upsert(self, rows: Sequence[Any]) -> tuple[MessageType, Any]: ...
-
 
 class ReplicatedPolicies:
     noun = "policy"
@@ -95,6 +72,7 @@ class ReplicatedPolicies:
     def __init__(self, context: ServerContext) -> None:
         self._context = context
         self._rows = context.store.acl
+        self.commands = AclCommands(context, RowKind.POLICIES)
 
     async def listed(
         self, min_index: int, secret: str
@@ -125,18 +103,6 @@ class ReplicatedPolicies:
     def version(self, row: t.ACLPolicy | t.ACLPolicyListStub) -> object:
         return bytes_of(row.raw_hash), row.name, row.description, row.datacenters or None
 
-    def superseded(self, _rows: Sequence[Any]) -> list[str]:
-        return []
-
-    def displaced(self, rows: Sequence[t.ACLPolicy]) -> list[t.ACLPolicy]:
-        return _displaced(self._rows, POLICIES, rows)
-
-    def deletion(self, ids: list[str]) -> tuple[MessageType, Any]:
-        return MessageType.ACL_POLICY_DELETE, r.ACLPolicyBatchDeleteRequest(ids)
-
-    def upsert(self, rows: Sequence[t.ACLPolicy]) -> tuple[MessageType, Any]:
-        return MessageType.ACL_POLICY_SET, r.ACLPolicyBatchSetRequest(list(rows))
-
 
 class ReplicatedRoles:
     """The list of roles is complete, so `whole` asks nobody."""
@@ -147,6 +113,7 @@ class ReplicatedRoles:
     def __init__(self, context: ServerContext) -> None:
         self._context = context
         self._rows = context.store.acl
+        self.commands = AclCommands(context, RowKind.ROLES)
 
     async def listed(self, min_index: int, secret: str) -> tuple[int, Sequence[t.ACLRole]]:
         response = await self._context.primary.read(
@@ -169,19 +136,6 @@ class ReplicatedRoles:
     def version(self, row: t.ACLRole) -> object:
         return bytes_of(row.raw_hash), row.name, _identities(row), _ids(row.policies)
 
-    def superseded(self, _rows: Sequence[Any]) -> list[str]:
-        return []
-
-    def displaced(self, rows: Sequence[t.ACLRole]) -> list[t.ACLRole]:
-        return _displaced(self._rows, ROLES, rows)
-
-    def deletion(self, ids: list[str]) -> tuple[MessageType, Any]:
-        return MessageType.ACL_ROLE_DELETE, r.ACLRoleBatchDeleteRequest(ids)
-
-    def upsert(self, rows: Sequence[t.ACLRole]) -> tuple[MessageType, Any]:
-        command = r.ACLRoleBatchSetRequest(_storable(self._context, rows), allow_missing_links=True)
-        return MessageType.ACL_ROLE_SET, command
-
 
 class ReplicatedTokens:
     """Global tokens only, since local ones belong to their datacenter.
@@ -195,6 +149,7 @@ class ReplicatedTokens:
     def __init__(self, context: ServerContext) -> None:
         self._context = context
         self._rows = context.store.acl
+        self.commands = AclCommands(context, RowKind.TOKENS)
 
     async def listed(self, min_index: int, secret: str) -> tuple[int, Sequence[t.ACLTokenListStub]]:
         read = self._context.primary.read
@@ -239,65 +194,11 @@ class ReplicatedTokens:
         return (
             bytes_of(row.raw_hash),
             created_ns,
-            row.secret_id if self._context.is_branch else None,  # confinement replaces the secrets
             _identities(row),
             _ids(row.policies),
             _ids(row.roles),
-            row.name if row.name and self._stores_names() else None,
+            row.name if row.name and self.commands.stores_token_names else None,
         )
-
-    def _stores_names(self) -> bool:
-        """While it is False, copies lack their names, which must not hold up a revocation."""
-        return self._context.raft_servers().has(Capability.TOKEN_NAMES)
-
-    def superseded(self, rows: Sequence[t.ACLToken]) -> list[str]:
-        """A global token replaces a local one with its secret, as in Consul 1.16.
-
-        Otherwise any machine could stop replication, because it chooses the secrets of its own tokens.
-        """
-        pairs = ((self._rows.token_by_accessor(row.accessor_id).value, row) for row in rows)
-        reused = [old.accessor_id for old, new in pairs if old and old.secret_id != new.secret_id]
-        holders = (self._rows.token_by_secret(row.secret_id).value for row in rows)
-        return reused + [old.accessor_id for old in holders if old and old.local]
-
-    def displaced(self, _rows: Sequence[t.ACLToken]) -> list[t.ACLToken]:
-        """Tokens have no names."""
-        return []
-
-    def deletion(self, ids: list[str]) -> tuple[MessageType, Any]:
-        return MessageType.ACL_TOKEN_DELETE, r.ACLTokenBatchDeleteRequest(ids)
-
-    def upsert(self, rows: Sequence[t.ACLToken]) -> tuple[MessageType, Any]:
-        if any(row.name for row in rows) and not self._stores_names():
-            log.warning(
-                "Tokens are copied without their names, because a server here cannot store them. "
-                "Upgrade it, or replace it with proconsul"
-            )
-            rows = [replace(row, name=UNSET) for row in rows]
-        command = r.ACLTokenBatchSetRequest(
-            _storable(self._context, rows), allow_missing_links=True, from_replication=True
-        )
-        return MessageType.ACL_TOKEN_SET, command
-
-
-def _storable(context: ServerContext, rows: Sequence[Owner]) -> list[Owner]:
-    """Drops the fields that a Consul in Raft lacks. Refusing them would hold up all other changes."""
-    has_rules = any(getattr(row, "rules", "") for row in rows)
-    if has_rules and not context.raft_servers().has(Capability.LEGACY_ACLS):
-        log.warning(
-            "The rules of legacy tokens have no effect beside today's Consul. Give them policies"
-        )
-        rows = [
-            replace(row, rules="", type="") if getattr(row, "rules", "") else row for row in rows
-        ]
-    has_templates = any(row.templated_policies for row in rows)
-    if not has_templates or context.raft_servers().has(Capability.TEMPLATED_POLICIES):
-        return list(rows)
-    log.warning(
-        "Templated policies of the primary have no effect here, because a server of Consul cannot store "
-        "them. Replace it with proconsul"
-    )
-    return [replace(row, templated_policies=UNSET) for row in rows]
 
 
 def _identities(row: t.ACLRole | t.ACLToken | t.ACLTokenListStub) -> list[object]:
@@ -307,13 +208,3 @@ def _identities(row: t.ACLRole | t.ACLToken | t.ACLTokenListStub) -> list[object
 
 def _ids(links: list[t.ACLLink] | None) -> list[str]:
     return [link.id for link in links or ()]
-
-
-def _displaced(local: AclQueries, table: Table[Named], rows: Sequence[Named]) -> list[Named]:
-    found = []
-    for row in rows:
-        holder = local.by_name(table, row.name).value
-        if holder is not None and holder.id != row.id:
-            # No valid name has a dot, so no other row can have this one.
-            found.append(replace(holder, name=f"{holder.id}.renamed").hashed())
-    return found

@@ -1,7 +1,7 @@
 """Copies the primary's intentions into the Raft of a secondary (`agent/consul/leader_connect.go`).
 
-It compares whole lists, so it runs only where `federation.sync` cannot. Rows and `service-intentions` entries
-come in one response, so that an intention that changes its form is never missing (ADR 14).
+Rows and `service-intentions` entries come in one response, so that an intention that changes its form is
+never missing (ADR 14).
 """
 
 from __future__ import annotations
@@ -29,19 +29,18 @@ from proconsul.domain.mesh.intentions.entries import (
 from proconsul.domain.mesh.intentions.mutation import written_over
 from proconsul.domain.mesh.intentions.types import Intention
 from proconsul.domain.options import DCSpecificRequest
+from proconsul.federation.sync.lists.entries import difference
+from proconsul.federation.sync.lists.intention_stages import row_changes, stages
+from proconsul.federation.sync.problems import denials_message
 from proconsul.mesh.config_entries.destinations import commit_rows
 from proconsul.mesh.config_entries.intentions import commit_entry
-from proconsul.mesh.config_entries.replication import difference
 from proconsul.mesh.intentions.migration import migrate
-from proconsul.mesh.intentions.transition import row_changes, stages
 from proconsul.rpc import methods
 from proconsul.rpc.blocking import next_change
-from proconsul.server.acl.replication import batches
+from proconsul.server.acl.batches import batches
 from proconsul.server.context import ServerContext
 from proconsul.server.replication.replicator import (
-    CANNOT_APPLY,
     CANNOT_STORE,
-    NAMES_PER_LINE,
     IncompleteCopyError,
     RateLimits,
     Replicator,
@@ -63,18 +62,8 @@ RATE_LIMITS = RateLimits(rounds_per_s=30.0, applies_per_s=30.0)
 """A change should reach the proxies in 100 ms. At the usual rate, it could wait that long for its round."""
 
 
-def write_datacenter(context: ServerContext) -> str:
-    """Returns the primary if this datacenter copies its intentions; "" if they are written here."""
-    identity = context.config.identity
-    if context.config.connect.enabled and not identity.is_primary:
-        return identity.primary_datacenter
-    return ""
-
-
-def replicator(context: ServerContext) -> Replicator | None:
-    """Returns the loop for the leader of a secondary datacenter; None if intentions are not copied."""
-    if not context.config.connect.enabled:
-        return None
+def replicator(context: ServerContext) -> Replicator:
+    """Returns the loop for the leader of a secondary datacenter."""
     replica = IntentionReplica(context)
     return Replicator(
         name="intention",
@@ -229,14 +218,6 @@ class IntentionReplica:
             changes = [change for group in batch for change in group]
             await progress.apply(partial(commit_rows, self._context, changes), len(changes))
             progress.log_deleted([_name(row) for op, row in changes if op == ixn.DELETE])
-
-
-def denials_message(problems: Sequence[str]) -> str:
-    """Returns the error for the entries that were stored as denials, given the reason for each."""
-    return (
-        f"{CANNOT_APPLY} {len(problems)} of the service-intentions, whose conditional sources are "
-        f"denied here: {'; '.join(problems[:NAMES_PER_LINE])}"
-    )
 
 
 def _name(row: Intention) -> str:

@@ -1,22 +1,18 @@
 """Copies the primary's config entries into the Raft of a secondary (`agent/consul/config_replication.go`).
 
-It compares whole lists, so it runs only where `federation.sync` cannot. Contents are compared, so that a new
-leader does not rewrite what is equal: every write would wake every proxy.
+Contents are compared, so that a new leader does not rewrite what is equal: every write wakes every proxy.
 """
 
 from __future__ import annotations
 
 import asyncio
-import logging
 import time
 from collections.abc import Iterable, Sequence
 from functools import partial
-from itertools import islice
 
 from msgspec import UNSET, UnsetType
 from msgspec.structs import replace
 
-from proconsul.domain.enrolment.grants import branch_mark
 from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.log.commands import check_command
 from proconsul.domain.log.messages import MessageType
@@ -30,13 +26,12 @@ from proconsul.domain.mesh.config_entries.messages import (
 from proconsul.domain.mesh.config_entries.opaque import OPAQUE_KINDS
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.domain.requirements import unsupported_fields_in
+from proconsul.federation.sync.problems import unsupported_message, warn_of_exports
 from proconsul.mesh.config_entries.intentions import commit_entry
-from proconsul.mesh.config_entries.own_protocols import overridden, override_warning
 from proconsul.mesh.config_entries.transition import EntryOperation, content, plan
 from proconsul.rpc import methods
 from proconsul.server.context import ServerContext
 from proconsul.server.replication.replicator import (
-    CANNOT_APPLY,
     CANNOT_STORE,
     NAMES_PER_LINE,
     IncompleteCopyError,
@@ -45,7 +40,6 @@ from proconsul.server.replication.replicator import (
 )
 from proconsul.state.directories import stored_records
 from proconsul.state.errors import StateError
-from proconsul.state.export_graph import unsafe_chains
 from proconsul.util.errors import WireError
 
 
@@ -70,8 +64,7 @@ class ConfigEntryReplica:
     async def fetch(self, min_index: int, token: str) -> tuple[int, IndexedGenericConfigEntries]:
         """`ConfigEntry.ListAll` of the primary."""
         kinds = sorted({*c.ENTRY_TYPES, *OPAQUE_KINDS} - {c.SERVICE_INTENTIONS, *c.LOCAL_KINDS})
-        if not self._context.is_branch:
-            kinds.append(DIRECTORIES.name)
+        kinds.append(DIRECTORIES.name)
         response = await self._context.primary.read(
             methods.CONFIG_ENTRY_LIST_ALL,
             DCSpecificRequest(token=token, min_query_index=min_index, kinds=kinds),
@@ -87,10 +80,7 @@ class ConfigEntryReplica:
         `PermissionDeniedError` if ACLs have hidden some.
         """
         stored = self._context.store.config_entries
-        await self._copy_records(() if self._context.is_branch else rows.directories, progress)
-        if self._context.is_branch:
-            own = self._own_protocols(rows.entries, progress)
-            rows = replace(rows, entries=(*rows.entries, *own))
+        await self._copy_records(rows.directories, progress)
         if rows.is_filtered:
             rows = _with_unlisted(rows, stored.replicated())
         wanted = rows.whole()
@@ -127,7 +117,7 @@ class ConfigEntryReplica:
     async def _copy_records(
         self, records: Sequence[DirectoryRecord] | UnsetType, progress: RoundProgress
     ) -> None:
-        """Keeps the directories' records for a promotion. A primary of another release sends none.
+        """Keeps the directories' records for a promotion. Consul sends none.
 
         They precede the entries of this loop, which lacks the intentions. If a forced promotion comes in
         between, the next `config apply` reports the missing changes as conflicts.
@@ -142,18 +132,6 @@ class ConfigEntryReplica:
             await progress.apply(
                 partial(self._context.put_record, DIRECTORIES, theirs.get(key), key)
             )
-
-    def _own_protocols(
-        self, central: Sequence[c.ConfigEntry], progress: RoundProgress
-    ) -> list[c.ConfigEntry]:
-        """Returns the entries of this branch's `services add -protocol` that fit the primary's."""
-        mark = branch_mark(self._context.datacenter)
-        stored = self._context.store.config_entries.all(c.SERVICE_DEFAULTS).value
-        own = [entry for entry in stored if entry.meta == mark]
-        causes = overridden(own, central) if own else {}
-        for name, cause in sorted(causes.items()):
-            progress.log.warning("%s", override_warning(name, cause))
-        return [entry for entry in own if entry.name not in causes]
 
     async def _write_difference(
         self, wanted: list[c.ConfigEntry], progress: RoundProgress
@@ -187,23 +165,6 @@ class ConfigEntryReplica:
             await commit_entry(self._context, request)
             if op == c.DELETE:
                 progress.log_deleted([f"{entry.kind}/{entry.name}"])
-
-
-def warn_of_exports(context: ServerContext, log: logging.Logger) -> None:
-    """Logs the exported services that the primary's entries have made unreachable for peers."""
-    for _, problem in islice(unsafe_chains(context.store.tables), NAMES_PER_LINE):
-        log.warning(
-            "%s, so peers cannot call it. Change its service-resolver, or stop exporting it",
-            problem,
-        )
-
-
-def unsupported_message(parts: Sequence[str]) -> str:
-    """Returns the error for the kinds and fields of copied entries that have no effect here."""
-    return (
-        f"proconsul stores but {CANNOT_APPLY} {len(parts)} of the config entries or their "
-        f"fields: {'; '.join(parts[:NAMES_PER_LINE])}"
-    )
 
 
 def _with_unlisted(
