@@ -19,7 +19,7 @@ NEVER_BLOCK = frozenset({
     methods.PREPARED_QUERY_EXPLAIN, methods.PREPARED_QUERY_EXECUTE, methods.PREPARED_QUERY_EXECUTE_REMOTE,
 })  # fmt: skip
 """Their responses have the field for an index, but they ignore that of the request, as in Consul."""
-ONLY_FOR_BRANCHES = frozenset({methods.CATALOG_BRANCH_LOOKUP, *methods.BRANCH_VIEWS.values()})
+ONLY_FOR_BRANCHES = frozenset({methods.CATALOG_BRANCH_LOOKUP, *methods.IN_A_BRANCH.values()})
 """No local caller can watch them. The simulations of branches do."""
 BLOCKING = [
     method

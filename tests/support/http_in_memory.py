@@ -13,6 +13,7 @@ from proconsul.app.server_core import ServerCore
 from proconsul.domain.kv import types as kv
 from proconsul.domain.log.messages import MessageType, encode_command
 from proconsul.enrolment.token_recovery.claims import TokenClaims
+from proconsul.federation.sync.lists.endpoints import list_replication
 from proconsul.interfaces.http.api import HandlerResult, HttpApi
 from proconsul.interfaces.http.response_cache import BYTES_MAX, ResponseCache
 from proconsul.interfaces.http.routes import build_api
@@ -130,6 +131,7 @@ class HttpInMemory:
             certificate_authority(context, None, self.tokens),
             config_entries(context),
             intentions(context),
+            list_replication(context),
             prepared_queries(context, self.tokens, list),
             virtual_ips(context),
             peering(context, streams, context.raft),

@@ -17,7 +17,7 @@ from uuid import UUID
 import pytest
 
 from proconsul.cluster.identity import Identity
-from proconsul.compat.releases import THIS_BUILD
+from proconsul.compat.releases import CONSUL_1_16, THIS_BUILD
 from proconsul.compat.servers import ServerRelease, ServerSet
 from proconsul.domain.acl import types as t
 from proconsul.domain.error_decoder import remote_error
@@ -30,6 +30,7 @@ from proconsul.federation.primary.following import replication
 from proconsul.federation.states.anti_entropy import FederationStateAntiEntropy
 from proconsul.federation.states.endpoints import federation_states
 from proconsul.federation.sync.endpoints import synchronisation
+from proconsul.federation.sync.lists.endpoints import list_replication
 from proconsul.federation.sync.publisher import ChangePublisher
 from proconsul.mesh.ca.endpoints import certificate_authority
 from proconsul.mesh.ca.handover import PROPAGATION_S
@@ -53,7 +54,6 @@ from proconsul.util.steps import run_to_completion
 from tests.support.configs import changed
 from tests.support.endpoint_support import ServerInMemory
 from tests.support.gates import open_checks
-from tests.support.previous_build import TOO_OLD
 
 MASTER = "11111111-2222-3333-4444-555555555555"
 RULES = 'acl = "write"\noperator = "write"\nservice_prefix "" { policy = "read" }\n'
@@ -92,6 +92,7 @@ class Datacenter(ServerInMemory):
             certificate_authority(context, None, tokens),
             config_entries(context),
             intentions(context),
+            list_replication(context),
             federation_states(context, context, FederationStateAntiEntropy(context), None),
         ]
         self.loops = {kind: loop for s in self._subsystems for kind, loop in s.replicators.items()}
@@ -331,4 +332,4 @@ async def federated(
 def both_ways(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
     """Runs a test once with each way of replicating."""
     if request.param == "lists":
-        monkeypatch.setattr(Pair, "primary_release", TOO_OLD)
+        monkeypatch.setattr(Pair, "primary_release", CONSUL_1_16)

@@ -95,7 +95,7 @@ def subsystems(
         ),
         _history(context, cluster, federation),
         peers.reporter.subsystem(),
-        branch_copies(context, publisher.forget_position),
+        branch_copies(context),
         replication(context, replicators),
         synchronisation(context, replicators, publisher),
         arrival(context, network.router, federation.sites, publisher, federation.spreader.spread),

@@ -36,8 +36,6 @@ SECRETS: dict[Method, Callable[[Any], list[tuple[str, str]]]] = {
     m.ACL_TOKEN_READ: lambda response: _of_tokens([response.token]),
     m.ACL_TOKEN_LIST: lambda response: _of_tokens(response.tokens),
     m.ACL_TOKEN_BATCH_READ: lambda response: _of_tokens(response.tokens),
-    m.BRANCH_TOKEN_LIST: lambda response: _of_tokens(response.tokens),
-    m.BRANCH_TOKENS: lambda response: _of_tokens(response.tokens),
     m.REPLICATION_CHANGES: _of_changes,
     m.ACL_LIST: lambda response: [("legacy token", row.id) for row in response.acls or ()],
     m.PREPARED_QUERY_GET: lambda response: _of_queries(response.queries),

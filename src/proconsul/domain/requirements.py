@@ -95,10 +95,15 @@ def guarded_needs(found: Iterable[Requirement]) -> Capability:
     return reduce(or_, (needs for _, needs in found), Capability.NONE) & GUARDED
 
 
+def restriction_needs(value: Any) -> Capability:
+    """Returns the capabilities that a row's kind and its fields in use need, except for droppable fields."""
+    of_kind: Capability = getattr(value, "NEEDS", Capability.NONE)
+    return guarded_needs(_search(value, _is_restriction)) | of_kind
+
+
 def has_unreadable_restriction(value: Any, known: Capability) -> bool:
     """Returns True if a kind or a field in use needs more than `known`, and is not `Tag.DROPPABLE`."""
-    needs = guarded_needs(_search(value, _is_restriction))
-    return needs | getattr(value, "NEEDS", Capability.NONE) not in known
+    return restriction_needs(value) not in known
 
 
 def may_be_guarded(struct: type) -> bool:

@@ -65,10 +65,6 @@ class AclQueries:
         """Returns the index at which `changes` last fired."""
         return self._tables().max_index(TOKENS.index, POLICIES.index, ROLES.index)
 
-    def last_change_of_links(self) -> int:
-        """Returns the index of the last change of a policy or role."""
-        return self._tables().max_index(POLICIES.index, ROLES.index)
-
     def was_written(self, table: Table[Any]) -> bool:
         """Whether a table has rows, or had some."""
         return self._tables().index.get(table.index, 0) > 0

@@ -8,8 +8,6 @@ import jwt
 import pytest
 from cryptography.hazmat.primitives.asymmetric import ec
 
-from proconsul.federation.sync import follower, replica
-from proconsul.util.refusal import Refusal
 from tests.sim.federation.layouts import (
     client_in_secondary,
     hub_and_branch,
@@ -21,7 +19,6 @@ from tests.support.issuer_support import public_pem
 from tests.support.simulation.commands import run_command
 from tests.support.simulation.federation import Federation
 from tests.support.simulation.machine import Machine
-from tests.support.simulation.replicas import server_of
 
 EVERYWHERE = "Arrived in 2 of 2 sites.\n"
 DISCONNECT = "intention disconnect web db"
@@ -57,24 +54,6 @@ def test_a_cut_site_lacks_only_the_changes_that_concern_it(federation: Federatio
     assert result.status == 2
     assert "Arrived in 1 of 2 sites. Not yet: dc2.\nError: The change was made" in result.output
     assert ("till" in _sources(s1), "till" in _sources(t1)) == (True, False)
-
-
-@starts_from(hub_and_branch)
-def test_a_branch_that_has_returned_to_lists_has_no_position(
-    federation: Federation, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    s1, t1 = federation.machines.values()
-    s1.run("acl policy create -wait 30s -name first -rules 'operator = \"read\"'")
-    for module in (follower, replica):
-        monkeypatch.setattr(module, "obstacle", lambda _: Refusal("a server was downgraded"))
-    federation.sleep(3)
-    accessor = s1.put("/v1/acl/token", {"Policies": [{"Name": "first"}]})["AccessorID"]
-    copies = server_of(t1).store.acl
-    federation.until(lambda: copies.token_by_accessor(accessor).value)
-    federation.cut_link("dc1", "dc2")
-
-    result = s1.try_run(f"acl token delete -wait 1s -id {accessor}")
-    assert (result.status, "dc2 (has not reported)" in result.output) == (2, True)
 
 
 @pytest.mark.ci

@@ -27,7 +27,7 @@ from proconsul.domain.operator.types import SnapshotRequest
 from proconsul.raft.core.machine import Raft
 from proconsul.raft.core.types import NotLeader, Verified
 from proconsul.raft.errors import ApplyTimeout
-from proconsul.rpc.methods import BRANCH_VIEWS, CATALOG_BRANCH_LOOKUP, METHODS
+from proconsul.rpc.methods import CATALOG_BRANCH_LOOKUP, IN_A_BRANCH, METHODS
 from proconsul.rpc.table import Call
 from proconsul.runtime.scope import TaskScope
 from proconsul.telemetry.metrics import Metrics
@@ -74,7 +74,7 @@ async def test_every_consistent_rpc_fails_with_the_quorum_check(
     monkeypatch: pytest.MonkeyPatch, failure: Callable[..., None]
 ) -> None:
     async with leading_server() as server:
-        for method in (CATALOG_BRANCH_LOOKUP, *BRANCH_VIEWS.values()):
+        for method in (CATALOG_BRANCH_LOOKUP, *IN_A_BRANCH.values()):
             endpoint = server.forwarder._table[method]
             endpoint.handler = partial(_as_branch, endpoint.handler)
         for name in READS:

@@ -73,6 +73,7 @@ class ConsensusParts:
             store=fsm.store,
             router=self.router,
             servers_for=lambda peers: cycles.gossip.get().servers_for(peers),
+            is_branch=lambda: self.context.is_branch,
         )
         self.context = ServerContext(
             config=config,

@@ -23,6 +23,7 @@ All entries of a kind are withheld together, because a wider route would take th
 from __future__ import annotations
 
 from collections.abc import Sequence
+from typing import NamedTuple
 
 from msgspec.structs import replace
 
@@ -50,23 +51,31 @@ DENIABLE_KINDS = frozenset({c.SERVICE_INTENTIONS, *CLOSED_BY_WITHHOLDING})
 """A test requires that the newer fields of all other kinds are droppable."""
 
 
+class ReadableEntry(NamedTuple):
+    """What remains of one entry."""
+
+    copy: c.ConfigEntry | None
+    closed_kind: str | None
+
+
 def readable_entries(
     entries: Sequence[c.ConfigEntry], known: Capability
 ) -> Steps[list[c.ConfigEntry]]:
-    """Returns the entries as a branch with the `known` capabilities gets them. They allow no further call."""
-    closed: set[str] = set()
+    """Returns the entries as a reader with the `known` capabilities gets them. They allow no further call."""
+    results = yield from map_rows(entries, lambda entry: readable_entry(entry, known))
+    closed = {result.closed_kind for result in results}
+    return [copy for copy, _ in results if copy and copy.KIND not in closed]
 
-    def reduce(entry: c.ConfigEntry) -> c.ConfigEntry:
-        if has_unreadable_restriction(entry, known):
-            if isinstance(entry, c.ServiceIntentionsConfigEntry):
-                entry = _with_denials(entry, known)
-            elif entry.KIND in CLOSED_BY_WITHHOLDING:
-                closed.add(CLOSED_BY_WITHHOLDING[entry.KIND])
-        copy: c.ConfigEntry = without_guarded_fields(entry, known)
-        return copy
 
-    copies = yield from map_rows(entries, reduce)
-    return [copy for copy in copies if copy.NEEDS in known and copy.KIND not in closed]
+def readable_entry(entry: c.ConfigEntry, known: Capability) -> ReadableEntry:
+    """Reduces one entry. The caller must also withhold all entries of the result's `closed_kind`."""
+    closed_kind = None
+    if has_unreadable_restriction(entry, known):
+        if isinstance(entry, c.ServiceIntentionsConfigEntry):
+            entry = _with_denials(entry, known)
+        closed_kind = CLOSED_BY_WITHHOLDING.get(entry.KIND)
+    copy = without_guarded_fields(entry, known) if entry.NEEDS in known else None
+    return ReadableEntry(copy, closed_kind)
 
 
 def readable_intention(intention: ixn.Intention, known: Capability) -> ixn.Intention:

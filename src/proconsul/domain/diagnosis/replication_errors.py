@@ -9,7 +9,12 @@ from msgspec.structs import replace
 from proconsul.domain.diagnosis.causes import replication
 from proconsul.domain.diagnosis.findings import Finding
 from proconsul.domain.error_decoder import UnsupportedRowsError, is_error
-from proconsul.domain.errors import AclNotFoundError, ForeignPrimaryError, PermissionDeniedError
+from proconsul.domain.errors import (
+    AclNotFoundError,
+    ForeignPrimaryError,
+    PermissionDeniedError,
+    UnknownMethodError,
+)
 
 
 def token_hint(reason: str) -> str:
@@ -21,10 +26,17 @@ def token_hint(reason: str) -> str:
     return ""
 
 
+def asks_for_lists(reason: str) -> bool:
+    """Returns True if a branch has failed because no primary serves it whole lists."""
+    return f"{UnknownMethodError.MESSAGE} method Branch." in reason
+
+
 def diagnose_replication(reason: str, datacenter: str = "this datacenter") -> Finding:
     """Returns the finding for an error of replication in `datacenter`."""
     if is_error(reason, ForeignPrimaryError):
         cause = replication.FOREIGN_PRIMARY
+    elif asks_for_lists(reason):
+        cause = replication.BRANCH_NEEDS_LISTS
     elif is_error(reason, UnsupportedRowsError):
         cause = replication.UNSUPPORTED_ROWS
     else:

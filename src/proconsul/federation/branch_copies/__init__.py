@@ -1,1 +1,1 @@
-"""What the primary lets a branch replicate (ADR 61)."""
+"""What the replication of a branch needs besides its rows (ADR 61)."""

@@ -8,11 +8,12 @@ One change passes through the modules in this order:
 
     primary   source      encodes the changed rows, with `config_rows` or `acl_rows`
               views       updates the trees of each branch, and those that all full members share
+              reduction   turns the restrictions that a branch cannot read into denials
               feed        ends the site's blocking query, with the rows that `history` finds missing
     site      transfer    collects responses in memory, until its trees have the primary's digests
               replica     commits the commands that `config_plan` or `acl_plan` derive from the difference
     primary   publisher   reads the site's new position from its next request, for `arrival`
 
-Shared keys use the same `tree`, `history`, `feed` and `transfer`. Beside Consul or an older release,
-`follower` falls back to comparing whole lists.
+Shared keys use the same `tree`, `history`, `feed` and `transfer`. Beside Consul, `follower` falls back to
+`lists`.
 """

@@ -204,9 +204,7 @@ class AclReader:
             )
             whole = whole._replace(for_branches=copies)
             if copies:
-                exists = branch_values(
-                    lambda branch: copies.named.get(branch, copies.usual) and created, named
-                )
+                exists = branch_values(lambda branch: copies.of(branch) and created, named)
                 live = live._replace(for_branches=exists)
         return [whole, live]
 

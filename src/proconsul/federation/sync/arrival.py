@@ -14,7 +14,6 @@ from typing import TypeAlias
 from msgspec.structs import replace
 
 from proconsul.cluster.router import Router
-from proconsul.compat.capabilities import Capability
 from proconsul.domain.errors import DomainError, PermissionDeniedError
 from proconsul.domain.federation.arrival import (
     MEMBERSHIP,
@@ -157,25 +156,18 @@ class _Arrivals:
             return PendingSite(name, f"does not replicate {kind}", unknown=True, final=True)
         if progress is SiteProgress.INCOMPLETE:
             return PendingSite(name, "cannot store all of it", stalled=True)
-        if program := self._older_program(name):
-            return PendingSite(name, f"runs {program}", unknown=True, final=True)
+        if self._runs_consul(name):
+            return PendingSite(name, "runs Consul", unknown=True, final=True)
         if absence := self._sites.absence(name):
             return PendingSite(name, absence, stalled=True)
         if progress is SiteProgress.UNREPORTED:
             return PendingSite(name, "has not reported", unknown=True)
         return PendingSite(name)
 
-    def _older_program(self, name: str) -> str | None:
-        """Returns "Consul" or "an older release" if no server of a datacenter can report its position.
-
-        Otherwise returns None, also for a branch, whose release the primary does not know.
-        """
+    def _runs_consul(self, name: str) -> bool:
+        """Returns True if no server of a datacenter can report its position."""
         servers = self._router.servers(name)
-        if not servers or any(
-            server.is_listed or server.has(Capability.SYNCHRONISATION) for server in servers
-        ):
-            return None
-        return "an older release" if any(server.is_proconsul for server in servers) else "Consul"
+        return bool(servers) and not any(row.is_listed or row.is_proconsul for row in servers)
 
 
 def arrival(

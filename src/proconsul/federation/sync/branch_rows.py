@@ -38,6 +38,10 @@ class BranchValues(NamedTuple):
     secret: str | None = None
     """The real secret, if the row is a token. A branch gets only a secret that is derived from it."""
 
+    def of(self, branch: str) -> bytes | None:
+        """Returns the value that one branch gets."""
+        return self.named.get(branch, self.usual)
+
 
 def branch_values(
     copy: Callable[[str], bytes | None], named: Iterable[str], secret: str | None = None
@@ -73,7 +77,7 @@ class BranchRows(NamedTuple):
                 yield key, old, new
 
     def _row(self, key: str, copies: BranchValues | None) -> SharedRow | None:
-        if copies is None or (value := copies.named.get(self.branch, copies.usual)) is None:
+        if copies is None or (value := copies.of(self.branch)) is None:
             return None
         if copies.secret is not None:
             secret = derive_secret(copies.secret, self.branch, self.incarnation)

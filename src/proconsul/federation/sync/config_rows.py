@@ -41,7 +41,7 @@ from proconsul.domain.mesh.config_entries.opaque import (
     opaque,
 )
 from proconsul.domain.mesh.intentions import types as ixn
-from proconsul.domain.requirements import unsupported_fields_in
+from proconsul.domain.requirements import restriction_needs, unsupported_fields_in
 from proconsul.domain.system_metadata import SystemMetadataEntry
 from proconsul.federation.sync.branch_rows import BranchValues, branch_values
 from proconsul.federation.sync.source import EncodedRow, mirror_changes
@@ -89,7 +89,7 @@ def decode_entry(kind: str, row: SharedRow) -> tuple[c.ConfigEntry, c.ConfigEntr
     return entry, opaque(kind, struct, fields) if fields else entry
 
 
-def _encode_intention(row: ixn.Intention) -> bytes:
+def encode_intention(row: ixn.Intention) -> bytes:
     """The state machine sets the precedence, and replaces a missing `Meta` by an empty one."""
     row = replace(row, create_index=0, modify_index=0)
     return encode(replace(row, precedence=ixn.precedence(row), meta=row.meta or {}))
@@ -230,7 +230,7 @@ class ConfigReader:
                 lambda branch: encode_entry(entry_for(entry, branch, self._branches)),
                 distinguished(entry, self._branches),
             )
-        return EncodedRow(*_place_of(key), encode_entry(whole), copies)
+        return EncodedRow(*_place_of(key), encode_entry(whole), copies, restriction_needs(entry))
 
     def _note_unsupported(self, key: EntryKey, name: str, problems: list[str]) -> None:
         self.unsupported.pop(key, None)
@@ -241,8 +241,9 @@ class ConfigReader:
         def encoded() -> EncodedRow:
             copies = None
             if self._branches:
-                copies = BranchValues(_encode_intention(intention_for(row)), {})
-            return EncodedRow(RowKind.INTENTIONS, key, _encode_intention(row), copies)
+                copies = BranchValues(encode_intention(intention_for(row)), {})
+            value = encode_intention(row)
+            return EncodedRow(RowKind.INTENTIONS, key, value, copies, restriction_needs(row))
 
         key = _intention_key(row)
         self._pending[key] = encoded

@@ -22,6 +22,7 @@ from typing import Any, NamedTuple
 from msgspec import Struct
 from msgspec.structs import replace
 
+from proconsul.compat.capabilities import Capability
 from proconsul.domain.federation.sync import ChangesRequest, ChangesResponse, KnownRows, TreeChanges
 from proconsul.federation.sync.history import ResponseCapacity, RowHistory
 from proconsul.federation.sync.tree import RowTree
@@ -64,11 +65,13 @@ class Offer(Struct, frozen=True):
     trees: Sequence[OfferedTree]
     sequence: int = 0
     """A later state has a higher number, also after a restore."""
+    readable: Capability = Capability.NONE
+    """The capabilities for which the rows were chosen."""
 
-    def scope(self) -> list[object]:
-        """Returns a value that changes when the site gains or loses a tree."""
+    def scope(self) -> object:
+        """Returns a value that changes when the site gains or loses a tree, or a capability."""
         headers = (row.header for row in self.trees)
-        return [(row.share.prefix, row.share.id, row.overwrites) for row in headers]
+        return self.readable, [(row.share.prefix, row.share.id, row.overwrites) for row in headers]
 
 
 class Feed:

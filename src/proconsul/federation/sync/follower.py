@@ -1,7 +1,7 @@
 """Chooses how a site's leader replicates one unit: by its changes, or else by lists.
 
-Lists are for Consul, for older releases on either side, and for a replication token that may not read
-everything. A site uses them only after it has seen such an obstacle, because they do not arrive whole.
+Lists are for Consul on either side, and for a replication token that may not read everything. A full member
+uses them only after it has seen such an obstacle, because they do not arrive whole. A branch never does.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from proconsul.util.errors import ProconsulError
 PROBE_S = 300.0
 """How often an idle site asks a primary that has refused it. A new token or release makes it ask sooner."""
 ACTIVE_PROBE_S = 10.0
-"""How often a site asks while its lists change or fail. That is how a branch notices an upgrade."""
+"""How often a site asks while its lists change or fail. Its token may have got more permissions."""
 RATE_LIMITS = RateLimits(rounds_per_s=15.0, rounds_burst=30)
 """A round has three calls, and a branch may make 50 in a second."""
 
@@ -70,8 +70,9 @@ class Follower:
     async def _follow_changes(self) -> None:
         context = self._context
         require_no_obstacle(context)
-        # A change of this value ends a waiting request, and the next one finds the obstacle.
-        source = context.primary.source()._replace(capabilities=lambda: str(obstacle(context)))
+        source = context.primary.source()._replace(
+            conditions=lambda: (obstacle(context), context.raft_servers().capabilities)
+        )
         replicator = Replicator(
             name=self._name,
             replica=self._new_replica(),

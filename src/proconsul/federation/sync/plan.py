@@ -85,7 +85,7 @@ class UnitPlanner(Protocol):
 
 
 async def commit_alone(context: ServerContext, command: PlannedCommand) -> bool:
-    """Proposes one command in the form that every release reads. Returns False if the state refuses it.
+    """Proposes one command as it is. Returns False if the state refuses it.
 
     Most changes affect one row. Unlike a batch, this leaves no guard that could stop a downgrade (ADR 35).
     """
@@ -102,7 +102,7 @@ async def commit_alone(context: ServerContext, command: PlannedCommand) -> bool:
 async def commit_batch(
     context: ServerContext, commands: list[PlannedCommand]
 ) -> list[RefusedCommand]:
-    """Applies the commands atomically, except for those that are malformed or that the state refuses.
+    """Applies the commands atomically, except for those that are malformed or cannot be stored.
 
     Returns those with their reasons. Raises Raft's errors and `StateError`.
     """
@@ -130,11 +130,15 @@ def _parts(
         except WireError as error:
             refusals.append(RefusedCommand(command, str(error)))
             continue
+        required = guarded_requirements(request)
+        if problem := context.raft_servers().unstorable(required):
+            refusals.append(RefusedCommand(command, problem.reason))
+            continue
         if size and size + len(data) > PART_BYTES:
             groups.append([])
             size = 0
         size += len(data)
         groups[-1].append(raw_bytes(data))
         included.append(command)
-        needs |= guarded_needs(guarded_requirements(request)).value
+        needs |= guarded_needs(required).value
     return [BatchPart(needs=needs, commands=group) for group in groups], included, refusals

@@ -28,10 +28,16 @@ from typing import NamedTuple
 from msgspec import Struct
 from msgspec.structs import replace
 
+from proconsul.compat.capabilities import Capability
 from proconsul.compat.releases import THIS_BUILD, announced_by
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.base import is_nil
-from proconsul.domain.errors import DomainError, NoLeaderError, PermissionDeniedError
+from proconsul.domain.errors import (
+    AclDisabledError,
+    DomainError,
+    NoLeaderError,
+    PermissionDeniedError,
+)
 from proconsul.domain.federation.sync import (
     HASH_BYTES,
     ChangesResponse,
@@ -41,6 +47,7 @@ from proconsul.domain.federation.sync import (
 from proconsul.federation.sync.acl_rows import ACL_TABLES, AclReader
 from proconsul.federation.sync.config_rows import ConfigReader
 from proconsul.federation.sync.feed import Feed, Offer
+from proconsul.federation.sync.reduction import ReducedTable, as_release
 from proconsul.federation.sync.source import UnitReader, UnitSource, UnitState
 from proconsul.federation.sync.views import SiteKey, SiteView
 from proconsul.rpc.blocking import next_change
@@ -49,6 +56,8 @@ from proconsul.runtime.scope import TaskScope
 from proconsul.runtime.wakeup import Signal
 from proconsul.server.context import ServerContext
 from proconsul.server.reads import RequestError
+from proconsul.server.replication.replicator import CANNOT_STORE
+from proconsul.util.goquote import go_quote
 from proconsul.util.refusal import Refusal
 
 RESPONSE_BYTES = 64 << 10
@@ -89,6 +98,8 @@ class _Position(Struct):
 
     stored: dict[RowKind, str]
     """The digest of each kind that it copies."""
+    readable: Capability
+    """The capabilities that all its servers have."""
     is_incomplete: bool
     is_current: bool
     """False once the site may commit another state. Equal digests then prove nothing about later states: the
@@ -117,6 +128,7 @@ class _Unit:
         self.positions: dict[SiteKey, _Position] = {}
         self._views: dict[SiteKey | None, SiteView] = {}
         """Full members share theirs, under None."""
+        self._reductions: dict[tuple[RowKind, Capability], ReducedTable] = {}
         self._building = asyncio.Lock()
         self._sequence = 0
         self.is_requested = asyncio.Event()
@@ -162,15 +174,45 @@ class _Unit:
             self.feed.wake()
         return state
 
-    async def offer(self, site: SiteKey, kinds: Sequence[RowKind]) -> Offer:
-        """Returns a site's view of the present state, with one tree for each kind."""
+    async def offer(self, site: SiteKey, kinds: Sequence[RowKind], readable: Capability) -> Offer:
+        """Returns a site's view of the present state, with one tree for each kind.
+
+        `readable` has the capabilities of all its servers. Raises the errors of `refresh`, and `DomainError`
+        if it is a full member that would ignore a restriction.
+        """
         view = self._view(site)
         async with view.updating:
             state = await self.refresh()
-            trees = [await view.tree(kind, state) for kind in kinds]
+            if not site.is_branch:
+                _require_readable(site.name, state, kinds, readable)
+            trees = [
+                await view.tree(kind, state, self._reduction(site, kind, readable))
+                for kind in kinds
+            ]
         digests = "".join(row.tree.digest for row in trees)
         tag = sha256(digests.encode()).hexdigest()[: 2 * HASH_BYTES]
-        return Offer(tag, state.index, trees, state.sequence)
+        return Offer(tag, state.index, trees, state.sequence, readable)
+
+    def _reduction(self, site: SiteKey, kind: RowKind, readable: Capability) -> ReducedTable | None:
+        if not site.is_branch or readable == THIS_BUILD.capabilities:
+            return None
+        if (kind, readable) not in self._reductions:
+            self._reductions[kind, readable] = ReducedTable(kind, readable)
+        return self._reductions[kind, readable]
+
+
+def _require_readable(
+    site: str, state: UnitState, kinds: Sequence[RowKind], readable: Capability
+) -> None:
+    """The primary refuses such a write, but only if it knows the servers of the site at that moment."""
+    prefixes = tuple(kind.prefix for kind in kinds)
+    for key, needs in state.needs.items():
+        if needs not in readable and key.startswith(prefixes):
+            row = key.replace("\0", "/").rstrip("/")
+            raise DomainError(
+                f"a server of {site} {CANNOT_STORE} {go_quote(row)}, so it gets no entries or intentions: "
+                f"upgrade the servers of {site}, or undo that change in the primary"
+            )
 
 
 async def _until_deposed(loop: Callable[[], Awaitable[None]]) -> None:
@@ -231,8 +273,9 @@ class ChangePublisher:
     async def changes(self, request: UnitChangesRequest, call: Call) -> ChangesResponse:
         """`Replication.Changes`: returns the rows that a site lacks, and records its position.
 
-        If the site cannot get all rows of a kind, the response has only a `refusal`, and the site uses lists.
-        Raises `RequestError`, `PermissionDeniedError`, `NoLeaderError`, or `DomainError` in a secondary.
+        If a full member's token may not read all rows, the response has only a `refusal`, and the site uses
+        lists. Raises `RequestError`, `PermissionDeniedError`, `AclDisabledError`, `NoLeaderError`, or
+        `DomainError`.
         """
         context = self._context
         if request.require_consistent:
@@ -241,16 +284,16 @@ class ChangePublisher:
         site = _site(context, call.branch or request.site)
         if site.is_branch != bool(call.branch):
             raise PermissionDeniedError(f"{site.name} is not known here in the role that it has")
-        if refusal := self._refusal(request, kinds, call):
-            self.forget_position(site.name, kinds[0])
+        unit = self._unit_of(kinds[0])
+        if not site.is_branch and (refusal := self._refusal(kinds, call.authorizer)):
+            unit.positions.pop(site, None)  # Its last report is outdated once it copies lists.
             return ChangesResponse(refusal=refusal.reason)
         if not request.known:
             return ChangesResponse()
-        unit = self._unit_of(kinds[0])
         position = self._note_position(unit, site, request, kinds)
 
         async def present() -> Offer:
-            offer = await unit.offer(site, kinds)
+            offer = await unit.offer(site, kinds, position.readable)
             before = position.sequence
             if position.is_current:
                 position.note(offer)
@@ -264,26 +307,16 @@ class ChangePublisher:
             position.is_current = False
         is_long = request.target or not all(is_nil(row.raw_digests) for row in shares)
         if RowKind.TOKENS in kinds and is_long:
-            live = await unit.offer(site, [RowKind.LIVE_TOKENS])
+            live = await unit.offer(site, [RowKind.LIVE_TOKENS], position.readable)
             return replace(response, shares=unit.feed.changes_of(live.trees, request) + shares)
         return response
 
-    def forget_position(self, site: str, kind: RowKind) -> None:
-        """Notes that a site copies the unit of this kind by lists, so that its last report is outdated."""
-        self._unit_of(kind).positions.pop(_site(self._context, site), None)
-
-    def _refusal(
-        self, request: UnitChangesRequest, kinds: Sequence[RowKind], call: Call
-    ) -> Refusal | None:
-        config = self._context.config
-        if THIS_BUILD.capabilities not in announced_by(request.capabilities):
-            return Refusal("the primary runs a newer release")
-        if kinds[0] in ACL_TABLES and not config.acl.enabled:
-            return Refusal("the primary has no ACLs")
-        if RowKind.INTENTIONS in kinds and not config.connect.enabled:
-            return Refusal("the primary has no mesh")
-        for kind in () if call.branch else kinds:
-            if not _MAY_READ[kind](call.authorizer):
+    def _refusal(self, kinds: Sequence[RowKind], authorizer: Authorizer) -> Refusal | None:
+        """Checks a full member's token. A branch needs none, since its certificate proves its name."""
+        if kinds[0] in ACL_TABLES and not self._context.config.acl.enabled:
+            raise AclDisabledError  # Every caller would be authorized to read the stored secrets.
+        for kind in kinds:
+            if not _MAY_READ[kind](authorizer):
                 return Refusal(f"the replication token may not read all {kind}")
         return None
 
@@ -292,7 +325,8 @@ class ChangePublisher:
     ) -> _Position:
         digests = {row.prefix: row.stored for row in request.known or ()}
         stored = {kind: digests.get(kind.prefix, "") for kind in kinds}
-        position = _Position(stored, request.is_incomplete, is_current=bool(request.tag))
+        readable = as_release(announced_by(request.capabilities))
+        position = _Position(stored, readable, request.is_incomplete, is_current=bool(request.tag))
         earlier = unit.positions.get(site)
         if earlier and earlier.stored == stored:
             position.sequence = position.compared = earlier.sequence
@@ -320,7 +354,7 @@ class ChangePublisher:
         # An absent branch counts if its view is unchanged. A full member may have gone over to lists
         # unnoticed, so it counts only by its waiting request.
         if key.is_branch and position.is_current and position.compared < mark.sequence:
-            offer = await mark.unit.offer(key, list(position.stored))
+            offer = await mark.unit.offer(key, list(position.stored), position.readable)
             position.note(offer if position.is_current else None)
         if position.sequence < mark.sequence:
             return SiteProgress.BEHIND

@@ -13,7 +13,6 @@ from functools import partial
 from msgspec.structs import replace
 
 from proconsul.compat.capabilities import Capability
-from proconsul.compat.releases import THIS_BUILD
 from proconsul.domain.errors import DomainError, UnknownMethodError
 from proconsul.domain.federation.sync import (
     ChangesRequest,
@@ -51,15 +50,17 @@ RETRY_NS = 5 * 10**9
 
 
 class ListsNeededError(Exception):
-    """A server or the replication token rules out replication by changes. The `Follower` then uses lists."""
+    """Consul or the replication token rules out replication by changes. The `Follower` then uses lists."""
 
 
 def obstacle(context: ServerContext) -> Refusal | None:
     """Returns why a server here or in the primary forces this site to use lists, or None if none does."""
-    if context.raft_servers().capabilities != THIS_BUILD.capabilities:
-        return Refusal("a server here runs Consul or an older release, or is not known")
+    if context.is_branch:
+        return None
+    if not context.raft_servers().has(Capability.SYNCHRONISATION):
+        return Refusal("a server here may run Consul")
     if not context.replicas.primary().has(Capability.SYNCHRONISATION):
-        return Refusal("a server of the primary runs Consul or an older release")
+        return Refusal("a server of the primary runs Consul")
     return None
 
 
@@ -78,14 +79,14 @@ async def call_primary(
         request,
         site=context.datacenter,
         kinds=list(map(str, kinds)),
-        capabilities=THIS_BUILD.capabilities.to_tag(),
+        capabilities=context.raft_servers().capabilities.to_tag(),
     )
     try:
         response = await context.primary.read(methods.REPLICATION_CHANGES, request)
-    except UnknownMethodError as error:
-        raise ListsNeededError("the primary sends only lists") from error
+    except UnknownMethodError:
+        response = ChangesResponse(refusal="the primary sends only lists")
     if response.refusal:
-        raise ListsNeededError(response.refusal)
+        raise (DomainError if context.is_branch else ListsNeededError)(response.refusal)
     return response
 
 

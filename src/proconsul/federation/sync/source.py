@@ -13,6 +13,8 @@ from typing import NamedTuple, Protocol, TypeVar
 from msgspec import Struct
 from msgspec.structs import replace
 
+from proconsul.compat.capabilities import Capability
+from proconsul.compat.releases import BASELINE
 from proconsul.domain.base import raw_bytes
 from proconsul.domain.federation.sync import RowKind
 from proconsul.domain.kv.sharing import SharedRow
@@ -35,6 +37,8 @@ class EncodedRow(NamedTuple):
     value: bytes | None = None
     """The copy for full members."""
     for_branches: BranchValues | None = None
+    needs: Capability = Capability.NONE
+    """The capabilities without which a full member would ignore a restriction in `value`."""
 
 
 class UnitReader(Protocol):
@@ -82,6 +86,8 @@ class UnitState(Struct, frozen=True):
     index: int
     rows: Mapping[RowKind, SortedRows[SharedRow]]
     branch_rows: Mapping[RowKind, SortedRows[BranchValues]]
+    needs: Mapping[str, Capability]
+    """By key: the `needs` of the few rows that some supported release cannot read."""
 
 
 class UnitSource:
@@ -93,8 +99,9 @@ class UnitSource:
         self._version = -1
         self._rows = {kind: SortedRows[SharedRow]() for kind in RowKind}
         self._branch_rows = {kind: SortedRows[BranchValues]() for kind in RowKind}
+        self._needs: dict[str, Capability] = {}
         self._changed_kinds: set[RowKind] = set(RowKind)
-        self._state = UnitState(0, 0, {}, {})
+        self._state = UnitState(0, 0, {}, {}, {})
         self._refreshing = asyncio.Lock()
 
     async def refresh(self) -> UnitState:
@@ -114,6 +121,7 @@ class UnitSource:
                     index=index,
                     rows={**state.rows, **rows},
                     branch_rows={**state.branch_rows, **branch_rows},
+                    needs=dict(self._needs),
                 )
                 self._changed_kinds = set()
             self._state = replace(state, index=index)
@@ -125,7 +133,10 @@ class UnitSource:
 
     def _encode(self) -> Steps[None]:
         for rows in self._reader.encode():
-            for kind, key, value, for_branches in rows:
+            for kind, key, value, for_branches, needs in rows:
+                self._needs.pop(key, None)
+                if not BASELINE.has(needs):
+                    self._needs[key] = needs
                 row = None if value is None else SharedRow(key, 0, raw_bytes(value))
                 changed = (
                     _replace_row(self._rows[kind], key, row),

@@ -13,6 +13,7 @@ from proconsul.domain.kv.sharing import KeysVersion, SharedPrefix
 from proconsul.federation.sync.branch_rows import BranchRows
 from proconsul.federation.sync.feed import OfferedTree
 from proconsul.federation.sync.history import CHANGED_KEYS_MAX, RowHistory
+from proconsul.federation.sync.reduction import ReducedTable
 from proconsul.federation.sync.source import UnitState
 from proconsul.federation.sync.tree import empty_tree
 from proconsul.runtime.scheduler import run_steps
@@ -47,10 +48,16 @@ class SiteView:
         self.updating = asyncio.Lock()
         """Hold it while you take a state and get its trees, so that no tree returns to an earlier state."""
 
-    async def tree(self, kind: RowKind, state: UnitState) -> OfferedTree:
-        """Returns the tree of one kind in this state."""
+    async def tree(
+        self, kind: RowKind, state: UnitState, reduced: ReducedTable | None
+    ) -> OfferedTree:
+        """Returns the tree of one kind in this state. `reduced` is for a branch that lacks capabilities."""
         self._expire_live_tokens(kind)
-        rows = self._rows(state.rows[kind], state.branch_rows[kind])
+        copies = state.branch_rows[kind]
+        if self._branch and reduced:
+            async with reduced.updating:
+                copies = await run_steps(reduced.view(copies, self._branch.name), internal=True)
+        rows = self._rows(state.rows[kind], copies)
         if (history := self._histories.get(kind)) is None:
             empty = empty_tree(self._rows(SortedRows(), SortedRows()))
             async with self._building:

@@ -12,9 +12,11 @@ from proconsul.domain.diagnosis import history as h
 from proconsul.domain.diagnosis.catalog import CAUSES
 from proconsul.domain.diagnosis.causes import (
     health,
+    replication,
     services,
 )
 from proconsul.domain.diagnosis.findings import FindingRow, Severity, declared_in
+from proconsul.domain.diagnosis.replication_errors import asks_for_lists
 from proconsul.domain.diagnosis.site_report import (
     BRANCH_LIMITS,
     CallPath,
@@ -95,7 +97,10 @@ def _checked_episode(row: h.Episode, branch: str) -> h.Episode:
 
 
 def _checked_finding(row: FindingRow, branch: str) -> FindingRow:
-    finding = _REPORTABLE.get(row.cause, health.BRANCH_REPORTS).found(
+    cause = _REPORTABLE.get(row.cause, health.BRANCH_REPORTS)
+    if cause is replication.FAILS and asks_for_lists(row.reason):
+        cause = replication.BRANCH_NEEDS_LISTS  # That branch knows no such cause.
+    finding = cause.found(
         quoted_reason(branch, row.reason),
         datacenter=branch,
         node=plain_name(row.node),

@@ -8,7 +8,7 @@ from proconsul.cluster.identity import Identity
 from proconsul.cluster.router import Router
 from proconsul.cluster.server_meta import ServerMeta
 from proconsul.compat.capabilities import Capability
-from proconsul.compat.releases import THIS_BUILD, Release, proconsul_release
+from proconsul.compat.releases import BASELINE, THIS_BUILD, Release, proconsul_release
 from proconsul.compat.servers import ServerRelease, ServerSet
 from proconsul.domain.log.commands import COMMAND_NEEDS
 from proconsul.domain.log.messages import MessageType
@@ -43,7 +43,10 @@ class ReplicaTracker:
         store: Store,
         router: Router,
         servers_for: Callable[[Iterable[RaftPeer]], list[ServerMeta]],
+        is_branch: Callable[[], bool] = lambda: False,
     ) -> None:
+        """`is_branch()` returns True while this datacenter is confined, and so has no server of Consul."""
+        self._is_branch = is_branch
         self._identity = identity
         self._raft = raft
         self._store = store
@@ -68,8 +71,9 @@ class ReplicaTracker:
         if server := known.get(peer.id):
             return server.replica
         release = oldest_reader(self._store.tables)
-        remembered = self.remembered.get(peer.id)
-        if remembered is not None and not _may_run_consul(peer, release, known.values()):
+        if self._is_branch() or not _may_run_consul(peer, release, known.values()):
+            # If it runs an older release after all, it stops at a guard.
+            remembered = self.remembered.get(peer.id) or BASELINE.capabilities
             release = proconsul_release(remembered | release.capabilities)
         return ServerRelease(f"the server {peer.id} at {peer.address}", release, is_assumed=True)
 

@@ -56,8 +56,8 @@ class ReplicationSource(NamedTuple):
     verify: Callable[[str], Awaitable[object]] | None = None
     """Raises unless the token gets complete lists from the right cluster. Equal results of two calls mean
     that this also held between them. It is None for a replica that checks its own deletions."""
-    capabilities: Callable[[], str] = str
-    """Returns the capabilities on which the primary's responses depend. A change starts a full comparison."""
+    conditions: Callable[[], object] = lambda: None
+    """Returns what else a request depends on. A change ends that request, and starts a full comparison."""
 
 
 class RateLimits(Struct, frozen=True):
@@ -184,7 +184,7 @@ class Replicator:
         self.round_ended = Signal()
         self._verified: tuple[str, object] = ("", None)
         """The token and the result of the last check. It is valid while `status.remote_index` is not 0."""
-        self._capabilities = ""
+        self._conditions: object = None
         """Those with which the last round began."""
 
     async def run(self, replica: Replica[Rows] | None = None) -> None:
@@ -214,10 +214,10 @@ class Replicator:
     async def _round(self, replica: Replica[Rows], token: str) -> None:
         status = self.status
         fetched = None
-        capabilities = self._source.capabilities()
-        if token != self._verified[0] or capabilities != self._capabilities:
+        conditions = self._source.conditions()
+        if token != self._verified[0] or conditions != self._conditions:
             status.remote_index = 0
-        self._capabilities = capabilities
+        self._conditions = conditions
         async with self._until_source_changes(token):
             fetched = await self._fetch(replica, token, status.remote_index)
         if fetched is None or token != self._source.token():
@@ -263,14 +263,14 @@ class Replicator:
 
     @asynccontextmanager
     async def _until_source_changes(self, token: str) -> AsyncIterator[None]:
-        """Leaves the block early, without an error, once the token or the capabilities have changed."""
+        """Leaves the block early, without an error, once the token or the conditions have changed."""
         loop = asyncio.get_running_loop()
         limit = asyncio.timeout(None)
         timer: asyncio.TimerHandle
 
         def poll() -> None:
             nonlocal timer
-            if self._source.capabilities() != self._capabilities:
+            if self._source.conditions() != self._conditions:
                 limit.reschedule(loop.time())
             elif self._source.token() == token:
                 timer = loop.call_later(TOKEN_POLL_S, poll)

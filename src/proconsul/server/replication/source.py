@@ -10,7 +10,6 @@ from typing import TYPE_CHECKING
 
 from proconsul.domain.errors import ForeignPrimaryError, NoLeaderError
 from proconsul.domain.federation.generations import latest_lineage, superseding
-from proconsul.domain.options import DCSpecificRequest
 from proconsul.rpc import methods
 from proconsul.rpc.caller import with_options
 from proconsul.rpc.methods.branches import ServerGeneration
@@ -54,20 +53,14 @@ class Primary:
         """Makes a consistent read. A server that is still catching up would report rows as missing."""
         request = with_options(request, datacenter=self.datacenter, require_consistent=True)
         if self._context.is_branch:
-            method = methods.BRANCH_VIEWS.get(method, method)
-            if method.request is DCSpecificRequest:
-                request = with_options(request, capabilities=self._capabilities())
+            method = methods.IN_A_BRANCH.get(method, method)
         return await self._context.call_datacenter(method, self.datacenter, request)
 
     def source(self, filtered_by: FilteredResource | None = None) -> ReplicationSource:
         """Returns the source for a replicator. `filtered_by` is the ACL resource that filters its list."""
         context = self._context
         verify = partial(self.verify, filtered_by=filtered_by)
-        return ReplicationSource(self._token, context.primary_appeared, verify, self._capabilities)
-
-    def _capabilities(self) -> str:
-        """Returns the tag by which the primary reduces a branch's copies, or "" in a full member."""
-        return self._context.raft_servers().capabilities.to_tag() if self._context.is_branch else ""
+        return ReplicationSource(self._token, context.primary_appeared, verify)
 
     def _token(self) -> str:
         """Returns the replication token. A branch has none, so a confinement starts a full comparison."""
@@ -95,7 +88,7 @@ class Primary:
 
         Raises `ForeignPrimaryError`, other `ProconsulError`s, or `TimeoutError`.
         """
-        if filtered_by is None or self._context.is_branch:
+        if filtered_by is None:
             return await self._verify_cluster(token)
         return await gather_in_order(
             self._verify_cluster(token),

@@ -1,4 +1,4 @@
-"""What the primary sends equals what its lists would give, and only to those who may have it."""
+"""The primary sends each site exactly its view, and only if the site may have it."""
 
 from __future__ import annotations
 
@@ -10,6 +10,7 @@ from typing import Any
 import pytest
 from msgspec.structs import asdict, replace
 
+from proconsul.compat.capabilities import Capability
 from proconsul.compat.releases import THIS_BUILD
 from proconsul.domain.acl import types as t
 from proconsul.domain.acl.authorizer import NOBODY, Authorizer
@@ -40,7 +41,6 @@ from proconsul.state.sorted_rows import SortedRows
 from proconsul.util.errors import ProconsulError
 from proconsul.util.steps import run_to_completion
 from tests.support.endpoint_support import authorizer_for
-from tests.support.previous_build import TOO_OLD
 from tests.support.replication_support import RULES, Datacenter, federated
 
 pytestmark = pytest.mark.virtual_time
@@ -77,9 +77,12 @@ class Shop:
         self._call = partial(request_changes, primary, kinds, Call(NOBODY, None, name))
         self._transfer = Transfer(no_rows)
 
-    async def receive(self) -> dict[RowKind, SortedRows[Any]]:
+    async def receive(
+        self, readable: Capability = THIS_BUILD.capabilities
+    ) -> dict[RowKind, SortedRows[Any]]:
         stored = {kind.prefix: KnownRows() for kind in self._kinds}
-        self.tag = (await self._transfer.run(self._call, stored, "")).tag
+        call = partial(self._call, capabilities=readable.to_tag())
+        self.tag = (await self._transfer.run(call, stored, "")).tag
         return {kind: self._transfer.trees[kind.prefix].rows for kind in self._kinds}
 
 
@@ -223,7 +226,7 @@ async def test_a_full_member_gets_all_rows_of_a_kind_or_none(rules: str, served:
         assert found == served.split()
 
 
-async def test_a_branch_cannot_get_the_rows_of_another_site_or_of_a_newer_release() -> None:
+async def test_a_branch_cannot_get_the_rows_of_another_site() -> None:
     async with federated() as pair:
         primary = pair.primary
         confine(primary, *SHOPS)
@@ -238,6 +241,5 @@ async def test_a_branch_cannot_get_the_rows_of_another_site_or_of_a_newer_releas
             response = await ask(request, site=site)
             assert response.tag == shop.tag
             assert secret.encode() not in encode(response)
-        assert (await ask(request, capabilities=TOO_OLD.capabilities.to_tag())).refusal
         with pytest.raises(PermissionDeniedError):
             await request_changes(primary, [RowKind.TOKENS], Call(NOBODY, None, "removed"), request)

@@ -217,19 +217,6 @@ def test_the_records_of_directories_are_copied_only_where_they_differ() -> None:
         assert len(server.applied) == 2
 
 
-def test_a_branch_keeps_only_its_own_protocols_that_the_centre_does_not_override() -> None:
-    server: Any = Secondary()
-    server.is_branch = True
-    own = [
-        entry("service-defaults", name, Protocol="http", Meta=branch_mark("dc2"))
-        for name in ("own", "overridden")
-    ]
-    copy(server, [*own, entry("service-defaults", "deleted")])
-    copy(server, [entry("service-defaults", "overridden", Protocol="tcp")])
-    stored = server.store.config_entries.replicated().whole()
-    assert {row.name: row.protocol for row in stored} == {"own": "http", "overridden": "tcp"}
-
-
 def test_a_kind_that_a_server_cannot_read_is_deleted_but_not_written() -> None:
     server: Any = Secondary()
     copy(server, [entry("datacenter-group", "old", Datacenters=["dc1"])])

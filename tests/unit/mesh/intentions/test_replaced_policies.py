@@ -23,7 +23,7 @@ from proconsul.domain.mesh.requests import (
     IntentionQueryMatch,
     IntentionQueryRequest,
 )
-from proconsul.federation.sync.lists import acls as replication
+from proconsul.server.acl import batches
 from proconsul.federation.sync.lists.intentions import IntentionReplica, Remote
 from proconsul.mesh.config_entries.bootstrap import bootstrap_config_entries
 from proconsul.mesh.config_entries.destinations import exclusively, has_rows
@@ -176,7 +176,7 @@ def test_an_upgraded_policy_stays_until_one_command_changes_it(verb: str) -> Non
 def test_a_secondary_never_allows_what_both_policies_deny(
     servers: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(replication, "BATCH_BYTES", 1)
+    monkeypatch.setattr(batches, "BATCH_BYTES", 1)
     rng = Random(servers)
     server = secondary_with(servers)
     seen = record_decisions(server)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from itertools import product
 from typing import Any
 
 import pytest
@@ -17,10 +16,8 @@ from proconsul.domain.federation.membership_rows import ListedMachine, Revocatio
 from proconsul.domain.federation.roles import Roles
 from proconsul.domain.federation.token_ledger import TokenLedger, token_row
 from proconsul.domain.log.messages import MessageType, encode_command
-from proconsul.federation.branch_copies.token_lists import list_for_branches
 from proconsul.server.acl.branch_view import BranchAcls
 from proconsul.state.fsm import Fsm
-from proconsul.util.steps import run_to_completion
 
 SECRET = "5c0f6a0e-93b1-4c55-8d27-0e6f3a7b91d4"
 ACCESSOR = "aaaaaaaa-0000-0000-0000-000000000000"
@@ -98,31 +95,6 @@ def test_a_secret_that_the_branch_could_recover_is_never_sent(fields: dict[str, 
     assert view.token(token) is None
     with pytest.raises(PermissionDeniedError, match="could guess"):
         view.secret(token.secret_id)
-
-
-def test_the_shared_list_gives_each_branch_exactly_its_own_copies() -> None:
-    links = [None, [EVERYWHERE], [CENTRE]]
-    choices = {
-        "policies": links,
-        "roles": links,
-        "service_identities": [None, [t.ACLServiceIdentity("web", ["shop"])]],
-        "node_identities": [None, [t.ACLNodeIdentity("n", "ship")]],
-        "templated_policies": [
-            None,
-            [t.ACLTemplatedPolicy(template_name="builtin/dns", datacenters=["bar"])],
-        ],
-        "secret_id": [SECRET, "root", "anonymous"],
-        "local": [False, True],
-    }
-    ledger = TokenLedger(Membership())
-    for values in product(*choices.values()):
-        acl = _stored(**dict(zip(choices, values, strict=True)))[0]._rows
-        shared = run_to_completion(list_for_branches(acl, ledger, 0)).value
-        for branch in ("dc1", "shop", "ship", "bar", "other"):
-            view = BranchAcls(acl, ledger, branch)
-            copy = view.token(acl.token_by_accessor(ACCESSOR).value)
-            expected = [t.stub_of(copy, t.ACLTokenListStub)] if copy else []
-            assert run_to_completion(shared.stubs(view)) == expected
 
 
 def test_a_branch_gets_no_token_whose_name_reveals_its_secret() -> None:

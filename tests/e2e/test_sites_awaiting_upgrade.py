@@ -1,0 +1,108 @@
+"""Real sites of the previous release, under a hub that has one more capability."""
+
+from __future__ import annotations
+
+import json
+from pathlib import Path
+
+import pytest
+
+from tests.e2e.setup_federation import CALL, GET, Node, SetupFederation, setup_federation
+from tests.support.previous_build import extract_previous, write_following
+
+pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.timeout(1200), pytest.mark.nightly]
+
+BOTH = "server,gateway"
+HUB = {"s1": BOTH}
+SOURCE = {"Name": "web", "Action": "allow", "Steward": "ann"}
+RESTRICTION = json.dumps({"Kind": "service-intentions", "Name": "api", "Sources": [SOURCE]})
+RESTRICT = f"echo '{RESTRICTION}' | proconsul config write -"
+COPY = f"{GET}/config/service-intentions/api?dc=dc2"
+
+
+def restart(node: Node, build: Path) -> None:
+    node.stop("agent", signal="TERM")
+    node.run(f"BUILD={build}")
+    node.start("agent")
+    node.until("curl -sS localhost:8500/v1/status/leader", ":8300")
+
+
+def assert_a_transaction_arrives_whole(federation: SetupFederation, name: str) -> None:
+    """By lists, each entry would have an index of its own, and the site would report no position."""
+    hub = federation.first
+    names = [f"{name}-{number}" for number in range(3)]
+    hub.run(f"mkdir {name}")
+    for service in names:
+        entry = json.dumps({"Kind": "service-defaults", "Name": service, "Protocol": "http"})
+        hub.run(f"echo '{entry}' > {name}/{service}.json")
+    hub.until(f"proconsul config apply -wait 30s {name}", "Arrived in")
+    copies = json.loads(hub.until(f"{GET}/config/service-defaults?dc=dc2").removesuffix("done"))
+    indexes = [entry["ModifyIndex"] for entry in copies if entry["Name"] in names]
+    assert indexes == indexes[:1] * len(names)
+    hub.until(f"proconsul acl policy create -wait 30s -name {name}", "Arrived in")
+
+
+def test_a_full_member_gets_whole_transactions_and_blocks_what_it_cannot_store(
+    tmp_path: Path,
+) -> None:
+    following = write_following(tmp_path / "following")
+    with setup_federation(tmp_path, HUB, {"t1": BOTH}, extract_previous(tmp_path)) as federation:
+        hub, member = federation.nodes
+        restart(hub, following)
+        assert_a_transaction_arrives_whole(federation, "older")
+        output, status = hub.shell.tries(RESTRICT)
+        assert status
+        assert "cannot store Entry.Sources.Steward: upgrade the server t1" in output
+
+        restart(member, following)
+        hub.until(RESTRICT)
+        hub.until(COPY, '"Steward":"ann"')
+        assert "whole lists" not in member.run("cat agent.log")
+
+
+def test_a_branch_denies_what_it_cannot_read_until_its_last_server_is_upgraded(
+    tmp_path: Path,
+) -> None:
+    following = write_following(tmp_path / "following")
+    branch = {"t1": BOTH, "t2": "server", "t3": "server"}
+    with setup_federation(tmp_path, HUB, branch, extract_previous(tmp_path)) as federation:
+        hub, *servers = federation.nodes
+        hub.until("proconsul federation confine dc2")
+        restart(hub, following)
+        hub.until(CALL, "hello from dc2")
+        hub.run(RESTRICT)
+        for server in servers:
+            server.until(f"{GET}/status/peers", "(:8300.*){3}")
+            assert_a_transaction_arrives_whole(federation, f"before-{server.name}")
+            assert '"deny"' in hub.until(COPY, '"Action"')
+            hub.until(f"! {CALL}")
+            restart(server, following)
+        hub.until(COPY, '"Steward":"ann"')
+        hub.until(CALL, "hello from dc2")
+        assert_a_transaction_arrives_whole(federation, "upgraded")
+
+
+def test_a_branch_that_does_not_know_a_server_keeps_its_rows_and_is_reported(
+    tmp_path: Path,
+) -> None:
+    branch = {"t1": BOTH, "t2": "server", "t3": "server", "c2": "client"}
+    with setup_federation(tmp_path, HUB, branch, extract_previous(tmp_path)) as federation:
+        hub, t1, t2, t3, client = federation.nodes
+        hub.until("proconsul federation confine dc2")
+        restart(hub, Path(__file__).parents[2] / "src")
+        assert_a_transaction_arrives_whole(federation, "known")
+        hub.until(f"{GET}/operator/raft/configuration?dc=dc2", '("Voter":true.*){3}')
+        for node in (t3, t2, t1, client):
+            node.stop("agent")
+        for node in (t1, t2):
+            node.run("rm own/data/raft/capabilities.json")
+        for node in (t1, t2, client):
+            node.start("agent")
+        remedy = "start the missing server of dc2"
+        hub.until("{ proconsul federation status; true; }", remedy)
+        hub.until(CALL, "hello from dc2")
+        hub.until(f"{GET}/acl/policies?dc=dc2", '"known"')
+
+        t3.start("agent")
+        assert_a_transaction_arrives_whole(federation, "returned")
+        hub.until("proconsul federation status")
