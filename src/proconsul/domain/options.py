@@ -101,8 +101,6 @@ class DCSpecificRequest(QueryOptions, frozen=True, gc=False):
     peer_name: str | UnsetType = UNSET
     delta_base: str | UnsetType = UNSET
     """Only ours: the digest of a previous response, against which this one may be a delta (`rpc.delta`)."""
-    capabilities: str | UnsetType = UNSET
-    """Only ours: what all servers of the calling branch can store, as in the tag `caps`."""
     known_branches: tuple[str, ...] | UnsetType = UNSET
     """Only ours: the branches whose anchors the calling branch needs. Without any, it gets all."""
 

@@ -10,7 +10,6 @@ import pytest
 from msgspec.structs import replace
 
 from proconsul.domain.base import encode, raw_bytes
-from proconsul.domain.enrolment.grants import branch_mark
 from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.log.messages import MessageType
 from proconsul.domain.mesh.config_entries.directories import DirectoryRecord

@@ -23,12 +23,12 @@ from proconsul.domain.mesh.requests import (
     IntentionQueryMatch,
     IntentionQueryRequest,
 )
-from proconsul.server.acl import batches
 from proconsul.federation.sync.lists.intentions import IntentionReplica, Remote
 from proconsul.mesh.config_entries.bootstrap import bootstrap_config_entries
 from proconsul.mesh.config_entries.destinations import exclusively, has_rows
 from proconsul.mesh.config_entries.transition import content
 from proconsul.rpc import methods
+from proconsul.server.acl import batches
 from proconsul.server.reads import RequestError
 from proconsul.util.steps import run_to_completion
 from tests.support.blocking import run_blocking
