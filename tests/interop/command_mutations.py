@@ -86,7 +86,7 @@ def _children(field: Field, is_current: bool) -> Iterator[tuple[str | int, Any]]
         for member in declared_fields(type_):
             is_later = member.default is msgspec.UNSET or member.encode_name in _AFTER_CONSUL_1_8
             # `unknown` is no field of a request: only the decoder of stored protobuf sets it.
-            # Known differences (ADR 26): these copies have no effect, and are not kept exactly.
+            # Known differences: these copies have no effect, and are not kept exactly.
             is_copy = (
                 "SidecarService" in path
                 or member.encode_name == "PeerMeta"
@@ -136,7 +136,7 @@ def mutated(rng: random.Random, fields: Sequence[Field], indexes: Sequence[int])
 
 
 def with_visible_change(tree: Any, meta: str = "NodeMeta") -> Any:
-    """Repeats `Locality` and `SocketPath` in the metadata. Consul drops a change of these alone (ADR 26)."""
+    """Repeats `Locality` and `SocketPath` in the metadata. Consul drops a change of these alone."""
     if isinstance(tree, list):
         return [with_visible_change(item, "Meta") for item in tree]
     if not isinstance(tree, dict):

@@ -34,7 +34,7 @@ _ONE_SIDED_INDEXES = (
     "proconsul.", "service-intentions", "node.", "node_last_extinction", "kind_service_names.",
     "mesh-topology",
 )  # fmt: skip
-"""Only one of the programs maintains these blocking indexes. No command reads them (ADR 26)."""
+"""Only one of the programs maintains these blocking indexes. No command reads them."""
 _IMPLIED = {
     b"mesh": {b"Kind": b"mesh", b"Name": b"mesh"},
     b"exported-services": {b"Kind": b"exported-services"},

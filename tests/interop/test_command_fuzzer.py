@@ -382,7 +382,7 @@ def test_both_programs_take_the_same_letters_for_equal(
     letters = [
         char for char in map(chr, range(0x20000)) if char.lower() != char or char.upper() != char
     ]
-    if follower.is_current:  # newer letters depend on the version of Go that built it (ADR 26)
+    if follower.is_current:  # newer letters depend on the version of Go that built it
         letters = [char for char in letters if not re.match(f"[{_LATER_CAPITALS}]", char)]
     checks = [{"Node": "izmir", "CheckID": f"a{letter}"} for letter in letters]
     _assert_same_effect(follower, base, _proposed(SETUP[0], SETUP[0].body | {"Checks": checks}))

@@ -1,4 +1,4 @@
-"""This build in one quorum with the previous one, and with a next one that follows the recipe (ADR 35)."""
+"""This build in one quorum with the previous one, and with a next one that follows the recipe."""
 
 from __future__ import annotations
 

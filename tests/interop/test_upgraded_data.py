@@ -1,4 +1,4 @@
-"""The log, the data directory and the snapshots of release 0.2.0 stay readable (ADR 76)."""
+"""The log, the data directory and the snapshots of release 0.2.0 stay readable."""
 
 from __future__ import annotations
 

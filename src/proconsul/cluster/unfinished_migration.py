@@ -1,4 +1,4 @@
-"""Refuses data whose migration to the membership record is unfinished, since only 0.2.0 has it (ADR 76).
+"""Refuses data whose migration to the membership record is unfinished, since only 0.2.0 has it.
 
 A missing mark is no proof, because a new datacenter and a damaged file lack it, too. The data must also have
 a trace of an earlier build. Nothing here changes them.

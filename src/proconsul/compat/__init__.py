@@ -1,1 +1,1 @@
-"""Names the differences between releases of Consul and proconsul (ADR 35)."""
+"""Names the differences between releases of Consul and proconsul (docs/design/compatibility.md)."""

@@ -1,4 +1,4 @@
-"""The rules in which the state machines of Consul 1.8 and 1.16 differ (ADR 26).
+"""The rules in which the state machines of Consul 1.8 and 1.16 differ (docs/design/compatibility.md).
 
 The state selects the rule set (`Tables.rules`), so that all servers change it at the same index.
 """

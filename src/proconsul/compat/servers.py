@@ -58,7 +58,7 @@ class ServerSet(NamedTuple):
         return self.lacking(needed) is None
 
     def need_current_rules(self) -> bool:
-        """Returns True if all servers have the rule set of Consul 1.16, and one has no other (ADR 26)."""
+        """Returns True if all servers have the rule set of Consul 1.16, and one has no other."""
         return self.has(Capability.VIRTUAL_IPS) and not self.has(Capability.LEGACY_RULES)
 
     def lacking(self, needed: Capability) -> ServerRelease | None:

@@ -5,7 +5,7 @@ A field is declared once, for example `region: Annotated[str, Tag.OMIT_EMPTY] = 
 its filter selector and its comparison all follow from that. Without tags, it takes part in all of them.
 
 A stored field that some release lacks also names a `Capability`, as in `Annotated[str, Capability.X]`.
-A leader refuses to set it while a server lacks that capability (ADR 35).
+A leader refuses to set it while a server lacks that capability (docs/design/compatibility.md).
 
 Names carry meaning too. `x_ns` is a duration. `raw_value` and `raw_hash` are bytes, and any other `raw_x` is
 a time. `create_index` and `modify_index` are never compared, filtered or configured.
@@ -61,7 +61,7 @@ class Tag(Flag):
     """A sidecar without a value of its own takes that of its service."""
     DROPPABLE = auto()
     """Leaving the field out allows no further call. A branch that lacks its capability gets the rest,
-    and not a denial (ADR 76)."""
+    and not a denial (docs/design/compatibility.md)."""
     KEPT = auto()
     """We store and return what Consul's agents or imports write. Our API and files cannot set the field."""
 

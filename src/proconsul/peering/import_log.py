@@ -102,7 +102,7 @@ class ImportLog:
         """Allocates the missing virtual IPs of these services, by default of all, and releases unused ones.
 
         Consul's state machine allocates the address for a sidecar, but releases it with the last ordinary
-        instance of the service. Replicas must do the same (ADR 26), so the leader corrects that afterwards.
+        instance of the service. Replicas must do the same, so the leader corrects that afterwards.
         """
         if names is None:
             owners = self._context.store.tables.virtual_ips

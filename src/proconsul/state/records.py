@@ -1,7 +1,7 @@
 """Stores the portable records, and converts them from and to their form in the log and in snapshots.
 
 Consul 1.8 stops at a snapshot with system metadata, but passes on the states of CA providers without reading
-them. Portable records therefore travel in that message. Subsystems see only a `Record` (ADR 35).
+them. Portable records therefore travel in that message. Subsystems see only a `Record`.
 """
 
 from __future__ import annotations

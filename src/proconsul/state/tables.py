@@ -214,7 +214,7 @@ class Tables:
 
     @property
     def rules(self) -> RuleSet:
-        """The rules by which commands are applied. Consul's flag for virtual IPs selects them (ADR 26)."""
+        """The rules by which commands are applied. Consul's flag for virtual IPs selects them."""
         return RULES_1_16 if self._is_imported or self.has_flag(ENABLED) else RULES_1_8
 
     def node_changes(self, key: str) -> None:

@@ -1,7 +1,7 @@
 """Allocates and releases virtual IPs as a side effect of other commands (`agent/consul/state/catalog.go`).
 
 No log entry names an address. Every server counts for itself, so it must allocate and release at exactly the
-same commands as Consul does (ADR 26). A restore allocates nothing.
+same commands as Consul does (docs/design/compatibility.md). A restore allocates nothing.
 """
 
 from __future__ import annotations

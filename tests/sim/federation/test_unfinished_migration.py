@@ -1,4 +1,4 @@
-"""Only data whose migration to 0.2.0 is unfinished are refused, and they stay as they are (ADR 76)."""
+"""Only data whose migration to 0.2.0 is unfinished are refused, and they stay as they are."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Lists all that servers store, by the capability that it needs (ADR 35).
+"""Lists all that servers store, by the capability that it needs (docs/design/compatibility.md).
 
 `python -m tests.unit.compat.stored_schema` writes the file of each new capability. It never changes an
 existing file, because released servers announce that capability already.

@@ -1,4 +1,4 @@
-"""What a real leader refuses, and what it logs, beside a server that lacks a capability (ADR 35)."""
+"""What a real leader refuses, and what it logs, beside a server that lacks a capability."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Guards in the log and in snapshots, and the form of portable records there (ADR 35)."""
+"""Guards in the log and in snapshots, and the form of portable records there."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A stored field, kind or command cannot be added without a new capability (ADR 35)."""
+"""A stored field, kind or command cannot be added without a new capability (docs/design/compatibility.md)."""
 
 from __future__ import annotations
 

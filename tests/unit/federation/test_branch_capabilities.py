@@ -1,4 +1,4 @@
-"""A branch gets only what it can read, and a restriction that it cannot read is a denial (ADR 76)."""
+"""A branch gets only what it can read, and a restriction that it cannot read is a denial."""
 
 from __future__ import annotations
 

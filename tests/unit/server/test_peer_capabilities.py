@@ -1,4 +1,4 @@
-"""What a server remembers of the other servers' capabilities after a restart (ADR 35)."""
+"""What a server remembers of the other servers' capabilities after a restart."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Which servers count when a leader checks the capabilities for a command (ADR 35)."""
+"""Which servers count when a leader checks the capabilities for a command (docs/design/compatibility.md)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Reduces the config entries for a branch to what its release can read (ADR 76).
+"""Reduces the config entries for a branch to what its release can read (docs/design/compatibility.md).
 
 A branch may run an older release than the primary, and a decoder skips the fields that it does not know. The
 branch would then ignore a new restriction, and allow calls that it should deny. So its copy never has an

@@ -177,7 +177,7 @@ NOTES = (SPARED, GATEWAY_LEAF)
 ENDORSEMENTS_SHOWN = 6
 """Each rotation, promotion or revoked server of the primary adds one."""
 UNLISTED_KEYS = Revocation(Revoked.KEY, "unlisted")
-"""Every record has this mark. It tells the record from one whose migration is unfinished (ADR 76)."""
+"""Every record has this mark. It tells the record from one whose migration is unfinished."""
 
 
 class Endorsement(Struct, frozen=True):

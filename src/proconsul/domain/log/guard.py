@@ -1,4 +1,4 @@
-"""Marks the log entries and snapshots that an older build of proconsul would misread (ADR 35).
+"""Marks the log entries and snapshots that an older build of proconsul would misread.
 
 A decoder skips unknown fields, so such a build would continue with other data than its peers. A guard names
 the capabilities that the data need, and stops a build that lacks one.

@@ -87,7 +87,7 @@ class UnitPlanner(Protocol):
 async def commit_alone(context: ServerContext, command: PlannedCommand) -> bool:
     """Proposes one command as it is. Returns False if the state refuses it.
 
-    Most changes affect one row. Unlike a batch, this leaves no guard that could stop a downgrade (ADR 35).
+    Most changes affect one row. Unlike a batch, this leaves no guard that could stop a downgrade.
     """
     try:
         if command.type is MessageType.CONFIG_ENTRY:

@@ -42,7 +42,7 @@ from proconsul.util.gocase import go_lower
 from proconsul.util.steps import Steps, filter_rows
 
 _EDGE_KINDS = (c.API_GATEWAY, c.HTTP_ROUTE)
-"""An agent gets none of these that it would serve without a restriction, just as an older branch (ADR 76)."""
+"""An agent gets none of these that it would serve without a restriction, just as an older branch."""
 
 
 class ConfigEntryReads:

@@ -29,7 +29,7 @@ def try_changes(
 ) -> list[Misfit]:
     """Returns why the servers refuse these changes together. It uses no shared state, so a thread may run it.
 
-    Each new entry must be valid by itself, and None is a deletion. `metadata` selects the rule set (ADR 26).
+    Each new entry must be valid by itself, and None is a deletion. `metadata` selects the rule set.
     Without it, the rules are the more lenient ones of Consul 1.8.
     """
     store = Store()

@@ -1,4 +1,4 @@
-"""Turns the allocation of virtual IPs on, and finds addresses for the services that the FSM misses (ADR 26).
+"""Turns the allocation of virtual IPs on, and finds addresses for the services that the FSM misses.
 
 Consul 1.8 cannot restore a snapshot with the flags. So the leader sets them only when the datacenter needs
 addresses, or has a server of a Consul that would set them itself.

@@ -3,7 +3,7 @@
 Follows `replication.go` of hashicorp/raft 1.1.2, with two differences: the local disk and the followers are
 written at the same time, and a heartbeat to an idle follower carries the commit index.
 
-One extension is our own (ADR 35). A stopped server may return as an older release, and would halt at a missed
+One extension is our own. A stopped server may return as an older release, and would halt at a missed
 entry that it cannot apply. So each response names the follower's features. If an entry needs a feature that
 the follower lacks, the leader sends a snapshot that contains its effect instead.
 """

@@ -1,4 +1,4 @@
-"""Keeps the snapshot on disk current, so that an older build can tell whether it may start (ADR 35).
+"""Keeps the snapshot on disk current, so that an older build can tell whether it may start.
 
 Safety does not depend on this. After a crash, an older build stops at the first guarded log entry instead.
 """

@@ -1,4 +1,4 @@
-"""Remembers the capabilities of this datacenter's other servers across restarts (ADR 35).
+"""Remembers the capabilities of this datacenter's other servers across restarts.
 
 The file is local, and is neither replicated nor part of a snapshot. It can be stale, like all that is known
 of a server that is down. Guards keep the replicas equal in that case.

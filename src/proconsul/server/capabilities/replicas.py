@@ -1,4 +1,4 @@
-"""Tracks the capabilities of the servers in Raft's configuration (ADR 35)."""
+"""Tracks the capabilities of the servers in Raft's configuration (docs/design/compatibility.md)."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
 """Keeps the virtual IP of a vanished service from going to another one, whose calls would be misdirected.
 
-The FSM has to follow Consul, which remembers one free address and allocates it next (ADR 26). So the leader
+The FSM has to follow Consul, which remembers one free address and allocates it next. So the leader
 puts an ordinary transaction before the command that would take it. Servers of every version apply that alike.
 """
 

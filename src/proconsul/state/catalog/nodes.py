@@ -114,7 +114,7 @@ def ensure_node(tx: Transaction, node: Node) -> None:
         if t.rules.ignores_locality_changes and replace(
             compared, locality=existing.locality
         ).is_same(existing):
-            node = replace(existing, locality=node.locality)  # Consul drops this change (ADR 26)
+            node = replace(existing, locality=node.locality)  # Consul drops this change
         else:
             node = replace(node, create_index=existing.create_index, modify_index=tx.index)
     elif not tx.preserve or node.create_index == 0:

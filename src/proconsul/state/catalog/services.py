@@ -87,7 +87,7 @@ def is_unchanged(t: Tables, old: NodeService, new: NodeService) -> bool:
 
 
 def _consul_misses(t: Tables, old: NodeService, new: NodeService) -> bool:
-    """Returns True for a change that Consul 1.16 drops. We store it under the same modify index (ADR 26)."""
+    """Returns True for a change that Consul 1.16 drops. We store it under the same modify index."""
     return t.rules.ignores_locality_changes and is_unchanged(
         t, old, replace(new, socket_path=old.socket_path, locality=old.locality)
     )

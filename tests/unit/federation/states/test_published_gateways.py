@@ -61,7 +61,9 @@ def _changed(part: str, field: str, value: Any) -> c.CheckServiceNode:
 def test_every_field_is_tried_here_or_known_to_be_unused(part: str) -> None:
     tried = {field for owner, field, _ in CHANGES + OTHER_IDENTITIES if owner == part}
     fields = declared_fields(type(getattr(GATEWAY, part)))
-    published = {field.name for field in fields if not field.needs & GUARDED}  # ADR 35
+    published = {
+        field.name for field in fields if not field.needs & GUARDED
+    }  # docs/design/compatibility.md
     assert tried == published - NOT_USED_ELSEWHERE
 
 

@@ -72,7 +72,7 @@ class ConfigEntry(_LastFields, frozen=True, gc=False):
     KIND = ""
     """The kind of this class. The field `kind` is reliable only after `normalize`."""
     NEEDS = Capability.OWN_KINDS
-    """Servers without this capability cannot decode the kind, so it is kept away from them (ADR 35)."""
+    """Servers without this capability cannot decode the kind, so it is kept away from them."""
     FIELD_TAGS = Tag.OMIT_EMPTY
 
     kind: Annotated[str, Tag.KEEP_EMPTY] = ""
