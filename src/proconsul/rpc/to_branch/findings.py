@@ -57,7 +57,7 @@ def checked_site_report(report: SiteReport, branch: str) -> SiteReport:
         serving=report.serving and tuple(map(plain_name, report.serving)),
         about_others=(),
         default_allow=False,
-        leader=plain_name(report.leader),
+        leader=report.leader and plain_name(report.leader),
     )
 
 

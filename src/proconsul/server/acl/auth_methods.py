@@ -84,7 +84,7 @@ class AuthMethods:
             )
         existing = self._rows.by_name(AUTH_METHODS, method.name).value or method
         if existing.type == oidc.TYPE:
-            # An older server would show the client secret to `acl:read`, and as leader sign nobody in.
+            # A server of Consul would show the client secret to `acl:read`, and as leader sign nobody in.
             servers = self._context.raft_servers()
             refuse(servers.refusal(Capability.SIGN_INS, "cannot sign people in"))
             method = oidc.with_defaults(method)
