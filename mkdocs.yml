@@ -179,6 +179,7 @@ nav:
       - Architecture: architecture.md
       - Design:
           - Compatibility: design/compatibility.md
+          - Replication: design/replication.md
           - The membership record: design/membership-record.md
       - Decisions: adr/index.md
       - Contributing: contributing.md

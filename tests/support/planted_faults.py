@@ -64,7 +64,7 @@ def edit_freezes_copies() -> AbstractContextManager[object]:
     return mock.patch.object(obstacles, "_descended", with_same_prefix)
 
 
-# No release had the following faults. Each breaks one promise of the synchronisation (ADR 91).
+# No release had the following faults. Each breaks one promise of the synchronisation.
 
 
 def commands_commit_one_by_one() -> AbstractContextManager[object]:

@@ -118,7 +118,7 @@ class Capability(Flag):
     KEY_PROVENANCE = 1 << 55
     """Follows shared keys through edits of their entries, and keeps former primaries as members (ADR 86)."""
     SYNCHRONISATION = 1 << 56
-    """Replicates entries, intentions and ACLs by their changes, and commits those whole (ADR 91)."""
+    """Replicates entries, intentions and ACLs by their changes, and commits those whole."""
     SIGN_INS = 1 << 59
     """Serves the auth method `oidc`, and hides its client secret (ADR 96)."""
     PEOPLE = 1 << 60

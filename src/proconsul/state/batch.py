@@ -1,4 +1,4 @@
-"""Applies the commands of a batch in one transaction, so that readers see all of them or none (ADR 91)."""
+"""Applies the commands of a batch in one transaction, so that readers see all of them or none."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A site that restarts without one of its servers still commits changes whole (ADR 35 and 91)."""
+"""A site that restarts without one of its servers still commits changes whole."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A branch learns only its own view from any request to `Replication.Changes` (ADR 61, ADR 91)."""
+"""A branch learns only its own view from any request to `Replication.Changes` (ADR 61)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Checks each commit of each server in a site against the states that primaries have had (ADR 91).
+"""Checks each commit of each server in a site against the states that primaries have had.
 
 - A unit at a site is its view of one of these states, except for tokens that a later state has deleted.
 - It never returns to an earlier state of the same primary, and such a token does not return either.

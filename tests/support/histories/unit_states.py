@@ -1,4 +1,4 @@
-"""Says which rows a site should have of a state of the primary (ADR 91).
+"""Says which rows a site should have of a state of the primary.
 
 It reads the tables, and narrows them for a branch with the functions that serve lists. It imports nothing of
 `federation.sync`, and compares decoded rows, so it shares no encoding, hash or cache with what it checks.

@@ -1,4 +1,4 @@
-"""A batch of replicated commands appears at once, also if it has several parts (ADR 91)."""
+"""A batch of replicated commands appears at once, also if it has several parts."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The messages by which a site says which rows it has, and gets those that have changed (ADR 91).
+"""The messages by which a site says which rows it has, and gets those that have changed.
 
 Rows are grouped in hash trees, each with a prefix: that of a `shared-keys` entry, or that of a `RowKind`. A
 digest or a row hash has `HASH_BYTES` bytes. Lists of them travel as one byte field.

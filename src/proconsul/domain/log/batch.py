@@ -1,4 +1,4 @@
-"""The command with which a secondary applies several replicated changes at once (ADR 91).
+"""The command with which a secondary applies several replicated changes at once.
 
 It encloses ordinary commands. Config entries in it are not checked against each other, because the primary
 has had them together.

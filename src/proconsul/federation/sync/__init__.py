@@ -1,4 +1,6 @@
-"""Sends each site the rows that have changed in the primary, and commits them there whole (ADR 91).
+"""Sends each site the rows that have changed in the primary, and commits them there whole.
+
+docs/design/replication.md has the design.
 
 A *row* is one encoded config entry, intention, policy, role or token. The rows of a kind form a hash *tree*.
 A *unit* is a group of kinds that a site commits together: entries with intentions, or all ACLs. A *state* is

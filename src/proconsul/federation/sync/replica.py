@@ -1,6 +1,6 @@
 """A site's side: it receives one unit from the primary, and commits each complete state atomically.
 
-The loop and the evidence of ADR 17 are those of `server.replication.replicator`. The site compares the
+The loop and the checks of the primary are those of `server.replication.replicator`. The site compares the
 received rows with its own state and not with an earlier response, so nothing about a transfer is stored.
 """
 

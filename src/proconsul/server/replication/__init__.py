@@ -1,1 +1,1 @@
-"""The loop and the evidence with which a secondary copies the primary's data (ADR 17)."""
+"""The loop and the evidence with which a secondary copies the primary's data."""

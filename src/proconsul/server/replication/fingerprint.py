@@ -1,4 +1,4 @@
-"""Recognises the cluster that answers as the primary datacenter (ADR 17).
+"""Recognises the cluster that answers as the primary datacenter.
 
 Replication deletes every row that the primary lacks. If the primary was set up anew under the same name, a
 secondary would delete all its ACLs and intentions. So a secondary stores a *fingerprint* of the primary, and

@@ -1,4 +1,4 @@
-"""Proves that ACLs do not filter the primary's lists of config entries and intentions (ADR 17).
+"""Proves that ACLs do not filter the primary's lists of config entries and intentions.
 
 Consul 1.8 leaves rows out without saying so. But every token may read its own rules, so we evaluate them.
 """

@@ -3,7 +3,7 @@
 Follows `agent/consul/replication.go`: it makes a blocking query to the primary, compares the response with
 our own state, and commits the differences to our Raft, at a limited rate. There is one `Replica` for each
 kind of data that is copied by lists, and `federation.sync` has those that get only changes.
-Unlike in Consul, a list counts only if its source passed the same check before and after it (ADR 17).
+Unlike in Consul, a list counts only if its source passed the same check before and after it.
 """
 
 from __future__ import annotations

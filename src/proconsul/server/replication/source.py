@@ -1,4 +1,4 @@
-"""The primary datacenter as the source of a secondary's replication (ADR 17)."""
+"""The primary datacenter as the source of a secondary's replication."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What a secondary finds out about the primary and its own token before it deletes anything (ADR 17)."""
+"""What a secondary finds out about the primary and its own token before it deletes anything."""
 
 from __future__ import annotations
 
