@@ -59,7 +59,7 @@ def test_a_disconnect_closes_a_session_into_a_shop(tmp_path: Path) -> None:
             node.wait_until_ready()
             if node is dc2:
                 hub.until("proconsul federation relays dc1 dc2")
-        # The destination has no entry. A wildcard admits the callers, so that no denial closes a session.
+        # The destination has no entry. A wildcard admits the callers.
         hub.run("proconsul intention create '*' '*'; proconsul intention create 'branches:*' '*'")
         shop1.run(f"{SSH} > ssh.log 2>&1 &")
         _add_service(shop1, "ssh -port 8080")
@@ -73,8 +73,6 @@ def test_a_disconnect_closes_a_session_into_a_shop(tmp_path: Path) -> None:
 
         _open_session(shop2)
         hub.run("proconsul intention create -deny admin ssh")
-        _assert_open(hub)
-        hub.run("proconsul intention disconnect admin ssh")
         for caller in (hub, shop2):
             caller.until("test -e closed")
 

@@ -155,7 +155,7 @@ def test_a_revoked_intention_cuts_the_connections_of_its_source_and_no_others(
     assert status_on(of_api) == 200
 
 
-def test_under_default_allow_a_denial_spares_all_connections_until_the_printed_command(
+def test_under_default_allow_only_a_denial_closes_connections(
     mesh: Sidecars, capsys: pytest.CaptureFixture[str]
 ) -> None:
     mesh.start("db")
@@ -167,15 +167,36 @@ def test_under_default_allow_a_denial_spares_all_connections_until_the_printed_c
         {"Kind": "proxy-defaults", "Name": "global", "AccessLogs": {"Enabled": True}},
     ):
         mesh.api("PUT", "/v1/config", entry)
-    assert mesh.intention("create", "-deny", "web", "db") == 0
-    assert "proconsul intention disconnect web db" in capsys.readouterr().err
-    until(lambda: status(ports[0]) == 0)
+    mesh.intend("cron", "db", "allow")
     time.sleep(2)  # longer than Envoy drains
     assert (status_on(of_web), status_on(of_api)) == (200, 200)
-    assert mesh.intention("disconnect", "web", "db") == 0
+    assert mesh.intention("create", "-deny", "web", "db") == 0
+    assert "connect again" in capsys.readouterr().err
     assert of_web.sock.recv(1) == b""
-    assert status(ports[1]) == 200
+    assert status(ports[0]) == 0
+    of_api = mesh.established(ports[1])
+    assert mesh.intention("disconnect", "api", "db") == 0
+    assert of_api.sock.recv(1) == b""
     assert mesh.api("GET", "/v1/config/mesh/mesh")["TLS"]["Incoming"]["TLSMinVersion"] == "TLSv1_3"
+
+
+@pytest.mark.nightly
+@pytest.mark.parametrize("protocol", ["tcp", "http"])
+def test_deleting_a_wildcard_ends_its_connections_although_another_source_stays(
+    mesh: Sidecars, protocol: str
+) -> None:
+    mesh.api("PUT", "/v1/config", {"Kind": "service-defaults", "Name": "db", "Protocol": protocol})
+    mesh.intend("*", "*", "deny")
+    mesh.intend("api", "db", "allow")
+    wildcard = mesh.intend("*", "db", "allow")
+    mesh.start("db")
+    ports = [mesh.caller(name, "db", Config={"protocol": "tcp"}) for name in ("web", "api")]
+    of_web = mesh.established(ports[0])
+    of_web.sock.settimeout(10)  # Otherwise an HTTP connection would end because of its age.
+    mesh.api("DELETE", f"/v1/connect/intentions/{wildcard}")
+    assert of_web.sock.recv(1) == b""
+    assert status(ports[0]) != 200
+    until(lambda: status(ports[1]) == 200)
 
 
 def test_a_later_denial_stops_another_spelling_of_its_source(mesh: Sidecars) -> None:

@@ -21,7 +21,7 @@ Route = tuple[str, str]
 
 
 class Sessions:
-    """An open connection on each route. Wildcards admit them, so that no denial of `admin` closes one."""
+    """An open connection on each route. Wildcards admit them."""
 
     def __init__(self, federation: Federation, routes: list[Route]) -> None:
         self._federation = federation
@@ -88,8 +88,25 @@ def test_a_disconnect_closes_connections_into_out_of_and_inside_a_branch(
     with sessions.closing(lambda *route: route != ("dc1", "dc1")):
         s1.run("intention disconnect branches:admin ssh")
     with sessions.closing(lambda *_: True):
-        s1.run("intention create -deny admin ssh")
         s1.run("intention disconnect admin ssh")
+
+
+@starts_from(hub_and_branch)
+def test_a_denial_closes_what_wildcards_have_admitted_into_out_of_and_inside_a_branch(
+    federation: Federation,
+) -> None:
+    s1 = federation["s1"]
+    sessions = Sessions(federation, list(product(("dc1", "dc2"), repeat=2)))
+    with sessions.closing(lambda *_: False):
+        s1.run("intention create api ssh")
+        s1.run("intention create branches:api ssh")
+        s1.run("intention create -deny admin other")
+    with sessions.closing(lambda *_: True):
+        s1.run("intention create -deny admin ssh")
+    s1.run("intention delete admin ssh")
+    with sessions.closing(lambda *_: True):
+        s1.run("intention delete * *")
+        s1.run("intention delete branches:* *")
 
 
 @starts_from(hub_and_branch)

@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
+from proconsul.mesh.envoy.admitted_callers import AdmittedCallers
+from proconsul.mesh.envoy.caller_leases import LostCallers
 from proconsul.mesh.envoy.leases import Leases, are_renewed, has_leases, pop_leases
 from proconsul.util.address import Address
 from tests.support.simulation.kernel import Process
@@ -16,6 +18,7 @@ class LeasedConnections:
     def __init__(self, process: Process) -> None:
         self._process = process
         self._open: dict[Any, tuple[Address, Any]] = {}
+        self._listeners: Mapping[Address, Any] = {}
 
     def track(self, address: Address, chain: Any, stream: Any) -> None:
         if has_leases(chain) or chain.name == "services":
@@ -27,10 +30,18 @@ class LeasedConnections:
         for address in renewed.keys() & listeners.keys():
             for leases in map(_leases, listeners[address].filter_chains):
                 renewed[address] |= leases.renewed | leases.held
+        before, self._listeners = self._listeners, listeners
+        lost = {at: LostCallers(_admitted(before, at), _admitted(listeners, at)) for at in renewed}
         for stream, (address, chain) in list(self._open.items()):
-            if not are_renewed(_leases(chain).held, renewed[address]):
+            held = _leases(chain).held
+            if not are_renewed(held, renewed[address]) or lost[address].may_hold(held):
                 del self._open[stream]
                 self._process.call_later(DRAIN_S, stream.abort)
+
+
+def _admitted(listeners: Mapping[Address, Any], address: Address) -> dict[str, AdmittedCallers]:
+    chains = listeners[address].filter_chains if address in listeners else ()
+    return {name: row for chain in chains for name, row in _leases(chain).admitted.items()}
 
 
 def _leases(chain: Any) -> Leases:

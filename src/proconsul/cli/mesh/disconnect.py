@@ -1,4 +1,4 @@
-"""Closes open connections on request, and says when a change of intentions spares some (ADR 49)."""
+"""Closes open connections on request, and says which ones a change of intentions closes (ADR 49)."""
 
 from __future__ import annotations
 
@@ -13,6 +13,7 @@ from proconsul.client import Client
 from proconsul.client.models import MeshConfigEntry, ServiceIntentionsConfigEntry
 from proconsul.domain.mesh.source_names import with_datacenter
 from proconsul.util.command_errors import CommandError
+from proconsul.util.printable import printable
 
 
 def request_disconnect(client: Client, peer: str, source: str, destination: str) -> None:
@@ -52,7 +53,7 @@ def stored_requests(client: Client) -> dict[str, str]:
 
 
 def note_spared(sources: list[str], destination: str) -> None:
-    """Tells the user how to close what a restriction of these sources leaves open, if there are any."""
+    """Tells the user what a restriction of these sources does to open connections, if there are any."""
     note_spared_pairs([(source, destination) for source in sources])
 
 
@@ -60,13 +61,12 @@ def note_spared_pairs(pairs: list[tuple[str, str]]) -> None:
     """Prints that note once for several pairs of a source and a destination."""
     if not pairs:
         return
+    destinations = ", ".join(sorted({destination for _, destination in pairs}))
     err(
-        "Note: Open connections stay if Envoy cannot tell them from allowed ones. That is so if a wildcard\n"
-        "or the default policy has admitted them, if the caller keeps some permissions, or if it has no\n"
-        "proxy of proconsul. To close them, together with those allowed ones:"
+        "Note: The open connections of a caller that has lost all access are closed. Allowed callers of\n"
+        f"{printable(destinations)} may have to connect again once, if Envoy cannot tell them apart.\n"
+        "If a caller keeps some permissions, only `intention disconnect` ends its running requests."
     )
-    for pair in pairs:
-        err(f"  proconsul intention disconnect {shlex.join(pair)}")
 
 
 def restricted_sources(client: Client, document: dict[str, Any]) -> list[str]:

@@ -1,13 +1,14 @@
 """Derives the leases of inbound filter chains from intentions, disconnects and cutoffs (ADR 49, 62).
 
 A caller's own chain lasts while the caller may send any request. The chain that callers share lasts while
-any of them may, because Envoy cannot close only some of its connections. A TCP chain cannot enforce
+all of them may, because Envoy cannot close only some of its connections. A TCP chain cannot enforce
 permissions, so its leases need an intention without them, even after the service has changed to HTTP.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
+from urllib.parse import unquote
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -18,6 +19,7 @@ from proconsul.domain.mesh.intentions.types import WILDCARD, folded
 from proconsul.domain.mesh.rules import allows_something
 from proconsul.domain.mesh.source_names import with_datacenter
 from proconsul.mesh.envoy.access import ServiceAccess
+from proconsul.mesh.envoy.admitted_callers import AdmittedCallers
 from proconsul.mesh.envoy.leases import ANY, OTHERWISE, Leases, lease_name
 
 _CUTOFF_STEP = 1 << 40
@@ -55,14 +57,21 @@ class CallerLeases(Struct, frozen=True):
         wildcard or a connection limit.
         """
         other = replace(self, access=self.access.without_permissions(), is_http=not self.is_http)
-        return Leases(self._shared(), other.renewed() | self.renewed())
+        admitted = other.admitted() | self.admitted()
+        return Leases(self._shared(), other.renewed() | self.renewed(), admitted)
+
+    def admitted(self) -> dict[str, AdmittedCallers]:
+        """Returns the callers behind the shared lease of this protocol."""
+        return {self._name("shared"): AdmittedCallers.of(self.access)}
 
     def of_forwarded(self, peer: str) -> Leases:
         """Returns the leases of the chain on which our gateways forward a peer's requests."""
         generation = self._forwarded_generation(peer)
         if generation is None:
             return Leases({self._name("refused", peer): 0})
-        return Leases({self._name("forwarded", peer): generation})
+        name = self._name("forwarded", peer)
+        access = self.access.peers.get(peer) or ServiceAccess({}, self.access.other_peers)
+        return Leases({name: generation}, admitted={name: AdmittedCallers.of(access)})
 
     def renew_forwarded(self) -> Leases:
         """Renews those leases for all peers that the intentions admit, even without an export.
@@ -129,6 +138,30 @@ class CallerLeases(Struct, frozen=True):
     def _name(self, *parts: str) -> str:
         place = self.peer or with_datacenter(self.access.datacenter, "")
         return lease_name(self.service, place, "http" if self.is_http else "tcp", *parts)
+
+
+class LostCallers:
+    """The callers that one update of a listener forbids. The arguments are two `Leases.admitted`."""
+
+    def __init__(
+        self, before: Mapping[str, AdmittedCallers], after: Mapping[str, AdmittedCallers]
+    ) -> None:
+        self._shrunk = {
+            lease: (before[lease], later)
+            for lease, later in after.items()
+            if lease in before and before[lease].loses_anybody(later)
+        }
+
+    def may_hold(self, leases: Iterable[str]) -> bool:
+        """Returns True if a chain with these leases may carry a connection of one of them."""
+        return bool(self._shrunk) and any(map(self._is_affected, leases))
+
+    def _is_affected(self, lease: str) -> bool:
+        match lease.split("/"):
+            case [service, place, protocol, "caller", _, name]:
+                versions = self._shrunk.get(f"{service}/{place}/{protocol}/shared")
+                return versions is not None and versions[0].loses(unquote(name), versions[1])
+        return lease in self._shrunk
 
 
 def _generation(disconnects: Iterable[Disconnect], cutoffs: int) -> int:

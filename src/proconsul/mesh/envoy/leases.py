@@ -13,6 +13,8 @@ from envoy.config.listener.v3.listener_components_pb2 import FilterChain
 from envoy.config.listener.v3.listener_pb2 import Listener
 from msgspec import Struct, json
 
+from proconsul.mesh.envoy.admitted_callers import AdmittedCallers
+
 ANY = "*"
 """As the last part of a name in `Leases.renewed`, it stands for all further parts."""
 OTHERWISE = "|"
@@ -24,15 +26,19 @@ _PARTS_MAX = 8
 
 
 class Leases(Struct, frozen=True, omit_defaults=True):
-    """Both fields map the name of a lease to its generation. A higher generation ends the earlier ones."""
+    """`held` and `renewed` map the name of a lease to its generation. A higher one ends the earlier."""
 
     held: dict[str, int] = {}
     """The connections of this chain need these leases. The chain also renews them for earlier chains."""
     renewed: dict[str, int | None] = {}
     """Further leases that earlier chains may hold. None is an exception from a name with `ANY`."""
+    admitted: dict[str, AdmittedCallers] = {}
+    """The callers behind a lease that several of them share, by its name."""
 
     def __or__(self, other: Leases) -> Leases:
-        return Leases(self.held | other.held, self.renewed | other.renewed)
+        return Leases(
+            self.held | other.held, self.renewed | other.renewed, self.admitted | other.admitted
+        )
 
 
 def lease_name(*parts: str) -> str:

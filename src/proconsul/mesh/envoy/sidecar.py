@@ -305,7 +305,8 @@ def _custom_public_listener(inbound: Inbound, config: Mapping[str, Any] | None) 
     guard = connection_guard(inbound.access)
     callers = caller_check(inbound.access)
     socket = tls.accepting(inbound.service, inbound.protocol, callers=callers)
-    leases = Leases(caller_leases(replace(inbound, protocol="tcp")).of_shared_chain().held)
+    of_tcp = caller_leases(replace(inbound, protocol="tcp"))
+    leases = Leases(of_tcp.of_shared_chain().held, admitted=of_tcp.admitted())
     chains = [*listener.filter_chains]
     if listener.HasField("default_filter_chain"):
         chains.append(listener.default_filter_chain)

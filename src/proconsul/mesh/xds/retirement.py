@@ -7,7 +7,8 @@ leases are renewed, but gets no new connections. This module is pure. `listener_
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
+import re
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Annotated, NamedTuple
 
 from envoy.config.listener.v3.listener_components_pb2 import FilterChain
@@ -17,7 +18,10 @@ from google.protobuf.message import Message
 from msgspec import Meta, Struct, json
 from msgspec.structs import replace
 
+from proconsul.mesh.envoy.admitted_callers import AdmittedCallers
+from proconsul.mesh.envoy.caller_leases import LostCallers
 from proconsul.mesh.envoy.leases import (
+    Leases,
     are_renewed,
     checks_in,
     has_leases,
@@ -36,13 +40,14 @@ INSPECTION_FIELDS = ("listener_filters", "continue_on_listener_filters_timeout")
 """A running Envoy keeps these if the builder allows it."""
 _DIGEST_BYTES = 8
 _NEVER_RENEWED = {"": -1}
+_TIME = re.compile(r"@([0-9]{1,18})$")
 
 
 class ChainRecord(Struct, frozen=True, array_like=True):
     """A filter chain that Envoy has. Times are Unix seconds."""
 
     name: str
-    """It ends with a digest of the chain and its leases."""
+    """It ends with a digest of the chain and its leases, and with a time if it replaces an equal chain."""
     body: bytes
     """An encoded listener with only this chain. Protobuf merges messages that are concatenated."""
     held: Annotated[bytes, Meta(max_length=1 << 17)]
@@ -61,6 +66,8 @@ class ListenerRecord(Struct, frozen=True, array_like=True):
     inspection: bytes
     """An encoded listener with only `INSPECTION_FIELDS`."""
     chains: Annotated[list[ChainRecord], Meta(max_length=1 << 16)]
+    admitted: dict[str, AdmittedCallers] = {}
+    """The `Leases.admitted` of the current chains. It is empty unless the listener enforces intentions."""
 
 
 class ListenerUpdate(NamedTuple):
@@ -82,18 +89,31 @@ def next_listener(wanted: bytes, previous: ListenerRecord | None, now: int) -> L
     if listener.HasField("filter_chain_matcher"):
         raise ValueError("it has its own filter_chain_matcher")
     chains, default = _pop_chains(listener)
-    current, renewed = _name_chains([*chains, *default], now)
+    leases = [pop_leases(chain) for chain in (*chains, *default)]
+    renewed = {key: value for row in leases for key, value in (row.renewed | row.held).items()}
+    admitted = {name: callers for row in leases for name, callers in row.admitted.items()}
+    lost = LostCallers(previous.admitted if previous else {}, admitted)
+    earlier = _latest_names(previous.chains if previous else ())
+    current = [
+        _record_chain(chain, own, earlier, lost, now)
+        for chain, own in zip((*chains, *default), leases, strict=True)
+    ]
     deferred = _pop_fields(listener, DEFERRED_FIELDS)
     inspection = _pop_fields(listener, INSPECTION_FIELDS)
     allows_earlier = pop_allows_earlier_inspection(listener)
-    record = ListenerRecord(_digest(listener), deferred, inspection, current)
+    record = ListenerRecord(_digest(listener), deferred, inspection, current, admitted)
     warnings: list[str] = []
     if previous is not None:
         if previous.digest == record.digest and (
             allows_earlier or previous.inspection == inspection
         ):
             record = _carry_over(
-                previous=previous, wanted=record, renewed=renewed, now=now, warnings=warnings
+                previous=previous,
+                wanted=record,
+                renewed=renewed,
+                lost=lost,
+                now=now,
+                warnings=warnings,
             )
         else:
             warnings.append("its connections are closed, as Envoy cannot make this change in place")
@@ -114,22 +134,28 @@ def _pop_chains(listener: Listener) -> tuple[list[FilterChain], list[FilterChain
     return chains, [default]
 
 
-def _name_chains(
-    chains: Iterable[FilterChain], now: int
-) -> tuple[list[ChainRecord], dict[str, int | None]]:
-    """Gives each chain its unique name. Returns their records, and the leases that they renew."""
-    records = []
-    renewed: dict[str, int | None] = {}
-    for chain in chains:
-        leases = pop_leases(chain)
-        renewed |= leases.renewed | leases.held
-        # A chain that responds and closes has nothing to spare.
-        is_brief = any(entry.name.endswith(".direct_response") for entry in chain.filters)
-        held = json.encode(_NEVER_RENEWED if is_brief else leases.held)
-        chain.name += "#" + digest_of(encode(chain) + held, _DIGEST_BYTES)
-        body = encode(Listener(filter_chains=[chain]))
-        records.append(ChainRecord(chain.name, body, held, now))
-    return records, renewed
+def _latest_names(chains: Iterable[ChainRecord]) -> dict[str, str]:
+    """Returns the names of the chains, by their part up to the end of the digest."""
+    return {_TIME.sub("", chain.name): chain.name for chain in chains}
+
+
+def _record_chain(
+    chain: FilterChain, leases: Leases, earlier: Mapping[str, str], lost: LostCallers, now: int
+) -> ChainRecord:
+    """Gives a chain its unique name, and returns its record.
+
+    Rules for HTTP are in the routes, so a denial does not change the chain that callers share. It then
+    gets another name, because Envoy would otherwise keep the streams of the denied caller.
+    """
+    # A chain that responds and closes has nothing to spare.
+    is_brief = any(entry.name.endswith(".direct_response") for entry in chain.filters)
+    held = json.encode(_NEVER_RENEWED if is_brief else leases.held)
+    name = f"{chain.name}#{digest_of(encode(chain) + held, _DIGEST_BYTES)}"
+    chain.name = earlier.get(name, name)
+    if name in earlier and lost.may_hold(leases.held):
+        last = _TIME.search(chain.name)
+        chain.name = f"{name}@{max(now, int(last[1]) + 1 if last else 0)}"
+    return ChainRecord(chain.name, encode(Listener(filter_chains=[chain])), held, now)
 
 
 def _pop_fields(listener: Message, fields: Sequence[str]) -> bytes:
@@ -151,6 +177,7 @@ def _carry_over(
     previous: ListenerRecord,
     wanted: ListenerRecord,
     renewed: dict[str, int | None],
+    lost: LostCallers,
     now: int,
     warnings: list[str],
 ) -> ListenerRecord:
@@ -164,6 +191,7 @@ def _carry_over(
         for chain in earlier.values()
         if are_renewed(held := json.decode(chain.held, type=dict[str, int]), renewed)
         and checks <= held.keys()
+        and not lost.may_hold(held)
     ]
     kept = list(_within_limits(retired, current, now))
     if len(kept) < len(retired):
@@ -172,7 +200,7 @@ def _carry_over(
         warnings.append(
             "its connection balancing, listener log or socket options change when Envoy is restarted"
         )
-    return replace(previous, chains=current + kept)
+    return replace(previous, chains=current + kept, admitted=wanted.admitted)
 
 
 def _within_limits(

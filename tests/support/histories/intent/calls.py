@@ -37,6 +37,8 @@ class Connection:
     """True if a wildcard admitted callers then, so that Envoy cannot tell it from theirs (ADR 49)."""
     is_general: bool
     """True if its service could call from any full member then, which Envoy cannot tell apart (ADR 63)."""
+    companions: frozenset[Route] = frozenset()
+    """The allowed calls that could use its filter chain at the last review."""
     may_end: bool = False
     must_end: str = ""
     """The reason."""
@@ -86,8 +88,10 @@ class Calls:
         return self._allows(route) and not (is_expelled or self._has_expelled_caller(route))
 
     def note_opened(self, route: Route, step: int) -> None:
-        is_shared = self._allows_any(route, (ANY_OTHER,))
-        self.connections[route] = Connection(step, is_shared, self._allows_namesake(route))
+        is_shared = any(other.caller == ANY_OTHER for other in self._allowed_alike(route))
+        self.connections[route] = Connection(
+            step, is_shared, self._allows_namesake(route), self._allowed_alike(route)
+        )
 
     def _has_expelled_caller(self, route: Route) -> bool:
         origin = self.sites[route.origin]
@@ -107,17 +111,16 @@ class Calls:
         policy = self.sites[route.target].policy
         return not self._caller(route).is_confined and policy.allows(namesake, route.called)
 
-    def _allows_any(self, route: Route, services: tuple[str, ...]) -> bool:
-        """Returns True if one of the services may call from a site that shares the route's filter chain.
+    def _allowed_alike(self, route: Route) -> frozenset[Route]:
+        """Returns the allowed calls from the sites that share the route's filter chains.
 
         Each branch has chains of its own in the other sites. All remaining callers share theirs.
         """
         alike = [route._replace(origin=name) for name in self.sites]
         unconfined = [other for other in alike if not self._caller(other).is_confined]
         group = [route] if self._caller(route).is_confined else unconfined
-        return any(
-            self._allows(other._replace(caller=name)) for other in group for name in services
-        )
+        calls = (other._replace(caller=name) for other in group for name in (*SERVICES, ANY_OTHER))
+        return frozenset(filter(self._allows, calls))
 
     def review(self) -> None:
         """Notes which connections must or may have ended, now that the sites have changed."""
@@ -128,16 +131,20 @@ class Calls:
                 self._review(route, connection)
 
     def _review(self, route: Route, connection: Connection) -> None:
-        """Follows "Open connections" in docs/how-to/mesh.md."""
+        """Follows "Open connections" in docs/how-to/take-access-away.md."""
         has_namesakes = self._allows_namesake(route)
         if self._has_expelled_caller(route):
             connection.must_end = "its caller was withdrawn, revoked or removed"
-        elif not self._allows_any(route, (*SERVICES, ANY_OTHER)):
-            connection.must_end = "all callers are denied"
-        elif not (self._allows(route) or connection.is_shared or has_namesakes):
+        elif not self._allows(route):
             connection.must_end = "its caller has lost its intention"
         has_lost_chain = connection.is_general and not has_namesakes
-        connection.may_end |= has_lost_chain or not self.passes(route)
+        companions = self._allowed_alike(route)
+        has_lost_companion = any(
+            connection.is_shared or other.caller == route.caller
+            for other in connection.companions - companions
+        )
+        connection.companions = companions
+        connection.may_end |= has_lost_chain or has_lost_companion or not self.passes(route)
 
     def disconnect(self, site: Site, request: Disconnect) -> None:
         """A request that a restore brings back may also close later connections."""

@@ -12,6 +12,7 @@ from envoy.config.cluster.v3.cluster_pb2 import Cluster
 from envoy.config.listener.v3.listener_pb2 import Listener
 from envoy.extensions.upstreams.http.v3.http_protocol_options_pb2 import HttpProtocolOptions
 from google.protobuf.wrappers_pb2 import StringValue
+from msgspec.structs import replace
 
 from proconsul.domain.mesh.config_entries.intention_permissions import (
     IntentionHTTPPermission,
@@ -40,6 +41,8 @@ from proconsul.mesh.xds.subscriptions import DeltaRequest, Subscriptions
 from tests.support.simulation.envoy_rules import select_chain
 
 CALLERS = ("web", "Web", "api", "a/b", "unnamed")
+SPELLINGS = ("WEB", "API", "A/B")
+"""No intention names these, but a restriction of another spelling denies them."""
 ONE_PATH = [IntentionPermission("allow", IntentionHTTPPermission(path_prefix="/a"))]
 RULES: list[dict[str, Any]] = [{"action": "allow"}, {"action": "deny"}, {"permissions": ONE_PATH}]
 
@@ -106,17 +109,19 @@ def allowed_callers(intentions: list[Intention], protocol: str, default_allows: 
             return default_allows
         return protocol != "tcp" if intention.permissions else intention.action == "allow"
 
-    return {name for name in CALLERS if is_allowed(deciding(intentions, "default", name))}
+    names = (*CALLERS, *SPELLINGS)
+    return {name for name in names if is_allowed(deciding(intentions, "default", name))}
 
 
 @pytest.mark.parametrize("seed", range(12))
-def test_a_connection_ends_exactly_when_all_callers_of_its_chain_are_forbidden(seed: int) -> None:
+def test_a_connection_ends_exactly_when_a_caller_of_its_chain_is_forbidden(seed: int) -> None:
     rng = random.Random(seed)
     proxy = Proxy()
     default_allows = seed % 3 == 0
     rows: dict[str, Intention] = {}
     meta: dict[str, str] = {}
     connections: set[tuple[str, bytes]] = set()
+    before = {True: set[str](), False: set[str]()}
     for _ in range(60):
         source = rng.choice((*CALLERS[:-1], "*"))
         disconnected = ""
@@ -147,12 +152,13 @@ def test_a_connection_ends_exactly_when_all_callers_of_its_chain_are_forbidden(s
         allowed = allowed_callers(intentions, protocol, default_allows)
         unconditional = allowed_callers(intentions, "tcp", default_allows)
         for caller, chain in connections:
-            admitted = unconditional if b"tcp_proxy" in chain else allowed
+            admitted = unconditional if (is_tcp := b"tcp_proxy" in chain) else allowed
             if source_hint(caller).encode() in chain:
                 stays = caller in admitted and disconnected not in ("*", caller.lower())
             else:
-                stays = bool(admitted) and not disconnected
+                stays = before[is_tcp] <= admitted and not disconnected
             assert proxy.is_open(chain) == stays, (caller, intentions, protocol, disconnected)
+        before = {True: unconditional, False: allowed}
         connections = {row for row in connections if proxy.is_open(row[1])}
         connections |= {(caller, proxy.connect(caller)) for caller in allowed}
     assert not proxy.warnings
@@ -161,11 +167,37 @@ def test_a_connection_ends_exactly_when_all_callers_of_its_chain_are_forbidden(s
 def test_new_connections_reach_the_chains_of_a_proxy_that_has_just_started() -> None:
     old = Proxy()
     new = Proxy()
-    old.update(allowing("web", "api"))
+    old.update(allowing("web"))
     for proxy in (old, new):
         proxy.update(allowing("web", "cron", protocol="http"))
     assert len(old.listener.filter_chains) > len(new.listener.filter_chains)
     assert all(old.connect(name) == new.connect(name) for name in ("web", "api", "cron", ""))
+
+
+@pytest.mark.parametrize("protocol", ["tcp", "http"])
+def test_the_end_of_a_wildcard_closes_what_it_admitted_although_another_source_stays(
+    protocol: str,
+) -> None:
+    proxy = Proxy()
+    proxy.update(allowing("api", protocol=protocol))
+    of_api = proxy.connect("api")
+    for _ in range(3):
+        proxy.update(sidecar(ServiceAccess({}, others=True), protocol))
+        of_web = proxy.connect("web")
+        proxy.reconnect()
+        proxy.update(allowing("api", protocol=protocol))
+        assert not proxy.is_open(of_web)
+    assert proxy.is_open(of_api)
+
+
+def test_a_denial_for_one_datacenter_closes_only_the_chains_that_its_service_can_use() -> None:
+    proxy = Proxy()
+    everywhere = ServiceAccess({"web": True, "api": True}, others=False)
+    proxy.update(sidecar(everywhere))
+    connections = [proxy.connect(name) for name in ("web", "", "api")]
+    in_dc2 = ServiceAccess({"api": True}, others=False, datacenter="dc2")
+    proxy.update(sidecar(replace(everywhere, datacenters={"dc2": in_dc2})))
+    assert list(map(proxy.is_open, connections)) == [False, False, True]
 
 
 def test_permissive_mode_gets_its_listener_filters_and_its_end_closes_only_plaintext() -> None:
@@ -239,10 +271,10 @@ def test_a_burst_of_changes_displaces_its_own_chains(monkeypatch: pytest.MonkeyP
     for number in range(30):
         newest = proxy.connect()
         proxy.now += 1
-        proxy.update(allowing("web", f"job-{number}"))
+        proxy.update(allowing("web", config={"max_inbound_connections": 1 + number}))
         assert proxy.is_open(oldest)
         assert proxy.is_open(newest)
-    assert len(proxy.listener.filter_chains) == 3 + 4 + 3
+    assert len(proxy.listener.filter_chains) == 1 + 4 + 1
     assert "some earlier connections are closed" in proxy.warnings[0]
 
 
