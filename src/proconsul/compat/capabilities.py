@@ -68,7 +68,7 @@ class Capability(Flag):
     HOST_REWRITE_OPT_OUT = 1 << 20
     """Stores `DisableAutoHostRewrite` of terminating gateways."""
     MEMBERSHIP = 1 << 21
-    """Exchanges and enforces the membership record (ADR 38)."""
+    """Exchanges and enforces the membership record (docs/design/membership-record.md)."""
     GRANTS = 1 << 22
     """Enforces the service names that are granted to machines, and stores `MeshOnly` (ADR 41)."""
     RELAYS = 1 << 23
@@ -86,7 +86,7 @@ class Capability(Flag):
     REACHABILITY = 1 << 30
     """Serves datacenters that are outbound-only or often offline (ADR 64 and 65)."""
     PRUNING = 1 << 34
-    """Enforces the tombstones of the membership record, and retires absent machines (ADR 68)."""
+    """Enforces the tombstones of the membership record, and retires absent machines."""
     EDGE = 1 << 35
     """Binds the routes of API gateways, protects their private keys, and stores our policies (ADR 70)."""
     ENVOY_EXTENSIONS = 1 << 36

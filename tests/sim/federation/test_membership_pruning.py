@@ -1,4 +1,4 @@
-"""The record follows the living machines, and a pruned key never returns (ADR 68)."""
+"""The record follows the living machines, and a pruned key never returns."""
 
 from __future__ import annotations
 

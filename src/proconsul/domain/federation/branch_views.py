@@ -22,7 +22,7 @@ they cannot affect another site. The branch stores them without it, so its view 
 `shop7@0:abc` as one of `abc`. The view of the branch's own copy then equals the view of a full copy, and the
 two sides can compare digests.
 
-All rows are found by indexes, so the clients of other sites cost nothing (ADR 67).
+All rows are found by indexes, so the clients of other sites cost nothing (docs/design/membership-record.md).
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The rows of the membership record about datacenters, machines, tokens and revocations (ADR 38).
+"""The rows of the membership record about datacenters, machines, tokens and revocations.
 
 Each `merged` is commutative, associative and idempotent.
 """
@@ -150,7 +150,7 @@ class Revocation(Struct, frozen=True, order=True):
 
     @property
     def is_permanent(self) -> bool:
-        """True for the one row that a pruned server keeps. No tombstone covers it (ADR 68)."""
+        """True for the one row that a pruned server keeps. No tombstone covers it."""
         return (self.kind, self.at_s, self.reason) == (Revoked.MACHINE, 0, PRUNED)
 
     def scoped(self, scope: str) -> Revocation:

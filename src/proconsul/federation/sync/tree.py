@@ -1,6 +1,6 @@
 """A hash tree over the rows with one prefix, by which two datacenters find their differences.
 
-It has two levels, like that of the membership record (ADR 67). It depends only on names, flags and values,
+It has two levels, like that of the membership record. It depends only on names, flags and values,
 so restores, promotions and the reaping of tombstones cannot mislead it. Nothing here does I/O.
 """
 
