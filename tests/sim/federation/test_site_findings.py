@@ -8,9 +8,12 @@ import re
 from typing import Any
 
 import pytest
+from msgspec import UNSET
+from msgspec.structs import replace
 
 from proconsul.compat.releases import BASELINE
-from proconsul.domain.diagnosis.site_report import SiteReportRequest
+from proconsul.domain.base import decode, encode
+from proconsul.domain.diagnosis.site_report import SiteReport, SiteReportRequest
 from proconsul.domain.errors import UnknownMethodError
 from proconsul.rpc import methods
 from tests.sim.federation.layouts import client_in_secondary, only_primary, starts_from
@@ -203,6 +206,21 @@ def test_a_site_without_a_report_never_looks_healthy(federation: Federation, fau
             assert "agents of dc3 to proconsul 0.4.0 first" in " ".join(result.output.split())
         u1.tamper = None
         shows(s1, timeout_s=75)
+
+
+@starts_from(two_shops)
+def test_a_branch_whose_report_lacks_a_field_of_the_baseline_is_too_old(
+    federation: Federation,
+) -> None:
+    async def as_before(method: str, body: bytes) -> bytes:  # noqa: ASYNC124 - the hook is awaited
+        if method == methods.STATUS_FINDINGS.name:
+            return encode(replace(decode(body, SiteReport), leader=UNSET))
+        return body
+
+    s1 = federation["s1"]
+    federation["u1"].tamper = as_before
+    s1.restart()
+    shows(s1, "dc3 release-outdated critical", timeout_s=45)
 
 
 @starts_from(client_in_secondary)

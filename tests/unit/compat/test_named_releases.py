@@ -21,7 +21,6 @@ READ_STORED_DATA = {
     "gitops/ownership.py",
     "host/setup/preconditions.py",
     "host/status/upstreams.py",
-    "rpc/methods/branches.py",
 }
 
 

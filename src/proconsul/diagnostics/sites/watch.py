@@ -19,6 +19,7 @@ from proconsul.diagnostics.sites.parts import SiteParts
 from proconsul.domain.base import decode, encode
 from proconsul.domain.diagnosis.site_report import SiteReport, SiteReportRequest
 from proconsul.domain.errors import DomainError, UnknownMethodError
+from proconsul.federation.status.health.outdated import with_outdated_site
 from proconsul.rpc import methods
 from proconsul.rpc.routing.cross_dc import CROSS_DC_SERVERS_MAX
 from proconsul.runtime.backoff import Backoff
@@ -182,7 +183,7 @@ class SiteWatch:
                 body = await routes.send(
                     to, methods.STATUS_FINDINGS.name, encode(request), deadline
                 )
-                return decode(body, SiteReport)
+                return with_outdated_site(decode(body, SiteReport), name)
             except ProconsulError as error:
                 failure = error
                 if request.min_query_index:

@@ -10,7 +10,7 @@ from collections.abc import Container
 from enum import StrEnum
 from typing import NamedTuple
 
-from msgspec import field
+from msgspec import UNSET, UnsetType, field
 from msgspec.structs import replace
 
 from proconsul.domain.base import GoStruct, ReportRecord
@@ -108,8 +108,9 @@ class SiteReport(GoStruct, frozen=True):
     """The default ACL policy of the site."""
     about_others: tuple[FindingRow, ...] = field(default=(), name="Lagging")
     """Its findings about other sites. Readers use only those of the primary."""
-    leader: str = ""
-    """The node of its leader, for the history. It is empty if none is known."""
+    leader: str | UnsetType = UNSET
+    """The node of its leader, for the history. It is empty if none is known, and a site that leaves it
+    out of its report is too old."""
 
     def bounded(self, limits: ReportLimits) -> SiteReport:
         """Returns the report within the limits. If a list is cut, a finding says so."""

@@ -5,11 +5,15 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Iterable, Iterator, Sequence
 
+from msgspec import UNSET
+from msgspec.structs import replace
+
 from proconsul.compat.capabilities import TAG, Capability
 from proconsul.compat.releases import OUTDATED, proconsul_release
 from proconsul.domain.base import encode
 from proconsul.domain.diagnosis.causes.health import RELEASE_OUTDATED
-from proconsul.domain.diagnosis.findings import Finding
+from proconsul.domain.diagnosis.findings import Finding, FindingRow
+from proconsul.domain.diagnosis.site_report import SiteReport
 from proconsul.domain.errors import UnknownMethodError
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.federation.status.vantage import Vantage, WanServer
@@ -38,6 +42,13 @@ def outdated_site(datacenter: str) -> Finding:
     """Returns the finding for a site with an outdated server, which cannot report that itself."""
     reason = f"{OUTDATED.label} runs on a server of {datacenter}"
     return RELEASE_OUTDATED.found(reason, datacenter=datacenter)
+
+
+def with_outdated_site(report: SiteReport, datacenter: str) -> SiteReport:
+    """Returns a received report, and adds `outdated_site` if it lacks a field of the baseline."""
+    if report.leader is not UNSET:
+        return report
+    return replace(report, findings=(FindingRow.of(outdated_site(datacenter)), *report.findings))
 
 
 async def probe_release(
