@@ -92,7 +92,7 @@ class Capability(Flag):
     ENVOY_EXTENSIONS = 1 << 36
     """Passes Envoy extensions on to the proxies (ADR 74)."""
 
-    # The baseline has these, too. An outdated release lacks them, so only announcing them counts.
+    # An agent has the following ones only if it announces them.
     WHOLE_INTENTIONS = 1 << 37
     """Reads, replaces and copies all intentions of a destination as one entry (ADR 14)."""
     WITHDRAWALS = 1 << 38
