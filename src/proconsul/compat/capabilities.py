@@ -1,4 +1,4 @@
-"""The capabilities of servers: what each one can store, and which calls it serves (ADR 35).
+"""The capabilities of servers: what each one can store, and which calls it serves.
 
 Code asks for a capability, and never for a version. `compat.releases` says which releases have which.
 Capabilities do not select how a command is applied, because servers learn of them at different times.
@@ -28,7 +28,7 @@ class Capability(Flag):
     LEGACY_INTENTIONS = 1 << 1
     """Works with intentions that have not been migrated to config entries (ADR 14)."""
     LEGACY_RULES = 1 << 2
-    """Can apply commands by the rule set of Consul 1.8 (ADR 26)."""
+    """Can apply commands by the rule set of Consul 1.8 (docs/design/compatibility.md)."""
 
     # Later releases of Consul have added these.
     SYSTEM_METADATA = 1 << 3
@@ -112,7 +112,7 @@ class Capability(Flag):
     TOKEN_NAMES = 1 << 52
     """Stores the `Name` of tokens, and the `TokenNameFormat` of auth methods."""
     VIRTUAL_IP_RANGE = 1 << 53
-    """Allocates virtual IPs in another range than 240.0.0.0/4 (ADR 26)."""
+    """Allocates virtual IPs in another range than 240.0.0.0/4 (docs/design/compatibility.md)."""
     CONFIG_TRANSACTIONS = 1 << 54
     """Changes several config entries with one command, and copies the records of directories (ADR 85)."""
     KEY_PROVENANCE = 1 << 55
