@@ -74,7 +74,7 @@ nav:
           - Installation options: how-to/install-options.md
           - Set it up by hand: how-to/manual-setup.md
           - Upgrade and downgrade: how-to/upgrading.md
-          - Schedule and restore snapshots: how-to/snapshots.md
+          - Back up and restore: how-to/snapshots.md
           - Use the console: how-to/console.md
           - See the traffic between services: how-to/traffic.md
           - Migrate from Consul: how-to/migrating.md

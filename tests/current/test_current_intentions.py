@@ -143,7 +143,7 @@ def test_a_quorum_keeps_both_forms_and_agrees_under_either_leader(agents: Agents
             for _ in range(4):
                 write_randomly(rng.choice(both), rng)
             agree(both)
-        leader.put("/v1/snapshot", snapshot)
+        leader.put("/v1/snapshot?access=restore", snapshot)
         all_deny(both, "web", "admin", "old")
     theirs.put(f"{IXN}/exact?source=new&destination=db", {"Action": "deny"})
     all_deny(both, "web", "admin", "old", "new")
@@ -194,7 +194,7 @@ def test_secondaries_of_all_versions_follow_our_primary(agents: Agents) -> None:
         all_deny(everybody, "web", "admin", "old")
     primary.request("DELETE", f"{IXN}/{row_id}")
     all_deny(everybody, "web", "admin")
-    primary.put("/v1/snapshot", snapshot)
+    primary.put("/v1/snapshot?access=restore", snapshot)
     all_deny(everybody, "web", "admin", "old")
 
 

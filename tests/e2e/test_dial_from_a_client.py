@@ -88,7 +88,7 @@ def test_a_client_is_admitted_from_its_first_leaf_until_its_revocation(tmp_path:
         desk.run(f"proconsul connect proxy -token-file admin.token {upstream} > proxy.log 2>&1 &")
         desk.until("(exec 8<> /dev/tcp/127.0.0.1/5432; echo up >&8; head -1 <&8)", "shop2 up")
 
-        hub.run("proconsul snapshot restore before.snap")
+        hub.run("proconsul snapshot restore -access=restore before.snap")
         desk.until(probe, "refused")
         assert "shop2 again" in desk.run(f"echo again | {DIAL} ssh.shop2")
 

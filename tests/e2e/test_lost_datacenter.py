@@ -27,7 +27,7 @@ def test_a_primary_that_lost_its_disk_returns_to_its_client_and_its_secondary(
         s1.stop()
         s1.run("rm -r own")
 
-        assert not s1.set_up("-from-snapshot last.snap")
+        assert not s1.set_up("-from-snapshot last.snap -access=restore")
         federation.assert_whole()
         assert s1.run("proconsul kv get kept") == "yes"
         s1.run("grep -qF $NEW own/data/serf/local.keyring")
@@ -52,7 +52,7 @@ def test_a_rebuild_from_before_two_rotations_of_the_mesh_costs_no_call(tmp_path:
 
         s1.stop()
         s1.run("rm -r own")
-        assert not s1.set_up("-from-snapshot last.snap")
+        assert not s1.set_up("-from-snapshot last.snap -access=restore")
         s1.wait_until_ready()
         time.sleep(45)  # the handover to the next root, and the renewals
 

@@ -41,7 +41,7 @@ def test_machines_survive_an_older_snapshot_and_a_deleted_token_but_not_a_revoca
             machine.types(f"proconsul setup -node {node} -role {role} -join {line}", SLOW_S)
         until_seen(s1, *WHOLE)
 
-        s1.types("proconsul snapshot restore alone.snap")
+        s1.types("proconsul snapshot restore -access=restore alone.snap")
         for server in (s1, t1):
             until_seen(server, *WHOLE)
         until_seen(web7, "dig @127.0.0.1 -p 8600 +short s1.node.dc1.consul", r"^10\.9\.0\.1$")

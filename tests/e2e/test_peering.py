@@ -86,7 +86,7 @@ def _snapshot(side: PeeringSide) -> bytes:
 
 
 def _restore(side: PeeringSide, archive: bytes) -> None:
-    status, _, error = side.primary.request("PUT", "/v1/snapshot", archive, 120)
+    status, _, error = side.primary.request("PUT", "/v1/snapshot?access=restore", archive, 120)
     assert status == 200, error
 
 

@@ -38,7 +38,12 @@ def test_snapshots_from_before_a_promotion_cost_no_call(worlds: Worlds, tmp_path
     with worlds(world_spec(2, acl=acl)) as world:
 
         def snapshot(verb: str, name: str) -> None:
-            arguments = ("snapshot", verb, f"-token={acl.master}", str(tmp_path / f"{name}.snap"))
+            arguments = (
+                "snapshot",
+                *verb.split(),
+                f"-token={acl.master}",
+                f"{tmp_path}/{name}.snap",
+            )
             status, output = command(world, world.gateways(name)[0], *arguments)
             assert status == 0, output
 
@@ -55,6 +60,6 @@ def test_snapshots_from_before_a_promotion_cost_no_call(worlds: Worlds, tmp_path
 
         with mesh.losing_no_call(mesh.routes("dc1", "dc2")):
             for name in ("dc2", "dc1"):
-                snapshot("restore", name)
+                snapshot("restore -access=restore", name)
                 assert mesh.active_root(name) == root
                 mesh.new_sidecar_works(name, "dc1", "dc2")

@@ -156,7 +156,7 @@ def test_a_lost_server_that_boots_after_a_rebuild_takes_the_new_history(
     for node in s1, s3:
         node.run("rm -r own/data/raft")
     if kind == "setup":
-        assert not s1.set_up("-from-snapshot old.snap")
+        assert not s1.set_up("-from-snapshot old.snap -access=restore")
     else:
         s1.run(f"mv raft.backup own/data/raft && {RECOVER} -force")
         s1.start()

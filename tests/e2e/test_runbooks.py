@@ -139,7 +139,9 @@ def test_lost_datacenter(machines: list[Machine]) -> None:
     for first in (s1, new):
         for server in (s1, s2, s3):
             server.types(f"{steps['stop']}rm -r /var/lib/proconsul/raft", SLOW_S)
-        first.types(f"SNAPSHOT=/mnt/machines/last.snap\n{steps['rebuild']}", SLOW_S)
+        first.types(
+            f"SNAPSHOT=/mnt/machines/last.snap\n{steps['rebuild'].strip()} -access=restore", SLOW_S
+        )
         for server in (s2, s3):
             server.types(steps["start"])
         until_seen(first, "proconsul operator raft list-peers", THREE_VOTERS, HEAL_S)
@@ -212,7 +214,7 @@ def test_a_lost_only_server_returns_from_its_default_snapshot_or_empty(
     _until_succeeds(secondary, steps["verify"])
     primary.types(f"{steps['stop']}rm -r /var/lib/proconsul/raft", SLOW_S)
     (snapshot,) = re.findall(r"/var/backups/\S+", primary.tries("proconsul status")[0])
-    primary.types(f"SNAPSHOT={snapshot}\n{steps['rebuild']}", SLOW_S)
+    primary.types(f"SNAPSHOT={snapshot}\n{steps['rebuild'].strip()} -access=restore", SLOW_S)
     _until_succeeds(secondary, steps["verify"])
 
     power_off(secondary)

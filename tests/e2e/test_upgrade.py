@@ -45,7 +45,7 @@ def _assert_listed(federation: SetupFederation) -> None:
 def _lose_and_rebuild(federation: SetupFederation, server: Node, lost: str) -> None:
     server.stop()
     server.run(f"rm -r {lost}; BUILD=")
-    options = "-from-snapshot old.snap"
+    options = "-from-snapshot old.snap -access=restore"
     if (error := server.set_up(options)) and server is not federation.first:
         assert "federation invite" in error
         options += f" {federation.invite(server)}"
@@ -77,7 +77,7 @@ def test_after_an_upgrade_under_calls_machines_are_listed_revoked_and_rotated(
         federation.nodes.remove(stolen)
         s1.run("proconsul tls ca rotate")
         for server in (s1, t1):
-            server.run("proconsul snapshot restore old.snap")
+            server.run("proconsul snapshot restore -access=restore old.snap")
             federation.assert_whole()
             assert server.run("proconsul kv get kept") == "yes"
         _assert_listed(federation)
@@ -176,7 +176,7 @@ def test_a_branch_that_is_upgraded_last_denies_what_it_cannot_read(tmp_path: Pat
         upgrade(t2, following)
         s1.until(copy, '"Steward":"ann"')
         c1.until(CALL, "hello from dc2")
-        s1.run("proconsul snapshot restore old.snap")
+        s1.run("proconsul snapshot restore -access=restore old.snap")
         assert s1.run("proconsul kv get kept") == "yes"
         c1.until(CALL, "hello from dc2")
 

@@ -223,7 +223,7 @@ class DocumentedObjects:
             self.run("PUT /v1/acl/auth-method")
             self.run("PUT /v1/acl/binding-rule")
         if operation.example_body == "@backup.snap":
-            return path, self.send("GET", path, b"", MASTER).body
+            return path, self.send("GET", "/v1/snapshot", b"", MASTER).body
         return self._expand(example_target(operation)), self._expand(
             operation.example_body
         ).encode()

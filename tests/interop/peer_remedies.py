@@ -55,4 +55,4 @@ def restore(side: Side, snapshot: bytes, *, into_new_server: bool = False) -> No
         server.stop()
         shutil.rmtree(server.path / "data")
         acl_ready(server.start())
-    assert server.request("PUT", f"/v1/snapshot?token={MASTER}", snapshot)[0] == 200
+    assert server.request("PUT", f"/v1/snapshot?access=restore&token={MASTER}", snapshot)[0] == 200

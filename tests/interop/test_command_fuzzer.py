@@ -485,7 +485,9 @@ def _rounds(
     requests = _fields(is_current, of_requests=True)
     for number, rng in enumerate(seeds):
         if number % 5 == 0:
-            until(lambda: leader.request("PUT", "/v1/snapshot?force", start)[0] == 200)
+            until(
+                lambda: leader.request("PUT", "/v1/snapshot?force&access=restore", start)[0] == 200
+            )
         for fields in rng.choices(rng.sample(requests, 10) + requests[:2], k=ROUND):
             sample = fields[0].sample
             body = with_visible_change(mutated(rng, fields, _SETUP_INDEXES))

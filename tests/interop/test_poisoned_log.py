@@ -186,7 +186,7 @@ def test_our_secondary_and_client_follow_a_restore_in_consul_and_skip_a_bad_entr
         primary.put("/v1/config", {"Kind": "service-defaults", "Name": "lost"})
         until(lambda: names(secondary) == ["kept", "lost"])
         time.sleep(3)  # Consul ends only queries that have arrived, and does not show which have
-        primary.put("/v1/snapshot", backup)
+        primary.put("/v1/snapshot?access=restore", backup)
         until(
             lambda: names(secondary) == ["kept"] and not client.get("/v1/health/service/web?cached")
         )

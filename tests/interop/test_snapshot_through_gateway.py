@@ -80,7 +80,7 @@ async def test_saved_and_restored_from_afar(command: tuple[str, ...], tmp_path: 
                 await call(dialer, THERE, restore, _bytes(archive[:-8]), deadline)
             _, rest = await call(dialer, THERE, restore, _bytes(archive), deadline)
             report = b"".join([part async for part in rest])
-            assert (b'"RevivedTokens":[]' in report) if command is OURS else not report
+            assert (b'"Differences":[]' in report) if command is OURS else not report
         assert server.request("GET", "/v1/kv/kept")[0] == 200
         assert server.request("GET", "/v1/kv/goes")[0] == 404
     finally:

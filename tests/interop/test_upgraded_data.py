@@ -46,7 +46,7 @@ def test_an_upgrade_keeps_access_and_the_next_write_replaces_it(tmp_path: Path) 
         }
         until(lambda: new.put("/v1/config", ENTRY))
         all_allow("new")
-        new.put("/v1/snapshot", snapshot)
+        new.put("/v1/snapshot?access=restore", snapshot)
         all_allow("old", "new")
         until(lambda: new.request("DELETE", f"{IXN}/exact?source=old&destination=db")[0] == 200)
         all_allow("new")

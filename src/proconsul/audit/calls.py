@@ -171,6 +171,12 @@ class RpcAudit:
         self.log.record(event)
 
 
+_SNAPSHOT_CALLS: dict[int, str] = {
+    SnapshotOp.SAVE: "Snapshot.Save",
+    SnapshotOp.DRY_RUN: "Snapshot.DryRun",
+}
+
+
 class _AuditedSnapshots(Struct):
     audit: RpcAudit
     caller: SnapshotCaller
@@ -188,5 +194,5 @@ class _AuditedSnapshots(Struct):
             event.outcome = outcomes.of_error(error)
             raise
         finally:
-            name = "Snapshot.Save" if request.op == SnapshotOp.SAVE else "Snapshot.Restore"
+            name = _SNAPSHOT_CALLS.get(request.op, "Snapshot.Restore")
             self.audit.record(event, name, self.peer)

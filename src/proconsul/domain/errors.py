@@ -295,6 +295,12 @@ class RestoreError(RefusalError):
     MESSAGE = "Raft error when restoring snapshot"
 
 
+class AccessChoiceError(RefusalError):
+    """The operator has to choose whether the present ACLs, intentions and config entries stay."""
+
+    MESSAGE = "nothing was restored, because the snapshot would give back access"
+
+
 class LeaderActionsError(RefusalError):
     """The snapshot is restored, but the leader routines have not started again."""
 

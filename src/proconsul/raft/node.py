@@ -11,6 +11,7 @@ from __future__ import annotations
 import asyncio
 import random
 from collections.abc import AsyncIterator, Callable, Coroutine, Sequence
+from contextlib import asynccontextmanager
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, BinaryIO, TypeVar
@@ -24,7 +25,7 @@ from proconsul.raft.core.machine import Raft
 from proconsul.raft.core.membership import ConfigurationChange
 from proconsul.raft.core.types import Config, NotLeader, RaftError, Role
 from proconsul.raft.engine import Engine, Hooks
-from proconsul.raft.errors import WriteHeldUp
+from proconsul.raft.errors import ApplyTimeout, WriteHeldUp
 from proconsul.raft.group_commit import GroupCommit
 from proconsul.raft.identity import RaftIdentity
 from proconsul.raft.loading import load
@@ -444,6 +445,24 @@ class RaftNode:
         Raises `SnapshotError`, also if there is no state yet.
         """
         return await self._raft_loop.run(self._snapshotter.open())
+
+    @asynccontextmanager
+    async def writes_held(self, deadline: float) -> AsyncIterator[None]:
+        """Waits until the whole log is applied here, and makes further proposals wait until the block ends.
+
+        The state therefore stays the same while this server leads. Raises `NotLeader` and `ApplyTimeout`.
+        """
+        with self._group_commit.held():
+            await self._raft_loop.run(
+                asyncio.sleep(0)
+            )  # Raft has now appended all earlier proposals
+            while self.applied_index < self.last_index:
+                if not self.is_leader:
+                    raise NotLeader(self.leader)
+                if self._loop.time() > deadline:
+                    raise ApplyTimeout("restore")
+                await asyncio.sleep(CATCH_UP_POLL_S)
+            yield
 
     async def restore(self, index: int, source: BinaryIO, deadline: float) -> None:
         """Replaces the state of all servers by a snapshot, whose last index was `index` in its own cluster.

@@ -32,5 +32,5 @@ def amend(state: BinaryIO, index: int, *amendments: Amendment) -> None:
         state.truncate()
         state.writelines(fsm.snapshot())
         state.flush()
-    except (FsmError, OSError) as error:
+    except (FsmError, StateError, OSError) as error:
         raise RestoreError(f"failed to restore snapshot: {error}") from error

@@ -135,6 +135,23 @@ def apply_copy(tx: Transaction, body: bytes) -> None:
         _write_unchecked(tx, tx.t.config_entries.get(entry_key(kind, entry.name)), entry, unknown)
 
 
+def replace_all(tx: Transaction, source: Tables) -> None:
+    """Replaces all entries by those of another state, with their indexes. Raises `StateError`."""
+    stored = tx.t.config_entries
+    changes = [(c.UPSERT, key) for key in source.config_entries]
+    changes += [(c.DELETE, key) for key in stored if key not in source.config_entries]
+    for op, key in sorted(changes, key=lambda change: change_rank(change[0], change[1][0])):
+        if op == c.DELETE:
+            replace_unchecked(tx, key[0], stored[key].name, None)
+            continue
+        entry = source.config_entries[key]
+        unknown = source.unknown.get((_RECORD, key), {})
+        if entry != stored.get(key):
+            _write_unchecked(tx, stored.get(key), entry, unknown)  # for the derived rows
+        _insert(tx, entry, unknown)
+    tx.put(tx.t.kept, _RECORD, source.kept.get(_RECORD, {}))
+
+
 def _write_unchecked(
     tx: Transaction, existing: c.ConfigEntry | None, entry: c.ConfigEntry, unknown: Unknown
 ) -> None:

@@ -4,9 +4,7 @@ from __future__ import annotations
 
 import json
 
-import jwt
 import pytest
-from cryptography.hazmat.primitives.asymmetric import ec
 
 from tests.sim.federation.layouts import (
     client_in_secondary,
@@ -15,9 +13,9 @@ from tests.sim.federation.layouts import (
     starts_from,
     two_datacenters,
 )
-from tests.support.issuer_support import public_pem
 from tests.support.simulation.commands import run_command
 from tests.support.simulation.federation import Federation
+from tests.support.simulation.logins import login_method
 from tests.support.simulation.machine import Machine
 
 EVERYWHERE = "Arrived in 2 of 2 sites.\n"
@@ -98,24 +96,10 @@ def test_a_weak_token_can_wait_but_learns_no_names(federation: Federation) -> No
     )
 
 
-def _log_in(server: Machine, locality: str) -> str:
-    """Creates the auth method `ci`, and returns the secret of a login."""
-    key = ec.generate_private_key(ec.SECP256R1())
-    config = {"JWTValidationPubKeys": [public_pem(key)], "JWTSupportedAlgs": ["ES256"]}
-    method = {"Name": "ci", "Type": "jwt", "TokenLocality": locality, "Config": config}
-    server.put("/v1/acl/auth-method", method)
-    server.put(
-        "/v1/acl/binding-rule", {"AuthMethod": "ci", "BindType": "service", "BindName": "web"}
-    )
-    bearer = jwt.encode({"sub": "job", "nbf": 1, "exp": 2**32}, key, "ES256")
-    login = server.http("POST", "/v1/acl/login", {"AuthMethod": "ci", "BearerToken": bearer})
-    return str(json.loads(login.body)["SecretID"])
-
-
 @starts_from(client_in_secondary)
 def test_a_token_can_wait_for_its_own_logout(federation: Federation) -> None:
     s1, t1, _ = federation.machines.values()
-    secret = _log_in(s1, "global")
+    secret = login_method(s1, "global")()
     federation.until(lambda: t1.http("GET", "/v1/acl/token/self", token=secret))
 
     assert s1.run("logout -wait 30s", token=secret) == EVERYWHERE
@@ -125,12 +109,12 @@ def test_a_token_can_wait_for_its_own_logout(federation: Federation) -> None:
 @starts_from(two_datacenters)
 def test_the_deletion_of_an_auth_method_waits_for_its_global_tokens(federation: Federation) -> None:
     s1, t1 = federation.machines.values()
-    secret = _log_in(s1, "global")
+    secret = login_method(s1, "global")()
     federation.until(lambda: t1.http("GET", "/v1/acl/token/self", token=secret))
     assert s1.run("acl auth-method delete -wait 2m -name ci").endswith(EVERYWHERE)
     assert not t1.http("GET", "/v1/acl/token/self", token=secret)
 
-    _log_in(s1, "local")
+    login_method(s1, "local")()
     assert "Nothing to wait for" in s1.run("acl auth-method delete -wait 2m -name ci")
 
 
@@ -198,7 +182,7 @@ def test_a_change_that_a_restore_has_undone_does_not_count_as_arrived(
     words = ["intention", "delete", "-wait", "3m", "thief", "bank"]
     command = s1.spawn(run_command(words, federation.token))
     federation.sleep(after_s)
-    s1.run(f"snapshot restore {snapshot}")
+    s1.run(f"snapshot restore -access=restore {snapshot}")
     federation.heal()
     federation.until(command.done)
 

@@ -95,7 +95,7 @@ def test_a_branch_attracts_calls_and_queries_only_while_the_name_is_granted(
     snapshot = federation.snapshot("dc1")
     s1.run("machines withdraw -branch dc2 pay")
     federation.until(lambda: attracts() == {False}, 10)
-    s1.run(f"snapshot restore {snapshot}")
+    s1.run(f"snapshot restore -access=restore {snapshot}")
     federation.sleep(15)
     assert attracts() == {False}
     assert web.calls(pay)

@@ -84,7 +84,7 @@ class Day:
         self.centre.run("tls ca rotate")
 
     def restore(self) -> None:
-        self.centre.run(f"snapshot restore {self.federation.snapshot('dc1')}")
+        self.centre.run(f"snapshot restore -access=restore {self.federation.snapshot('dc1')}")
         self.site.run(f"snapshot save {self.site.directory}/backup.snap")
 
     def reboot(self) -> None:

@@ -143,5 +143,5 @@ def test_a_confined_datacenter_keeps_its_secrets_and_its_local_calls(
     assert all(c2.get("/v1/acl/token/self", secret)["Local"] for secret in secrets)
     assert t1.as_root("acl recover")
     assert t1.get("/v1/acl/token/self", administrator(t1))["Local"]
-    s1.run(f"snapshot restore {snapshot}")
+    s1.run(f"snapshot restore -access=restore {snapshot}")
     assert not any(accepts(s1, secret) for secret in secrets)

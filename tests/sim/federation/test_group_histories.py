@@ -165,7 +165,7 @@ class GroupHistory:
 
     def restore(self) -> None:
         if not self.away:
-            self._federation["t1"].run(f"snapshot restore {self._snapshot}")
+            self._federation["t1"].run(f"snapshot restore -access=restore {self._snapshot}")
 
     def change_policy(self) -> None:
         rules = self._random.choice([text for text in RULES if text != self._policy["Rules"]])

@@ -122,7 +122,7 @@ def test_a_cluster_needs_no_new_secret_after_a_restore_and_rotations(
     before = federation.snapshot("dc1")
     pod = release.install()
     assert pod.get("/v1/agent/self", release.token)["Config"]["PrimaryDatacenter"] == "dc1"
-    s1.run(f"snapshot restore {before}")
+    s1.run(f"snapshot restore -access=restore {before}")
     federation.until(lambda: s1.http("GET", "/v1/agent/self", token=release.token))
     federation.until(s1.status)
     s1.run("tls ca rotate")
@@ -152,7 +152,7 @@ def test_a_revoked_server_keeps_no_token_and_the_others_replicate(
     report = federation[where].run("machines revoke dc2/vm")
     stolen.power_off()
     assert not any(knows(*use) for use in uses)
-    s1.run(f"snapshot restore {before}")
+    s1.run(f"snapshot restore -access=restore {before}")
     assert not any(knows(*use) for use in uses)
     created = s1.run(re.findall(r"acl token create .*", report)[0])
     (replacement,) = re.findall(r"SecretID: +(\S+)", created)
@@ -212,7 +212,7 @@ def test_a_removal_ends_the_tokens_and_logins_of_the_chart_also_after_a_restore(
     tokens = release.token, pod.http("POST", "/v1/acl/login?dc=dc1", login, "").json()["SecretID"]
     before = federation.snapshot("dc1")
     assert all(knows(s1, token) for token in tokens)
-    for command in "federation remove dc2", f"snapshot restore {before}":
+    for command in "federation remove dc2", f"snapshot restore -access=restore {before}":
         s1.run(command)
         assert not any(knows(s1, token) for token in tokens)
         federation.until(lambda: not s1.get("/v1/acl/auth-methods"))

@@ -87,7 +87,7 @@ def start_empty_and_restore(federation: Federation, datacenter: str, snapshot: P
     token = federation.token
     if "acl bootstrap" in server.status().output:
         (token,) = re.findall(r"SecretID: +(\S+)", server.run("acl bootstrap", token=""))
-    server.run(f"snapshot restore {snapshot}", token=token)
+    server.run(f"snapshot restore -access=restore {snapshot}", token=token)
 
 
 def assert_whole(federation: Federation, restored: str) -> None:
@@ -252,7 +252,7 @@ def test_a_snapshot_from_before_a_datacenter_joined_costs_it_no_token(
     snapshot = save(federation, "dc1")
     t1, _ = federation.add_datacenter("dc2", t1="server,gateway", c2="client")
     if loss is None:
-        s1.run(f"snapshot restore {snapshot}")
+        s1.run(f"snapshot restore -access=restore {snapshot}")
     else:
         loss(s1)
         via = f"-via dc2={t1.public_address}" if loss is replace_machine else ""

@@ -56,7 +56,7 @@ def test_dc2_keeps_working_after_a_snapshot_from_before_it_joined(federation: Fe
     issued = [secret for machine in dc2 for secret in secrets(machine).values()]
     off.power_off()
 
-    s1.run(f"snapshot restore {snapshot}")
+    s1.run(f"snapshot restore -access=restore {snapshot}")
     for _ in range(25):
         assert c2.dig("t1.node.consul") == [t1.address]
         federation.sleep(0.2)
@@ -87,7 +87,7 @@ def test_a_secondary_keeps_the_tokens_that_a_restored_primary_has_lost(
     monkeypatch.setattr(
         publisher, "RESPONSE_BYTES", 1000
     )  # The difference takes several responses.
-    s1.run(f"snapshot restore {snapshot}")
+    s1.run(f"snapshot restore -access=restore {snapshot}")
     federation.until(
         lambda: accepts(s1, *issued) and accepts(federation["t1"], deleted["SecretID"]), 20
     )

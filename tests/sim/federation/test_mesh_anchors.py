@@ -113,7 +113,7 @@ def test_no_restore_invitation_or_new_root_lets_a_removed_key_back_in(
     s1.run("federation remove -keep-connections dc2")
     t1.power_off()
     del federation.machines["t1"]
-    s1.run(f"snapshot restore {snapshot}")
+    s1.run(f"snapshot restore -access=restore {snapshot}")
     (t2,) = federation.add_datacenter("dc2", t2="server,gateway")
     assert holder_of(stolen_signer(t2).pem) == "dc2.1"
     successor = Service(t2, "payments", [db.label])
@@ -155,7 +155,7 @@ def test_a_former_primarys_root_ends_while_others_still_sign_under_it(
         assert not any(held)
         assert not any(HeldCall(leaf, db) for leaf in forged)
         federation.sleep(2 * RENEWED_S)
-        u1.run(f"snapshot restore {snapshot}")
+        u1.run(f"snapshot restore -access=restore {snapshot}")
         assert not any(HeldCall(leaf, db) for leaf in forged)
     if how == "confined":
         assert stolen_signer(s1).key_pem != root.key_pem
@@ -260,7 +260,7 @@ def test_a_branch_and_the_centre_rotate_their_roots_alone(federation: Federation
             rotate(t1)
             rotate(s1)
             federation.sleep(RENEWED_S)
-        t1.run(f"snapshot restore {snapshot}")
+        t1.run(f"snapshot restore -access=restore {snapshot}")
         federation.sleep(RENEWED_S)
     ours, theirs = (
         {root["ID"] for root in server.get("/v1/connect/ca/roots")["Roots"]} for server in (s1, t1)

@@ -169,7 +169,7 @@ def test_no_default_promotion_or_restore_merges_separate_services(federation: Fe
     s1.put("/v1/config", FAILOVER | {"Name": "*"})
     assert failovers(federation) == SEPARATE
     for snapshot in (before_second, before_both):
-        s1.run(f"snapshot restore {snapshot}")
+        s1.run(f"snapshot restore -access=restore {snapshot}")
         # Nothing runs behind db, so only the services may fail.
         federation.until(lambda: not re.search(r"(?<!services) fails \(", s1.status().output))
         found = failovers(federation)

@@ -98,7 +98,7 @@ def test_a_site_outlasts_a_snapshot_of_the_hub_from_before_it_joined(
     snapshot = federation.snapshot("dc1")
     federation.add_outbound_only("dc2", "-branch -often-offline", t1="server,gateway")
     if way == "restore":
-        s1.run(f"snapshot restore {snapshot}")
+        s1.run(f"snapshot restore -access=restore {snapshot}")
     else:
         s1.lose_disk()
         federation.recover("dc1", snapshot)

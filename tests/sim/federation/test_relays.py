@@ -55,7 +55,7 @@ def test_the_setting_outlasts_a_restore_and_a_reboot_of_everything(federation: F
     snapshot = federation.snapshot("dc1")
     federation.set_relays("dc1")
     machines = [a1, *federation.add_spoke("dc2", b1=BOTH), *federation.add_spoke("dc3", c1=BOTH)]
-    a1.run(f"snapshot restore {snapshot}")
+    a1.run(f"snapshot restore -access=restore {snapshot}")
     for machine in machines:
         machine.power_off()
     for machine in machines:

@@ -54,7 +54,7 @@ def pruned_rotation(federation: Federation) -> None:
 
 
 def restore(server: Machine, snapshot: Path) -> None:
-    server.run(f"snapshot restore {snapshot}")
+    server.run(f"snapshot restore -access=restore {snapshot}")
 
 
 def rebuild(server: Machine, snapshot: Path) -> None:

@@ -240,11 +240,11 @@ def test_a_restore_rewinds_copies_and_one_from_before_the_entry_ends_the_sharing
     later = {"prices/apple": "5", "prices/plum": "1"}
     write(s1, later | {"prices/pear": None})
     await_keys(t1, later)
-    t1.run(f"snapshot restore {of_branch}")
+    t1.run(f"snapshot restore -access=restore {of_branch}")
     await_keys(t1, later)
-    s1.run(f"snapshot restore {shared}")
+    s1.run(f"snapshot restore -access=restore {shared}")
     await_keys(t1, PRICES, 10)
-    s1.run(f"snapshot restore {unshared}")
+    s1.run(f"snapshot restore -access=restore {unshared}")
     federation.until(lambda: not is_read_only(t1), 10)
     assert (keys_at(s1), keys_at(t1)) == ({}, PRICES)
 

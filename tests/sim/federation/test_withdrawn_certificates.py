@@ -145,7 +145,7 @@ def test_no_restore_reboot_promotion_or_confinement_revives_a_leaf(federation: F
     hint = datacenter_hint("dc1")
     for event in (
         lambda: s1.run("machines withdraw c1 web"),
-        lambda: s1.run(f"snapshot restore {snapshot}"),
+        lambda: s1.run(f"snapshot restore -access=restore {snapshot}"),
         s1.restart,
         lambda: federation.until(lambda: federation.promote("dc2")),
         lambda: federation.set_relays("dc2"),

@@ -192,7 +192,7 @@ def check_membership(profile: Profile) -> None:
     profile.members.remove("u1")
     key = backup.with_name("key.txt")
     key.write_text(PRIVATE_KEY)
-    profile.run(f"snapshot restore -decrypt-with {key} {backup}")
+    profile.run(f"snapshot restore -access=restore -decrypt-with {key} {backup}")
     machines.sleep(machines.spread_s)
     assert profile.working(profile.routes + expelled) == set(profile.routes)
     for secret in secrets:

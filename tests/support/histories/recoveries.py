@@ -21,7 +21,7 @@ ELECTION_S = 30
 def restore(ledger: Ledger, server: Machine, age: int, token: str | None = None) -> None:
     snapshot = ledger.rewind(server.datacenter, age)
     with ledger.registers[server.datacenter].restoring(values_in(snapshot.path)):
-        server.run(f"snapshot restore {snapshot.path}", token=token)
+        server.run(f"snapshot restore -access=restore {snapshot.path}", token=token)
         assert ledger.is_binding(server), "a superseded server was restored"
     ledger.keys[server.datacenter] = set(snapshot.keys)
 

@@ -321,13 +321,13 @@ class Federation:
 
     def rebuild(self, server: Machine, snapshot: Path, options: str = "") -> str:
         """Sets a server up from a snapshot, and does what a refusal says. Returns the last output."""
-        result = server.set_up(f"-from-snapshot {snapshot} {options}")
+        result = server.set_up(f"-from-snapshot {snapshot} -access=restore {options}")
         if not result and "proconsul federation invite" in result.output:
             server.stop("agent", "gateway")
             named = re.findall(r"promote -force (\S+)`", result.output)
             if not named or any(map(self.of, named)):
                 return self.rebuild_invited(server, snapshot, options, named)
-            result = server.set_up(f"-from-snapshot {snapshot} {options} -force")
+            result = server.set_up(f"-from-snapshot {snapshot} -access=restore {options} -force")
         assert result, result.output
         return result.output
 

@@ -38,6 +38,7 @@ from proconsul.runtime.workers import load
 from proconsul.server.catalog.coordinates import nearest_datacenters
 from proconsul.server.context import ServerContext
 from proconsul.server.integrity.comparison import ReplicaComparison
+from proconsul.server.operator.restore import Restorer
 from proconsul.server.operator.snapshots import Snapshots
 from proconsul.server.scheduled_snapshots.schedule import ScheduledSnapshots
 from proconsul.server.streaming.publisher import EventPublisher
@@ -166,15 +167,15 @@ class StateParts:
         raft = consensus.raft
         readiness = consensus.readiness
         self.publisher = EventPublisher(context.store, cluster.acl, readiness.has_caught_up)
-        self.snapshots = Snapshots(
+        restorer = Restorer(
             context,
             raft=raft,
-            routes=cluster.routes,
             leadership=cluster.leadership,
-            dialer=cluster.network.dialer,
+            tokens=cluster.acl,
             amendments=partial(_amendments, context),
             gate=gate,
         )
+        self.snapshots = Snapshots(context, raft, cluster.routes, cluster.network.dialer, restorer)
         self.scheduled_snapshots = ScheduledSnapshots(context, raft, self.snapshots)
         self.comparison = ReplicaComparison(
             context,

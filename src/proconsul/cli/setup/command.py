@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import re
 
-from proconsul.cli.command import JSON_FLAG, command, err, out
+from proconsul.cli.command import JSON_FLAG, command, confirms, err, out
 from proconsul.cli.snapshot.keys import DECRYPT_FLAG
 from proconsul.config.goflags import Parsed, bool_flag, duration_flag, string_flag, strings_flag
 from proconsul.domain.enrolment.invitations import LINE_PREFIX
+from proconsul.domain.operator.restore import RESTORE
 from proconsul.runtime import portable
 from proconsul.util.command_errors import CommandError, os_reason
 from proconsul.util.defaults import DATACENTER
@@ -37,6 +38,11 @@ _FOR_OTHER_MACHINES = {"server", "client", "output"}
         " have all lost their state, with the state of that snapshot.",
     ),
     DECRYPT_FLAG,
+    string_flag(
+        "access",
+        "With -from-snapshot, restore accepts that tokens and intentions return that were deleted after"
+        " the snapshot. Without a terminal, a primary needs it if there are other datacenters.",
+    ),
     bool_flag(
         "start-empty",
         "With -join, replace the lost servers of a secondary although there is no snapshot.",
@@ -138,7 +144,7 @@ def run(parsed: Parsed) -> None:
     _check_flags(parsed)
     if not _FOR_OTHER_MACHINES & parsed.given.keys():
         portable.require_linux("Setting a machine up")
-    executor = Executor(report=out, warn=err, is_dry_run=parsed["dry-run"])
+    executor = Executor(report=out, warn=err, is_dry_run=parsed["dry-run"], confirms=confirms)
     try:
         if _FOR_OTHER_MACHINES & parsed.given.keys():
             own_ca.run(parsed, executor)
@@ -179,6 +185,10 @@ def _check_flags(parsed: Parsed) -> None:
         raise CommandError("-force has no effect on a first server: add -join, or leave it out")
     if "decrypt-with" in given and "from-snapshot" not in given:
         raise CommandError("-decrypt-with needs -from-snapshot")
+    if "access" in given and ("from-snapshot" not in given or parsed["access"] != RESTORE):
+        raise CommandError(
+            f"-access needs -from-snapshot, and can only be {RESTORE}: this server has no access to keep"
+        )
     if parsed["decrypt-with"] == parsed["join"] == "-":
         raise CommandError(
             "-join and -decrypt-with cannot both read standard input: use -join @FILE"

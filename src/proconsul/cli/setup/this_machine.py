@@ -63,6 +63,7 @@ def options_from(parsed: Parsed) -> SetupOptions:
         via=parsed["via"],
         snapshot=parsed["from-snapshot"],
         snapshot_identities=read_identities(parsed),
+        restores_access=bool(parsed["access"]),
         host_dns=parsed.given.get(HOST_DNS),
         saves_snapshots=parsed.given.get(SNAPSHOTS),
         is_read_replica=parsed.given.get("read-replica"),

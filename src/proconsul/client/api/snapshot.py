@@ -39,13 +39,43 @@ class SnapshotOperations(ApiGroup[ClientT]):
 
     @operation
     def restore(
+        self,
+        body: bytes | str | IO[bytes],
+        *,
+        access: str | None = None,
+        force: bool = False,
+        dc: str | None = None,
+    ) -> ApiCall[models.RestoreReport]:
+        """Replaces the state of a datacenter by the snapshot in the body.
+
+        If that would give back access, it needs the parameter `access`. The present tokens from
+        logins stay. The response is that of a dry run. An encrypted snapshot is refused: decrypt it
+        first.
+
+        Permissions: acl:write.
+
+        Args:
+            access: `keep` keeps the present ACLs, intentions and config entries, and restores the
+                rest. `restore` restores everything
+            force: The same as `-force` of `snapshot restore`
+        """
+        return ApiCall(
+            "PUT",
+            "/v1/snapshot",
+            query={"access": access or None, "force": force or None, "dc": dc or None},
+            body=raw_body(body),
+            returns="RestoreReport",
+        )
+
+    @operation
+    def dry_run(
         self, body: bytes | str | IO[bytes], *, force: bool = False, dc: str | None = None
     ) -> ApiCall[models.RestoreReport]:
-        """Replaces the whole state of a datacenter by the snapshot in the body.
+        """Checks the snapshot in the body as a restore would, and changes nothing.
 
-        `RevivedTokens` lists the deleted tokens that work again. `TokensCompared` is false if the
-        servers cannot tell. After a restore with `force`, `LostFeatures` lists what has no effect
-        here. An encrypted snapshot is refused: decrypt it first.
+        `Differences` lists the ACL objects, intentions and config entries that a restore of
+        everything would change. `Compared` is false if the snapshot is of another cluster. With
+        `force`, `LostFeatures` lists what has no effect here.
 
         Permissions: acl:write.
 
@@ -54,7 +84,7 @@ class SnapshotOperations(ApiGroup[ClientT]):
         """
         return ApiCall(
             "PUT",
-            "/v1/snapshot",
+            "/v1/snapshot/dry-run",
             query={"force": force or None, "dc": dc or None},
             body=raw_body(body),
             returns="RestoreReport",

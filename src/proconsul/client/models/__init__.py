@@ -279,10 +279,10 @@ _MODULES = {
     "ReplicationRow": "federation",
     "RequestNormalization": "config",
     "ResourceReference": "config",
+    "RestoreDifference": "snapshot",
     "RestoreReport": "snapshot",
     "RetryFilter": "config",
     "RetryPolicyBackOff": "config",
-    "RevivedToken": "snapshot",
     "RevocationReport": "machine",
     "RingHashConfig": "config",
     "RootCause": "federation",
@@ -654,10 +654,10 @@ __all__ = [
     "ReplicationRow",
     "RequestNormalization",
     "ResourceReference",
+    "RestoreDifference",
     "RestoreReport",
     "RetryFilter",
     "RetryPolicyBackOff",
-    "RevivedToken",
     "RevocationReport",
     "RingHashConfig",
     "RootCause",
@@ -1142,7 +1142,7 @@ if TYPE_CHECKING:
         ServiceQuery,
     )
     from proconsul.client.models.session import ServiceCheck, Session
-    from proconsul.client.models.snapshot import RestoreReport, RevivedToken
+    from proconsul.client.models.snapshot import RestoreDifference, RestoreReport
     from proconsul.client.models.txn import (
         CheckTxnOp,
         KVTxnOp,

@@ -11,17 +11,19 @@ if TYPE_CHECKING:
     from proconsul.client import models
 
 
+class RestoreDifference(Model):
+    """An object of `snapshot.restore` and other operations."""
+
+    kind: str = json_field("Kind")
+    name: str = json_field("Name")
+    change: str = json_field("Change")
+    details: str = json_field("Details")
+    gives_access: bool = json_field("GivesAccess")
+
+
 class RestoreReport(Model):
-    """An object of `snapshot.restore`."""
+    """An object of `snapshot.restore` and other operations."""
 
-    tokens_compared: bool = json_field("TokensCompared")
-    revived_tokens: list[models.RevivedToken] = json_field("RevivedTokens")
+    compared: bool = json_field("Compared")
+    differences: list[models.RestoreDifference] = json_field("Differences")
     lost_features: list[str] = json_field("LostFeatures")
-
-
-class RevivedToken(Model):
-    """An object of `snapshot.restore`."""
-
-    accessor_id: str = json_field("AccessorID")
-    description: str = json_field("Description")
-    local: bool = json_field("Local")

@@ -150,10 +150,16 @@ class EventFireResponse(QueryMeta, frozen=True, gc=False):
 
 
 class SnapshotOp(IntEnum):
-    """The requested operation."""
+    """The requested operation.
+
+    The last two are ours. They are not fields, because Consul and older servers would ignore those, and
+    restore everything.
+    """
 
     SAVE = 0
     RESTORE = 1
+    RESTORE_KEEPING_ACCESS = 100
+    DRY_RUN = 101
 
 
 class SnapshotRequest(GoStruct, frozen=True, gc=False):
@@ -165,26 +171,11 @@ class SnapshotRequest(GoStruct, frozen=True, gc=False):
     op: int = SnapshotOp.SAVE
     force: bool | UnsetType = UNSET
     """Ours: restore even if something would lose its effect."""
+    restores_access: bool | UnsetType = UNSET
+    """Ours: `RESTORE` may give back access."""
 
 
 class SnapshotResponse(QueryMeta, frozen=True, gc=False):
     """`error` is empty on success. `index` is that of the saved snapshot."""
 
     error: str = ""
-
-
-class RevivedToken(GoStruct, frozen=True, gc=False):
-    """A deleted token that a restore has made valid again."""
-
-    accessor_id: str = ""
-    description: str = ""
-    local: bool = False
-
-
-class RestoreReport(GoStruct, frozen=True):
-    """The deleted tokens that a restore has revived. They are unknown unless `tokens_compared` is true."""
-
-    tokens_compared: bool = False
-    revived_tokens: tuple[RevivedToken, ...] = ()
-    lost_features: tuple[str, ...] = ()
-    """After a forced restore: each feature without effect, with an entry that uses it."""

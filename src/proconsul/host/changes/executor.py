@@ -7,7 +7,7 @@ interrupted one.
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 
 from proconsul.domain.enrolment.invitations import InvitationLine
@@ -38,6 +38,8 @@ class Executor:
     report: Progress
     warn: Progress
     is_dry_run: bool = False
+    confirms: Callable[[str], bool] = lambda _question: False
+    """Asks the operator, and returns True for a yes. Without a terminal it returns False."""
     own_invitation: InvitationLine = field(init=False)
     """Set by `InviteSelf`."""
     credentials: Credentials = field(init=False)

@@ -151,13 +151,22 @@ class RebuildFromSnapshot(HostAction):
 
     @override
     def apply(self, executor: Executor) -> None:
-        executor.credentials = self._read(executor).prepare()
+        rebuild = self._read(executor)
+        if advice := rebuild.access_advice():
+            executor.report(advice)
+            if not executor.confirms("Restore the access of the snapshot in all datacenters?"):
+                raise CommandError(
+                    "Nothing was restored. To restore the access of the snapshot, add -access=restore"
+                )
+        executor.credentials = rebuild.prepare()
 
     @override
     def check(self, executor: Executor) -> None:
         rebuild = self._read(executor)
         if self.spec.invitation is None:
             rebuild.identity(None)
+        if advice := rebuild.access_advice():
+            executor.report(f"{advice}\nThe command would ask, or need -access=restore.")
 
     def _read(self, executor: Executor) -> Rebuild:
         from proconsul.host.setup.from_snapshot import Rebuild  # It loads the whole state store.

@@ -90,6 +90,29 @@ class Rebuild:
             )
             raise CommandError(f"The snapshot is of {owner}: {remedy}")
 
+    def access_advice(self) -> str | None:
+        """Returns what the operator must read before choosing, or None if there is nothing to choose.
+
+        A primary has no present state to compare with, and all other datacenters copy what it restores.
+        """
+        spec = self._spec
+        record = self._saved.record
+        others = sorted(self._saved.datacenters(record) - {spec.datacenter})
+        is_primary = not spec.invitation and self._saved.primary(record) == spec.datacenter
+        if spec.restores_access or not (is_primary and others):
+            return None
+        members = [name for name in others if not record.roles.is_branch(name)]
+        promotion = (
+            f"==> If a full member has survived ({some_names(members)}), promote it instead, because it has"
+            " the present ACLs,\n    intentions and config entries. Run `proconsul federation promote -force"
+            " NAME` there, and repeat this command\n    with -join and an invitation from it.\n"
+        )
+        return (promotion if members else "") + (
+            f"==> This snapshot is of the primary, and {some_names(others)} will copy it. Tokens,"
+            " policies and intentions\n    that were deleted or narrowed after it will work again in all"
+            " datacenters, and this server cannot tell which."
+        )
+
     def prepare(self) -> Credentials:
         """Finds the server's identity, asks the survivors, and merges all into the state in memory."""
         spec = self._spec

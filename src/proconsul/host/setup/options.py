@@ -55,6 +55,7 @@ class SetupOptions:
     """Each is [DATACENTER=]HOST[:PORT]."""
     snapshot: str = ""
     snapshot_identities: AgeIdentities | None = None
+    restores_access: bool = False
     host_dns: bool | None = None
     saves_snapshots: bool | None = None
     is_read_replica: bool | None = None
@@ -92,6 +93,7 @@ def resolve_spec(options: SetupOptions, earlier: AgentFile | None) -> MachineSpe
         directory=options.directory,
         snapshot=options.snapshot,
         snapshot_identities=options.snapshot_identities,
+        restores_access=options.restores_access,
         declined=_declined(options, invitation, earlier),
         starts_empty=options.starts_empty,
         is_forced=options.is_forced,

@@ -88,7 +88,7 @@ _NO_CONSOLE = (
 )
 _UNKNOWN = "not a recognized HTTP API endpoint"
 _NO_VERSION = "if attempting to use the HTTP API, ensure the path starts with '/v1/'"
-_SPOOLED = b"/v1/snapshot"
+_SPOOLED = (b"/v1/snapshot", b"/v1/snapshot/dry-run")
 _TRANSACTIONS = (b"/v1/txn", b"/v1/internal/config/transaction")
 _READS = frozenset({"GET", "HEAD", "OPTIONS"})
 _LOGGED = frozenset({403, 405})
@@ -219,7 +219,7 @@ class HttpApi:
     @staticmethod
     def spools(request: Request) -> bool:
         """Returns True if the body is a snapshot to restore, which may be too large for memory."""
-        return request.method == "PUT" and request.target.partition(b"?")[0] == _SPOOLED
+        return request.method == "PUT" and request.target.partition(b"?")[0] in _SPOOLED
 
     # -- for handlers
 

@@ -17,6 +17,7 @@ _STATUSES = {
     errors.PeeringTokenRefusedError: 403,
     errors.GrantRefusedError: 400,
     errors.TrustRequiredError: 409,
+    errors.AccessChoiceError: 409,
     errors.RetryElsewhereError: 429,
     errors.OverBudgetError: 429,
     errors.OutcomeUnknownError: 500,  # a 503 would invite the client to repeat the write

@@ -15,12 +15,12 @@ from proconsul.domain.base import prepared
 from proconsul.domain.codec.json_view import json_view
 from proconsul.domain.golang.parse import parse_as
 from proconsul.domain.operator.autopilot import ServerHealth
+from proconsul.domain.operator.restore import KEEP, RESTORE, RestoreReport
 from proconsul.domain.operator.types import (
     AutopilotConfig,
     AutopilotSetConfigRequest,
     RaftConfigurationResponse,
     RaftRemovePeerRequest,
-    RestoreReport,
     ServiceUsage,
     SnapshotOp,
     SnapshotRequest,
@@ -219,18 +219,31 @@ async def save_snapshot(api: HttpApi, req: ApiRequest) -> Response:
 
 
 async def restore_snapshot(api: HttpApi, req: ApiRequest) -> Response:
-    """Replaces the whole state of a datacenter by the snapshot in the body."""
-    request = _snapshot_request(api, req, SnapshotOp.RESTORE)
+    """Replaces the state of a datacenter by the snapshot in the body."""
+    access = req.first("access")
+    if req.has("access") and access not in (KEEP, RESTORE):
+        raise refused(f"access must be {KEEP} or {RESTORE}")
+    if req.has("dry-run"):  # other operations have this parameter, and ignoring it would restore
+        raise refused("for a dry run, use PUT /v1/snapshot/dry-run")
+    op = SnapshotOp.RESTORE_KEEPING_ACCESS if access == KEEP else SnapshotOp.RESTORE
+    request = replace(_snapshot_request(api, req, op), restores_access=access == RESTORE or UNSET)
+    return await _send_snapshot(api, req, request)
+
+
+async def dry_run_snapshot(api: HttpApi, req: ApiRequest) -> Response:
+    """Checks the snapshot in the body, and compares it with the present state."""
+    return await _send_snapshot(api, req, _snapshot_request(api, req, SnapshotOp.DRY_RUN))
+
+
+async def _send_snapshot(api: HttpApi, req: ApiRequest, request: SnapshotRequest) -> Response:
     _, body = await api.agent.snapshot(request, _body(req.request))
-    has_no_tokens = api.config.server and not api.config.acl.enabled
-    report = RestoreReport(tokens_compared=has_no_tokens)
-    # The restore has succeeded even without a report, which Consul does not send.
+    report = RestoreReport()
+    # A restore has succeeded even without a report, which Consul does not send.
     with suppress(StreamError, msgspec.DecodeError):
         async with aclosing(body.limited(_REPORT_BYTES_MAX, IDLE_S)) as chunks:
             encoded = b"".join([chunk async for chunk in chunks])
         report = msgspec.json.decode(encoded, type=prepared(RestoreReport))
-    tokens = Rows(report.revived_tokens, json_view)
-    fields = {"TokensCompared": report.tokens_compared, "RevivedTokens": tokens}
+    fields = {"Compared": report.compared, "Differences": Rows(report.differences, json_view)}
     return api.json(req, {**fields, "LostFeatures": list(report.lost_features)})
 
 
@@ -238,7 +251,7 @@ def _snapshot_request(api: HttpApi, req: ApiRequest, op: SnapshotOp) -> Snapshot
     return SnapshotRequest(
         allow_stale=req.has("stale"),
         op=op,
-        force=(op == SnapshotOp.RESTORE and req.has("force")) or UNSET,
+        force=(op != SnapshotOp.SAVE and req.has("force")) or UNSET,
         **api.write_options(req),
     )
 

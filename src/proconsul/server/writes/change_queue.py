@@ -47,6 +47,9 @@ class PendingChange(Struct):
     rows: list[RowVersions] | None = None
     """None if the method is not about rows."""
     membership: list[MembershipChange] = []
+    details: str = ""
+    difference: tuple[str, ...] = ()
+    """These two describe an event that is neither an RPC nor a sign-in, such as a restore."""
     is_concurrent: bool = False
     """True if another write to one of the rows was in flight."""
     has_ended: bool = False

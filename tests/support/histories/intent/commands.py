@@ -278,4 +278,4 @@ class Commands:
 
     def restore(self, site: str, age: str) -> Result:
         path = self._snapshots[site][-1 - int(age)]
-        return self._federation.server(site).try_run(f"snapshot restore {path}")
+        return self._federation.server(site).try_run(f"snapshot restore -access=restore {path}")

@@ -1,4 +1,4 @@
-"""The commands that write and read encrypted snapshots, and the report of a restore."""
+"""The commands that write and read encrypted snapshots."""
 
 from __future__ import annotations
 
@@ -116,17 +116,3 @@ def test_no_byte_of_a_damaged_file_is_sent(agent: Agent, capsys: Output) -> None
             assert read(READERS[0], "damaged", "key") == 1
             assert "damaged" in capsys.readouterr().err
     assert agent.requests == []
-
-
-def test_a_restore_lists_revived_tokens_or_says_that_it_cannot(
-    agent: Agent, capsys: Output
-) -> None:
-    def output(**report: object) -> str:
-        agent.responses["PUT /v1/snapshot"] = (200, report)
-        assert read(READERS[0], "plain") == 0
-        return capsys.readouterr().out
-
-    token = {"AccessorID": "0123456789", "Description": "two\nlines"}
-    assert "0123456789  global  two?lines" in output(TokensCompared=True, RevivedTokens=[token])
-    assert "cannot tell" in output(TokensCompared=False)
-    assert output(TokensCompared=True) == "Restored snapshot\n"

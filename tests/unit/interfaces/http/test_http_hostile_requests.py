@@ -58,7 +58,7 @@ WRITES = [
     for route in routes().values()
     for method in route.methods
     if method in {"PUT", "POST"}
-    and route.pattern not in {"/v1/snapshot", "/v1/acl/rules/translate"}
+    and route.pattern not in {"/v1/snapshot", "/v1/snapshot/dry-run", "/v1/acl/rules/translate"}
 ]
 
 

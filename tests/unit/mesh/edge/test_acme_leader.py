@@ -267,7 +267,7 @@ async def test_a_restored_certificate_is_renewed_with_the_restored_account(
     await until(lambda: not _account_keys(server))
     monkeypatch.setattr(renewer.Renewer, "_now", lambda _: time.time() + 70 * DAY_S)
     await server.snapshots.snapshot(
-        SnapshotRequest(token=MASTER, op=SnapshotOp.RESTORE), body(*saved)
+        SnapshotRequest(token=MASTER, op=SnapshotOp.RESTORE, restores_access=True), body(*saved)
     )
     assert (await orders.get()).thumbprint == first.thumbprint
     assert _held(server).private_key == first.key_pem

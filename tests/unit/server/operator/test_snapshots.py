@@ -36,7 +36,6 @@ from proconsul.server.operator.snapshots import Snapshots
 from proconsul.telemetry.metrics import Metrics
 from proconsul.util.errors import ProconsulError
 from tests.support.blocking import run_blocking
-from tests.support.gates import ordinary_gate
 from tests.support.server_support import running, server_config
 from tests.support.waiting import until
 
@@ -89,7 +88,7 @@ def _fails(
 ) -> list[str]:
     dialer = _Dialer()
     server = server or _Server()
-    endpoint = Snapshots(server, server, server, None, dialer, tuple, ordinary_gate(server))  # type: ignore[arg-type]
+    endpoint = Snapshots(server, server, server, dialer, None)  # type: ignore[arg-type]
     with pytest.raises(error):
         run_blocking(endpoint.snapshot(request, nothing()))
     return dialer.tried

@@ -11,11 +11,13 @@ from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.diagnosis import changes as c
 from proconsul.domain.mesh.config_entries.kinds import ENTRY_TYPES, JWT_PROVIDER
 from proconsul.rpc import methods as m
+from proconsul.rpc.methods.streams import SNAPSHOT_RESTORE
 from proconsul.util.clock import rfc3339
 
 _PREDICATES = {
     c.SIGN_IN: "signed in",
     c.COMMIT: "changed the membership",
+    SNAPSHOT_RESTORE.name: "restored a snapshot",
     m.ACL_LOGOUT.name: "signed out",
     m.INVITATION_CREATE.name: "created an invitation",
     m.INVITATION_REVOKE.name: "revoked an invitation",
@@ -68,7 +70,10 @@ def change_entries(
             kind=row.kind,
             name=row.name,
             summary=_summary(row),
-            difference=row.difference,
+            # A restore's lines name intentions and config entries, which `acl:read` does not show.
+            difference=()
+            if row.action == SNAPSHOT_RESTORE.name and not authorizer.acl_write()
+            else row.difference,
         )
         for row in sorted(readable, key=lambda row: row.at_ns)
     )

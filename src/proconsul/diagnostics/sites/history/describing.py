@@ -52,7 +52,7 @@ def draft(change: PendingChange) -> list[c.RecordedChange]:
         is_described = True
     if change.membership or not is_described:
         kind, name, details = _object(change)
-        lines = tuple(f"+ {phrase(row)}" for row in change.membership)
+        lines = (*change.difference, *(f"+ {phrase(row)}" for row in change.membership))
         entries.append(replace(entry, kind=kind, name=name, details=details, difference=lines))
     return entries
 
@@ -105,7 +105,7 @@ def _object(change: PendingChange) -> tuple[str, str, str]:
     """Returns the kind and the name of what an event is about, and the fields of its audit line."""
     method = change.method
     if method is None:
-        return "", "", phrase(change.response)
+        return "", "", change.details or phrase(change.response)
     fields = objects.of_request(method, change.request)
     if change.error is None:
         fields |= objects.of_response(method, change.request, change.response)

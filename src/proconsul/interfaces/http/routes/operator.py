@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 from proconsul.domain.base import Uint64
+from proconsul.domain.operator.restore import RestoreReport
 from proconsul.domain.operator.types import (
     AutopilotConfig,
     KeyringResponse,
     RaftConfigurationResponse,
-    RestoreReport,
 )
 from proconsul.interfaces.http import health, operator, ops
 from proconsul.interfaces.http.operation import (
@@ -30,6 +30,10 @@ from proconsul.interfaces.http.shapes.operator import (
     UsageReport,
 )
 from proconsul.rpc.table import Cost
+
+_FORCE = QueryParameter(
+    "force", PRESENCE, "The same as `-force` of [`snapshot restore`](commands.md#snapshot-restore)"
+)
 
 OPERATIONS = (
     ApiOperation(
@@ -196,21 +200,46 @@ OPERATIONS = (
         handler=operator.restore_snapshot,
         cost=Cost.ROWS,
         description=(
-            "Replaces the whole state of a datacenter by the snapshot in the body. `RevivedTokens` "
-            "lists the deleted tokens that work again. `TokensCompared` is false if the servers cannot "
-            "tell. After a restore with `force`, `LostFeatures` lists what has no effect here. "
-            "An encrypted snapshot is refused: decrypt it first."
+            "Replaces the state of a datacenter by the snapshot in the body. If that would give back "
+            "access, it needs the parameter `access`. The present tokens from logins stay. The "
+            "response is that of a dry run. An encrypted snapshot is refused: decrypt it first."
         ),
         needs=["acl:write"],
         supports=Supports.DC,
         traits=Trait.IGNORES_NAMESPACE | Trait.OWN_BODY_LIMIT,
         parameters=[
             QueryParameter(
-                "force",
-                PRESENCE,
-                "The same as `-force` of [`snapshot restore`](commands.md#snapshot-restore)",
+                "access",
+                str,
+                "`keep` keeps the present ACLs, intentions and config entries, and restores the rest. "
+                "`restore` restores everything",
+            ),
+            _FORCE,
+        ],
+        body=Media("application/octet-stream", is_stream=True),
+        returns=RestoreReport,
+        statuses=[
+            ResponseStatus(
+                409, "It would give back access, and nothing has changed. Give `access`."
             )
         ],
+        example_body="@backup.snap",
+    ),
+    ApiOperation(
+        id="snapshot.dry_run",
+        route="PUT /v1/snapshot/dry-run",
+        handler=operator.dry_run_snapshot,
+        cost=Cost.ROWS,
+        description=(
+            "Checks the snapshot in the body as a restore would, and changes nothing. `Differences` "
+            "lists the ACL objects, intentions and config entries that a restore of everything "
+            "would change. `Compared` is false if the snapshot is of another cluster. With `force`, "
+            "`LostFeatures` lists what has no effect here."
+        ),
+        needs=["acl:write"],
+        supports=Supports.DC,
+        traits=Trait.IGNORES_NAMESPACE | Trait.OWN_BODY_LIMIT,
+        parameters=[_FORCE],
         body=Media("application/octet-stream", is_stream=True),
         returns=RestoreReport,
         example_body="@backup.snap",

@@ -1,4 +1,4 @@
-"""`snapshot save` and `restore`."""
+"""`snapshot save`."""
 
 from __future__ import annotations
 
@@ -6,15 +6,14 @@ import io
 import tempfile
 from pathlib import Path
 
-from proconsul.cli.command import API_FLAGS, columnize, command, connect, out
-from proconsul.cli.snapshot.keys import DECRYPT_FLAG, ENCRYPT_FLAG, read_recipients
-from proconsul.cli.snapshot.sources import STORE_FLAGS, file_argument, open_snapshot
+from proconsul.cli.command import API_FLAGS, command, connect, out
+from proconsul.cli.snapshot.keys import ENCRYPT_FLAG, read_recipients
+from proconsul.cli.snapshot.sources import file_argument
 from proconsul.client import Client, calls
-from proconsul.config.goflags import Parsed, bool_flag, string_flag
+from proconsul.config.goflags import Parsed, string_flag
 from proconsul.runtime import portable
 from proconsul.runtime.age import AgeError
 from proconsul.util.command_errors import CommandError, error_prefix, os_reason
-from proconsul.util.printable import printable
 
 
 def _with_details(path: Path, wanted: set[str], client: Client) -> Path:
@@ -101,68 +100,3 @@ def save(parsed: Parsed) -> None:
         if unverified is not None:
             unverified.unlink(missing_ok=True)
     out(f"Saved and verified snapshot to index {index}")
-
-
-def _check_datacenter(path: Path, client: Client) -> None:
-    """Refuses a scheduled snapshot of another datacenter, which is easily picked from a shared bucket."""
-    from proconsul.domain.operator.scheduled_snapshots import parse_name
-
-    if name := parse_name(path.name):
-        with error_prefix("Error finding the agent's datacenter (-datacenter names it)"):
-            target = client.settings.datacenter or client.agent.info().config.datacenter
-        if target != name.datacenter:
-            raise CommandError(
-                f"This snapshot is of {name.datacenter}, and would replace the data of {target}. "
-                "Choose another one, or add -force"
-            )
-
-
-@command(
-    bool_flag(
-        "force",
-        "Restore it even if it is named after another datacenter, or uses features that proconsul lacks.",
-    ),
-    DECRYPT_FLAG,
-    *STORE_FLAGS,
-    *API_FLAGS,
-    usage="[options] FILE",
-)
-def restore(parsed: Parsed) -> None:
-    """Replaces the state of all servers by a saved one, ACLs included. It is meant for
-    the recovery from a disaster, best into a fresh cluster. All servers should be up
-    while it runs. With ACLs it needs a token that may do everything.
-    It lists the deleted tokens that work again.
-
-    $ proconsul snapshot restore backup.snap
-    $ proconsul snapshot restore -decrypt-with operator.key backup.snap.age
-
-    FILE may also be s3://BUCKET/KEY, as `proconsul snapshot list` prints it.
-    """
-    client = connect(parsed)
-    if not parsed["force"]:
-        _check_datacenter(file_argument(parsed), client)
-    with open_snapshot(parsed) as file, error_prefix("Error restoring snapshot"):
-        response = client.send(calls.snapshot.restore(file, force=parsed["force"]))
-    out("Restored snapshot")
-    if not response.body:  # Consul makes no report
-        return
-    report = response.result()
-    for feature in report.lost_features or ():
-        out(f"Warning: this has lost its effect: {printable(feature)}")
-    if not report.tokens_compared:
-        out(
-            "Tokens that were deleted after the snapshot work again, and these servers cannot tell"
-            " which. Review `proconsul acl token list`."
-        )
-    elif report.revived_tokens:
-        rows = [
-            (
-                printable(token.accessor_id),
-                "local" if token.local else "global",
-                printable(token.description),
-            )
-            for token in report.revived_tokens
-        ]
-        out("\nWarning: these deleted tokens work again:\n")
-        out(columnize([("AccessorID", "Scope", "Description"), *rows]))
-        out("\nTo revoke one again, run `proconsul acl token delete -accessor-id ID`.")

@@ -1,7 +1,8 @@
-"""`PUT /v1/snapshot` on real servers names the deleted tokens that work again."""
+"""`PUT /v1/snapshot` on real servers gives back no access unless the request says so."""
 
 from __future__ import annotations
 
+import asyncio
 import json
 import time
 from pathlib import Path
@@ -45,11 +46,13 @@ async def restore(server: Server, archive: bytes, query: str = "") -> Any:
     api, agent = make()
     agent.snapshot = server.snapshots.snapshot
     response = await send_request(api, "PUT", f"/v1/snapshot?token={ROOT}{query}", archive)
-    return json.loads(response.body) if response.status == 200 else response.body.decode()
+    if response.status != 200:
+        return f"{response.status} {response.body.decode()}"
+    return json.loads(response.body)
 
 
 @pytest.mark.parametrize("query", ["", "&force"])
-async def test_exactly_the_tokens_that_work_again_are_named(
+async def test_exactly_the_tokens_that_would_work_again_need_a_choice(
     cluster: Cluster, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch, query: str
 ) -> None:
     server = cluster.first
@@ -66,26 +69,68 @@ async def test_exactly_the_tokens_that_work_again_are_named(
     await create(server, accessor_id=rotated.accessor_id)
     monkeypatch.setattr(server.context, "unix_ns", lambda: time.time_ns() + 2 * HOUR_NS)
 
-    report = await restore(server, archive, query)
+    refusal = await restore(server, archive, query)
 
-    assert sorted(report["RevivedTokens"], key=lambda row: row["Local"]) == [
-        {"AccessorID": deleted.accessor_id, "Description": "leaked <hidden>", "Local": False},
-        {"AccessorID": rotated.accessor_id, "Description": "rotated", "Local": True},
+    assert refusal.startswith("409 ")
+    assert [line.strip() for line in refusal.splitlines() if " added " in line] == [
+        f'added local-token "{rotated.accessor_id}" "rotated"',
+        f'added token "{deleted.accessor_id}" "leaked <hidden>"',
     ]
-    assert f"revived a deleted token: accessor={deleted.accessor_id}" in caplog.text
+    assert "?access=keep" in refusal
+    assert not cluster.has_token(secret)
+
+    report = await restore(server, archive, f"{query}&access=restore")
+
+    assert [(row["Name"], row["Change"], row["GivesAccess"]) for row in report["Differences"]] == [
+        (rotated.accessor_id, "added", True),
+        (deleted.accessor_id, "added", True),
+        (rotated.accessor_id, "removed", False),
+    ]
+    assert cluster.has_token(secret)
+    assert f'gave back access: added token "{deleted.accessor_id}"' in caplog.text
     assert secret not in caplog.text
     assert await restore(server, archive) == {
-        "TokensCompared": True,
-        "RevivedTokens": [],
+        "Compared": True,
+        "Differences": [],
         "LostFeatures": [],
     }
 
 
-async def test_a_new_cluster_cannot_tell(cluster: Cluster, tmp_path: Path) -> None:
-    await create(cluster.first)
+@pytest.mark.parametrize("query", ["&access=all", "&access", "&dry-run"])
+async def test_an_unknown_choice_restores_nothing(cluster: Cluster, query: str) -> None:
+    archive = await save(cluster.first)
+    later = await create(cluster.first)
+    assert (await restore(cluster.first, archive, query)).startswith("400 ")
+    assert cluster.has_token(later.secret_id)
+
+
+@pytest.mark.parametrize("query", ["", "&access=keep"])
+async def test_a_token_that_is_deleted_during_a_restore_stays_deleted(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch, query: str
+) -> None:
+    server = cluster.first
+    leaked = await create(server)
+    archive = await save(server)
+    replace_state = server.raft.restore
+    deletions = []
+
+    async def after_the_comparison(*arguments: Any) -> None:
+        deletions.append(asyncio.create_task(delete(server, leaked)))
+        await asyncio.wait(deletions, timeout=0.1)
+        await replace_state(*arguments)
+
+    monkeypatch.setattr(server.raft, "restore", after_the_comparison)
+    assert (await restore(server, archive, query))["Compared"]
+    await deletions[0]
+    assert not cluster.has_token(leaked.secret_id)
+
+
+async def test_another_cluster_needs_no_choice(cluster: Cluster, tmp_path: Path) -> None:
+    token = await create(cluster.first)
     async for new in started_primary(tmp_path / "new"):
         report = await restore(new.first, await save(cluster.first))
-    assert report == {"TokensCompared": False, "RevivedTokens": [], "LostFeatures": []}
+        assert new.has_token(token.secret_id)
+    assert report == {"Compared": False, "Differences": [], "LostFeatures": []}
 
 
 async def test_an_encrypted_snapshot_is_refused_with_the_remedy(cluster: Cluster) -> None:

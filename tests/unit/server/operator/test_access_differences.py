@@ -1,0 +1,138 @@
+"""Which differences between a snapshot and the present state count as access, and that `keep` leaves none."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import Any
+
+import pytest
+from msgspec.structs import replace
+
+from proconsul.domain.acl import types as t
+from proconsul.domain.federation.membership import Membership
+from proconsul.domain.federation.token_ledger import TokenLedger
+from proconsul.domain.mesh.config_entries import kinds as c
+from proconsul.domain.mesh.config_entries.intention_permissions import IntentionPermission
+from proconsul.domain.mesh.intentions.types import Intention, completed
+from proconsul.domain.queries.types import PreparedQuery, ServiceQuery
+from proconsul.server.operator.access_differences import AccessComparison
+from proconsul.state import config_entries
+from proconsul.state.access import copy_access, keep_access
+from proconsul.state.acl import BOOTSTRAP
+from proconsul.state.fsm import Fsm
+from proconsul.state.store import Store
+from proconsul.state.table import TABLES
+from proconsul.state.transaction import Transaction
+from proconsul.util.steps import run_to_completion
+
+ID = "aaaaaaaa-0000-4000-8000-00000000000{}".format
+POLICY = t.ACLPolicy(ID(1), "no-payroll", rules='key_prefix "payroll" { policy = "deny" }')
+ROLE = t.ACLRole(ID(2), "staff", policies=[t.ACLLink(ID(1))])
+TOKEN = t.ACLToken(ID(3), ID(4), policies=[t.ACLLink(ID(1), "no-payroll")])
+LOGIN = t.ACLToken(ID(5), ID(6), auth_method="ci", policies=[t.ACLLink(ID(1))])
+WIDER_LOGIN = replace(LOGIN, service_identities=[t.ACLServiceIdentity("web")])
+METHOD = t.ACLAuthMethod("ci", "jwt", config={"BoundAudiences": ["us"]})
+RULE = t.ACLBindingRule(ID(7), auth_method="ci", bind_type="role", bind_name="staff")
+QUERY = PreparedQuery(ID(8), "db", token=ID(4), service=ServiceQuery("db"))
+ROW = completed(Intention(ID(9), source_name="web", destination_name="db", action="allow"))
+DEFAULTS = c.ServiceConfigEntry(name="db", protocol="http")
+
+
+def sources(**fields: Any) -> c.ConfigEntry:
+    source = c.SourceIntention("web", **fields)
+    return c.ServiceIntentionsConfigEntry(name="db", sources=[source]).normalize()
+
+
+ALLOW = sources(action="allow")
+DENY = sources(action="deny")
+SOME = sources(permissions=[IntentionPermission(action="allow")])
+
+
+def state(rows: list[Any]) -> Store:
+    """Returns these rows as they are after a snapshot was saved and read."""
+
+    def write(tx: Transaction) -> None:
+        for row in rows:
+            if row == BOOTSTRAP:
+                tx.bump(BOOTSTRAP)
+            elif isinstance(row, c.ConfigEntry):
+                config_entries.replace_unchecked(tx, row.KIND, row.name, row)
+            else:
+                next(table for table in TABLES.values() if table.type is type(row)).put(tx, row)
+
+    store = Store()
+    store.write(5 + len(rows), write)
+    return store
+
+
+def reloaded(store: Store) -> Store:
+    source = Fsm()
+    source.store.replace_all(store.tables)
+    fsm = Fsm()
+    fsm.restore(source.snapshot())
+    return fsm.store
+
+
+def verdicts(present: Store, saved: Store) -> list[bool]:
+    comparison = AccessComparison(
+        copy_access(present.tables), saved.tables, TokenLedger(Membership()), 0, False
+    )
+    return [row.gives_access for row in run_to_completion(comparison.differences())]
+
+
+CASES: dict[str, tuple[list[Any], list[Any], list[bool]]] = {
+    "nothing changed": ([POLICY, ROLE, TOKEN, METHOD, RULE, QUERY, SOME, DEFAULTS],) * 2 + ([],),
+    "a token was deleted": ([TOKEN], [], [True]),
+    "a token was created": ([], [TOKEN], [False]),
+    "a token lost a policy": ([TOKEN], [replace(TOKEN, policies=None)], [True]),
+    "a token got a policy that may deny": ([replace(TOKEN, policies=None)], [TOKEN], [True]),
+    "a token got a description": ([TOKEN], [replace(TOKEN, description="x")], [False]),
+    "a link has another name": ([TOKEN], [replace(TOKEN, policies=[t.ACLLink(ID(1))])], []),
+    "a login has ended": ([LOGIN], [], []),
+    "a login has begun": ([], [LOGIN], []),
+    "a policy was deleted": ([POLICY], [], [True]),
+    "a policy was edited": ([POLICY], [replace(POLICY, rules="")], [True]),
+    "a policy was replaced by a namesake": ([POLICY], [replace(POLICY, id=ID(0))], [True, False]),
+    "a new policy is all that a login has": ([], [POLICY, LOGIN], [False]),
+    "a new policy restricts a login": ([], [POLICY, WIDER_LOGIN], [True]),
+    "a role was deleted": ([ROLE], [], [True]),
+    "an auth method was edited": ([METHOD], [replace(METHOD, config={})], [True]),
+    "an auth method was created": ([], [METHOD, RULE], [False, False]),
+    "a binding rule was deleted": ([METHOD, RULE], [METHOD], [True]),
+    "a binding rule may restrict": ([METHOD], [METHOD, RULE], [True]),
+    "the ACLs were bootstrapped": ([], [BOOTSTRAP], [True]),
+    "a query with a token was deleted": ([QUERY], [], [True]),
+    "a query without a token was deleted": ([replace(QUERY, token="")], [], []),
+    "an allowing row was deleted": ([ROW], [], [True]),
+    "an allowing source was deleted": ([ALLOW], [], [True]),
+    "a row became a source": ([ROW], [ALLOW], []),
+    "a source was allowed": ([], [ALLOW], [False]),
+    "a source was denied": ([], [DENY], [True]),
+    "a denial was deleted": ([DENY], [], [False]),
+    "a source was narrowed": ([ALLOW], [SOME], [True]),
+    "a source was widened": ([SOME], [ALLOW], [False]),
+    "a narrow source may hide a wildcard": ([], [SOME], [True]),
+    "a branch's source was deleted": (
+        [sources(action="allow", datacenter="shop")],
+        [ALLOW],
+        [True, False],
+    ),
+    "an entry was deleted": ([DEFAULTS], [], [True]),
+    "an entry was created": ([], [DEFAULTS], [True]),
+}
+
+
+@pytest.mark.parametrize(("saved", "present", "expected"), CASES.values(), ids=CASES)
+def test_a_difference_is_access_unless_it_certainly_grants_nothing(
+    saved: list[Any], present: list[Any], expected: list[bool]
+) -> None:
+    assert verdicts(state(present), reloaded(state(saved))) == expected
+
+
+def test_keeping_the_present_access_leaves_no_difference() -> None:
+    for name, (saved, present, _) in CASES.items():
+        now = state(present)
+        restored = reloaded(state(saved))
+        restored.write(99, partial(keep_access, copy_access(now.tables)))
+        assert verdicts(now, reloaded(restored)) == [], name
+        assert restored.tables.config_entries == now.tables.config_entries, name
