@@ -145,7 +145,7 @@ class Invitation(msgspec.Struct, frozen=True):
     epoch: int
     """Of the primary that created it."""
     is_revoked: bool = False
-    """The membership record has the revocation, too, except for invitations that earlier builds stored."""
+    """The leader copies it into the membership record, where no restore undoes it."""
     uses: tuple[Machine, ...] = ()
     """A restore may lose some, but the membership record still names the invitation of each machine."""
     incarnation: Annotated[int, Capability.MEMBERSHIP] = 0
