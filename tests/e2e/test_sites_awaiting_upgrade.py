@@ -99,7 +99,7 @@ def test_a_branch_that_does_not_know_a_server_keeps_its_rows_and_is_reported(
         for node in (t1, t2, client):
             node.start("agent")
         remedy = "start the missing server of dc2"
-        hub.until("{ proconsul federation status; true; }", remedy)
+        hub.until("{ proconsul federation status dc2; true; }", remedy)
         hub.until(CALL, "hello from dc2")
         hub.until(f"{GET}/acl/policies?dc=dc2", '"known"')
 

@@ -51,7 +51,7 @@ def checked_site_report(report: SiteReport, branch: str) -> SiteReport:
     )
     return replace(
         report,
-        findings=tuple(_checked_finding(row, branch) for row in report.findings),
+        findings=tuple(dict.fromkeys(_checked_finding(row, branch) for row in report.findings)),
         down=tuple(down),
         paths=tuple(map(_checked_path, report.paths)),
         serving=report.serving and tuple(map(plain_name, report.serving)),
@@ -97,10 +97,10 @@ def _checked_episode(row: h.Episode, branch: str) -> h.Episode:
 
 
 def _checked_finding(row: FindingRow, branch: str) -> FindingRow:
-    cause = _REPORTABLE.get(row.cause, health.BRANCH_REPORTS)
-    if cause is replication.FAILS and asks_for_lists(row.reason):
-        cause = replication.BRANCH_NEEDS_LISTS  # That branch knows no such cause.
-    finding = cause.found(
+    if row.cause == replication.FAILS.code and asks_for_lists(row.reason):
+        reason = f"the branch {branch} gets no changes, because it does not know one of its servers"
+        return FindingRow.of(replication.BRANCH_NEEDS_LISTS.found(reason, datacenter=branch))
+    finding = _REPORTABLE.get(row.cause, health.BRANCH_REPORTS).found(
         quoted_reason(branch, row.reason),
         datacenter=branch,
         node=plain_name(row.node),

@@ -194,8 +194,9 @@ async def test_a_primary_without_acls_or_a_mesh_serves_a_branch_but_no_real_secr
             )
 
 
-def test_a_branch_that_asks_for_lists_is_reported_with_the_remedy() -> None:
-    error = f"rpc error making call: {UnknownMethodError('method Branch.TokenList')}"
-    reported = FindingRow.of(replication.FAILS.found(error))
-    (row,) = checked_site_report(SiteReport(findings=(reported,)), "shop").findings
+def test_a_branch_that_asks_for_lists_is_reported_once_with_the_remedy() -> None:
+    errors = (UnknownMethodError(f"method Branch.{name}") for name in ("TokenList", "Roles"))
+    reported = tuple(FindingRow.of(replication.FAILS.found(str(error))) for error in errors)
+    (row,) = checked_site_report(SiteReport(findings=reported), "shop").findings
+    assert row.remedy.startswith("start the missing server of shop")
     assert (row.cause, row.severity) == ("branch-needs-lists", Severity.CRITICAL)
