@@ -9,12 +9,11 @@ from unittest import mock
 import dns.message
 import pytest
 
+from proconsul.compat.capabilities import Capability
 from proconsul.federation.groups import rows, views
 from proconsul.federation.groups.follower import MemberLink
-from proconsul.federation.sync import replica
-from proconsul.server.replication.source import Primary
+from proconsul.federation.sync import publisher
 from tests.sim.federation.layouts import member_and_branch, starts_from
-from tests.support.previous_build import TOO_OLD
 from tests.support.simulation.federation import Federation
 from tests.support.simulation.groups import (
     READ_ALL,
@@ -382,10 +381,8 @@ def test_watchers_follow_a_new_site_and_a_confined_one(federation: Federation) -
 def test_an_older_branch_contributes_without_getting_the_entry(federation: Federation) -> None:
     s1 = federation["s1"]
     u1 = federation["u1"]
-    with (
-        mock.patch.object(Primary, "_capabilities", return_value=TOO_OLD.capabilities.to_tag()),
-        mock.patch.object(replica, "THIS_BUILD", TOO_OLD),
-    ):
+    without_groups = ~Capability.DATACENTER_GROUPS
+    with mock.patch.object(publisher, "announced_by", return_value=without_groups):
         u1.restart()
         federation.until(u1.is_ready)
         register(u1)

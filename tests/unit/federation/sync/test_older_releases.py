@@ -159,7 +159,8 @@ async def test_a_full_member_that_would_ignore_a_restriction_gets_only_acls_unti
 ) -> None:
     monkeypatch.setattr(source, "BASELINE", proconsul_release(OLDER))
     async with federated() as pair:
-        primary, member = pair.primary, pair.secondary
+        primary = pair.primary
+        member = pair.secondary
         run_older_server(member, OLDER)
         await asyncio.sleep(3)
         await primary.write("datacenter-group", "eu", Datacenters=["dc1"])
