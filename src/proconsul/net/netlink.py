@@ -30,6 +30,9 @@ _RTA_OIF = 4
 _RTA_GATEWAY = 5
 _TYPE_MASK = 0x3FFF
 _TCP_LISTEN = 10
+_CONNECTED_STATES = 0xFFF & ~(1 << _TCP_LISTEN)
+_OWNER = struct.Struct("=64xII")
+"""The user and the inode at the end of `inet_diag_msg`."""
 _HEADER = struct.Struct("=IHHII")
 _LINK_BYTES = 16
 _ADDRESS_BYTES = 8
@@ -55,6 +58,23 @@ def listening_ports(hosts: Collection[str]) -> set[int]:
         )
         if socket.inet_ntop(family, message[8 : 8 + size]).removeprefix("::ffff:") in wanted
     }
+
+
+def connecting_users(source: tuple[str, int], port: int) -> set[int]:
+    """Returns the users of the TCP sockets that connect from `source` to a port, and that are still open.
+
+    The kernel reports the user 0 for a socket that has lost its file, so those are left out.
+    """
+    ports = struct.pack("!HH44x", source[1], port)
+    users = set()
+    for family, size in ((socket.AF_INET, 4), (socket.AF_INET6, 16)):
+        request = struct.pack("=BB2xI", family, socket.IPPROTO_TCP, _CONNECTED_STATES) + ports
+        for message in _dump(_SOCK_DIAG, _DIAG_BY_FAMILY, request):
+            host = socket.inet_ntop(family, message[8 : 8 + size]).removeprefix("::ffff:")
+            user, inode = _OWNER.unpack_from(message)
+            if inode and host == source[0] and message[4:8] == ports[:4]:
+                users.add(user)
+    return users
 
 
 def container_networks() -> frozenset[str]:

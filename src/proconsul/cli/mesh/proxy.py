@@ -42,6 +42,7 @@ HELP = """
   from a branch need `connect envoy`.
   The token needs service:write for the service that the proxy represents. Root
   needs none on a machine with the management token, except with -register.
+  With a person's token, other users of this machine cannot call the upstreams.
 
   Runs the sidecar that is registered for the service "web":
 

@@ -33,6 +33,11 @@ class AgentApi:
         self._client = client
         self._places = asyncio.Semaphore(REQUESTS_MAX)
 
+    @property
+    def has_token(self) -> bool:
+        """False if the requests use the agent's default token."""
+        return bool(self._client.settings.token)
+
     async def execute(self, call: ApiCall[T]) -> T:
         """Returns the result of a short request. Raises `ApiError`."""
         try:

@@ -16,6 +16,7 @@ from proconsul.mesh.builtin_proxy.agent_api import AgentApi
 from proconsul.mesh.builtin_proxy.certificates import Certificates
 from proconsul.mesh.builtin_proxy.config import ProxyConfig, UpstreamListener, from_registration
 from proconsul.mesh.builtin_proxy.inbound import InboundListener
+from proconsul.mesh.builtin_proxy.local_callers import LocalCallers
 from proconsul.mesh.builtin_proxy.outbound import Outbound
 from proconsul.net import tcp_server
 from proconsul.net.stream import PushStream
@@ -44,6 +45,7 @@ class Proxy:
         self._metrics = metrics
         self._certificates = Certificates()
         self._inbound = InboundListener(config.service, agent, self._certificates, metrics)
+        self._callers = LocalCallers(agent)
         self._outbound: dict[UpstreamListener, Outbound] = {}
         self._handlers: dict[Address, Callable[[PushStream], Awaitable[None]]] = {}
         self._servers: dict[Address, tcp_server.TcpServer] = {}
@@ -70,6 +72,7 @@ class Proxy:
             follow(calls.agent.ca_anchors(), self._inbound.take_anchors)
         if await self._load_mesh_entry():
             follow(calls.config.get("mesh", "mesh"), self._inbound.take_mesh)
+        await self._callers.read_token()
         await self._apply(config)
         if config.proxy_id:
             follow(required(calls.agent.service(config.proxy_id)), self._take_registration)
@@ -117,7 +120,9 @@ class Proxy:
             upstream: self._outbound.get(upstream) or self._new_outbound(upstream)
             for upstream in config.upstreams
         }
-        self._handlers = {upstream.bind: calls.serve for upstream, calls in self._outbound.items()}
+        self._handlers = {
+            row.bind: partial(self._call, calls, row.bind) for row, calls in self._outbound.items()
+        }
         if config.public is not None:
             self._handlers[config.public.bind] = partial(self._inbound.serve, config.public)
         for address in self._servers.keys() - self._handlers.keys():
@@ -144,6 +149,12 @@ class Proxy:
             certificates=self._certificates,
             metrics=self._metrics,
         )
+
+    async def _call(self, outbound: Outbound, bind: Address, stream: PushStream) -> None:
+        if await self._callers.admits(stream.peer.address, bind[1]):
+            await outbound.serve(stream)
+        else:
+            stream.abort()
 
     async def _serve(self, address: Address, stream: PushStream) -> None:
         if handler := self._handlers.get(address):
