@@ -15,7 +15,7 @@ AutoReqProv: no
 Requires: (python3 >= $python with python3 < $next_python~)
 Requires: glibc >= $glibc, libgcc, libstdc++, coreutils, findutils, grep, sed, shadow-utils
 Requires(preun,postun): coreutils, grep, sed
-Recommends: ca-certificates, iproute
+Recommends: ca-certificates, iproute, iptables
 Suggests: proconsul-envoy, proconsul-consul
 
 %description

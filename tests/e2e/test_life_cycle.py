@@ -39,6 +39,7 @@ HEAL_S = 120.0
 ENVOYS = ("proconsul-gateway", "proconsul-sidecar@web")
 AGENT_SOCKETS = "/var/lib/proconsul-sockets/agent"
 AS_NOBODY = "setpriv --reuid nobody --regid nogroup --clear-groups"
+WITHOUT_FIREWALL = "iptables -F PROCONSUL_AGENT"
 APPLICATION = """mkdir -p /srv/www && echo {text} > /srv/www/health
 cat > /etc/systemd/system/application.service <<END
 [Service]
@@ -197,18 +198,24 @@ def _check_no_local_user_takes_over_an_envoy(
     ports = re.findall(r":(\d+) ", machine.types("ss -Hltnp | grep envoy"))
     assert set(ports) == {"8443", "20000", "21000", *name_ports}
 
+    assert allowed(f"{CALL_BY_PORT} -m 3") == users.keys() - {"nobody"}
+
     machine.types("systemctl stop proconsul")
     machine.types(f"{AS_NOBODY} python3 -um http.server -b 127.0.0.1 8502 &> squatted &")
+    until_seen(machine, "ss -Hltn src :8502", "LISTEN")
+    assert machine.tries("curl -s -m 1 localhost:8502")[1] != 0
+    machine.types(WITHOUT_FIREWALL)
     until_seen(machine, "curl -s localhost:8502/control; cat squatted", "GET /control")
     seen = machine.types("cat squatted")
     machine.types(f"systemctl start proconsul && systemctl restart {ENVOYS[1]}")
+    machine.types(WITHOUT_FIREWALL)
     until_seen(machine, f"{CALL_BY_PORT} -m 3", "^m2$", HEAL_S)
     assert re.search(
         "! +Port 8502 +is held by the user 65534", machine.tries("proconsul status")[0]
     )
     assert machine.types("cat squatted") == seen
     assert "HTTP/2" not in seen
-    machine.types("kill $!; wait")
+    machine.types("kill $!; wait; proconsul services firewall")
 
 
 def _as_user_of(machine: Machine, unit: str) -> str:
@@ -251,7 +258,7 @@ def _check_no_token_goes_to_an_impostor(machine: Machine) -> None:
     )
     machine.types(f'setpriv --reuid nobody python3 -c "{listen}" > stolen &')
     until_seen(machine, "ss -Hltn src :8500", "LISTEN")
-    machine.types(f"systemctl restart {' '.join(ENVOYS)}")
+    machine.types(f"systemctl restart {' '.join(ENVOYS)}; {WITHOUT_FIREWALL}")
     assert "no token was sent" in machine.tries("CONSUL_HTTP_TOKEN=own proconsul members")[0]
     stolen = machine.types("proconsul status; proconsul members; wait; cat stolen")
     assert "GET /v1/agent/members" in stolen

@@ -222,11 +222,9 @@ def as_owner(directory: Path | None) -> AbstractContextManager[None]:
     return as_user(user.pw_uid, user.pw_gid)
 
 
-def run(*command: str) -> str:
+def run(*command: str, stdin: str = "") -> str:
     """Runs a program of the system, and returns its output. Raises `CommandError`, `OSError`."""
-    done = subprocess.run(
-        command, stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False
-    )
+    done = subprocess.run(command, input=stdin, capture_output=True, text=True, check=False)
     if done.returncode:
         raise CommandError(
             f"{' '.join(command)} failed: {done.stderr.strip()}\nCorrect this, and repeat the command"

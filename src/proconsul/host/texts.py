@@ -286,6 +286,7 @@ After=network-online.target
 # The unit is active once the agent serves requests. A large state may take long to load
 Type=notify
 TimeoutStartSec=infinity
+{_firewall_hook(program)}
 ExecStart={_unit_word(program)} agent -config-dir {CONFIG_DIRECTORY}
 ExecReload={_unit_word(program)} validate -quiet {CONFIG_DIRECTORY}
 # A minimal system has no /bin/kill
@@ -356,6 +357,12 @@ def units(program: str) -> dict[str, str]:
         SIDECAR_UNIT: _sidecar_unit(program),
         DNS_UNIT: _DNS_UNIT,
     }
+
+
+def _firewall_hook(program: str) -> str:
+    return f"""\
+# This runs as root, and restores the rules that keep other local users from our ports.
+ExecStartPre=-+{_unit_word(program)} services firewall"""
 
 
 def _drain_hooks(program: str, arguments: str) -> str:
@@ -429,6 +436,7 @@ def _sidecar_unit(program: str) -> str:
 Description=proconsul sidecar of %i
 {_ENVOY_ORDER}
 [Service]
+{_firewall_hook(program)}
 # `proconsul services add` gives the agent's addresses in a drop-in.
 ExecStart={_unit_word(program)} connect envoy -sidecar-for %i \\
   -token-file - -admin-bind unix://${{RUNTIME_DIRECTORY}}/admin.sock

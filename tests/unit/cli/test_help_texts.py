@@ -40,6 +40,7 @@ _NOT_ALONE = (
     "validate",
     "setup",
     "services add",
+    "services firewall",
     "services names",
     "services remove",
     "services restore",

@@ -29,9 +29,11 @@ def proxy_of(user: int, *responses: object) -> LocalCallers:
 
 @contextmanager
 def connection() -> Iterator[tuple[socket.socket, Address, int]]:
-    with socket.create_server(("127.0.0.1", 0)) as server:
-        with socket.create_connection(server.getsockname()) as caller:
-            yield caller, caller.getsockname(), server.getsockname()[1]
+    with (
+        socket.create_server(("127.0.0.1", 0)) as server,
+        socket.create_connection(server.getsockname()) as caller,
+    ):
+        yield caller, caller.getsockname(), server.getsockname()[1]
 
 
 async def test_a_persons_proxy_admits_her_user_and_no_other() -> None:

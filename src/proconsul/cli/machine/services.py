@@ -66,6 +66,11 @@ _INSTANCE_FLAGS = {
         "upstream-bind",
         "A further IP address at which the upstreams listen, such as that of a container's bridge.",
     ),
+    strings_flag(
+        "allow-user",
+        "A login user who may call the upstreams, besides the user of sudo and that of the application."
+        " * allows all. May be repeated. Default: the present ones.",
+    ),
     uint_flag(
         "name-port",
         "The port at which new callers reach NAME.mesh.consul. Default: the present one, or else -port.",
@@ -102,6 +107,10 @@ def add(parsed: Parsed) -> None:
 
     $ proconsul services add -upstream db report
 
+    The firewall keeps other login users from its upstreams. To let one of them call:
+
+    $ proconsul services add -allow-user ada report
+
     For a container, give its address and that of its bridge:
 
     $ proconsul services add -port 80 -address 172.18.0.2 -upstream-bind 172.18.0.1 -upstream db shop
@@ -129,13 +138,12 @@ def add(parsed: Parsed) -> None:
         machine = lifecycle.load_machine(directory_of(parsed))
         request = replace(request, upstreams=_upstreams(parsed, machine.config.domain))
         if parsed["dry-run"]:
-            files = {
-                str(path): text for path, text in lifecycle.preview(machine, request, out).items()
-            }
+            planned = lifecycle.preview(machine, request, out, parsed["allow-user"])
+            files = {str(path): text for path, text in planned.items()}
             listed = "\n".join(f"# {path}\n{text}" for path, text in files.items())
             out_result(parsed, {"DryRun": True, "Files": files}, listed)
             return
-        service = lifecycle.add(machine, request, out)
+        service = lifecycle.add(machine, request, out, parsed["allow-user"])
         added_service.finish(machine, service, parsed["wait"])
     out_result(parsed, added_service.document(machine, service))
 

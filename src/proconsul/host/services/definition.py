@@ -120,6 +120,8 @@ class Definition:
     """The time for a whole HTTP response of the application, or 0 for no limit."""
     name_port: int = 0
     """The port that new callers give to the service's host name, or 0 if the instance declares none."""
+    query_addresses: tuple[Address, ...] = field(default=(), compare=False)
+    """Where the sidecar listens for the prepared queries that the operator has put into the file."""
 
     @property
     def arguments(self) -> str:
@@ -130,6 +132,14 @@ class Definition:
     def endpoint(self) -> str:
         """The application's address and port."""
         return host_port((self.address, self.port))
+
+    @property
+    def upstream_addresses(self) -> list[Address]:
+        """All addresses at which the sidecar takes calls to its upstreams."""
+        of_services = (
+            address for row in self.upstreams for address in ((row.address, row.port), *row.aliases)
+        )
+        return [*of_services, *self.query_addresses]
 
     @property
     def markers(self) -> dict[str, str]:
@@ -198,11 +208,9 @@ def parse(text: str) -> Definition | None:
         service = json.loads(text)["service"]
         sidecar = service["connect"]["sidecar_service"]
         proxy = sidecar.get("proxy", {})
-        upstreams = (
-            _parse_upstream(entry)
-            for entry in proxy.get("upstreams", ())
-            if entry.get("local_bind_port") and entry.get("destination_type") != "prepared_query"
-        )
+        bound = [entry for entry in proxy.get("upstreams", ()) if entry.get("local_bind_port")]
+        queries = [entry for entry in bound if entry.get("destination_type") == "prepared_query"]
+        upstreams = (_parse_upstream(entry) for entry in bound if entry not in queries)
         port = int(service.get("port", 0))
         external = ExternalTarget.from_config(proxy.get("config"), port)
         found = Definition(
@@ -220,6 +228,7 @@ def parse(text: str) -> Definition | None:
             meta={key: value for key, value in service["meta"].items() if key not in RESERVED_META},
             sidecar_address=sidecar.get("address") or service.get("address", ""),
             name_port=declared_port(service["meta"]),
+            query_addresses=tuple((row.address, row.port) for row in map(_parse_upstream, queries)),
         )
         return found if MANAGED_BY.items() <= service["meta"].items() else None
     except (ValueError, LookupError, TypeError, AttributeError):

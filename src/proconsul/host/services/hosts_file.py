@@ -91,7 +91,7 @@ def publish(directory: Path | None, leaving_id: str = "") -> dict[str, NamedCall
     """Brings the file up to date, and returns the calls by host name. Raises `OSError`."""
     folder = config_directory(directory)
     path = path_of(directory)
-    with _locked(folder / "tokens"):
+    with locked(folder / "tokens"):
         calls = named_calls(folder, leaving_id)
         before = path.read_bytes() if path.exists() else b""
         after = with_entries(before, {name: call.address for name, call in calls.items()})
@@ -131,7 +131,7 @@ def _overwrite(path: Path, content: bytes) -> None:
 
 
 @contextmanager
-def _locked(directory: Path) -> Iterator[None]:
+def locked(directory: Path) -> Iterator[None]:
     """Excludes other sidecars that start. The hosts file cannot be the lock, as any user could hold it."""
     directory.mkdir(mode=0o700, exist_ok=True)
     descriptor = os.open(directory, os.O_RDONLY)

@@ -6,7 +6,8 @@ The functions raise `CommandError`, `ProconsulError` and `OSError`. A repeated c
 from __future__ import annotations
 
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -19,6 +20,8 @@ from proconsul.host import system as host
 from proconsul.host import texts, unit_access, units
 from proconsul.host.changes.executor import Executor
 from proconsul.host.changes.unit_files import StartUnits, UnitFiles
+from proconsul.host.firewall import callers
+from proconsul.host.firewall.callers import AllowedUsers
 from proconsul.host.installed import Installed
 from proconsul.host.progress import Progress
 from proconsul.host.services import (
@@ -39,7 +42,7 @@ from proconsul.host.services.planning import InstanceRequest
 from proconsul.host.services.proxies import drain_for_removal
 from proconsul.mesh.envoy_process.bootstrap import find_envoy
 from proconsul.runtime import atomic_file
-from proconsul.util.command_errors import CommandError, os_reason
+from proconsul.util.command_errors import CommandError, UsageError, os_reason
 from proconsul.util.printable import TEXT_CHARS_MAX, printable
 
 POLL_S = 0.2
@@ -63,7 +66,9 @@ def load_machine(directory: Path | None) -> Installed:
     return machine
 
 
-def preview(machine: Installed, request: InstanceRequest, report: Progress) -> dict[Path, str]:
+def preview(
+    machine: Installed, request: InstanceRequest, report: Progress, users: Sequence[str] = ()
+) -> dict[Path, str]:
     """Returns what `add` would write to each file, without the token. It changes nothing."""
     service = planning.plan(machine, request, report)
     secret = "<the service's token>"
@@ -73,6 +78,9 @@ def preview(machine: Installed, request: InstanceRequest, report: Progress) -> d
         sidecar.token_path(machine, service.id): secret + "\n",
     }
     files |= dict.fromkeys(_tls_copies(machine, service, request), "<a copy of your TLS files>\n")
+    allowed = _allowed_users(machine, planning.effective(machine, service), users)
+    if not allowed.is_everybody:
+        files[callers.path_of(machine.folder, service.id)] = allowed.text
     if machine.has_units:
         files[units.drop_in(sidecar.unit_of(service.id))] = texts.sidecar_drop_in(service.id)
     addresses = {
@@ -84,18 +92,27 @@ def preview(machine: Installed, request: InstanceRequest, report: Progress) -> d
     return files
 
 
-def add(machine: Installed, request: InstanceRequest, report: Progress) -> Definition:
-    """Registers or changes an instance, and starts its unit. Returns it with the chosen ports."""
+def add(
+    machine: Installed, request: InstanceRequest, report: Progress, users: Sequence[str] = ()
+) -> Definition:
+    """Registers or changes an instance, and starts its unit. Returns it with the chosen ports.
+
+    `users` are the values of `-allow-user`.
+    """
     service_tokens.wait_for_own_tokens(machine)
     with host.locked(machine.folder):
         service = planning.plan(machine, request, report)
         merged = planning.effective(machine, service)
         settings = service_options.requested(machine, service, request.protocol, request.choice)
+        allowed = _allowed_users(machine, merged, users)
         try:
+            callers.store(machine.folder, service.id, allowed)
+            _guard_upstreams(machine, merged, allowed, report)
             external.write_copies(_tls_copies(machine, service, request), _file_mode(machine))
             _install(machine, service, settings, report, may_grant=request.may_grant)
         finally:
             _delete_unused_tls_copies(machine, service.id)
+            _delete_unused_rules(machine, service.id)
         missing.forget(machine, service.id)
         _publish_names(machine, report)
     if settings.protocol and machine.is_in_branch():
@@ -135,11 +152,49 @@ def remove(machine: Installed, service_id: str, report: Progress) -> None:
                 unit = sidecar.unit_of(service_id)
                 Executor(report, report).run(UnitFiles.observe([unit]).plan_removal(unit))
         _delete_unused_tls_copies(machine, service_id)
+        _delete_unused_rules(machine, service_id)
         # This file goes last, so that a repeated command still knows the token.
         secrets = {host.read(token_path).strip(), service.token if service else ""}
         if unused := secrets - {""} - {row.token for row in definition.read_all(machine.folder)}:
             service_tokens.retire(machine, unused)
         token_path.unlink(missing_ok=True)
+
+
+def _allowed_users(machine: Installed, service: Definition, named: Sequence[str]) -> AllowedUsers:
+    if machine.directory is None:
+        return callers.choose(machine.folder, service, named)
+    if named:
+        raise UsageError("-allow-user changes the system's firewall, so it does not work with -dir")
+    return AllowedUsers(is_everybody=True)
+
+
+def _guard_upstreams(
+    machine: Installed, service: Definition, allowed: AllowedUsers, report: Progress
+) -> None:
+    """Installs the rules before the sidecar listens. Without a firewall, the service is still added."""
+    if allowed.is_everybody or not service.upstream_addresses:
+        return
+    try:
+        callers.enforce(machine.folder, [service])
+    except (CommandError, OSError) as error:
+        reason = os_reason(error) if isinstance(error, OSError) else str(error).splitlines()[0]
+        report(
+            f"==> Warning: every local user can call the upstreams of {service.id}, because iptables"
+            f" does not work: {reason}. Install it, and run `proconsul services firewall`"
+        )
+    else:
+        report(
+            f"==> On this machine, {allowed.describe()} may call the upstreams of {service.id}."
+            " -allow-user names others"
+        )
+
+
+def _delete_unused_rules(machine: Installed, service_id: str) -> None:
+    if machine.directory is None:
+        if not definition.path_of(machine.folder, service_id).exists():
+            callers.store(machine.folder, service_id, AllowedUsers(is_everybody=True))
+        with suppress(CommandError, OSError):  # `status` reports it.
+            callers.enforce(machine.folder)
 
 
 def _file_mode(machine: Installed) -> int:

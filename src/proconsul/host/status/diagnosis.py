@@ -17,6 +17,7 @@ from proconsul.domain.enrolment.machines import SERVER
 from proconsul.domain.federation.remedies import NO_HELP, investigate, provided
 from proconsul.host import texts
 from proconsul.host.status.edge import edge_rows
+from proconsul.host.status.firewall import firewall_rows
 from proconsul.host.status.instances import instance_rows
 from proconsul.host.status.links import awaited_server, link_rows, not_joined
 from proconsul.host.status.observations import (
@@ -47,6 +48,7 @@ def diagnose(observed: MachineObservations) -> list[StatusRow]:
         *instance_rows(observed),
         *link_rows(machine, observed.links),
         *upstream_rows(observed),
+        *firewall_rows(machine, observed.system.firewall),
         *down_service_rows(observed),
         *upkeep_rows(observed),
         *edge_rows(machine, observed.edge),

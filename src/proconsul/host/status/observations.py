@@ -14,6 +14,7 @@ from proconsul.domain.diagnosis.site_report import FindingsReport
 from proconsul.domain.enrolment.declarations import ServiceDeclaration
 from proconsul.domain.federation.remedies import Clause
 from proconsul.federation.status.reports import ProbeSummary
+from proconsul.host.firewall.callers import AllowedUsers
 from proconsul.host.services.definition import DeclaredUpstream, Definition
 from proconsul.util.refusal import Refusal
 from proconsul.util.validity import Validity
@@ -60,6 +61,23 @@ class ObservedUnit:
     """False if its Envoy does not use Unix sockets, and None if its admin interface does not respond."""
 
 
+@dataclass(frozen=True, slots=True)
+class ObservedCallers:
+    """Who may call the upstreams of an added service."""
+
+    service: Definition
+    allowed: AllowedUsers
+    is_enforced: bool | Unobserved = True
+    refused_application: str = ""
+    """The user who listens at the application's port, if the rules refuse that user."""
+
+
+@dataclass(frozen=True, slots=True)
+class ObservedFirewall:
+    guards_agent: bool | Unobserved = True
+    callers: Sequence[ObservedCallers] = ()
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ObservedSystem:
     """What the files, the kernel and systemd show. It needs no agent."""
@@ -80,6 +98,7 @@ class ObservedSystem:
     """Why the agent's last run has used the copy of the operator's files, if it has."""
     agent_unit_state: str = ""
     units: Sequence[ObservedUnit] = ()
+    firewall: ObservedFirewall = ObservedFirewall()
 
 
 @dataclass(frozen=True, slots=True)

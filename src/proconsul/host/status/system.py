@@ -27,6 +27,7 @@ from proconsul.host.own_files import data_dir_of_setup, is_generated
 from proconsul.host.proxy_roles import proxies_of
 from proconsul.host.services import sidecar
 from proconsul.host.services.definition import Definition
+from proconsul.host.status.firewall import observe_firewall
 from proconsul.host.status.observations import (
     LocalMachine,
     ObservedSystem,
@@ -93,6 +94,7 @@ def observe_system(
         config_fault=last_good.fault if last_good else "",
         agent_unit_state=units.state(texts.AGENT_UNIT) if machine.has_units else "",
         units=list(_units(roles, services)) if machine.has_units else (),
+        firewall=observe_firewall(machine, services),
     )
 
 

@@ -70,6 +70,20 @@ PORT_TAKEN = Cause(
         "stop that program, which `ss -ltnp` shows, and replace tokens that were sent there"
     ),
 )
+RULE_MISSING = Cause(
+    "firewall-rule-missing",
+    Component.MACHINE,
+    Severity.WARNING,
+    "The firewall does not keep other local users from the ports of upstreams or of the agent.",
+    _run("proconsul", "services", "firewall") + provided(NO_HELP, investigate("install iptables")),
+)
+USER_REFUSED = Cause(
+    "application-user-refused",
+    Component.SERVICES,
+    Severity.WARNING,
+    "An application runs as a login user who may not call its upstreams.",
+    provided("that user is the right one", _add_service()),
+)
 INCIDENT = Cause(
     "data-incident",
     Component.SERVERS,

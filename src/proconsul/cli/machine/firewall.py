@@ -1,0 +1,37 @@
+"""`services firewall`: restores the rules for local users, and says who may call each service's upstreams."""
+
+from __future__ import annotations
+
+from proconsul.cli.command import JSON_FLAG, command, out_result
+from proconsul.cli.machine.support import machine_errors
+from proconsul.config.goflags import Parsed
+from proconsul.host.firewall import agent_ports, callers, chains
+from proconsul.host.installed import Installed, checked_folder
+from proconsul.host.services import definition
+from proconsul.util.command_errors import UsageError
+
+
+@command(JSON_FLAG, usage="[options]")
+def restore(parsed: Parsed) -> None:
+    """Restores the rules of iptables that keep other local users from the upstreams of
+    added services, and from posing as the stopped agent. It lists who may call. The
+    units of the agent and of each sidecar run it when they start. Run it as root,
+    after you have reloaded your own firewall.
+
+    $ proconsul services firewall
+    """
+    if parsed.args:
+        raise UsageError("This command takes no arguments")
+    with machine_errors("Error restoring the rules of the firewall"):
+        folder = checked_folder(None)
+        callers.enforce(folder)  # This comes first, because it needs no valid configuration.
+        machine = Installed.load(None)
+        if machine.has_units:
+            chains.install(agent_ports.CHAIN, agent_ports.rules_for(machine.config.addresses))
+        allowed = {row.id: callers.read(folder, row.id) for row in definition.read_all(folder)}
+    rows = [
+        {"ID": name, "Everybody": row.is_everybody, "Users": row.names}
+        for name, row in allowed.items()
+    ]
+    lines = [f"{name}: {row.describe()} may call its upstreams" for name, row in allowed.items()]
+    out_result(parsed, rows, "\n".join(lines) or "No service was added to this machine")

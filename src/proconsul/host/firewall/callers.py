@@ -1,0 +1,139 @@
+"""Decides which local users may call the upstreams of an added service, and so use its identity.
+
+The firewall refuses the login users and `nobody`, except for those in the instance's file of callers. That
+has one user on each line. Without the file, every user may call. System users, units with `DynamicUser`
+and containers are never refused: only root can start them, and a container's packets have no local user.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterable, Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import NamedTuple
+
+from proconsul.host import system as host
+from proconsul.host.firewall import chains, users
+from proconsul.host.firewall.chains import FilterChain, FilterRule
+from proconsul.host.services import definition
+from proconsul.host.services.definition import LOOPBACK, Definition
+from proconsul.host.services.hosts_file import locked
+from proconsul.net.local_addresses import can_bind
+from proconsul.runtime import atomic_file
+from proconsul.runtime.listeners import users_at
+from proconsul.util.command_errors import UsageError
+
+CHAIN = FilterChain("PROCONSUL_UPSTREAMS", ("-p tcp -m tcp --tcp-flags SYN SYN",))
+EVERYBODY = "*"
+
+
+class AllowedUsers(NamedTuple):
+    """The users who may call besides the system's own."""
+
+    names: tuple[str, ...] = ()
+    is_everybody: bool = False
+
+    @property
+    def text(self) -> str:
+        """The content of the file."""
+        return "".join(f"{name}\n" for name in self.names)
+
+    def describe(self) -> str:
+        """Returns the subject of "may call"."""
+        if self.is_everybody:
+            return "every local user"
+        return "only " + ", ".join(["root", *self.names]) + " and system services"
+
+    def refuses(self, user: int) -> bool:
+        is_login = user in users.login_users() and user not in users.DYNAMIC_USERS
+        is_named = self.is_everybody or user in map(users.id_of, self.names)
+        return (is_login or user == users.NOBODY) and not is_named
+
+
+def path_of(folder: Path, service_id: str) -> Path:
+    """Returns an instance's file of callers, in a folder that the agent ignores."""
+    return folder / "callers" / service_id
+
+
+def read(folder: Path, service_id: str) -> AllowedUsers:
+    """Returns who may call the upstreams of an instance."""
+    path = path_of(folder, service_id)
+    return AllowedUsers(
+        tuple(filter(None, host.read(path).splitlines())), is_everybody=not path.exists()
+    )
+
+
+def store(folder: Path, service_id: str, allowed: AllowedUsers) -> None:
+    """Writes or deletes the file of an instance."""
+    path = path_of(folder, service_id)
+    if allowed.is_everybody:
+        path.unlink(missing_ok=True)
+        with suppress(OSError):
+            path.parent.rmdir()
+    else:
+        path.parent.mkdir(mode=0o700, exist_ok=True)
+        atomic_file.write(path, allowed.text)
+
+
+def choose(folder: Path, service: Definition, named: Sequence[str]) -> AllowedUsers:
+    """Returns who may call after `services add`. Raises `UsageError` for a user who does not exist.
+
+    The `named` users replace the present ones. Without any, an instance keeps its own, and a new one gets
+    those of the service's other instances. The user of `sudo` and the application's user are added.
+    """
+    for name in named:
+        if name != EVERYBODY and users.id_of(name) is None:
+            raise UsageError(f'-allow-user "{name}" is no user of this machine')
+    instances = [row.id for row in definition.read_all(folder) if row.name == service.name]
+    sources = [service.id] if service.id in instances else instances
+    present = [] if named else [read(folder, instance) for instance in sources]
+    if EVERYBODY in named or any(row.is_everybody for row in present):
+        return AllowedUsers(is_everybody=True)
+    names = {*named, *(name for row in present for name in row.names)}
+    found = {users.id_of(name) for name in (*names, os.environ.get("SUDO_UID", ""))}
+    ids = {user for user in found if user is not None} | application_users(service)
+    return AllowedUsers(tuple(sorted(map(users.name_of, filter(AllowedUsers().refuses, ids)))))
+
+
+def application_users(service: Definition) -> set[int]:
+    """Returns the users who listen at the application's port on this machine."""
+    address = LOOPBACK if service.address == "localhost" else service.address
+    is_local = service.port and not service.external and can_bind(address)
+    return users_at((address, service.port)) if is_local else set()
+
+
+def rules_for(service: Definition, allowed: AllowedUsers) -> list[FilterRule]:
+    """Returns the rules for all addresses of an instance's upstreams.
+
+    Under systemd, no login user can take the place of its stopped sidecar either.
+    """
+    if allowed.is_everybody:
+        return []
+    ids = sorted(user for name in allowed.names if (user := users.id_of(name)) is not None)
+    call = f"-p tcp -m tcp {{port}} {chains.SYN}"
+    matches = [
+        f"{call} {chains.owner(row)} -j RETURN"
+        for row in (users.DYNAMIC_USERS, *map(users.only, ids))
+    ]
+    matches += [
+        f"{call} {chains.owner(row)} -j REJECT --reject-with tcp-reset"
+        for row in (users.login_users(), users.only(users.NOBODY))
+    ]
+    rules: list[FilterRule] = []
+    for address in service.upstream_addresses:
+        rules += chains.rules_at(address, "d", matches)
+        if host.runs_systemd():
+            rules += chains.listener_rules(address, (users.system_users(), users.DYNAMIC_USERS))
+    return rules
+
+
+def enforce(folder: Path, planned: Iterable[Definition] = ()) -> None:
+    """Installs the rules of all added instances, and of those that are about to listen.
+
+    Raises `CommandError` or `OSError` without a firewall.
+    """
+    with locked(folder / "tokens"):
+        services = [*definition.read_all(folder), *planned]
+        rules = (rule for row in services for rule in rules_for(row, read(folder, row.id)))
+        chains.install(CHAIN, list(dict.fromkeys(rules)))
