@@ -15,8 +15,7 @@ from proconsul.domain.enrolment.namesakes import listing
 from proconsul.domain.mesh.config_entries import kinds
 from proconsul.domain.mesh.config_entries.service_defaults import protocol_of
 from proconsul.domain.mesh.config_entries.service_failover import NEAREST
-from proconsul.domain.mesh.discovery_chain.graph import HTTP_PROTOCOLS, Graph
-from proconsul.domain.mesh.discovery_chain.types import DiscoveryTarget
+from proconsul.domain.mesh.discovery_chain.graph import HTTP_PROTOCOLS, Graph, Target
 from proconsul.domain.mesh.edge.published import MARK, name_of
 from proconsul.publishing.changes import (
     EntryChange,
@@ -193,11 +192,13 @@ def with_services_behind(route: SiteRoute, stored: StoredEntries, service: str) 
     """Returns the route with all that the chain of its service leads to at present."""
     return route._replace(
         behind=sorted({service, *targets_of(service, stored)} - {route.backend}),
-        of_peers=sorted({name_of(row) for row in _targets(service, stored) if row.peer}),
+        of_peers=sorted(
+            {name_of(row.service, row.peer) for row in _targets(service, stored) if row.peer}
+        ),
     )
 
 
-def _targets(name: str, stored: StoredEntries) -> Collection[DiscoveryTarget]:
+def _targets(name: str, stored: StoredEntries) -> Collection[Target]:
     graph = Graph(name, "", stored.chain)
     graph.assemble()
     return graph.targets.values()

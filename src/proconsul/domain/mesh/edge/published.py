@@ -20,7 +20,7 @@ import hashlib
 from msgspec.structs import replace
 
 from proconsul.domain.enrolment.machines import EDGE_SERVICE
-from proconsul.domain.mesh.discovery_chain.types import CompiledDiscoveryChain, DiscoveryTarget
+from proconsul.domain.mesh.discovery_chain.types import CompiledDiscoveryChain
 from proconsul.domain.mesh.edge.binding import RouteEntry
 from proconsul.domain.mesh.edge.precedence import Candidate
 from proconsul.util.gocase import go_lower
@@ -37,9 +37,9 @@ def is_published(route: RouteEntry) -> bool:
     return MARK.items() <= (route.meta or {}).items()
 
 
-def name_of(target: DiscoveryTarget) -> str:
+def name_of(service: str, peer: str) -> str:
     """Returns `api`, or `api.acme.peer` for the service of a peer."""
-    return f"{target.service}.{target.peer}.peer" if target.peer else target.service
+    return f"{service}.{peer}.peer" if peer else service
 
 
 def services_of(candidate: Candidate) -> set[str]:
@@ -70,7 +70,7 @@ def unpublished_targets(candidate: Candidate, chain: CompiledDiscoveryChain) -> 
     of_peers = go_lower((entry.meta or {}).get(PEER_SERVICES, "")).split()
     reasons = {}
     for key, target in (chain.targets or {}).items():
-        name = name_of(target)
+        name = name_of(target.service, target.peer)
         if target.external:  # Nobody verifies its identity.
             reasons[key] = (
                 f"ExternalSNI of {name} could be any service, so use a terminating gateway"
