@@ -9,13 +9,16 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
 from ipaddress import ip_address
+from pathlib import Path
 from typing import NamedTuple
 
 from proconsul.host import system as host
+from proconsul.runtime import portable
 from proconsul.util.address import Address
 from proconsul.util.command_errors import CommandError
 
 _PROGRAMS = {4: "iptables", 6: "ip6tables"}
+_SYN_COOKIES = Path(portable.PROC, "sys/net/ipv4/tcp_syncookies")
 SYN = "--tcp-flags SYN,ACK SYN"
 SYN_ACK = "--tcp-flags SYN,ACK SYN,ACK"
 
@@ -62,8 +65,11 @@ def owner(users: range) -> str:
 def listener_rules(address: Address, trusted: Iterable[range]) -> Iterator[FilterRule]:
     """Yields the rules by which only trusted users' listeners complete a TCP handshake at an address.
 
-    The others are not named, because a SYN cookie has no user, and a listener can provoke those.
+    The others are not named, because a SYN cookie has no user, and a listener can provoke those. A kernel
+    that always sends cookies gets no rules, since they would shut out every listener.
     """
+    if _SYN_COOKIES.exists() and _SYN_COOKIES.read_text(encoding="ascii").strip() == "2":
+        return iter(())
     response = f"-p tcp -m tcp {{port}} {SYN_ACK}"
     matches = [f"{response} {owner(users)} -j RETURN" for users in trusted]
     return rules_at(address, "s", [*matches, f"{response} -j DROP"])
