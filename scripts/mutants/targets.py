@@ -30,6 +30,9 @@ MODULES = (
     "mesh/envoy: access rbac branch_callers peer_callers caller_leases",
     "mesh/config_entries: destinations",
     "mesh/intentions: endpoints",
+    # Visitors of the edge, and other users of a machine
+    "domain/mesh/edge: published protection",
+    "mesh/builtin_proxy: local_callers",
     # Signing and revocation
     "mesh/ca: endpoints signing requesters people anchors early_pruning",
     "enrolment/agent_ca: listing renewal readmission",

@@ -16,7 +16,7 @@ from proconsul.domain.mesh.config_entries import kinds
 from proconsul.domain.mesh.config_entries.service_defaults import protocol_of
 from proconsul.domain.mesh.config_entries.service_failover import NEAREST
 from proconsul.domain.mesh.discovery_chain.graph import HTTP_PROTOCOLS, Graph, Target
-from proconsul.domain.mesh.edge.published import MARK, name_of
+from proconsul.domain.mesh.edge.published import ALIAS_PREFIX, MARK, name_of
 from proconsul.publishing.changes import (
     EntryChange,
     PlannedWrite,
@@ -48,7 +48,7 @@ class SiteBackend(NamedTuple):
     def name(self) -> str:
         """The name in the route. No machine can be granted that of an alias, which has underscores."""
         return (
-            f"{EDGE_SERVICE}_{self.datacenter}_{self.service}" if self.datacenter else self.service
+            f"{ALIAS_PREFIX}{self.datacenter}_{self.service}" if self.datacenter else self.service
         )
 
     def alias_entries(self, protocol: str) -> list[kinds.ConfigEntry]:

@@ -11,9 +11,12 @@ from unittest.mock import Mock
 
 import pytest
 
+from proconsul.cli.machine import firewall
+from proconsul.cli.main import main
 from proconsul.host import system as host
 from proconsul.host.firewall import agent_ports, callers, chains, users
 from proconsul.host.firewall.callers import AllowedUsers
+from proconsul.host.installed import Installed
 from proconsul.host.services import definition
 from proconsul.host.services.definition import DeclaredUpstream, Definition
 from proconsul.host.status.firewall import firewall_rows, observe_firewall
@@ -117,6 +120,22 @@ def test_only_system_users_may_respond_at_the_agents_ports(monkeypatch: pytest.M
             "-m owner --uid-owner 1500 -j RETURN",
             "-j DROP",
         ]
+
+
+def test_the_command_restores_the_rules_and_lists_the_users(
+    tmp_path: Path,
+    iptables: Mock,
+    monkeypatch: pytest.MonkeyPatch,
+    capsys: pytest.CaptureFixture[str],
+) -> None:
+    add(tmp_path, WEB, ADA)
+    monkeypatch.setattr(firewall, "checked_folder", lambda _: tmp_path)
+    monkeypatch.setattr(Installed, "load", lambda _: Mock(has_units=False))
+    assert main(["services", "firewall", "-format=json"]) == 0
+    assert json.loads(capsys.readouterr().out) == [
+        {"ID": "web", "Everybody": False, "Users": [ADA]}
+    ]
+    assert f"--uid-owner {ADA} -j RETURN" in iptables.call_args.kwargs["stdin"]
 
 
 def status_of(folder: Path) -> StatusRow:

@@ -19,7 +19,6 @@ import hashlib
 
 from msgspec.structs import replace
 
-from proconsul.domain.enrolment.machines import EDGE_SERVICE
 from proconsul.domain.mesh.discovery_chain.types import CompiledDiscoveryChain
 from proconsul.domain.mesh.edge.binding import RouteEntry
 from proconsul.domain.mesh.edge.precedence import Candidate
@@ -28,6 +27,8 @@ from proconsul.util.gocase import go_lower
 AUTHOR = "proconsul services publish"
 MARK = {"managed-by": AUTHOR}
 """The metadata of the entries that the command has written. An edit of a route keeps it."""
+ALIAS_PREFIX = "edge_"
+"""An alias, such as `edge_dc2_web`, leads to the instances of a service in one datacenter."""
 PEER_SERVICES = "peer-services"
 """The key in a route's metadata for the services of peers, which a rule cannot name. Spaces separate them."""
 
@@ -57,7 +58,7 @@ def chosen_services(candidate: Candidate) -> set[str]:
     if not is_published(candidate.route.entry):
         return named
     called = {go_lower(row.name) for row in candidate.rule.services or () if row.weight}
-    aliases = [name for name in called if name.startswith(f"{EDGE_SERVICE}_")]
+    aliases = [name for name in called if name.startswith(ALIAS_PREFIX)]
     return called | {name for name in named if any(row.endswith(f"_{name}") for row in aliases)}
 
 
