@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import uuid
 from contextlib import nullcontext
+from functools import partial
 from types import SimpleNamespace
 from typing import Any, cast
 
@@ -18,7 +19,7 @@ from proconsul.domain.mesh.config_entries.messages import ConfigEntryRequest
 from proconsul.domain.mesh.virtual_ips import ENABLED, ENABLED_FOR_GATEWAYS
 from proconsul.domain.system_metadata import SystemMetadataEntry
 from proconsul.mesh.dataplane.catalog import CatalogSource
-from proconsul.mesh.dataplane.common_reads import common_reads
+from proconsul.mesh.dataplane.common_reads import common_reads, read_as_server
 from proconsul.mesh.envoy.resources import ResourceSet
 from proconsul.mesh.proxycfg.queries import ProxyQueries
 from proconsul.runtime.scope import TaskScope
@@ -95,7 +96,8 @@ class MeshInMemory:
         common = common_reads("dc1", cast("Any", http), http.forwarder) if shares else None
         leaves: Any = Servers()
         balancer: Any = SimpleNamespace(admit=lambda _: None, serving=lambda *_: nullcontext())
-        queries = ProxyQueries("dc1", http.forwarder.call, leaves, scope, common)
+        own_reader = partial(read_as_server, "dc1", http.forwarder)
+        queries = ProxyQueries("dc1", http.forwarder.call, leaves, scope, common, own_reader)
         source = CatalogSource(ENVIRONMENT, queries, self.store, http.tokens, balancer)
 
         async def follow(proxy_id: str) -> None:

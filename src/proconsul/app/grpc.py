@@ -128,13 +128,14 @@ class GrpcInterface:
         await load("proconsul.app.xds")
         from proconsul.app.xds import start_xds
 
-        catalog = (self._server, self._balancer) if serves_dataplanes(self._config) else None
+        balancer = self._balancer if serves_dataplanes(self._config) else None
         self._xds = start_xds(
             agent=self._agent,
             config=self._config,
             audit=self._audit,
             scope=self._scope,
-            catalog=catalog,
+            server=self._server if self._config.server else None,
+            balancer=balancer,
         )
         self._xds_ready.set()
 

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator
+from collections.abc import AsyncGenerator, Coroutine
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
+
+from msgspec.structs import replace
 
 from proconsul.agent.agent import Agent
 from proconsul.mesh.envoy.resources import ResourceSet
@@ -16,7 +18,9 @@ from proconsul.mesh.statistics_socket import SECRET_HEADER
 from proconsul.mesh.traffic.reader import EnvoyReader
 from proconsul.mesh.xds.requests import EnvoyTraits
 from proconsul.mesh.xds.server import XdsConfig, XdsServer
+from proconsul.rpc.caller import RpcCaller
 from proconsul.rpc.grpc.call import GrpcCall
+from proconsul.rpc.table import Method
 from proconsul.runtime.scope import TaskScope
 from proconsul.settings.agent import AgentConfig
 from proconsul.util.gocase import go_lower
@@ -32,12 +36,20 @@ def start_xds(
     config: AgentConfig,
     audit: RpcAudit | None,
     scope: TaskScope,
-    catalog: tuple[Server, Balancer] | None,
+    server: Server | None,
+    balancer: Balancer | None,
 ) -> XdsServer:
-    """Starts the loops in `scope`. With `catalog`, the proxies of other nodes are served, too."""
+    """Starts the loops in `scope`. A server with a `balancer` also serves the proxies of other nodes."""
     environment = _environment(agent, config)
     settings = XdsConfig(acls=config.acl.enabled)
-    queries = ProxyQueries(environment.datacenter, agent.core.call, agent.connect.leaves, scope)
+    own_reader: RpcCaller = partial(_read_as_agent, agent)
+    if server is not None:
+        from proconsul.mesh.dataplane.common_reads import read_as_server
+
+        own_reader = partial(read_as_server, environment.datacenter, server.forwarder)
+    queries = ProxyQueries(
+        environment.datacenter, agent.core.call, agent.connect.leaves, scope, own_reader=own_reader
+    )
     local = ProxySource(
         environment=environment,
         queries=queries,
@@ -46,11 +58,10 @@ def start_xds(
         authorizer=agent.access.authorizer,
     )
     remote = None
-    if catalog is not None:
+    if server is not None and balancer is not None:
         from proconsul.mesh.dataplane.catalog import CatalogSource
         from proconsul.mesh.dataplane.common_reads import common_reads
 
-        server, balancer = catalog
         common = common_reads(queries.datacenter, server.routes, server.forwarder)
         shared = ProxyQueries(
             datacenter=queries.datacenter,
@@ -58,6 +69,7 @@ def start_xds(
             leaves=queries.leaves,
             scope=scope,
             common=common,
+            own_reader=own_reader,
         )
         remote = CatalogSource(
             environment=environment,
@@ -78,8 +90,11 @@ def start_xds(
                 domain,
                 splicer_directory=envoy.splicer_directory,
                 envoy_version=envoy.version,
+                is_running=envoy.is_running,
             )
-        return remote.watch(proxy_id, token, domain, node, envoy.version)
+        return remote.watch(
+            proxy_id, token, domain, node, envoy.version, is_running=envoy.is_running
+        )
 
     xds = XdsServer(settings, watch)
     xds.shared.metrics = agent.metrics
@@ -89,6 +104,10 @@ def start_xds(
     _ = scope.supervise("standby", local.run)
     _ = scope.supervise("xds-metrics", xds.shared.measure)
     return xds
+
+
+def _read_as_agent(agent: Agent, method: Method, request: Any) -> Coroutine[Any, Any, Any]:
+    return agent.core.call(method, replace(request, token=agent.tokens.agent))
 
 
 def _is_local(agent: Agent, call: GrpcCall) -> bool:

@@ -1,13 +1,16 @@
-"""`mesh why` does not contradict the finding `proxy-token` of `federation status`."""
+"""A sidecar whose token is deleted still gets denials, and `mesh why` and `federation status` report it."""
 
 from __future__ import annotations
 
 import json
 from typing import Any
 
+import pytest
+
 from tests.sim.federation.layouts import starts_from
 from tests.sim.federation.test_site_findings import token_with
 from tests.support.simulation.federation import Federation
+from tests.support.simulation.forger import HeldCall, stolen_leaf
 from tests.support.simulation.machine import Machine
 from tests.support.simulation.services import AddedService
 
@@ -85,3 +88,23 @@ def test_a_token_learns_no_more_than_federation_status_shows_it(federation: Fede
     output = s1.try_run(CALL, token=operator).output
     assert "a proxy on t1, which may be till-sidecar-proxy," in output
     assert "printer" not in output
+
+
+@pytest.mark.parametrize(("machine", "source"), [("c1", "job"), ("t1", "dc:dc2/job")])
+@starts_from(calls_with_a_shop)
+def test_a_denial_reaches_a_sidecar_without_a_token_on_a_client_and_in_a_branch(
+    federation: Federation, machine: str, source: str
+) -> None:
+    s1 = federation["s1"]
+    host = federation[machine]
+    called = AddedService(host, "vault")
+    leaf = stolen_leaf(AddedService(host, "job"))
+    delete_token(host, "vault")
+    for restarts in (False, True):
+        if restarts:
+            host.restart("agent")
+        s1.run(f"intention create {source} vault")
+        held = federation.until(lambda: HeldCall(leaf, called), 30)
+        s1.run(f"intention delete -wait 10s {source} vault")
+        federation.sleep(2)
+        assert not any([held, HeldCall(leaf, called)])

@@ -16,6 +16,8 @@ from contextlib import aclosing, suppress
 from functools import lru_cache, partial
 from typing import Any
 
+from proconsul.mesh.envoy.errors import TokenRefusedError
+from proconsul.mesh.envoy.inbound_only import enforces_intentions
 from proconsul.mesh.envoy.resources import CLUSTER, ENDPOINT, FILTER, LISTENER, SECRET, ResourceSet
 from proconsul.mesh.envoy.tunnels import SPLICER, STATISTICS
 from proconsul.mesh.xds.requests import EnvoyTraits
@@ -82,15 +84,26 @@ class Envoy:
                     self._token,
                     known[0] if known else "",
                     "",
-                    EnvoyTraits(splicer_directory=self._splicer),
+                    EnvoyTraits((), self._splicer, is_running=bool(self.resources.by_type)),
                 )
             ) as updates:
                 async for resources in updates:
                     self._process.call_soon(self._apply, resources)
         except ProconsulError as error:
             log.warning("the agent refuses %s: %s", self._id, error)
+            if isinstance(error, TokenRefusedError):
+                self._process.call_soon(self._remove_inbound_listeners)
+
+    def _remove_inbound_listeners(self) -> None:
+        listeners = self.resources.of_type(LISTENER)
+        kept = {name: row for name, row in listeners.items() if not enforces_intentions(row)}
+        if kept != listeners:
+            self._apply(ResourceSet({**self.resources.by_type, LISTENER: kept}))
 
     def _apply(self, resources: ResourceSet) -> None:
+        if resources.is_partial:
+            types = *resources.by_type.values(), *self.resources.by_type.values()
+            resources = ResourceSet.of(row for rows in types for row in rows.values())
         self.resources = resources
         process = self._process
         self.secrets.update(resources.of_type(SECRET))

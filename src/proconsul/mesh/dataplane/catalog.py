@@ -8,20 +8,21 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncGenerator, Callable, Mapping
-from contextlib import aclosing
+from contextlib import aclosing, suppress
 from dataclasses import replace
 from functools import partial
 
 from proconsul.acl.resolver import TokenResolver
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.catalog.types import NodeService
+from proconsul.domain.errors import AclNotFoundError
 from proconsul.mesh.dataplane.balancing import Balancer
 from proconsul.mesh.envoy.assembly import SharedParts
 from proconsul.mesh.envoy.errors import ProxyDeniedError, ProxyShedError, UnknownProxyError
 from proconsul.mesh.envoy.resources import ResourceSet
 from proconsul.mesh.proxycfg.environment import ProtectedMachine, ProxyEnvironment
 from proconsul.mesh.proxycfg.queries import ProxyQueries
-from proconsul.mesh.proxycfg.source import ProxySource
+from proconsul.mesh.proxycfg.source import RESTRICTED_RECHECK_S, ProxySource
 from proconsul.net.local_addresses import parse_ip
 from proconsul.rpc.blocking import next_change
 from proconsul.runtime.scheduler import checkpoint
@@ -80,8 +81,13 @@ class CatalogRegistry:
             try:
                 authorizer = self._tokens.known(token) or await self._tokens.resolve(token)
             except ProconsulError as error:
-                self.end(ProxyDeniedError(str(error)))
-                return
+                if self._proxy is None or not isinstance(error, AclNotFoundError):
+                    self.end(ProxyDeniedError(str(error)))
+                    return
+                authorizer = None
+            if authorizer is None:  # The stream goes on, so that denials still reach the proxy.
+                await self._follow_without_token()
+                continue
             with self._tokens.watches.while_unchanged(token, authorizer):
                 await self._follow_registration()
             self._notify()
@@ -90,6 +96,12 @@ class CatalogRegistry:
         """Ends the stream with this error."""
         self._end = self._end or reason
         self._notify()
+
+    async def _follow_without_token(self) -> None:
+        """Returns when it is time to look the token up again."""
+        with suppress(TimeoutError):
+            async with asyncio.timeout(RESTRICTED_RECHECK_S):
+                await self._follow_registration()
 
     async def _follow_registration(self) -> None:
         while True:
@@ -135,6 +147,8 @@ class CatalogSource:
         naming_domain: str,
         node: str,
         envoy_version: tuple[int, ...] = (),
+        *,
+        is_running: bool = False,
     ) -> AsyncGenerator[ResourceSet, None]:
         """Yields the proxy's resources once it is registered, and whenever they change.
 
@@ -156,7 +170,12 @@ class CatalogSource:
             )
             async with aclosing(
                 source.watch(
-                    proxy_id, token, naming_domain, stands_by=False, envoy_version=envoy_version
+                    proxy_id,
+                    token,
+                    naming_domain,
+                    stands_by=False,
+                    envoy_version=envoy_version,
+                    is_running=is_running,
                 )
             ) as updates:
                 yield await anext(updates)  # noqa: ASYNC119 - the caller uses aclosing

@@ -10,7 +10,9 @@ from __future__ import annotations
 from collections.abc import Coroutine
 from typing import Any
 
-from proconsul.domain.acl.authorizer import Authorizer
+from msgspec.structs import replace
+
+from proconsul.domain.acl.authorizer import EVERYTHING, Authorizer
 from proconsul.domain.acl.rules import DENY, READ, PolicyRules, Resource, Rule
 from proconsul.mesh.proxycfg import fetch, imports, links
 from proconsul.mesh.proxycfg.mesh_instances import mesh_instances
@@ -30,6 +32,16 @@ _OF_THIS_DATACENTER = frozenset({
 """Any server answers these queries, and further permissions do not change their results."""
 _DATACENTER_ARGUMENT: dict[object, int] = {fetch.instances: 1, fetch.mesh_gateways: 0}
 """The same holds for these, unless this argument names another datacenter."""
+
+
+def read_as_server(
+    datacenter: str, forwarder: Forwarder, method: Method, request: Any
+) -> Coroutine[Any, Any, Any]:
+    """Reads the server's own state for a proxy whose token is refused. Elsewhere it is anonymous."""
+    request = replace(request, token="", allow_stale=True)
+    if request.datacenter == datacenter:
+        return forwarder.read_as(EVERYTHING, method, request)
+    return forwarder.call(method, request)
 
 
 def common_reads(datacenter: str, server: Forwarding, forwarder: Forwarder) -> CommonReads:

@@ -83,6 +83,8 @@ class ResourceSet:
     """How long Envoy keeps a cluster that this set lacks, for the calls that are already on their way."""
     grace_prefix: str = ""
     """Only clusters whose names begin with this are kept."""
+    is_partial: bool = False
+    """If True, Envoy keeps the clusters and listeners that this set lacks."""
 
     @classmethod
     def of(cls, resources: Iterable[XdsResource], problems: tuple[str, ...] = ()) -> ResourceSet:

@@ -40,6 +40,7 @@ from proconsul.util.address import is_ip
 TlsContext = tls_pb2.DownstreamTlsContext | tls_pb2.UpstreamTlsContext
 ROOTS_SECRET = "roots"
 CALLERS_SECRET = "callers"
+LEAF_PREFIX = "leaf:"
 _PEER_ROOTS = "roots:"
 _BRANCH_ROOTS = "branch:"
 _SOCKET = "envoy.transport_sockets.tls"
@@ -336,7 +337,7 @@ def _common(service: str, alpn: Sequence[str]) -> tls_pb2.CommonTlsContext:
 
 
 def _leaf_secret(service: str) -> str:
-    return f"leaf:{service}"
+    return LEAF_PREFIX + service
 
 
 def _callers_secret(peer: str) -> str:

@@ -12,7 +12,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import Any, TypeVar, TypeVarTuple
 
-from proconsul.mesh.proxycfg.queries import ProxyQueries, ProxyQuery, QueryKey
+from proconsul.mesh.proxycfg.queries import OWN_READER, ProxyQueries, ProxyQuery, QueryKey
 from proconsul.util.steps import Steps
 
 RESUME_S_MAX = 10.0
@@ -44,6 +44,8 @@ class ProxyInputs:
         """The directory of the connected Envoy's splicer, if it has one."""
         self.envoy_version: tuple[int, ...] = ()
         """The version that the connected Envoy reports, if any."""
+        self.withholds_leaves = False
+        """True while the proxy has no valid token. No certificate is requested for it then."""
         self._queries = queries
         self._token = ""
         self._listening: dict[QueryKey, ProxyQuery] = {}
@@ -69,6 +71,16 @@ class ProxyInputs:
         self._stop_resuming()
         self.envoy_domain = envoy_domain
         self._is_resuming = bool(envoy_domain)
+
+    def withhold_leaves(self, is_withheld: bool) -> None:
+        """Sets `withholds_leaves`. After it has ended, the next result waits for all queries.
+
+        The earlier sections lack the certificates, and may have been read with other permissions.
+        """
+        if self.withholds_leaves and not is_withheld:
+            self._served = None
+            self.attach(self.envoy_domain)
+        self.withholds_leaves = is_withheld
 
     def _awaits_optional_results(self) -> bool:
         """Without them, Envoy would lose routes, or fail over to a datacenter that has no instance."""
@@ -119,7 +131,7 @@ class ProxyInputs:
     ) -> T | None:
         """Returns the newest result, or None if there is none. The arguments must be hashable."""
         key = QueryKey(fetch, arguments, self._token)
-        common = self._queries.common
+        common = None if self._token == OWN_READER else self._queries.common
         value: T | None = self._value(
             QueryKey(fetch, arguments, common.token_for(key)) if common else key
         )
@@ -212,6 +224,11 @@ class ProxyInputs:
     def has_revoked_results(self) -> bool:
         """True if the token may no longer read one of the results."""
         return any(query.is_revoked for query in self._listening.values())
+
+    def denied_queries(self, fetch: object) -> list[ProxyQuery]:
+        """Returns the queries of this kind for which the token of the last run lacks a permission."""
+        queries = (self._listening[key] for key in self._used if key.fetch is fetch)
+        return [query for query in queries if query.is_denied]
 
     def leave_out(self, name: str, reason: object) -> None:
         """Notes for the log why something is missing."""

@@ -39,6 +39,8 @@ OPTIONAL_TIMEOUT_S = 1.0
 """How long a proxy waits for a first result that it can do without."""
 REFUSALS_MAX = 6
 """Proxies go on without a query that has failed this often in a row (2 to 3 s) although servers work."""
+OWN_READER = "\0own reader"
+"""It stands in place of a token for the queries that `ProxyQueries.own_reader` makes."""
 _OUTAGES = (
     errors.NoLeaderError,
     errors.NoServersError,
@@ -84,7 +86,10 @@ class ProxyQueries:
         leaves: LeafManager,
         scope: TaskScope,
         common: CommonReads | None = None,
+        own_reader: RpcCaller | None = None,
     ) -> None:
+        """`own_reader` replaces the token of a request by the permissions of the agent or server itself."""
+        self.own_reader = own_reader
         self.datacenter = datacenter
         self.caller = caller
         self.leaves = leaves
@@ -121,6 +126,8 @@ class ProxyQuery:
         self.leaves = queries.leaves
         self.token = token or ""
         self._caller = queries.common.caller if token is None and queries.common else queries.caller
+        if token == OWN_READER and queries.own_reader:
+            self._caller = queries.own_reader
         self._tests_token = True
         self.is_common = token is None
         self.is_for_dataplane = queries.common is not None
@@ -143,6 +150,8 @@ class ProxyQuery:
         """True once there was a result, or a lasting refusal by this datacenter."""
         self.is_token_unknown = False
         """True if the last request failed because its token does not exist."""
+        self.is_denied = False
+        """True if the last request failed because its token lacks a permission."""
         self.is_revoked = False
         """True if the servers have refused the token since they sent `value`."""
 
@@ -162,6 +171,7 @@ class ProxyQuery:
             self._backoff.reset()
             self._refusals = 0
             self.is_token_unknown = False
+            self.is_denied = False
             self.is_revoked = False
             if value != self.value:
                 self.value = value
@@ -220,7 +230,8 @@ class ProxyQuery:
                 self._note_answer()
         self.is_token_unknown = isinstance(error, errors.AclNotFoundError) and self._tests_token
         self.is_revoked |= self.value is not None and (is_denied or self.is_token_unknown)
-        if self.is_token_unknown:
+        was_denied, self.is_denied = self.is_denied, lacks_rule
+        if self.is_token_unknown or lacks_rule > was_denied:
             self._wake()
 
     def _note_answer(self) -> None:

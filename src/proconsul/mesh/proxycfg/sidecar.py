@@ -25,6 +25,7 @@ from proconsul.mesh.proxycfg.environment import ProxyEnvironment
 from proconsul.mesh.proxycfg.external import with_external_target
 from proconsul.mesh.proxycfg.inputs import ProxyInputs
 from proconsul.mesh.proxycfg.overrides import PREPARED_QUERY
+from proconsul.mesh.proxycfg.tokens import leaf_of
 from proconsul.mesh.proxycfg.transparent import collect_transparent
 from proconsul.mesh.proxycfg.upstreams import Upstreams
 from proconsul.util import socket_paths
@@ -43,7 +44,7 @@ def sidecar_snapshot(
     service = proxy.destination_service_name
     if (trust := inputs.get(fetch.trust)) is None:
         return None
-    leaf = inputs.get_section(f"the certificate of {service}", fetch.leaf, service, ())
+    leaf = leaf_of(service, inputs)
     access = inputs.get(fetch.access, service, agent.default_allows)
     peers = calling_peers(inputs, trust, service) if access and access.may_have_peers else ()
     central = inputs.get(fetch.central, service)

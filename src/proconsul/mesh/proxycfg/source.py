@@ -6,6 +6,7 @@ Importing this module loads Envoy's types, which take several MB: load it with t
 from __future__ import annotations
 
 import asyncio
+import hmac
 import logging
 from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping
 from contextlib import aclosing
@@ -15,7 +16,7 @@ from typing import TYPE_CHECKING, Any
 
 from msgspec import msgpack
 
-from proconsul.domain.acl.authorizer import Authorizer
+from proconsul.domain.acl.authorizer import Authorizer, DownPolicy
 from proconsul.domain.catalog.types import (
     API_GATEWAY,
     CONNECT_PROXY,
@@ -24,15 +25,16 @@ from proconsul.domain.catalog.types import (
     TERMINATING_GATEWAY,
     NodeService,
 )
-from proconsul.domain.errors import DomainError
+from proconsul.domain.errors import AclNotFoundError, DomainError
 from proconsul.domain.federation.gateway_banner import Banner
 from proconsul.domain.mesh.config_entries.mesh import MeshConfigEntry
 from proconsul.mesh.envoy import pooled_callers
 from proconsul.mesh.envoy.assembly import Assembly, SharedParts
 from proconsul.mesh.envoy.edge.gateway import api_gateway_resources
-from proconsul.mesh.envoy.errors import ProxyDeniedError, UnknownProxyError
+from proconsul.mesh.envoy.errors import ProxyDeniedError, TokenRefusedError, UnknownProxyError
 from proconsul.mesh.envoy.escape_hatches import has_resources
 from proconsul.mesh.envoy.exported import CLUSTER_PREFIX
+from proconsul.mesh.envoy.inbound_only import inbound_only
 from proconsul.mesh.envoy.ingress_gateway import ingress_gateway_resources
 from proconsul.mesh.envoy.mesh_gateway import MeshGatewaySnapshot, mesh_gateway_resources
 from proconsul.mesh.envoy.options import ProxyOptions, apply_options
@@ -46,11 +48,12 @@ from proconsul.mesh.proxycfg.environment import ProxyEnvironment
 from proconsul.mesh.proxycfg.ingress_gateway import ingress_gateway_snapshot
 from proconsul.mesh.proxycfg.inputs import ProxyInputs
 from proconsul.mesh.proxycfg.mesh_gateway import mesh_gateway_snapshot
-from proconsul.mesh.proxycfg.queries import ProxyQueries
+from proconsul.mesh.proxycfg.queries import OWN_READER, ProxyQueries
 from proconsul.mesh.proxycfg.registry import ProxyRegistry
 from proconsul.mesh.proxycfg.sidecar import sidecar_snapshot
 from proconsul.mesh.proxycfg.standby import ProxyState, Standby
 from proconsul.mesh.proxycfg.terminating_gateway import terminating_gateway_snapshot
+from proconsul.mesh.proxycfg.tokens import ReadingToken
 from proconsul.runtime.scheduler import checkpoint, run_steps
 from proconsul.runtime.time_limit import wait_for_event
 from proconsul.runtime.workers import compute
@@ -67,12 +70,20 @@ SMALL_SNAPSHOT_BYTES = 16 * 1024
 """The resources of a larger snapshot are built on a thread. It has hundreds of endpoints or intentions."""
 TOKEN_RECHECK_S = 300.0
 """A token is checked again after this time even if nothing changes: it may have been revoked."""
+RESTRICTED_RECHECK_S = 10.0
+"""The same for a token that is refused: a restore may bring it back."""
 BANNER_RECHECK_S = 3.0
 """How often a mesh gateway's banner is compared with the cached permissions of its token."""
 CLUSTER_GRACE_S = 10.0
 """It covers a failed attempt to connect on the slowest link, after which a call needs its cluster again."""
 LAST_PUSH_S = 0.2
 """The time that a stream gets to send a gateway its last banner."""
+_CALLED_KINDS = (CONNECT_PROXY, TERMINATING_GATEWAY)
+"""The proxies that enforce intentions."""
+_WITHOUT_TOKEN = (
+    "its token is refused, so it gets only intentions and anchors, and its certificate will expire:"
+    " register it with a valid token, and start its Envoy with that"
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -156,7 +167,7 @@ class _Builder:
             built = build()
         if plan is not None:
             built = await compute(self._extend, built, plan)
-        if self._can_keep_callers and proxy.kind in (CONNECT_PROXY, TERMINATING_GATEWAY):
+        if self._can_keep_callers and proxy.kind in _CALLED_KINDS:
             built = await self._keep_callers(built)
         # A mesh gateway selects its other clusters by server name, so a removed one would get new calls.
         prefix = CLUSTER_PREFIX if proxy.kind == MESH_GATEWAY else ""
@@ -181,36 +192,26 @@ def _is_small(snapshot: Any) -> bool:
         return False
 
 
-class _ReadingToken:
-    """Chooses the token for a proxy's queries: that of its registration, or Envoy's if that was deleted.
+def _needs_other_reader(
+    proxy: NodeService, inputs: ProxyInputs, reading: ReadingToken, reader: str, *, is_serving: bool
+) -> bool:
+    """Returns True if the servers have refused `reader` in the last run, and `reading` has another one.
 
-    Otherwise the proxy would enforce its last intentions for ever.
+    Raises `TokenRefusedError` if nobody can read the intentions of a proxy that already `is_serving`.
     """
-
-    def __init__(self, proxy_id: str, envoy_token: str) -> None:
-        self._proxy_id = proxy_id
-        self._envoy_token = envoy_token
-        self._clock = asyncio.get_running_loop().time
-        self._unknown = ""
-        self._retry_at = 0.0
-
-    def token(self, registered: str) -> str:
-        """An unknown token is tried again from time to time, since it may only have been replicated late."""
-        is_replaced = registered == self._unknown and self._clock() < self._retry_at
-        return self._envoy_token if is_replaced else registered
-
-    def replace(self, registered: str) -> bool:
-        """Notes that the servers do not know the token in use. Returns True if there is another one."""
-        if self.token(registered) == self._envoy_token:
-            return False
-        log.warning(
-            "the token with which proxy %s was registered does not exist, so that of its Envoy is used: "
-            "register the proxy with a valid token",
-            self._proxy_id,
+    may_fall_back = is_serving and proxy.kind in _CALLED_KINDS
+    # A terminating gateway leaves out a service that its token could never read.
+    is_denied = may_fall_back and any(
+        proxy.kind == CONNECT_PROXY or query.value is not None
+        for query in inputs.denied_queries(fetch.access)
+    )
+    if not (inputs.is_token_unknown or is_denied):
+        return False
+    if reader == OWN_READER:
+        raise TokenRefusedError(
+            "neither the proxy's token nor the agent's may read intentions, so the proxy admits nobody"
         )
-        self._unknown = registered
-        self._retry_at = self._clock() + TOKEN_RECHECK_S
-        return True
+    return reading.refuse(reader, may_fall_back=may_fall_back)
 
 
 class ProxySource:
@@ -259,23 +260,26 @@ class ProxySource:
         stands_by: bool = True,
         splicer_directory: str = "",
         envoy_version: tuple[int, ...] = (),
+        is_running: bool = False,
     ) -> AsyncGenerator[ResourceSet, None]:
         """Gives the proxy's resources as soon as all of them are known, and whenever they change.
 
         With `stands_by`, the inputs stay current for the next Envoy. The later arguments describe Envoy.
         Raises `UnknownProxyError` or `ProxyDeniedError`, immediately or whenever it becomes true.
         """
-        proxy = await self._authorize(proxy_id, token)
+        is_known = (is_running or not proxy_id) and self._was_registered_with(proxy_id, token)
+        proxy, _ = await self._admit(proxy_id, token, is_trusted=is_known)
         with self._standby.lend(proxy, token or self._default_token(), returns=stands_by) as state:
             state.inputs.attach(naming_domain)
             state.inputs.splicer_directory = splicer_directory
             state.inputs.envoy_version = envoy_version
-            async with aclosing(self._follow(proxy_id, token, state)) as configurations:
+            following = self._follow(proxy_id, token, state, is_running=is_running)
+            async with aclosing(following) as configurations:
                 async for resources in configurations:
                     yield resources  # noqa: ASYNC119 - the caller uses aclosing
 
     async def _follow(
-        self, proxy_id: str, token: str, state: ProxyState
+        self, proxy_id: str, token: str, state: ProxyState, *, is_running: bool
     ) -> AsyncGenerator[ResourceSet, None]:
         inputs = state.inputs
         builder = _Builder(self._shared, inputs.envoy_version)
@@ -283,43 +287,56 @@ class ProxySource:
         unsubscribe = self._registry.subscribe(wake, proxy_id)
         resources = ResourceSet()
         logged: set[str] = set()
-        reading = _ReadingToken(proxy_id, token or self._default_token())
+        service = _represented(self._registered(proxy_id))
+        reading = ReadingToken(proxy_id, token or self._default_token())
         if state.token != self._registered_token(proxy_id):
-            reading.replace(self._registered_token(proxy_id))
+            reading.refuse(self._registered_token(proxy_id))
         self._builders[builder] = proxy_id
         try:
             while True:
                 inputs.changed.clear()
-                proxy = await self._authorize(proxy_id, token)
+                is_serving = is_running or builder.snapshot is not None
+                proxy, is_refused = await self._admit(proxy_id, token, is_trusted=is_serving)
+                if _represented(proxy) != service and is_refused:
+                    raise TokenRefusedError("permission denied")
+                service = _represented(proxy)
                 # Gateways trust other local services, and exposed checks belong to others.
                 is_isolated = proxy.kind == CONNECT_PROXY and not proxy.proxy.expose.checks
                 unsubscribe()
                 unsubscribe = self._registry.subscribe(wake, proxy_id if is_isolated else None)
-                registered = self._registered_token(proxy_id)
+                reader = reading.choose(
+                    self._registered_token(proxy_id), is_envoy_refused=is_refused
+                )
+                is_restricted = is_refused or reader == OWN_READER
+                inputs.withhold_leaves(is_restricted)
                 owner = self._standby.owner_of(proxy)
                 collecting = _collect(proxy, self._environment, inputs)
-                found = await run_steps(inputs.compute(reading.token(registered), collecting))
+                found = await run_steps(inputs.compute(reader, collecting))
                 snapshot, options, plan = found or (None, builder.options, None)
-                if inputs.is_token_unknown and reading.replace(registered):
+                if _needs_other_reader(proxy, inputs, reading, reader, is_serving=is_serving):
                     continue
                 if found and builder.snapshot is None and await self._gained_defaults(proxy):
                     continue
-                if found:
+                if found and not is_restricted:
                     state.owner = owner
-                    state.token = reading.token(registered)
-                current_banner = partial(self._banner, proxy, token, reading.token(registered))
+                    state.token = reader
+                current_banner = partial(self._banner, proxy, token, reader)
                 if (banner := await current_banner()) and snapshot is not None:
                     fault = snapshot.banner if banner is Banner.READY else None
                     snapshot = replace(snapshot, banner=fault or banner)
-                built = (builder.snapshot, builder.options, builder.plan)
-                if snapshot is not None and (snapshot, options, plan) != built:
+                built = (builder.snapshot, builder.options, builder.plan, resources.is_partial)
+                if snapshot is not None and (snapshot, options, plan, is_restricted) != built:
                     resources = await builder.build(proxy, snapshot, options, plan)
+                    if is_restricted:
+                        resources = await compute(inbound_only, resources)
                     yield resources
                 problems = {*inputs.problems, *resources.problems}
+                problems |= {_WITHOUT_TOKEN} if is_restricted else set()
                 for problem in problems - logged:
                     log.error("proxy %s: %s", proxy_id, problem)
                 logged = problems
-                await self._next_change(inputs.changed, banner, current_banner)
+                recheck_s = RESTRICTED_RECHECK_S if is_restricted else TOKEN_RECHECK_S
+                await self._next_change(inputs.changed, banner, current_banner, recheck_s)
         except ProxyDeniedError:
             if isinstance(builder.snapshot, MeshGatewaySnapshot):
                 # Envoy keeps its routes, and would go on saying that it is ready
@@ -330,6 +347,7 @@ class ProxySource:
         finally:
             del self._builders[builder]
             unsubscribe()
+            inputs.withhold_leaves(is_withheld=False)
 
     def _registered_token(self, proxy_id: str) -> str:
         return self._registry.service_token(proxy_id) or self._default_token()
@@ -361,11 +379,12 @@ class ProxySource:
         changed: asyncio.Event,
         banner: Banner | None,
         current_banner: Callable[[], Awaitable[Banner | None]],
+        recheck_s: float,
     ) -> None:
         """Waits until a proxy has to be looked at again."""
         loop = asyncio.get_running_loop()
         earliest = loop.time() + PAUSE_S
-        recheck = loop.call_later(TOKEN_RECHECK_S, changed.set)
+        recheck = loop.call_later(recheck_s, changed.set)
         try:
             while not changed.is_set() and await current_banner() is banner:
                 await wait_for_event(changed, BANNER_RECHECK_S if banner else None)
@@ -375,6 +394,28 @@ class ProxySource:
             await asyncio.sleep(pause_s)
         await checkpoint()
 
+    def _was_registered_with(self, proxy_id: str, token: str) -> bool:
+        """Returns True if a proxy, or any one for the empty ID, has this token in its registration.
+
+        The secret then identifies its Envoy after a restart of the agent, even if the token is deleted.
+        """
+        shown = token.encode(errors="replace")
+        rows = self._registry.services().values()
+        names = (row.id for row in rows if row.kind in _CALLED_KINDS and proxy_id in ("", row.id))
+        stored = (self._registry.service_token(name).encode(errors="replace") for name in names)
+        return bool(token) and any(hmac.compare_digest(shown, secret) for secret in stored)
+
+    async def _admit(
+        self, proxy_id: str, token: str, *, is_trusted: bool
+    ) -> tuple[NodeService, bool]:
+        """Returns the proxy, and whether its token is refused. That raises unless Envoy `is_trusted`."""
+        try:
+            return await self._authorize(proxy_id, token), False
+        except TokenRefusedError:
+            if not is_trusted or (proxy := self._registered(proxy_id)).kind not in _CALLED_KINDS:
+                raise
+            return proxy, True
+
     async def _authorize(self, proxy_id: str, token: str) -> NodeService:
         """Returns the proxy if the token may act for its service.
 
@@ -382,13 +423,16 @@ class ProxySource:
         """
         try:
             authorizer = await self._authorizer(token)
+        except AclNotFoundError as error:
+            raise TokenRefusedError(str(error)) from error
         except DomainError as error:
             raise ProxyDeniedError(str(error)) from error
+        denial = ProxyDeniedError if isinstance(authorizer, DownPolicy) else TokenRefusedError
         if not authorizer.service_write_any():
-            raise ProxyDeniedError("permission denied")
+            raise denial("permission denied")
         service = self._registered(proxy_id)
         if not authorizer.service_write(_represented(service)):
-            raise ProxyDeniedError("permission denied")
+            raise denial("permission denied")
         # Private keys are read with the registration's token, so the servers never check this one.
         if service.kind == API_GATEWAY and not authorizer.mesh_read():
             raise ProxyDeniedError('permission denied: an API gateway also needs mesh = "read"')

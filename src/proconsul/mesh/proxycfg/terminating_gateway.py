@@ -26,6 +26,7 @@ from proconsul.mesh.proxycfg.destinations import DestinationFilter, destination_
 from proconsul.mesh.proxycfg.environment import ProxyEnvironment
 from proconsul.mesh.proxycfg.exported import names_leading_to
 from proconsul.mesh.proxycfg.inputs import ProxyInputs
+from proconsul.mesh.proxycfg.tokens import leaf_of
 from proconsul.util.gocase import go_lower
 from proconsul.util.steps import Steps
 
@@ -86,7 +87,7 @@ def _service(
 ) -> ExternalService | None:
     """Returns None while the service has no certificate, or the gateway's token may not act for it."""
     subsets = {}
-    leaf = inputs.get_section(f"the certificate of {name}", fetch.leaf, name, ())
+    leaf = leaf_of(name, inputs)
     central = inputs.get_section(f"the protocol of {name}", fetch.central, name)
     access = inputs.get_section(f"the access to {name}", fetch.access, name, agent.default_allows)
     for label, subset in {"": ServiceResolverSubset(), **(resolver.subsets or {})}.items():

@@ -25,6 +25,13 @@ TICKETS_BYTES_MAX = 2 << 20
 RECORDS_BYTES_MAX = 12 << 20
 """The limit for the tickets that one Envoy presents, after decompression."""
 _VERSION = re.compile(r"(\w+)\.([1-9][0-9]{0,8})\.(.+)")
+_INBOUND = "!"
+"""It ends the version of a listener that enforces intentions."""
+
+
+def inbound_listeners(versions: Mapping[str, str]) -> tuple[str, ...]:
+    """Returns the names of the listeners that enforce intentions, from the versions that an Envoy has."""
+    return tuple(name for name, version in versions.items() if version.endswith(_INBOUND))
 
 
 class _Ticket(NamedTuple):
@@ -71,9 +78,9 @@ class ListenerHistory:
         return request
 
     def _resume(self, versions: Mapping[str, str]) -> dict[str, str]:
-        plain = dict(versions)
+        plain = {name: version.removesuffix(_INBOUND) for name, version in versions.items()}
         free_bytes = RECORDS_BYTES_MAX
-        for name, version in versions.items():
+        for name, version in plain.items():
             if match := _VERSION.fullmatch(version):
                 plain[name] = match[1]
                 ticket = _Ticket(int(match[2]), match[3])
@@ -119,6 +126,7 @@ class ListenerHistory:
             self._has_matcher |= update.has_matcher
             free_bytes -= len(ticket.compressed)
             suffix = f".{ticket.record_bytes}.{ticket.compressed}" if free_bytes >= 0 else ""
+            suffix += _INBOUND if update.record.admitted else ""
             resources.append(replace(resource, body=update.body, version=resource.version + suffix))
             warnings += (f"{resource.name}: {warning}" for warning in update.warnings)
         if free_bytes < 0:

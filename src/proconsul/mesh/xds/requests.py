@@ -23,6 +23,8 @@ class EnvoyTraits(NamedTuple):
     """Major, minor and patch, or nothing if it is unknown."""
     splicer_directory: str = ""
     """The agent never opens it, and only names it in the resources of this Envoy."""
+    is_running: bool = False
+    """True if it has resources from an earlier stream."""
 
 
 class ProxyId(NamedTuple):
@@ -55,7 +57,8 @@ def decode_request(data: bytes) -> tuple[ProxyId, DeltaRequest]:
         raise WireError(f"the ID or the node name of a proxy exceeds {NAME_CHARS_MAX} characters")
     numbers = message.node.build.version
     version = (numbers.major, numbers.minor, numbers.patch) if numbers.major else ()
-    return ProxyId(message.node.id, node, EnvoyTraits(version, splicer)), DeltaRequest(
+    envoy = EnvoyTraits(version, splicer, is_running=bool(message.versions))
+    return ProxyId(message.node.id, node, envoy), DeltaRequest(
         message.type_url,
         subscribe=(*message.subscribe, *(locator.name for locator in added)),
         unsubscribe=(*message.unsubscribe, *(locator.name for locator in removed)),

@@ -15,13 +15,19 @@ from functools import partial
 
 from envoy.service.discovery.v3 import discovery_pb2
 
-from proconsul.mesh.envoy.errors import ProxyDeniedError, ProxyShedError, UnknownProxyError
+from proconsul.mesh.envoy.errors import (
+    ProxyDeniedError,
+    ProxyShedError,
+    TokenRefusedError,
+    UnknownProxyError,
+)
 from proconsul.mesh.envoy.names import trust_domain_of
-from proconsul.mesh.envoy.resources import LISTENER, ResourceSet, encode
-from proconsul.mesh.xds.listener_history import ListenerHistory
+from proconsul.mesh.envoy.resources import CLUSTER, LISTENER, ResourceSet, encode
+from proconsul.mesh.xds.listener_history import ListenerHistory, inbound_listeners
 from proconsul.mesh.xds.requests import EnvoyTraits, ProxyId, decode_request
 from proconsul.mesh.xds.stream_slots import StreamSlots
 from proconsul.mesh.xds.subscriptions import (
+    TYPES_MAX,
     DeltaRequest,
     DeltaResponse,
     Subscriptions,
@@ -45,6 +51,11 @@ FIRST_REQUEST_S_MAX = 10.0
 # How many large first requests are read concurrently. Each may have 4 MB.
 FIRST_REQUESTS_MAX = 8
 FIRST_REQUESTS_OF_CLIENT = 2
+
+REFUSED_S_MAX = 3.0
+"""How long a proxy with a refused token has to name its listeners."""
+REFUSED_MAX = 32
+"""How many of these are served concurrently. The others are served when they connect again."""
 
 # The memory for the names that one stream subscribes to, and for those of all streams.
 NAMES_BYTES_MAX = 32 << 20
@@ -85,6 +96,9 @@ class SharedStreamState:
         self.versions: dict[GrpcCall, tuple[int, ...]] = {}
         """The version of Envoy on each of these streams. It is empty if it is unknown."""
         self.first_requests = FairSemaphore(FIRST_REQUESTS_MAX, of_client=FIRST_REQUESTS_OF_CLIENT)
+        self.refused = 0
+        """How many streams with a refused token are being read."""
+        self.large_refused = FairSemaphore(1)
         self.names_bytes = 0
         """The memory of the names that all streams have subscribed to."""
         self.pushes = 0
@@ -128,6 +142,7 @@ class XdsStream:
         self._admitted = asyncio.Event()
         """Set when the proxy exists and its token is valid. Its requests are not read before that."""
         self._end: tuple[Status, str] | None = None
+        self._is_refused = False
         self._proxy_id = ""
         self._began = time.monotonic()
 
@@ -179,20 +194,56 @@ class XdsStream:
             del self._shared.subscriptions[self._call], self._shared.versions[self._call]
             status, reason = self._end or (Status.OK, "")
             log.info("proxy %s disconnected%s", self._proxy_id, f": {reason}" if reason else "")
+        if self._is_refused and proxy.envoy.is_running and not self._admitted.is_set():
+            await self._close_inbound()
         if status is not Status.OK:
             raise GrpcError(status, reason)
 
     async def _check_token(self) -> None:
-        """Raises `GrpcError` if the token may not act for any proxy. Nothing is read from a denied peer."""
+        """Raises `GrpcError` if the token may not act for any proxy."""
         try:
             async with contextlib.aclosing(
                 self._shared.watch("", self._call.token, "", "", EnvoyTraits())
             ) as watching:
                 await anext(watching, None)
         except ProxyDeniedError as error:
+            if isinstance(error, TokenRefusedError):
+                await self._close_inbound()  # noqa: ASYNC120 - a cancelled stream needs no error
             raise GrpcError(Status.PERMISSION_DENIED, str(error)) from error
         except UnknownProxyError:
             pass
+
+    async def _close_inbound(self) -> None:
+        """Makes a refused Envoy remove the listeners whose intentions can no longer be updated.
+
+        It learns nothing from that, since the response only repeats names from its own request.
+        """
+        shared = self._shared
+        if shared.refused >= REFUSED_MAX:
+            return
+        shared.refused += 1
+        try:
+            with contextlib.suppress(TimeoutError, GrpcError, WireError):
+                async with asyncio.timeout(REFUSED_S_MAX):
+                    if names := await self._read_inbound_listeners():
+                        await self._call.send(_encode(DeltaResponse(LISTENER, "0", (), names)))
+        finally:
+            shared.refused -= 1
+
+    async def _read_inbound_listeners(self) -> tuple[str, ...]:
+        """An Envoy that connects again sends one request for each type. A new one has no clusters."""
+        for _ in range(TYPES_MAX):
+            is_large = (await self._call.next_size() or 0) > LARGE_MESSAGE_BYTES
+            async with self._shared.large_refused.slot() if is_large else contextlib.nullcontext():
+                if (data := await self._call.receive(REQUEST_BYTES_MAX)) is None:
+                    break
+                _, request = await _decode(data)
+            if request.type_url == LISTENER:
+                return inbound_listeners(request.initial_versions)
+            if request.type_url == CLUSTER and not request.initial_versions:
+                break
+            del data, request  # they may have megabytes
+        return ()
 
     async def _first_request(self) -> tuple[ProxyId, DeltaRequest]:
         """A small request has a generous deadline, because it is late when this process is short of CPU."""
@@ -281,6 +332,7 @@ class XdsStream:
         except UnknownProxyError as error:
             self._finish(Status.NOT_FOUND, str(error))
         except ProxyDeniedError as error:
+            self._is_refused = isinstance(error, TokenRefusedError)
             self._finish(Status.PERMISSION_DENIED, str(error))
         except ProxyShedError as error:
             self._finish(Status.RESOURCE_EXHAUSTED, str(error))

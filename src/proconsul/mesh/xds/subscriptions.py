@@ -241,6 +241,7 @@ class Subscriptions:
         # A listener may take over the address of a removed one, so such a response is not split.
         is_whole = type_url == LISTENER and bool(state.missing)
         owed = state.next_owed(is_whole=is_whole) or state.next_half()
+        removals &= not (type_url in ROOTS and self._target is not None and self._target.is_partial)
         gone = state.gone(self._in_grace if type_url == CLUSTER else ()) if removals else []
         if not owed and not gone and (state.has_responded or not state.wildcard):
             return None

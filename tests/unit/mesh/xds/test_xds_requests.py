@@ -5,9 +5,11 @@ from __future__ import annotations
 import pytest
 from envoy.service.discovery.v3 import discovery_pb2
 
-from proconsul.mesh.xds.requests import ProxyId, decode_request
+from proconsul.mesh.xds.requests import EnvoyTraits, ProxyId, decode_request
 from proconsul.mesh.xds.subscriptions import NAMES_MAX, DeltaRequest
 from proconsul.util.errors import WireError
+
+RUNNING = EnvoyTraits(is_running=True)
 
 
 def message() -> discovery_pb2.DeltaDiscoveryRequest:
@@ -28,7 +30,7 @@ def message() -> discovery_pb2.DeltaDiscoveryRequest:
 
 def test_all_fields_that_we_use_are_decoded() -> None:
     assert decode_request(message().SerializeToString()) == (
-        ProxyId("gw", ""),
+        ProxyId("gw", "", RUNNING),
         DeltaRequest("t", ("a", "b" * 300, "d"), ("c", "e"), {"v": "1", "w": "2"}, "n", "no"),
     )
 
@@ -55,7 +57,7 @@ def test_invalid_requests_are_refused(data: bytes, text: str) -> None:
 def test_the_name_of_a_node_is_read_and_bounded() -> None:
     request = message()
     request.node.metadata["node_name"] = "k1"
-    assert decode_request(request.SerializeToString())[0] == ProxyId("gw", "k1")
+    assert decode_request(request.SerializeToString())[0] == ProxyId("gw", "k1", RUNNING)
     request.node.metadata["node_name"] = "k" * 5000
     with pytest.raises(WireError, match="node name"):
         decode_request(request.SerializeToString())

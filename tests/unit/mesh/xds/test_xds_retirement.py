@@ -36,7 +36,7 @@ from proconsul.mesh.envoy.sidecar import SidecarSnapshot, sidecar_resources
 from proconsul.mesh.envoy.tls import Leaf, ProxyTrust
 from proconsul.mesh.envoy.transparent import Interception
 from proconsul.mesh.xds import listener_history, retirement
-from proconsul.mesh.xds.listener_history import ListenerHistory
+from proconsul.mesh.xds.listener_history import ListenerHistory, inbound_listeners
 from proconsul.mesh.xds.subscriptions import DeltaRequest, Subscriptions
 from tests.support.simulation.envoy_rules import select_chain
 
@@ -198,6 +198,15 @@ def test_a_denial_for_one_datacenter_closes_only_the_chains_that_its_service_can
     in_dc2 = ServiceAccess({"api": True}, others=False, datacenter="dc2")
     proxy.update(sidecar(replace(everywhere, datacenters={"dc2": in_dc2})))
     assert list(map(proxy.is_open, connections)) == [False, False, True]
+
+
+def test_a_partial_set_removes_no_listener_and_the_version_says_which_ones_are_inbound() -> None:
+    proxy = Proxy()
+    proxy.update(allowing("web"))
+    assert inbound_listeners(proxy.versions) == tuple(proxy.versions)
+    for _ in range(2):
+        proxy.update(ResourceSet(is_partial=True))  # A response without a listener would fail here.
+        proxy.reconnect()
 
 
 def test_permissive_mode_gets_its_listener_filters_and_its_end_closes_only_plaintext() -> None:

@@ -13,7 +13,7 @@ import grpc.aio
 import pytest
 from envoy.service.discovery.v3 import discovery_pb2
 
-from proconsul.mesh.envoy.errors import ProxyDeniedError, UnknownProxyError
+from proconsul.mesh.envoy.errors import ProxyDeniedError, TokenRefusedError, UnknownProxyError
 from proconsul.mesh.envoy.resources import CLUSTER, LISTENER, ResourceSet, XdsResource
 from proconsul.mesh.xds import stream as xds_stream
 from proconsul.mesh.xds.server import SERVICE
@@ -43,6 +43,8 @@ class Source:
         self.token = token
         if "denied" in {proxy_id, token}:
             raise ProxyDeniedError("permission denied")
+        if "deleted" in {proxy_id, token}:
+            raise TokenRefusedError("ACL not found")
         if proxy_id == "broken":
             raise ValueError("a bug")
         if proxy_id not in {"gw", "leaving"}:
@@ -151,6 +153,20 @@ async def test_requests_of_unauthorized_clients_are_not_examined(
         await call.write(request(proxy_id="denied", resource_names_subscribe=["a"]))
         assert (await status_of(call))[0] is grpc.StatusCode.PERMISSION_DENIED
         assert handled == []
+
+
+@pytest.mark.parametrize(("proxy_id", "token"), [("gw", "deleted"), ("deleted", "cached")])
+async def test_an_envoy_whose_token_is_refused_loses_only_its_inbound_listeners(
+    proxy_id: str, token: str
+) -> None:
+    versions = {"public": "1.2.ticket!", "upstream": "1.2.ticket"}
+    async with xds_server() as (_, _, dial):
+        call = dial(metadata=((TOKEN_KEY, token),))
+        await call.write(request(proxy_id=proxy_id, initial_resource_versions={"a": "1"}))
+        await call.write(request(LISTENER, initial_resource_versions=versions))
+        response = await call.read()
+        assert (list(response.removed_resources), list(response.resources)) == (["public"], [])
+        assert await status_of(call) == (grpc.StatusCode.PERMISSION_DENIED, "ACL not found")
 
 
 async def ended(server: ControlPlane) -> None:
