@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from functools import partial
 from typing import Any
 from unittest import mock
 
@@ -16,13 +17,14 @@ from proconsul.domain.mesh.ca.types import CASignRequest, IssuedCert
 from proconsul.federation.sync.replica import UnitReplica
 from proconsul.mesh.ca.branch import BranchCa
 from proconsul.mesh.ca.leaf_request import LeafRequest, signing_request
-from proconsul.mesh.envoy.names import datacenter_hint, source_hint
+from proconsul.mesh.envoy.names import caller_hints, datacenter_hint, source_hint
 from proconsul.pki.anchors import markers_in
 from proconsul.pki.certificates import facts_of
 from proconsul.rpc import methods
 from tests.sim.federation.layouts import (
     clients_in_both,
     hub_and_branch,
+    member_and_branch,
     one_server,
     server_and_client,
     starts_from,
@@ -331,3 +333,57 @@ def test_each_role_reads_the_reports_and_only_the_administrator_removes(
         ("read", ["people-read"]),
     ]
     assert "person dial" not in s1.run("acl token list")
+
+
+@pytest.mark.parametrize("signer", ["s1", "t1"])
+@starts_from(hub_and_branch)
+def test_the_expiry_of_his_last_token_closes_only_the_identity_as_which_he_has_dialled(
+    federation: Federation, signer: str
+) -> None:
+    s1 = federation["s1"]
+    home = federation[signer].datacenter
+    callees = AddedService(s1, "db"), AddedService(federation["t1"], "till")
+
+    def calls(secret: str, identity: str) -> list[HeldCall]:
+        leaf = leaf_of(federation[signer], secret, identity)
+        hints = caller_hints(identity, home)
+        for callee in callees:
+            s1.run(f"intention create -replace dc:{home}/{identity} {callee.name}")
+        return [federation.until(partial(HeldCall, leaf, row, *hints), ENDED_S) for row in callees]
+
+    of_bob = calls(add(s1, "-role dial bob"), "people")
+    add(s1, "-identity vendor -expires 1m carl")
+    of_carl = calls(add(s1, "-identity vendor -expires 2m carl"), "vendor")
+    assert "shares an identity with carl" in s1.try_run("people add -identity vendor dan").output
+    assert "shares" not in s1.try_run("people add -identity own eve").output
+    federation.sleep(90)
+    assert all(of_carl)
+    federation.until(lambda: not any(of_carl), 60)
+    federation.sleep(ENDED_S)
+    assert all(of_bob)
+    assert "carl" not in s1.run("people list")
+
+
+@pytest.mark.nightly
+@starts_from(member_and_branch)
+def test_an_expiry_closes_nothing_for_sites_that_are_away_until_they_name_his_identity(
+    federation: Federation,
+) -> None:
+    s1 = federation["s1"]
+    db = AddedService(s1, "db")
+    secret = add(s1, "-identity vendor -expires 2m carl")
+    of_bob = add(s1, "-role dial bob")
+    held = {}
+    for machine in (federation["t1"], federation["u1"]):
+        for token, identity in ((secret, "vendor"), (of_bob, "people")):
+            s1.run(f"intention create dc:{machine.datacenter}/{identity} db")
+            hints = caller_hints(identity, machine.datacenter)
+            call = partial(HeldCall, leaf_of(machine, token, identity), db, *hints)
+            held[machine.datacenter, identity] = federation.until(call, ENDED_S)
+        machine.stop("agent")
+    federation.sleep(240)
+    assert all(held.values())
+    for name in ("t1", "u1"):
+        federation[name].restart("agent")
+    federation.until(lambda: not (held["dc2", "vendor"] or held["dc3", "vendor"]), 90)
+    assert all([held["dc2", "people"], held["dc3", "people"]])

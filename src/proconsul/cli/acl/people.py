@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Iterator
 from contextlib import suppress
+from datetime import datetime
 from difflib import get_close_matches
 from functools import partial
 
@@ -45,7 +47,11 @@ _IDENTITY_FLAG = strings_flag(
 @command(
     string_flag("role", "One of read, dial and admin. Default: read, or dial with -identity."),
     _IDENTITY_FLAG,
-    string_flag("expires", "The token's lifetime, such as 8h or 30d. Default: 90d.", "90d"),
+    string_flag(
+        "expires",
+        "The token's lifetime, such as 8h or 30d, or its last day as YYYY-MM-DD. Default: 90d.",
+        "90d",
+    ),
     arrival.WAIT_FLAG,
     JSON_FLAG,
     *CLIENT_FLAGS,
@@ -55,7 +61,8 @@ def add(parsed: Parsed) -> int:
     """Prints a token for a person, which is valid in all datacenters. The role `read` sees the
     reports, `dial` can also run `connect dial`, and `admin` can do everything. Intentions decide
     what an identity may reach. Her earlier tokens keep their roles, so remove her first to take a
-    role away. It needs acl = "write".
+    role away. When her last token expires, she is removed, and the open connections of the
+    identities as which she has dialled are closed. It needs acl = "write".
 
     $ proconsul people add ada
     $ proconsul people add -role dial -identity support grace@example.com
@@ -72,10 +79,35 @@ def add(parsed: Parsed) -> int:
     out_result(parsed, token.raw, token.secret_id)
     err(f"==> {name} has the role {' and '.join(role.name for role in roles)}.")
     err("==> She can sign in to the console with this token, or set CONSUL_HTTP_TOKEN to it.")
+    end = datetime.fromtimestamp(time.time() + expires_ns / 1e9).astimezone()
     err(
-        f"==> It lasts {parsed['expires']}. To end her access, run `proconsul people remove {name}`."
+        f"==> It lasts until {end:%Y-%m-%d %H:%M %Z}. To end her access earlier, run"
+        f" `proconsul people remove {name}`."
     )
+    if colleagues := _sharing_identity(client, name, roles):
+        err(
+            f"==> She shares an identity with {', '.join(colleagues)}. When her last token expires, their"
+            " open connections are closed once, too. `-identity NAME` gives her one of her own."
+        )
     return arrival.await_on_request(parsed, client, arrival.TOKENS)
+
+
+def _sharing_identity(client: Client, name: str, roles: list[ReadyRole]) -> list[str]:
+    """Returns the other people who have one of her roles that dial, or have dialled as its identity."""
+    dialling = {role.name for role in roles} - {f"{ROLE_PREFIX}read"}
+    return [
+        person.name
+        for person in (_listed_people(client) if dialling else ())
+        if person.name != name
+        and dialling & {*person.roles, *(dialling_role(row).name for row in person.identities)}
+    ]
+
+
+def _listed_people(client: Client) -> tuple[PersonSummary, ...]:
+    """Returns nobody after an error, because the outcome of the command must still be printed."""
+    with suppress(CommandError):
+        return decode_report(client.operator.people().raw, PersonList).people
+    return ()
 
 
 @command(_IDENTITY_FLAG, JSON_FLAG, *CLIENT_FLAGS)
@@ -97,7 +129,7 @@ def create_roles(parsed: Parsed) -> None:
 
 @command(JSON_FLAG, *CLIENT_FLAGS)
 def list_all(parsed: Parsed) -> None:
-    """Lists the people with their roles and their last sign-in. A person without a token stays
+    """Lists the people with their roles and their last sign-in. A person who has logged out stays
     listed until she is removed. It needs acl = "read".
 
     $ proconsul people list
@@ -200,11 +232,7 @@ def _outcome(client: Client, report: PersonRemovalReport, *, is_done: bool) -> I
 
 def _similar_names(client: Client, name: str) -> list[str]:
     """Returns the listed people that may have been meant, such as `ada@example.com` for `ada`."""
-    listed = []
-    with suppress(CommandError):  # The outcome of the removal must still be printed.
-        listed = [
-            row.name for row in decode_report(client.operator.people().raw, PersonList).people
-        ]
+    listed = [row.name for row in _listed_people(client)]
     close = get_close_matches(name, listed, cutoff=0.8)
     return [other for other in listed if other in close or other.startswith(name)]
 

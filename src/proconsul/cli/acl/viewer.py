@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 import time
 from contextlib import suppress
+from datetime import datetime, timedelta
 
 from proconsul.cli.command import (
     CLIENT_FLAGS,
@@ -30,7 +31,9 @@ POLL_S = 0.2
 
 
 @command(
-    string_flag("expires", "The token's lifetime, such as 8h or 30d. Default: 7d.", "7d"),
+    string_flag(
+        "expires", "The token's lifetime, such as 8h or 30d, or its last day. Default: 7d.", "7d"
+    ),
     strings_flag("kv", "Also read the keys with this prefix, or all keys with /. May be repeated."),
     JSON_FLAG,
     *CLIENT_FLAGS,
@@ -72,13 +75,24 @@ def create(parsed: Parsed) -> None:
 
 
 def lifetime_ns(duration: str) -> int:
-    """Parses a number of days, or a duration of Go. Zero is refused, since it would mean "never"."""
-    with suppress(ValueError):
-        days = re.fullmatch(r"(\d+)d", duration)
-        parsed_ns = int(days[1]) * DAY_NS if days else parse_duration_ns(duration)
+    """Parses a number of days, a duration of Go, or the last day or moment in ISO 8601, in local time.
+
+    Zero is refused, since it would mean "never".
+    """
+    with suppress(ValueError, OverflowError):
+        if days := re.fullmatch(r"(\d+)d", duration):
+            parsed_ns = int(days[1]) * DAY_NS
+        elif date := re.fullmatch(r"\d{4}-\d\d-\d\d([T ].+)?", duration):
+            end = datetime.fromisoformat(duration) + timedelta(days=0 if date[1] else 1)
+            parsed_ns = round(end.timestamp() - time.time()) * 10**9
+        else:
+            parsed_ns = parse_duration_ns(duration)
         if MINUTE_NS <= parsed_ns <= DAYS_MAX * DAY_NS:
             return parsed_ns
-    raise UsageError(f"-expires must be a duration from 1m to {DAYS_MAX}d, such as 8h or 30d")
+    raise UsageError(
+        f"-expires must be a duration from 1m to {DAYS_MAX}d, such as 8h or 30d, or the last day within"
+        " that time, as YYYY-MM-DD"
+    )
 
 
 def _key_prefix(given: str) -> str:

@@ -27,7 +27,8 @@ def run(parsed: Parsed) -> None:
     """Connects standard input and output to a service in any datacenter, through the
     mesh. The token needs service:write on the caller's name, which need not be
     registered, or a role of `people add` that dials as that name. Each direction
-    ends on its own, and errors go to standard error.
+    ends on its own, and errors go to standard error. A person's call ends once she has
+    no valid token, but goes on if she signs in again before that.
 
     $ proconsul connect dial -service admin ssh.shop7
 
@@ -54,5 +55,11 @@ def run(parsed: Parsed) -> None:
     except ValueError as error:
         raise UsageError(str(error)) from None
     logging.getLogger("proconsul").addHandler(logging.NullHandler())
-    call = SingleCall(parsed["service"], connect(parsed).settings, _STANDARD_FILES, err)
+    call = SingleCall(
+        source=parsed["service"],
+        settings=connect(parsed).settings,
+        files=_STANDARD_FILES,
+        warn=err,
+        read_secret=lambda: connect(parsed).settings.token,
+    )
     asyncio.run(call.run(callee, parsed["timeout"]))

@@ -7,6 +7,8 @@ reports them.
     person/NAME/TIME                             her tokens until TIME (Unix ns) and their leaves have ended
     person/NAME/TIME/service/IDENTITY            the removal closes the connections of this identity
     person/NAME/TIME/branch/BRANCH/INCARNATION   the removal closes the connections from this branch
+    person/NAME/TIME/branch/BRANCH/INCARNATION/IDENTITY
+                                                 it closes only those of one identity from there
     person/NAME/TIME/settled                     the primary has written the cutoffs for all other sites
 """
 
@@ -30,9 +32,11 @@ PEOPLE_MAX = 128
 REMOVALS_MAX = 8
 """How many removals of one person count. Her leaves from before her first one are always excluded."""
 _KEEPS = "keep-connections"
+_EXPIRED = "expired"
 _SUBJECT = re.compile(
     rf"person/(?P<name>{NAME.pattern})/(?P<at_ns>[0-9]{{1,19}})"
-    r"(/service/(?P<service>[^/]+)|/branch/(?P<branch>[^/]+)/(?P<incarnation>[0-9]{1,10}))?"
+    r"(/service/(?P<service>[^/]+)"
+    r"|/branch/(?P<branch>[^/]+)/(?P<incarnation>[0-9]{1,10})(/(?P<identity>[^/]+))?)?"
 )
 
 
@@ -46,12 +50,22 @@ class PersonRemoval(NamedTuple):
         """Returns the row of the removal itself. `closes` says whether her connections are to be closed."""
         return self._row("", "" if closes else _KEEPS)
 
+    def expiry(self) -> Revocation:
+        """Returns the row of a removal by the expiry of her last token. It closes only known identities."""
+        return self._row("", _EXPIRED)
+
+    def is_expiry(self, record: Membership) -> bool:
+        """Returns True if the record has this removal as the result of `expiry`."""
+        row = record.revocations.get(self.row().id)
+        return row is not None and row.reason == _EXPIRED
+
     def cutoff_of_service(self, identity: str) -> Revocation:
         """Returns the row that closes the connections of an identity, given by its folded name or `*`."""
-        return self._row(f"/service/{quote(identity, safe='', errors='replace').lower()}")
+        return self._row(f"/service/{_escaped(identity)}")
 
-    def cutoff_of_branch(self, branch: str, incarnation: int) -> Revocation:
-        return self._row(f"/branch/{branch}/{incarnation}")
+    def cutoff_of_branch(self, branch: str, incarnation: int, identity: str = "") -> Revocation:
+        """Returns the row that closes the connections from a branch, or only those of one identity."""
+        return self._row(f"/branch/{branch}/{incarnation}/{_escaped(identity)}".removesuffix("/"))
 
     def settlement(self) -> Revocation:
         """Returns the row that says that no site remains to be asked about this removal."""
@@ -60,6 +74,10 @@ class PersonRemoval(NamedTuple):
     def _row(self, suffix: str, reason: str = "") -> Revocation:
         subject = f"person/{self.name}/{self.at_ns}{suffix}"
         return Revocation(Revoked.TOKEN, subject, self.at_ns // 10**9, reason)
+
+
+def _escaped(identity: str) -> str:
+    return quote(identity, safe="", errors="replace").lower()
 
 
 def removed_name(row: Revocation) -> str:
@@ -85,7 +103,9 @@ def removals_of(record: Membership, name: str) -> RemovedPerson:
     rows = lookup(record.revocations, removed_name, name)
     closes = {_removal_time_ns(row): row.reason != _KEEPS for row in rows}
     closed_ns = max(filter(closes.get, closes), default=0)
-    return RemovedPerson(person_tag(name), tuple(sorted(closes)[-REMOVALS_MAX:]), closed_ns)
+    times_ns = tuple(sorted(closes)[-REMOVALS_MAX:])
+    is_expiry = PersonRemoval(name, closed_ns).is_expiry(record)
+    return RemovedPerson(person_tag(name), times_ns, closed_ns, is_expiry)
 
 
 def unsettled_removals(record: Membership) -> list[PersonRemoval]:
@@ -130,8 +150,19 @@ def service_cutoffs(record: Membership, here: str) -> Counter[str]:
 
 def branch_cutoffs(record: Membership, here: str) -> Counter[tuple[str, int]]:
     """Counts the removals that close the connections from each incarnation of a branch."""
-    rows = _cutoffs(record, here)
-    return Counter((row["branch"], int(row["incarnation"])) for row in rows if row["branch"])
+    rows = (row for row in _cutoffs(record, here) if row["branch"] and not row["identity"])
+    return Counter((row["branch"], int(row["incarnation"])) for row in rows)
+
+
+def identity_cutoffs(record: Membership, here: str) -> dict[str, dict[str, int]]:
+    """Counts the removals that close the connections of single identities, by their present branch."""
+    found: dict[str, dict[str, int]] = {}
+    for row in _cutoffs(record, here):
+        if row["identity"] and record.roles.incarnation(row["branch"]) == int(row["incarnation"]):
+            counts = found.setdefault(row["branch"], {})
+            identity = unquote(row["identity"])
+            counts[identity] = counts.get(identity, 0) + 1
+    return found
 
 
 def _cutoffs(record: Membership, here: str) -> Iterator[re.Match[str]]:

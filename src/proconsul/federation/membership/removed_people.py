@@ -9,6 +9,10 @@ every site after a removal, and assumes the worst of one that stays silent:
 
 Her roles cannot narrow that down. Her tokens may be deleted, their roles may have been edited, and an
 administrator can dial as any service. The rows are in the record, so a new leader or primary continues.
+
+An expiry is routine, so it assumes nothing of a silent site. A full member closes its identities by itself
+when it learns of the removal. A branch is asked until it responds, and only the identities that it names
+are closed, for the calls from there.
 """
 
 from __future__ import annotations
@@ -16,6 +20,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from contextlib import suppress
+from functools import partial
 
 from proconsul.cluster.router import Router
 from proconsul.compat.capabilities import Capability
@@ -25,7 +30,8 @@ from proconsul.domain.mesh.ca.people import CONFIRMATION_S, CertifiedRequest
 from proconsul.domain.mesh.intentions.types import WILDCARD
 from proconsul.federation.transport.sites import SiteRoster
 from proconsul.rpc import methods
-from proconsul.runtime.scope import run_concurrently
+from proconsul.runtime.backoff import Backoff
+from proconsul.runtime.scope import TaskScope, run_concurrently
 from proconsul.server.context import ServerContext
 from proconsul.server.subsystem import Subsystem
 from proconsul.util.errors import ProconsulError
@@ -33,6 +39,12 @@ from proconsul.util.errors import ProconsulError
 log = logging.getLogger("proconsul.federation")
 
 RETRY_S = 1.0
+EXPIRY_RETRY_S_MAX = 30.0
+EXPIRY_WAIT_S = 24 * 3600
+"""How long a silent branch is asked after an expiry. No connection is likely to outlast that."""
+NAME_CHARS_MAX = 256
+IDENTITIES_MAX = 16
+"""If a branch names more or longer ones, one row closes all its connections, as rows are never pruned."""
 
 
 class _RemovalSettler:
@@ -45,15 +57,41 @@ class _RemovalSettler:
 
     async def settle_forever(self) -> None:
         membership = self._context.membership
-        while True:
-            record = membership.refresh()
-            await run_concurrently("removed-people", map(self._settle, unsettled_removals(record)))
-            await membership.next_change(record)
+        started = set[PersonRemoval]()
+        async with TaskScope("removed-people") as scope:
+            while True:
+                record = membership.refresh()
+                for removal in sorted(set(unsettled_removals(record)) - started):
+                    started.add(removal)
+                    _ = scope.supervise("removal", partial(self._settle, removal))
+                await membership.next_change(record)
 
     async def _settle(self, removal: PersonRemoval) -> None:
+        membership = self._context.membership
         names = filter(self._may_sign, sorted(self._sites.others()))
-        await run_concurrently("signers", (self._close_for(name, removal) for name in names))
-        await self._context.membership.commit(removal.settlement())
+        if removal.is_expiry(membership.refresh()):
+            branches = filter(membership.roles.is_branch, names)
+            closing = (self._close_after_expiry(name, removal) for name in branches)
+        else:
+            closing = (self._close_for(name, removal) for name in names)
+        await run_concurrently("signers", closing)
+        await membership.commit(removal.settlement())
+
+    async def _close_after_expiry(self, branch: str, removal: PersonRemoval) -> None:
+        context = self._context
+        request = CertifiedRequest(datacenter=branch, name=removal.name, at_ns=removal.at_ns)
+        backoff = Backoff(RETRY_S, EXPIRY_RETRY_S_MAX)
+        while (identities := await self._request(request)) is None:
+            if context.unix_ns() > removal.at_ns + EXPIRY_WAIT_S * 10**9:
+                return
+            await backoff.wait()
+        named = set(identities) - {WILDCARD, ""}
+        if len(named) > IDENTITIES_MAX or any(len(name) > NAME_CHARS_MAX for name in named):
+            named = {""}
+        cutoff = partial(
+            removal.cutoff_of_branch, branch, context.membership.roles.incarnation(branch)
+        )
+        await context.membership.commit(*map(cutoff, sorted(named)))
 
     def _may_sign(self, site: str) -> bool:
         """Returns False if all servers of a site are known to be too old to sign for people.

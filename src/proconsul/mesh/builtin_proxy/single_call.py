@@ -1,6 +1,7 @@
 """One call through the mesh for `connect dial`, and the reason if it fails.
 
-It starts for every SSH session, so it watches nothing, and asks for a diagnosis only after a failure.
+It starts for every SSH session, so it watches nothing but a person's token, and asks for a diagnosis only
+after a failure.
 """
 
 from __future__ import annotations
@@ -21,6 +22,7 @@ from proconsul.mesh.builtin_proxy.http_mismatch import (
     describe_mismatch,
     is_http_response,
 )
+from proconsul.mesh.builtin_proxy.person_session import PersonSession
 from proconsul.mesh.builtin_proxy.routes import CalledService, DialRoute, is_critical
 from proconsul.mesh.envoy.settings import Settings
 from proconsul.net.stream import PushStream, StreamError
@@ -47,6 +49,9 @@ class _Agent:
         # Each request has its own thread, so one that has timed out delays no other.
         return await WorkerPool("agent").run(self._client.execute, call)
 
+    async def execute_as(self, secret: str, call: ApiCall[T]) -> T:
+        return await _Agent(self._client.using(token=secret)).execute(call)
+
 
 class SingleCall:
     """A call of the service `source`, with the file descriptors of its input and output."""
@@ -57,13 +62,15 @@ class SingleCall:
         settings: ConnectionSettings,
         files: tuple[int, int],
         warn: Callable[[str], None] = lambda _: None,
+        read_secret: Callable[[], str] = str,
     ) -> None:
-        """`warn` gets a message about a call that goes on."""
+        """`warn` gets a message about a call that goes on. `read_secret` is that of `PersonSession`."""
         self._warn = warn
         self._opening = CallerOpening()
         self._source = source
         own = settings._replace(datacenter="", timeout_s=REQUEST_S, keep_alive=False)
         self._agent = _Agent(Client(own))
+        self._session = PersonSession(settings.token, read_secret, self._agent.execute_as)
         self._certificates = Certificates()
         self._input, self._output = files
 
@@ -77,7 +84,7 @@ class SingleCall:
         except DialError as error:
             raise await self._failure(error.route, str(error)) from None
         try:
-            await self._exchange(stream, route)
+            await self._session.guard(self._exchange(stream, route))
         except StreamError as error:
             raise CommandError(f"The connection to {_name(route)} was lost: {error}") from None
         except BrokenPipeError:

@@ -185,6 +185,7 @@ def anchors_of(sources: AnchorSources) -> MeshAnchors:
             ),
             tunnels=_branch_cutoffs(record, others, with_tunnels, record.pruned.cut_tunnels),
             at_gateways=sources.has_gateways,
+            identities=removed_people.identity_cutoffs(record, here) or UNSET,
         ),
         people=people or UNSET,
     )
@@ -198,10 +199,12 @@ def copy_for_branch(known: Collection[str], anchors: MeshAnchors) -> MeshAnchors
     """
     branches = {name: own for name, own in anchors.branches.items() if name in known or not known}
     counts = {name: count for name in branches if (count := anchors.cutoffs.branches.get(name))}
+    all_named = anchors.cutoffs.identities or {}
+    named = {name: all_named[name] for name in branches if name in all_named}
     return replace(
         anchors,
         branches={name: own for name, own in branches.items() if own.anchors},
-        cutoffs=replace(anchors.cutoffs, branches=counts, tunnels=UNSET),
+        cutoffs=replace(anchors.cutoffs, branches=counts, tunnels=UNSET, identities=named or UNSET),
     )
 
 

@@ -7,6 +7,7 @@ asks for it (`federation.membership.removed_people`).
 
 from __future__ import annotations
 
+import logging
 from functools import partial
 
 from msgspec.structs import replace
@@ -25,12 +26,15 @@ from proconsul.domain.mesh.ca.people import (
     CertifiedPerson,
     CertifiedRequest,
 )
+from proconsul.domain.mesh.intentions.types import WILDCARD
 from proconsul.mesh.ca.anchors import AnchorView
 from proconsul.mesh.ca.requesters import with_certified_name
 from proconsul.mesh.ca.signing import PersonalLimits
 from proconsul.rpc.blocking import next_change
 from proconsul.rpc.table import Call
 from proconsul.server.context import ServerContext
+
+log = logging.getLogger("proconsul.connect.ca")
 
 LEAF_LIFE_NS = 59 * 60 * 10**9
 """Leaves are backdated by a minute, so a person's leaf is valid for an hour in all."""
@@ -118,14 +122,26 @@ class PersonalLeaves:
         while True:
             watch = context.store.metadata.version().watch
             for person in context.store.metadata.all(CERTIFIED_PEOPLE).value:
-                closed_ns = self._anchors.query().value.removals_of(person.name).closed_ns
-                if closed_ns > person.closed_ns:
+                removals = self._anchors.query().value.removals_of(person.name)
+                if (closed_ns := removals.closed_ns) > person.closed_ns:
                     removal = PersonRemoval(person.name, closed_ns)
-                    cutoffs = map(removal.cutoff_of_service, person.identities)
+                    cutoffs = map(removal.cutoff_of_service, _closable(person, removals))
                     await context.membership.commit(*cutoffs)
                     settle = partial(_after_closing, closed_ns)
                     await context.update_record(CERTIFIED_PEOPLE, settle, person.name)
             await next_change([watch])
+
+
+def _closable(person: CertifiedPerson, removals: RemovedPerson) -> tuple[str, ...]:
+    """Returns the identities whose connections are to be closed. An expiry never closes those of all."""
+    if removals.has_expired and WILDCARD in person.identities:
+        log.warning(
+            "a person whose token has expired had too many identities to list, so her connections stay"
+            " open. Close them with `proconsul intention disconnect`: name=%s",
+            person.name,
+        )
+        return ()
+    return person.identities
 
 
 def _after_closing(closed_ns: int, person: CertifiedPerson | None) -> CertifiedPerson | None:

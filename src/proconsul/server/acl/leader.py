@@ -22,6 +22,7 @@ from proconsul.domain.system_metadata import SERVER_TOKEN
 from proconsul.rpc.blocking import next_change
 from proconsul.server.acl.batches import batches
 from proconsul.server.acl.bootstrap import management_token
+from proconsul.server.acl.expired_people import remove_expired_forever
 from proconsul.server.acl.reaper import reap_forever
 from proconsul.server.acl.system import AclSystem
 from proconsul.server.replication.fingerprint import FINGERPRINT, federation_fingerprint
@@ -73,6 +74,8 @@ def leader_routines(system: AclSystem, *, is_primary: bool) -> dict[str, Work]:
         return loops
     if is_primary:
         loops["acl-upgrade"] = lambda: _upgrade_forever(system)
+    if is_primary and system.context.config.agent_ca.enabled:
+        loops["acl-expired-people"] = lambda: remove_expired_forever(system)
     if is_primary or system.settings.enable_token_replication:
         loops["acl-reaping"] = lambda: reap_forever(system)
     return loops

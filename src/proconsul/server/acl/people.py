@@ -28,6 +28,7 @@ from proconsul.server.acl.system import AclSystem
 from proconsul.server.context import ServerContext
 from proconsul.server.reads import RequestError
 from proconsul.state.table import AUTH_METHODS, TOKENS
+from proconsul.state.watch import QueryResult
 
 log = logging.getLogger("proconsul.acl")
 
@@ -54,6 +55,16 @@ async def note_token(context: ServerContext, token: ACLToken) -> None:
     await context.update_record(
         p.CERTIFIED_PEOPLE, lambda note: (note or empty_note).with_token(token), name
     )
+
+
+async def stored_tokens(system: AclSystem) -> QueryResult[dict[str, list[ACLToken]]]:
+    """Returns the tokens of each person who has any, including expired and revoked ones."""
+    query = system.rows.all(TOKENS, lambda token: bool(person_of(token)))
+    index, tokens, watch = await run_steps(query)
+    found: dict[str, list[ACLToken]] = {}
+    for token in tokens:
+        found.setdefault(person_of(token), []).append(token)
+    return QueryResult(index, found, watch)
 
 
 class _People:
@@ -104,12 +115,7 @@ class _People:
             await context.apply(MessageType.ACL_TOKEN_DELETE, ACLTokenBatchDeleteRequest(accessors))
 
     async def _tokens(self) -> defaultdict[str, list[ACLToken]]:
-        """Returns the stored tokens of each person, including expired and revoked ones."""
-        found = defaultdict[str, list[ACLToken]](list)
-        query = self._system.rows.all(TOKENS, lambda token: bool(person_of(token)))
-        for token in (await run_steps(query)).value:
-            found[person_of(token)].append(token)
-        return found
+        return defaultdict(list, (await stored_tokens(self._system)).value)
 
     def _summarize(self, name: str, stored: Sequence[ACLToken]) -> p.PersonSummary:
         """Returns what the primary knows of a person. A sign-in before her last removal does not count."""

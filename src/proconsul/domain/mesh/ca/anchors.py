@@ -103,6 +103,8 @@ class Cutoffs(GoStruct, frozen=True):
     """The removals, revoked machines and withdrawals of each other branch."""
     tunnels: Annotated[dict[str, int] | UnsetType, Capability.REACHABILITY] = UNSET
     """Like `branches`, without events that cannot concern a tunnel. A branch stores none."""
+    identities: dict[str, dict[str, int]] | UnsetType = UNSET
+    """Like `services`, for the callers from each other branch. It counts the people who have expired."""
 
     @property
     def _of_everybody(self) -> int:
@@ -119,7 +121,8 @@ class Cutoffs(GoStruct, frozen=True):
 
     def of_branch(self, datacenter: str) -> Cutoffs:
         """Returns the counts for the callers from a branch."""
-        return Cutoffs(services={WILDCARD: self.branches.get(datacenter, 0)})
+        named = (self.identities or {}).get(datacenter, {})
+        return Cutoffs(services={**named, WILDCARD: self.branches.get(datacenter, 0)})
 
 
 class RemovedPerson(GoStruct, frozen=True):
@@ -135,6 +138,8 @@ class RemovedPerson(GoStruct, frozen=True):
     """In ascending order, by the primary's clock. It is empty for a person who was never removed."""
     closed_ns: int = 0
     """The time of the last removal that closes connections, or 0."""
+    has_expired: bool = False
+    """True if that removal is due to an expiry, which must not close the connections of all identities."""
 
     @property
     def latest_ns(self) -> int:

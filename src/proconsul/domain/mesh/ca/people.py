@@ -26,6 +26,8 @@ class CertifiedPerson(Struct, frozen=True):
     """The latest creation time of the tokens that were issued here, or have got a leaf here."""
     closed_ns: int = 0
     """The last of her removals for which no connection remains to be closed, or 0."""
+    expires_ns: int = 0
+    """In the primary: when her last token expires, unless that is a sign-in's. She is removed then."""
 
     def with_token(self, token: ACLToken) -> CertifiedPerson:
         return replace(

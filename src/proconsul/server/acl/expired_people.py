@@ -1,0 +1,76 @@
+"""Removes a person when her last token from `people add` has expired, which closes her connections (ADR 97).
+
+Her certificates expire with that token, but an open connection outlasts them. A sign-in does not count: its
+tokens expire every day, and each removal changes all proxies.
+
+The routine waits until the token is deleted, because the reaper decides whether the clock can be trusted. So
+it notes the expiry while the token is still stored.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Sequence
+
+from msgspec.structs import replace
+
+from proconsul.domain.acl.types import ACLToken
+from proconsul.domain.federation.removed_people import PEOPLE_MAX, PersonRemoval, removals_of
+from proconsul.domain.mesh.ca.people import CERTIFIED_PEOPLE, CertifiedPerson
+from proconsul.rpc.blocking import next_change
+from proconsul.server.acl.people import stored_tokens
+from proconsul.server.acl.system import AclSystem
+from proconsul.server.context import ServerContext
+
+log = logging.getLogger("proconsul.acl")
+
+PAUSE_S = 10.0
+"""The least time between two scans of the tokens. A token of `people add` lasts at least a minute."""
+REMOVALS_PER_SCAN = PEOPLE_MAX // 2
+"""Sites learn of removals from the anchors, which have only the last `PEOPLE_MAX` people."""
+WAIT_S_MAX = 3600.0
+"""The wall clock may jump while the leader waits for an expiry."""
+
+
+async def remove_expired_forever(system: AclSystem) -> None:
+    """Runs on the primary's leader."""
+    context = system.context
+    while True:
+        _, tokens, watch = await stored_tokens(system)
+        for name, own in tokens.items():
+            await _note_expiry(context, name, own)
+        notes = context.store.metadata.all(CERTIFIED_PEOPLE).value
+        ending = [note for note in notes if note.expires_ns and note.name not in tokens]
+        due = [note for note in ending if note.expires_ns <= context.unix_ns()]
+        for note in due[:REMOVALS_PER_SCAN]:
+            await _remove(context, note)
+        await asyncio.sleep(PAUSE_S)
+        waits_s = ((note.expires_ns - context.unix_ns()) / 1e9 for note in ending)
+        await next_change([watch], max(0.0, min([WAIT_S_MAX, *waits_s])))
+
+
+async def _note_expiry(context: ServerContext, name: str, tokens: Sequence[ACLToken]) -> None:
+    """Notes when her last token expires, or 0 if that is a sign-in's or lasts for ever."""
+    last = max(tokens, key=lambda token: (not token.expires_ns, token.expires_ns or 0))
+    expires_ns = 0 if last.auth_method else last.expires_ns or 0
+    stored = context.store.metadata.get(CERTIFIED_PEOPLE, name).value
+    if expires_ns != (stored.expires_ns if stored else 0):
+        closed_ns = removals_of(context.membership.refresh(), name).closed_ns
+        empty = CertifiedPerson(name, closed_ns=closed_ns)
+        await context.update_record(
+            CERTIFIED_PEOPLE,
+            lambda note: replace((note or empty).with_token(last), expires_ns=expires_ns),
+            name,
+        )
+
+
+async def _remove(context: ServerContext, note: CertifiedPerson) -> None:
+    """The removal is dated at the expiry, so it spares a token that is being created right now."""
+    removed_ns = removals_of(context.membership.refresh(), note.name).latest_ns
+    if removed_ns < note.signed_in_ns < note.expires_ns:
+        await context.membership.commit(PersonRemoval(note.name, note.expires_ns).expiry())
+        log.info("removed a person whose last token has expired: name=%s", note.name)
+    await context.update_record(
+        CERTIFIED_PEOPLE, lambda latest: latest and replace(latest, expires_ns=0), note.name
+    )

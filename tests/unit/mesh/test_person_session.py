@@ -1,0 +1,64 @@
+"""When `connect dial` and `connect proxy` end by themselves. The time is virtual."""
+
+from __future__ import annotations
+
+import asyncio
+
+import pytest
+
+from proconsul.client import NoResponseError
+from proconsul.client.models import ACLToken
+from proconsul.domain.errors import AclNotFoundError
+from proconsul.mesh.builtin_proxy.person_session import PersonSession
+from proconsul.util.command_errors import CommandError
+
+pytestmark = pytest.mark.virtual_time
+
+
+class Desk:
+    """A command that runs for an hour with the token `first`."""
+
+    def __init__(self, description: str = "person ada") -> None:
+        self.tokens = {"first": description}
+        self.saved = "first"
+        self.is_down = False
+        self.renewed: list[str] = []
+        session = PersonSession("first", lambda: self.saved, self._execute)
+        self.command = asyncio.ensure_future(
+            session.guard(asyncio.sleep(3600), self.renewed.append)
+        )
+
+    async def _execute(self, secret: str, _call: object) -> ACLToken:
+        if self.is_down:
+            raise NoResponseError("the agent is down")
+        if secret not in self.tokens:
+            raise AclNotFoundError
+        return ACLToken(description=self.tokens[secret])
+
+
+@pytest.mark.parametrize("successor", [{}, {"second": "person bob"}])
+async def test_it_ends_within_half_a_minute_of_her_last_token(successor: dict[str, str]) -> None:
+    desk = Desk()
+    await asyncio.sleep(61)
+    desk.tokens = successor
+    desk.saved = "second"
+    with pytest.raises(CommandError, match="The token of ada has expired"):
+        await asyncio.wait_for(desk.command, 30)
+
+
+async def test_it_goes_on_with_the_token_of_her_next_sign_in_and_during_an_outage() -> None:
+    desk = Desk()
+    await asyncio.sleep(61)
+    desk.tokens = {"second": "person ada"}
+    desk.saved = "second"
+    await asyncio.sleep(60)
+    desk.is_down = True
+    await desk.command
+    assert desk.renewed == ["second"]
+
+
+async def test_the_end_of_a_programs_token_ends_nothing() -> None:
+    desk = Desk("a backup job")
+    await asyncio.sleep(61)
+    desk.tokens = {}
+    assert await desk.command is None
