@@ -7,6 +7,7 @@ and follows the Unicode version of the interpreter, so servers would disagree ab
 from __future__ import annotations
 
 import re
+import string
 from functools import cache, lru_cache
 
 _LATER_CAPITALS = (
@@ -18,6 +19,8 @@ _BEFORE_UNICODE_13 = re.compile(f"[^{_LATER_CAPITALS}]+")
 _AS_IN_PYTHON = re.compile(rf"[^İΣ\udc80-\udcff{_LATER_CAPITALS}]*+")
 _ESCAPED_BYTES = range(0xDC80, 0xDD00)
 _EXCEPTIONS = {ord("İ"): "i", ord("Σ"): "\u03c3"} | dict.fromkeys(_ESCAPED_BYTES, "\ufffd")
+
+_ASCII_LOWER = str.maketrans(string.ascii_uppercase, string.ascii_lowercase)
 
 
 def go_lower(name: str) -> str:
@@ -70,3 +73,8 @@ class Spellings:
         """Returns the ID in lower case, and its other spellings that are in use."""
         lower = go_lower(row_id)
         return [lower, *self._by_lower_case.get(lower, ())]
+
+
+def ascii_lower(text: str) -> str:
+    """Returns the text with only its ASCII letters in lower case."""
+    return text.lower() if text.isascii() else text.translate(_ASCII_LOWER)

@@ -109,6 +109,26 @@ def test_a_denial_closes_what_wildcards_have_admitted_into_out_of_and_inside_a_b
         s1.run("intention delete branches:* *")
 
 
+@pytest.mark.parametrize("is_deleted", [False, True])
+@starts_from(hub_and_branch)
+def test_a_request_waits_for_an_absent_site_whoever_writes_or_deletes_the_entry_mesh(
+    federation: Federation, is_deleted: bool
+) -> None:
+    s1 = federation["s1"]
+    sessions = Sessions(federation, [("dc2", "dc2")])
+    written = {"Kind": "mesh", "Meta": {"team": "a"}, "AllowEnablingPermissiveMutualTLS": True}
+    with sessions.closing(lambda *_: True):
+        federation["t1"].stop("agent")
+        s1.try_run("intention disconnect admin ssh")
+        s1.put("/v1/config", written)
+        if is_deleted:
+            assert s1.http("DELETE", "/v1/config/mesh/mesh")
+            assert not s1.get("/v1/config/mesh/mesh").get("AllowEnablingPermissiveMutualTLS")
+        federation["t1"].restart("agent")
+    with sessions.closing(lambda *_: False):
+        s1.put("/v1/config", written)
+
+
 @starts_from(hub_and_branch)
 def test_the_command_names_the_request_that_it_displaces(federation: Federation) -> None:
     s1 = federation["s1"]

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 from proconsul.cli import arrival
 from proconsul.cli.command import NAMESPACED_FLAGS, command, connect, err, load_file, out
-from proconsul.cli.mesh.disconnect import note_spared, restricted_sources, stored_requests
+from proconsul.cli.mesh.disconnect import note_spared, restricted_sources
 from proconsul.cli.mesh.primary import in_primary
 from proconsul.client import Client, calls
 from proconsul.client.call import required
@@ -60,10 +60,7 @@ def write(parsed: Parsed) -> int:
     cas = parsed["modify-index"] if parsed["cas"] else None
     with error_prefix(f"Error writing config entry {named}"):
         client = connect(parsed)
-        view = _view(entry)
-        if entry.KIND == "mesh" and (requests := stored_requests(client)):
-            view["Meta"] = requests | (entry.meta or {})
-        body = to_json(view)
+        body = to_json(_view(entry))
         restricted = restricted_sources(client, json.loads(body))
         warnings = changes_by_write(client, entry.KIND, entry.name, entry)
         try:

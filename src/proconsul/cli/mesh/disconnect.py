@@ -26,7 +26,7 @@ def request_disconnect(client: Client, peer: str, source: str, destination: str)
     )
 
     primary = in_primary(client)
-    entry = MeshConfigEntry.from_raw(primary.config.get("mesh", "mesh") or {})
+    entry = MeshConfigEntry.from_raw(next(iter(primary.config.list("mesh")), {}))
     entry.kind = "mesh"
     request = Disconnect(int(time.time()), peer.lower(), source, destination)
     displaced = displaced_by(entry.meta, request)
@@ -40,16 +40,6 @@ def request_disconnect(client: Client, peer: str, source: str, destination: str)
             " repeat it when that site is back:\n"
             f"  proconsul intention disconnect {shlex.join((prefix + old.source, old.destination))}"
         )
-
-
-def stored_requests(client: Client) -> dict[str, str]:
-    """Returns the requests in the entry `mesh`. A write must keep them for the sites that are cut off."""
-    from proconsul.domain.mesh.intentions.disconnects import disconnect_notes
-
-    with suppress(CommandError):  # the write reports its own errors
-        stored = in_primary(client).config.get("mesh", "mesh") or {}
-        return disconnect_notes(stored.get("Meta"))
-    return {}
 
 
 def note_spared(sources: list[str], destination: str) -> None:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import re
-import string
 from collections.abc import Mapping
 from typing import NamedTuple
 
@@ -12,6 +11,7 @@ from msgspec import Struct
 from proconsul.domain.acl import types as t
 from proconsul.domain.acl.templates import NODE_TEMPLATE, SERVICE_TEMPLATE, check_template
 from proconsul.domain.errors import DomainError
+from proconsul.util.gocase import ascii_lower
 from proconsul.util.goquote import go_quote
 
 SERVICE = "service"
@@ -24,7 +24,6 @@ BIND_TYPES = (*_NAMES, TEMPLATE)
 _IDENTITY_TEMPLATES = {SERVICE_TEMPLATE: SERVICE, NODE_TEMPLATE: NODE}
 
 _VARIABLE = re.compile(r"\$\{([^${}]*)\}")
-_LOWER = str.maketrans(string.ascii_uppercase, string.ascii_lowercase)
 """Unicode's rules would turn the Kelvin sign into `k`, and so one user's name into that of another."""
 
 
@@ -103,4 +102,4 @@ def spelled_identity(
 
 
 def _lowered(variables: Mapping[str, str]) -> dict[str, str]:
-    return {name: value.translate(_LOWER) for name, value in variables.items()}
+    return {name: ascii_lower(value) for name, value in variables.items()}

@@ -99,7 +99,7 @@ class ConfigEntries:
                 return True
         async with self._alone(entry):
             await run_steps(check_chain_sizes(context.store, entry))
-            if entry.kind == ACME_CERTIFICATE:
+            if entry.kind in (ACME_CERTIFICATE, c.MESH):
                 await context.settled(MessageType.SERVICE_INTENTIONS, request)
                 request = self._replacing(request)
             elif isinstance(given, c.ServiceIntentionsConfigEntry):
@@ -151,7 +151,11 @@ class ConfigEntries:
             return changing_shares(self._context, [entry] if entry.prefix else [])
         if entry.kind == c.SERVICE_INTENTIONS:
             return exclusively(self._context, entry.name)
-        return self._changing_chain.slot() if entry.kind in OF_CHAINS else nullcontext()
+        is_alone = entry.kind in (
+            *OF_CHAINS,
+            c.MESH,
+        )  # A write of `mesh` keeps a part of the last one.
+        return self._changing_chain.slot() if is_alone else nullcontext()
 
     def refuse_unreadable(self, request: ce.ConfigEntryRequest) -> ce.ConfigEntryRequest:
         """Refuses entries that a server cannot read. Followers do so too, since that server may lead."""
@@ -182,14 +186,18 @@ class ConfigEntries:
         check_fit(context.store, make(entry.kind, entry.name))
         async with self._alone(entry):
             await run_steps(check_chain_sizes(context.store, entry, deleted=True))
-            if request.op == c.DELETE_CAS or may_lose_extensions(entry, call.authorizer):
+            is_read_first = request.op == c.DELETE_CAS or entry.kind == c.MESH
+            if is_read_first or may_lose_extensions(entry, call.authorizer):
                 await context.settled(MessageType.CONFIG_ENTRY, request)
             require_write(context.store, entry, call.authorizer)
-            if request.op == c.DELETE_CAS:
-                stored = context.store.config_entries.get(entry.kind, entry.name).value
-                if stored is None or stored.modify_index != entry.modify_index:
-                    return ce.ConfigEntryDeleteResponse(deleted=stored is None)  # as in Consul
-            await self._commit(replace(request, op=c.DELETE))
+            stored = context.store.config_entries.get(entry.kind, entry.name).value
+            is_outdated = stored is None or stored.modify_index != entry.modify_index
+            if request.op == c.DELETE_CAS and is_outdated:
+                return ce.ConfigEntryDeleteResponse(deleted=stored is None)  # as in Consul
+            if isinstance(stored, c.ConfigEntry) and (remainder := stored.remainder()):
+                await self._commit(replace(request, op=c.UPSERT, entry=remainder))
+            else:
+                await self._commit(replace(request, op=c.DELETE))
         if entry.kind == ACME_CERTIFICATE:
             await delete_issued(context, entry.name)
         return ce.ConfigEntryDeleteResponse()

@@ -18,6 +18,7 @@ from proconsul.domain.mesh.config_entries.intention_permissions import (
     IntentionHTTPPermission,
     IntentionPermission,
 )
+from proconsul.domain.mesh.config_entries.mesh import MeshConfigEntry
 from proconsul.domain.mesh.intentions.disconnects import (
     KEPT_MAX,
     Disconnect,
@@ -259,6 +260,16 @@ def test_disconnects_are_bounded_and_leave_other_metadata_alone() -> None:
         meta = with_disconnect(meta, Disconnect(8, "", f"web{number}", "db"))
     assert meta["team"] == "a"
     assert [row.generation for row in disconnects_of(meta, "db")] == [*range(108 - KEPT_MAX, 108)]
+
+
+def test_a_write_or_deletion_of_the_entry_keeps_the_requests_and_revives_no_covered_one() -> None:
+    outdated = with_disconnect({"team": "a"}, Disconnect(1, "", "web", "db"))
+    stored = MeshConfigEntry(meta=with_disconnect(outdated, Disconnect(2, "", "*", "db")))
+    requests = {"proconsul-disconnect-2": '["","*","db"]'}
+    assert MeshConfigEntry().replacing(stored).meta == requests
+    assert MeshConfigEntry(meta=outdated).replacing(stored).meta == {"team": "a"} | requests
+    assert stored.remainder() == MeshConfigEntry(meta=requests)
+    assert MeshConfigEntry(meta={"team": "a"}).remainder() is None
 
 
 def test_a_repeated_disconnect_displaces_no_other_one() -> None:

@@ -108,6 +108,10 @@ class ConfigEntry(_LastFields, frozen=True, gc=False):
         """Returns what the leader proposes when a user writes this entry over the stored one, if any."""
         return self
 
+    def remainder(self) -> Self | None:
+        """Returns what the leader stores instead when a user deletes this entry. Most kinds leave nothing."""
+        return None
+
     def with_status_of(self, _other: ConfigEntry | None, /) -> Self:
         """Returns the entry with the status of another version of it, or with none. Most kinds have none."""
         return self

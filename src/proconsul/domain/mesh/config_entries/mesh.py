@@ -14,6 +14,7 @@ from proconsul.domain.base import GoStruct
 from proconsul.domain.fields import Tag
 from proconsul.domain.mesh.config_entries.entry import ConfigEntry, ConfigEntryError
 from proconsul.domain.mesh.config_entries.tls_options import TlsOptions
+from proconsul.domain.mesh.intentions.disconnects import disconnect_notes, with_stored_disconnects
 from proconsul.util.goquote import go_quote as quote
 
 MESH = "mesh"
@@ -108,6 +109,18 @@ class MeshConfigEntry(ConfigEntry, frozen=True, gc=False):
         if self.name not in ("", MESH):
             raise ConfigEntryError(f'invalid name ({quote(self.name)}), only "mesh" is supported')
         return replace(super().normalize(), name=MESH)
+
+    @override
+    def replacing(self, stored: ConfigEntry | None) -> Self:
+        """Keeps the requests of `intention disconnect`, which a site that is away may not have yet."""
+        if stored is None or not disconnect_notes(stored.meta):
+            return self
+        return replace(self, meta=with_stored_disconnects(self.meta, stored.meta))
+
+    @override
+    def remainder(self) -> Self | None:
+        requests = disconnect_notes(self.meta)
+        return type(self)(meta=requests) if requests else None
 
     @override
     def problems(self) -> Iterator[str]:

@@ -1,7 +1,8 @@
 """The requests of `intention disconnect`, as the metadata of the config entry `mesh` stores them (ADR 49).
 
-Every proxy watches that entry, and all servers replicate it. Only a new request closes connections, so
-nothing happens if a restore or a write of the entry removes some. A request means the same callers as a
+Every proxy watches that entry, and all servers replicate it. The leader keeps the requests when the entry
+is written or deleted. Only a new one closes connections, so nothing happens if a restore removes some.
+A request means the same callers as a
 denial with its source, so one without a datacenter also means the callers in branches.
 """
 
@@ -14,8 +15,9 @@ from contextlib import suppress
 from msgspec import DecodeError, Struct, json
 from msgspec.structs import replace
 
-from proconsul.domain.mesh.intentions.types import WILDCARD, folded
+from proconsul.domain.mesh.config_entries.entry import META_PAIRS_MAX, WILDCARD
 from proconsul.domain.mesh.source_names import ALL_BRANCHES, split_datacenter
+from proconsul.util.gocase import ascii_lower
 
 KEPT_MAX = 32
 """A proxy misses a request if this many others follow while it is cut off. An entry may have 64 keys."""
@@ -55,7 +57,7 @@ class Disconnect(Struct, frozen=True, order=True):
 
 
 def _matches(pattern: str, service: str) -> bool:
-    return folded(pattern) in (WILDCARD, folded(service))
+    return ascii_lower(pattern) in (WILDCARD, ascii_lower(service))
 
 
 def _requests(meta: Mapping[str, str] | None) -> dict[str, Disconnect]:
@@ -99,6 +101,29 @@ def with_disconnect(meta: Mapping[str, str], request: Disconnect) -> dict[str, s
     dropped = {key for key, row in earlier.items() if request.covers(row) or row in displaced}
     kept = {key: value for key, value in meta.items() if key not in dropped}
     return kept | _stored(replace(request, generation=generation))
+
+
+def with_stored_disconnects(
+    meta: Mapping[str, str] | None, stored: Mapping[str, str] | None
+) -> dict[str, str]:
+    """Returns the metadata that a user writes, with the stored requests that no later one covers.
+
+    No generation changes, so writing an outdated copy of the entry closes nothing.
+    """
+    own = without_disconnects(meta)
+    requests = sorted((_requests(stored) | _requests(meta)).values(), reverse=True)
+    kept: list[Disconnect] = []
+    for request in requests:
+        is_covered = any(later.covers(request) for later in kept)
+        if not is_covered and len(kept) < min(KEPT_MAX, META_PAIRS_MAX - len(own)):
+            kept.append(request)
+    return own | {key: value for row in reversed(kept) for key, value in _stored(row).items()}
+
+
+def without_disconnects(meta: Mapping[str, str] | None) -> dict[str, str]:
+    """Returns the part of `meta` that users have written."""
+    requests = _requests(meta)
+    return {key: value for key, value in (meta or {}).items() if key not in requests}
 
 
 def disconnect_notes(meta: Mapping[str, str] | None) -> dict[str, str]:
