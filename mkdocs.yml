@@ -94,6 +94,7 @@ nav:
           - Invite machines: how-to/invitations.md
           - List and revoke machines: how-to/machines.md
           - Add and remove people: how-to/people.md
+          - Take access away: how-to/take-access-away.md
           - Look up a service in many datacenters: how-to/datacenter-groups.md
           - Read replicas: how-to/read-replicas.md
           - Hub and spoke, and detours: how-to/relays.md

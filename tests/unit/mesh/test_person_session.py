@@ -1,16 +1,18 @@
-"""When `connect dial` and `connect proxy` end by themselves. The time is virtual."""
+"""When `connect dial` and `connect proxy` end by themselves, and when a token does. The time is virtual."""
 
 from __future__ import annotations
 
 import asyncio
+from datetime import date, datetime, time, timedelta
 
 import pytest
 
+from proconsul.cli.acl.viewer import lifetime_ns
 from proconsul.client import NoResponseError
 from proconsul.client.models import ACLToken
 from proconsul.domain.errors import AclNotFoundError
 from proconsul.mesh.builtin_proxy.person_session import PersonSession
-from proconsul.util.command_errors import CommandError
+from proconsul.util.command_errors import CommandError, UsageError
 
 pytestmark = pytest.mark.virtual_time
 
@@ -62,3 +64,12 @@ async def test_the_end_of_a_programs_token_ends_nothing() -> None:
     await asyncio.sleep(61)
     desk.tokens = {}
     assert await desk.command is None
+
+
+async def test_a_date_is_the_last_day_of_a_token_in_local_time() -> None:
+    tomorrow = date.today() + timedelta(days=1)
+    end = datetime.now() + timedelta(microseconds=lifetime_ns(tomorrow.isoformat()) / 1000)
+    assert abs(end - datetime.combine(tomorrow + timedelta(days=1), time())) < timedelta(hours=2)
+    for invalid in ("2001-01-01", "2030-02-30", "9999-12-31"):
+        with pytest.raises(UsageError, match="YYYY-MM-DD"):
+            lifetime_ns(invalid)

@@ -34,6 +34,6 @@ class SelfCheck(Struct, frozen=True):
     bad_leaves: int = 0
     """How many certificates that its proxies use are not valid."""
     stale_proxies: tuple[str, ...] = ()
-    """The IDs of some proxies whose token no longer works. Envoy then keeps its last intentions."""
+    """The IDs of some proxies whose token no longer works. They get no new certificates."""
     config_fault: str = ""
     """Why it runs with the copy of the operator's files (ADR 94)."""

@@ -200,7 +200,7 @@ def _evaluate(
         name if name.isprintable() else ascii(name) for name in check.stale_proxies
     ):
         yield health.PROXY_TOKEN.found(
-            f"proxies on {node} get no new intentions, because their tokens are unknown or lack"
+            f"proxies on {node} get no new certificates, because their tokens are unknown or lack"
             f" permissions: {', '.join(map(repr, proxies))}",
             remedy=(Step(Action.SET_PROXY_TOKEN, datacenter, (node,), proxies),),
         )
