@@ -80,6 +80,7 @@ def test_a_disconnect_closes_a_session_into_a_shop(tmp_path: Path) -> None:
         _open_session(hub)
         shop1.stop("agent")  # Its Envoys keep the session, and get no change.
         hub.run("proconsul intention disconnect '*' '*'")
+        hub.run("proconsul config delete -kind mesh -name mesh")
         _assert_open(hub)
         shop1.start("agent")
         hub.until("test -e closed")

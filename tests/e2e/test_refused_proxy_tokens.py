@@ -8,7 +8,6 @@ from collections.abc import Iterator
 import pytest
 
 from proconsul.dev.mesh import Instance, Mesh, upstream
-from proconsul.dev.waiting import until
 from proconsul.testing.worlds import AclSpec, Worlds
 from tests.e2e.mesh_cases import Case, one_datacenter
 
@@ -84,8 +83,8 @@ def test_one_that_its_restarted_agent_cannot_identify_admits_nobody_until_its_to
     s1.reaches(case.s2, s2.id)
     token = _delete_token(case, case.s2)
     _restart_agent(case)
-    until(lambda: admin.stats("total_listeners_active"), accept=lambda row: not any(row.values()))
-    s1.is_refused(case.s2)
+    s1.is_refused(case.s2, timeout_s=20)
+    assert set(admin.stats("listener_manager.listener_removed").values()) == {1}
     fields = ("AccessorID", "SecretID", "ServiceIdentities")
     case.mesh.primary.put("/v1/acl/token", {name: token[name] for name in fields})
     s1.reaches(case.s2, s2.id, timeout_s=90)

@@ -129,6 +129,8 @@ class Capability(Flag):
     """Obeys `?cas=` in writes of ACL objects and intentions."""
     CHECKOUTS = 1 << 64
     """Stores from which commit a directory has changed each config entry."""
+    PERSON_EXPIRY = 1 << 65
+    """Closes the connections of a person's identities when her last token expires (ADR 97)."""
 
     @property
     def names(self) -> list[str]:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from datetime import date, datetime, time, timedelta
+from datetime import datetime, time, timedelta
 
 import pytest
 
@@ -67,9 +67,13 @@ async def test_the_end_of_a_programs_token_ends_nothing() -> None:
 
 
 async def test_a_date_is_the_last_day_of_a_token_in_local_time() -> None:
-    tomorrow = date.today() + timedelta(days=1)
-    end = datetime.now() + timedelta(microseconds=lifetime_ns(tomorrow.isoformat()) / 1000)
-    assert abs(end - datetime.combine(tomorrow + timedelta(days=1), time())) < timedelta(hours=2)
+    tomorrow = datetime.now().astimezone().date() + timedelta(days=1)
+    end = datetime.now().astimezone() + timedelta(
+        microseconds=lifetime_ns(tomorrow.isoformat()) / 1000
+    )
+    assert abs(
+        end - datetime.combine(tomorrow + timedelta(days=1), time()).astimezone()
+    ) < timedelta(hours=2)
     for invalid in ("2001-01-01", "2030-02-30", "9999-12-31"):
         with pytest.raises(UsageError, match="YYYY-MM-DD"):
             lifetime_ns(invalid)

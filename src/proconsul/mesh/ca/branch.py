@@ -89,10 +89,14 @@ class BranchCa:
             raise CaError(f"primary datacenter {primary.datacenter} has no CA roots yet")
         # Only relays need these counts.
         cutoffs = replace(response.cutoffs, tunnels=UNSET)
-        if self._context.raft_servers().refusal(Capability.PEOPLE, "cannot store removed people"):
-            response = replace(
-                response, people=UNSET
-            )  # It signs for nobody while a server is unknown.
+        servers = self._context.raft_servers()
+        if servers.refusal(Capability.PERSON_EXPIRY, "cannot store expired people"):
+            cutoffs = replace(cutoffs, identities=UNSET)
+            people = tuple(replace(row, has_expired=False) for row in response.people or ())
+            response = replace(response, people=people or UNSET)
+        if servers.refusal(Capability.PEOPLE, "cannot store removed people"):
+            # It signs for nobody while a server is unknown.
+            response = replace(response, people=UNSET)
         return max(response.index, 1), replace(response, index=0, cutoffs=cutoffs)
 
     async def _read(self, min_index: int) -> MeshAnchors | None:

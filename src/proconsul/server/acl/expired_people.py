@@ -15,6 +15,7 @@ from collections.abc import Sequence
 
 from msgspec.structs import replace
 
+from proconsul.compat.capabilities import Capability
 from proconsul.domain.acl.types import ACLToken
 from proconsul.domain.federation.removed_people import PEOPLE_MAX, PersonRemoval, removals_of
 from proconsul.domain.mesh.ca.people import CERTIFIED_PEOPLE, CertifiedPerson
@@ -37,6 +38,9 @@ async def remove_expired_forever(system: AclSystem) -> None:
     """Runs on the primary's leader."""
     context = system.context
     while True:
+        if context.raft_servers().refusal(Capability.PERSON_EXPIRY, "cannot store an expiry"):
+            await asyncio.sleep(PAUSE_S)
+            continue
         _, tokens, watch = await stored_tokens(system)
         for name, own in tokens.items():
             await _note_expiry(context, name, own)

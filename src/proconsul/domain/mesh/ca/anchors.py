@@ -103,7 +103,7 @@ class Cutoffs(GoStruct, frozen=True):
     """The removals, revoked machines and withdrawals of each other branch."""
     tunnels: Annotated[dict[str, int] | UnsetType, Capability.REACHABILITY] = UNSET
     """Like `branches`, without events that cannot concern a tunnel. A branch stores none."""
-    identities: dict[str, dict[str, int]] | UnsetType = UNSET
+    identities: Annotated[dict[str, dict[str, int]] | UnsetType, Capability.PERSON_EXPIRY] = UNSET
     """Like `services`, for the callers from each other branch. It counts the people who have expired."""
 
     @property
@@ -138,7 +138,7 @@ class RemovedPerson(GoStruct, frozen=True):
     """In ascending order, by the primary's clock. It is empty for a person who was never removed."""
     closed_ns: int = 0
     """The time of the last removal that closes connections, or 0."""
-    has_expired: bool = False
+    has_expired: Annotated[bool, Capability.PERSON_EXPIRY] = False
     """True if that removal is due to an expiry, which must not close the connections of all identities."""
 
     @property

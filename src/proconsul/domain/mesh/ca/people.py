@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+from typing import Annotated
+
 from msgspec import Struct
 from msgspec.structs import replace
 
+from proconsul.compat.capabilities import Capability
 from proconsul.domain.acl.types import ACLToken
 from proconsul.domain.base import GoStruct
 from proconsul.domain.options import QueryOptions, WriteRequest
@@ -26,7 +29,7 @@ class CertifiedPerson(Struct, frozen=True):
     """The latest creation time of the tokens that were issued here, or have got a leaf here."""
     closed_ns: int = 0
     """The last of her removals for which no connection remains to be closed, or 0."""
-    expires_ns: int = 0
+    expires_ns: Annotated[int, Capability.PERSON_EXPIRY] = 0
     """In the primary: when her last token expires, unless that is a sign-in's. She is removed then."""
 
     def with_token(self, token: ACLToken) -> CertifiedPerson:
