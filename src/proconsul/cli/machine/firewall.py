@@ -5,9 +5,9 @@ from __future__ import annotations
 from proconsul.cli.command import JSON_FLAG, command, out_result
 from proconsul.cli.machine.support import machine_errors
 from proconsul.config.goflags import Parsed
-from proconsul.host.firewall import agent_ports, callers, chains
+from proconsul.host.firewall import agent_ports, chains
 from proconsul.host.installed import Installed, checked_folder
-from proconsul.host.services import definition
+from proconsul.host.services import callers, definition
 from proconsul.util.command_errors import UsageError
 
 

@@ -20,11 +20,10 @@ from proconsul.host import system as host
 from proconsul.host import texts, unit_access, units
 from proconsul.host.changes.executor import Executor
 from proconsul.host.changes.unit_files import StartUnits, UnitFiles
-from proconsul.host.firewall import callers
-from proconsul.host.firewall.callers import AllowedUsers
 from proconsul.host.installed import Installed
 from proconsul.host.progress import Progress
 from proconsul.host.services import (
+    callers,
     definition,
     edits,
     external,
@@ -37,6 +36,7 @@ from proconsul.host.services import (
     service_tokens,
     sidecar,
 )
+from proconsul.host.services.callers import AllowedUsers
 from proconsul.host.services.definition import Definition
 from proconsul.host.services.planning import InstanceRequest
 from proconsul.host.services.proxies import drain_for_removal

@@ -5,9 +5,10 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 
 from proconsul.domain.diagnosis.causes import machine as causes
-from proconsul.host.firewall import agent_ports, callers, chains, users
+from proconsul.host.firewall import agent_ports, chains, users
 from proconsul.host.firewall.chains import FilterChain, FilterRule
 from proconsul.host.installed import Installed
+from proconsul.host.services import callers
 from proconsul.host.services.definition import Definition
 from proconsul.host.status.observations import (
     LocalMachine,

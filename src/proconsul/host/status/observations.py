@@ -14,7 +14,7 @@ from proconsul.domain.diagnosis.site_report import FindingsReport
 from proconsul.domain.enrolment.declarations import ServiceDeclaration
 from proconsul.domain.federation.remedies import Clause
 from proconsul.federation.status.reports import ProbeSummary
-from proconsul.host.firewall.callers import AllowedUsers
+from proconsul.host.services.callers import AllowedUsers
 from proconsul.host.services.definition import DeclaredUpstream, Definition
 from proconsul.util.refusal import Refusal
 from proconsul.util.validity import Validity

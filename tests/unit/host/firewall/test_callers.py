@@ -14,10 +14,10 @@ import pytest
 from proconsul.cli.machine import firewall
 from proconsul.cli.main import main
 from proconsul.host import system as host
-from proconsul.host.firewall import agent_ports, callers, chains, users
-from proconsul.host.firewall.callers import AllowedUsers
+from proconsul.host.firewall import agent_ports, chains, users
 from proconsul.host.installed import Installed
-from proconsul.host.services import definition
+from proconsul.host.services import callers, definition
+from proconsul.host.services.callers import AllowedUsers
 from proconsul.host.services.definition import DeclaredUpstream, Definition
 from proconsul.host.status.firewall import firewall_rows, observe_firewall
 from proconsul.host.status.observations import LocalMachine
