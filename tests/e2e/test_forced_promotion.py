@@ -46,7 +46,7 @@ def test_the_former_primary_is_fenced_and_reports_what_it_accepted(worlds: World
             world.start_host(host)
         returned = world.api(old, token=created["SecretID"])
         measured("dc1 copies from dc2", lambda: returned.get("/v1/acl/token/self"))
-        status_shows(world, old, 0, "secondary", "Primary: dc2 (epoch 1)", "1 rows differed")
+        status_shows(world, old, 1, "secondary", "Primary: dc2 (epoch 1)", "number of conflicts is")
 
         def all_agents_follow() -> None:
             for host in world.hosts:

@@ -223,6 +223,7 @@ def federation_settings(server: Machine, name: str) -> None:
     call(server, "FederationState.Apply", op="upsert", state=FederationState(name))
     call(server, "Federation.Remove", target=name)
     call(server, "Federation.DiscardConflicts")
+    call(server, "Federation.RepeatDeletions")
     call(server, "Machines.ReturnTokens")
     call(server, "Internal.ReplicationProblems")
     call(server, "Enrolment.GossipKeys")

@@ -148,7 +148,7 @@ class ServerCore:
         context = self.server.context
         visible = (row for row in undecided(context) if authorizer.service_read(row[0]))
         report = report.with_peering(peering, *remote)
-        report = report.with_findings(FoundBy.OWN_SERVER, open_choices(context, visible))
+        report = report.with_findings(FoundBy.OWN_SERVER, open_choices(visible))
         return report.with_sites(sites)
 
     def share_status(self, report: Callable[[str], Awaitable[FederationStatus]]) -> None:

@@ -39,6 +39,7 @@ from proconsul.server.health.stall import STALL_S
 from proconsul.server.membership_record.local_copy import MembershipTracker
 from proconsul.server.replication.source import Primary
 from proconsul.server.sites.groups import GroupNames
+from proconsul.server.writes.access_journal import AccessJournal
 from proconsul.server.writes.change_queue import ChangeQueue
 from proconsul.server.writes.freed_addresses import ADDRESS_COMMANDS, FreedAddresses
 from proconsul.server.writes.in_flight import (
@@ -148,6 +149,7 @@ class ServerContext:
         # These keep the context, so they get it once it has everything else.
         self.membership = MembershipTracker(self)
         self.groups = GroupNames(self)
+        self._journal = AccessJournal(self)
         self.shared_writes = fence(self)
         self.primary = Primary(self)
         """The source of replication in a secondary datacenter."""
@@ -314,6 +316,7 @@ class ServerContext:
         rows = rows_of(type_, request, self.store) if marks_rows else None
         if peer:
             rows = rows_of_peer(peer)
+        before = self._journal.observe(type_, request)
         if type_ in ADDRESS_COMMANDS and self.store.tables.rules.allocates_virtual_ips:
             write = self._freed.propose(type_, request, data)
         else:
@@ -325,6 +328,8 @@ class ServerContext:
             raise
         if isinstance(result, StateError):
             raise result
+        if before is not None:
+            await self._journal.record(before)
         return result
 
 

@@ -110,6 +110,8 @@ ELSEWHERE = {
     "Federation.CatchUp",
     "Federation.Primary",
     "Federation.Conflicts",
+    "Federation.InheritedKeys",
+    "Federation.RepeatDeletions",
     "Federation.DiscardConflicts",
     "Internal.ReplicationProblems",
     "Internal.ListExports",

@@ -5,6 +5,7 @@ An `AssertionError` is about liveness, for which the runner may wait. A `SafetyV
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable
 from itertools import product
 
@@ -124,7 +125,13 @@ def withdrawals_hold(ledger: Ledger) -> None:
 
 
 def status_is_green(ledger: Ledger) -> None:
+    """The operator first reviews the conflicts of forced promotions that the status names."""
     for datacenter in ledger.datacenters:
+        server = ledger.federation.server(datacenter)
         # The bait for hostile branches is a called service that does not exist.
-        status = ledger.federation.server(datacenter).status_without_services()
+        status = server.status_without_services()
+        for command in sorted(
+            set(re.findall(r"federation conflicts -datacenter \w+", status.output))
+        ):
+            server.run(f"{command} -discard")
         assert status, f"the status of {datacenter} is not green:\n{status.output}"

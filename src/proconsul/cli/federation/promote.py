@@ -43,7 +43,8 @@ def promote(parsed: Parsed) -> int:
     $ proconsul federation promote dc2
 
     If the primary is lost, force the promotion. Changes that were not copied yet are then
-    missing. If the former primary returns, it saves them and becomes a secondary.
+    missing. If the former primary returns, it becomes a secondary. Its deletions of tokens and
+    of allowing intentions are repeated, and its other changes become conflicts.
 
     $ proconsul federation promote -force dc2
     """
@@ -74,7 +75,8 @@ def promote(parsed: Parsed) -> int:
     out_result(parsed, plan.raw, f"{plan.target} is the primary (epoch {epoch}).")
     if force:
         out(
-            "Other datacenters save what it lacks. Run `proconsul federation conflicts` in each of them."
+            "If another datacenter has changes that it lacks, `proconsul federation status` will fail"
+            " until you have reviewed them."
         )
     return 0
 
@@ -107,18 +109,19 @@ def _wait(client: Client, datacenter: str, plan: models.PromotionPlan) -> int:
 
 @command(
     JSON_FLAG,
-    bool_flag("discard", "Delete the saved rows after printing them."),
+    bool_flag("discard", "End the review: delete the saved rows after printing them."),
     Flag("datacenter", "The datacenter to ask. The default is that of the agent."),
     *CLIENT_FLAGS,
 )
 def conflicts(parsed: Parsed) -> None:
-    """Lists the tokens, policies, roles, intentions and config entries in which a datacenter
+    """Lists the ACLs, intentions, config entries and deleted shared keys in which a datacenter
     differed from a primary that was promoted by force. They were saved before replication
-    replaced them. The JSON has the whole rows, with the secrets of tokens. It
-    needs operator = "write" and acl = "write".
+    replaced them, and `federation status` fails until you discard them. The JSON has the
+    whole rows, with the secrets of tokens. It needs operator = "write" and acl = "write".
 
     $ proconsul federation conflicts -datacenter dc1
-    $ proconsul federation conflicts -format json
+    $ proconsul federation conflicts -datacenter dc1 -format json
+    $ proconsul federation conflicts -datacenter dc1 -discard
     """
     if parsed.args:
         raise UsageError("This command takes no arguments. Name a datacenter with -datacenter.")

@@ -63,6 +63,7 @@ class ServerFacts(GoStruct, frozen=True):
     """True if `token_problem` is a failure to reach the target, and not a denial."""
     shared_prefixes: tuple[str, ...] = ()
     """The prefixes of shared keys of which its datacenter has a complete copy."""
+    replication_token_hash: str = ""
 
 
 class PromotionPlan(GoStruct, frozen=True):
@@ -104,7 +105,7 @@ class ConflictSummary(GoStruct, frozen=True):
     kind: str = ""
     name: str = ""
     difference: str = ""
-    """`only-here`, `different` or `missing-here`."""
+    """`only-here`, `different` or `missing-here`. A shared key is only ever `missing-here`."""
     superseded: bool = False
     """True if the indexes say that the new primary had this version, and has changed or deleted it."""
 

@@ -15,12 +15,15 @@ from msgspec.structs import replace
 from proconsul.domain.diagnosis.causes import replication
 from proconsul.domain.diagnosis.findings import Finding
 from proconsul.domain.errors import UnknownMethodError
+from proconsul.domain.federation.deletions import is_handed_over
 from proconsul.domain.federation.roles import ROLES
 from proconsul.domain.federation.sync import ChangesRequest, ChangesResponse, KnownRows, TreeChanges
 from proconsul.domain.kv import sharing as s
 from proconsul.domain.mesh.config_entries.shared_keys import SharedKeysConfigEntry
+from proconsul.federation.primary.promotion.conflicts import save_deleted_keys
 from proconsul.federation.shared_keys.obstacles import (
     KeyObstacles,
+    deleted_keys,
     find_obstacles,
     may_overwrite,
 )
@@ -211,6 +214,7 @@ class Copies:
                 plan.overwritten += obstacles.keys
             elif obstacles.keys:
                 plan.conflicts[share.prefix] = BlockedPrefix(share, obstacles)
+            await self._save_deletions(share, trees, parts)
             for part in parts:
                 stamp = stamp_of(self._context.store.tables, part)
                 await run_steps(
@@ -218,6 +222,20 @@ class Copies:
                 )
         for copy in copies:
             plan.keep(replace(copy, prefix=max(copy.prefix, share.prefix, key=len)))
+
+    async def _save_deletions(
+        self, share: s.SharedPrefix, trees: tuple[StoredTree, StoredTree], parts: list[str]
+    ) -> None:
+        """Saves as conflicts the keys that a forced promotion is about to bring back into these parts."""
+        context = self._context
+        for copy in () if context.is_branch else self._copies(share.prefix):
+            version = copy.version
+            is_lossless = is_handed_over(context.membership.roles, version.primary, version.epoch)
+            if version.term != share.version.term and not is_lossless:
+                steps = deleted_keys(share, trees, copy, context.datacenter)
+                keys = await run_steps(steps, internal=True)
+                returning = [key for key in keys if key.startswith(tuple(parts))]
+                await save_deleted_keys(context, version.epoch, returning)
 
     def findings(self) -> Iterator[Finding]:
         """Yields a finding for each prefix that is not copied whole, because that would destroy keys."""

@@ -93,6 +93,25 @@ def _descended(share: s.SharedPrefix, provenance: Iterable[s.Provenance]) -> Ite
                 yield from s.within(start.prefix, [row])
 
 
+def deleted_keys(
+    share: s.SharedPrefix, trees: tuple[StoredTree, StoredTree], copy: s.SharedPrefix, here: str
+) -> Steps[list[str]]:
+    """Returns the received keys that a copy from an earlier primary lacks, unless it is merely older.
+
+    That primary may have deleted them. Its own position proves nothing about them, because the position
+    goes back when the tombstones of deleted keys expire.
+    """
+    local, received = trees
+    position = s.Provenance(copy.prefix, copy.version, local_index=1)
+    keys = []
+    if copy.version.primary == here or not any(_descended(share, [position])):
+        for key in local.differing_keys(received):
+            if key.startswith(copy.prefix) and key not in local.rows:
+                keys.append(key)
+            yield
+    return keys
+
+
 def may_overwrite(
     changes: TreeChanges, obstacles: KeyObstacles, copies: Iterable[s.SharedPrefix]
 ) -> bool:

@@ -20,7 +20,6 @@ from proconsul.domain.enrolment import namesakes
 from proconsul.domain.federation.states import ServerReport
 from proconsul.domain.golang.json import to_json
 from proconsul.domain.operator.scheduled_snapshots import SnapshotsReport
-from proconsul.federation.primary.promotion import conflicts
 from proconsul.federation.status import reports
 from proconsul.federation.status.completion import of_health
 from proconsul.federation.status.health import standing as standing_findings
@@ -78,17 +77,12 @@ async def probe_report(
     return reports.ProbeReport(**shared, gateways=gateways, replicas=replicas)
 
 
-def open_choices(
-    context: ServerContext, undecided: Iterable[tuple[str, set[str], bool]]
-) -> list[Finding]:
-    """Returns the findings that await an operator's choice: namesakes, and a promotion's conflicts."""
+def open_choices(undecided: Iterable[tuple[str, set[str], bool]]) -> list[Finding]:
+    """Returns the findings about namesakes that await an operator's choice."""
     found = []
     for name, datacenters, fails_over in undecided:
         warning = namesakes.warning(namesakes.listing(sorted(datacenters)), fails_over=fails_over)
         found.append(health.NAMESAKES.found(f"the service {name} {warning}", service=name))
-    if saved := conflicts.saved(context.store):
-        reason = f"{len(saved)} rows differed from the new primary's, and were saved"
-        found.append(health.PROMOTION_CONFLICTS.found(reason))
     return found
 
 

@@ -202,7 +202,7 @@ class _ProbeReports:
     async def _find_choices(self) -> list[Finding]:
         from proconsul.federation.status import documents
 
-        return documents.open_choices(self._context, self._undecided())
+        return documents.open_choices(self._undecided())
 
     async def _extract_links(self, coverage: Coverage) -> ServerReport:
         from proconsul.federation.status import documents

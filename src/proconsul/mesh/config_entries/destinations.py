@@ -54,7 +54,7 @@ def with_kept_ids(
     Only a write of the entry can change the source of a peer or a datacenter. If that ended the other IDs,
     Terraform would take its intentions for deleted, and would leave them in effect at `destroy`.
     """
-    stored = _whole(context, given.name).sources or ()
+    stored = whole_policy(context, given.name).sources or ()
     is_local = all(source.is_local for source in (*stored, *(given.sources or ())))
     # Consul gets a datacenter's denial as a local source without an ID, and would stop if the ID returned.
     if is_local or context.store.intentions.is_migrated:
@@ -80,7 +80,7 @@ def require_replaceable(context: ServerContext, destination: str) -> None:
     if not (is_migrated or context.raft_servers().has(Capability.LEGACY_INTENTIONS)):
         raise RequestError("the intentions are being migrated to config entries: try again")
     rows = context.store.tables.rows_to(destination)
-    name = _whole(context, destination).name
+    name = whole_policy(context, destination).name
     if others := {row.destination_name for row in rows} - {name}:
         raise RequestError(
             f"{go_quote(name)} also has intentions in another case of letters, and one entry "
@@ -96,7 +96,7 @@ async def replace_policy(context: ServerContext, request: ConfigEntryRequest) ->
     name = request.entry.name
     require_replaceable(context, name)
     rows = context.store.tables.rows_to(name)
-    whole = _whole(context, name)
+    whole = whole_policy(context, name)
     needs_entry = request.op != c.DELETE or context.store.intentions.entry(name) is not None
     if rows and needs_entry and whole.sources:
         await commit_entry(context, ConfigEntryRequest(c.UPSERT, context.datacenter, whole))
@@ -117,13 +117,13 @@ async def change_source(
     name = old.destination_name
     added = []
     if new is not None:
-        has_own_meta = new.meta != _whole(context, name).meta
+        has_own_meta = new.meta != whole_policy(context, name).meta
         added = [source_of(new if has_own_meta else replace(new, meta=None))]
         # The other sources may be Consul's, and need not pass our stricter rules.
         alone = c.ServiceIntentionsConfigEntry(name=name, namespace=new.destination_namespace)
         refuse(excess_in_entry(replace(alone, sources=added)))
         await validate_entry(alone.with_sources(added))
-    entry = _whole(context, name)
+    entry = whole_policy(context, name)
     if entry.name != name:
         raise RequestError(f"spell the destination {go_quote(entry.name)}, as its entry does")
     is_row = context.store.intentions.get(old.id).value is not None
@@ -173,7 +173,8 @@ async def commit_rows(context: ServerContext, changes: Sequence[tuple[str, ixn.I
         raise StateError("; ".join(error.what for error in response.errors))
 
 
-def _whole(context: ServerContext, name: str) -> c.ServiceIntentionsConfigEntry:
+def whole_policy(context: ServerContext, name: str) -> c.ServiceIntentionsConfigEntry:
+    """Returns both forms of a destination's intentions as one entry, which may have no sources."""
     found = context.store.config_entries.find(c.SERVICE_INTENTIONS, name)
     return cast(
         "c.ServiceIntentionsConfigEntry", found or c.ServiceIntentionsConfigEntry(name=name)

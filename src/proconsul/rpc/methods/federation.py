@@ -9,6 +9,7 @@ from proconsul.domain.acl.rules import READ, PolicyRules
 from proconsul.domain.catalog import types as c
 from proconsul.domain.diagnosis import history as fh
 from proconsul.domain.diagnosis import site_report as sr
+from proconsul.domain.federation import deletions as d
 from proconsul.domain.federation import history as h
 from proconsul.domain.federation import promotion as p
 from proconsul.domain.federation import states as f
@@ -92,6 +93,11 @@ FEDERATION_PRIMARY = Method("Federation.Primary", o.DCSpecificRequest, p.Primary
 FEDERATION_CONFLICTS = Method("Federation.Conflicts", o.DCSpecificRequest, list[p.Conflict])
 FEDERATION_DISCARD_CONFLICTS = write("Federation.DiscardConflicts", o.DCSpecificRequest, bool,
     owner=Owner.DATACENTER)
+# The handler enters the fence itself, because it asks the other servers and calls fenced methods.
+FEDERATION_REPEAT_DELETIONS = write("Federation.RepeatDeletions", d.DeletionsRequest, bool, Routing.PRIMARY,
+    owner=Owner.PRIMARY, is_fenced=False, access=Access.SERVERS)
+FEDERATION_INHERITED_KEYS = Method("Federation.InheritedKeys", d.InheritedKeysRequest, list[str],
+    Routing.PRIMARY, access=Access.SERVERS, is_synchronous=False)
 
 REPLICATION_CHANGES = Method("Replication.Changes", UnitChangesRequest, ChangesResponse,
     access=Access.SERVERS, is_synchronous=False,

@@ -40,7 +40,7 @@ NOT_SHARED = {
     # The handover itself needs these.
     "Federation.Promote", "Federation.CatchUp",
     # These reach the fence only after their validation.
-    "ACL.Login", "ACL.OIDCCallback", "Federation.Remove",
+    "ACL.Login", "ACL.OIDCCallback", "Federation.Remove", "Federation.RepeatDeletions",
 }  # fmt: skip
 SHARED_WRITES = [
     name

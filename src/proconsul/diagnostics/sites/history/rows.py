@@ -12,6 +12,7 @@ from proconsul.domain.acl import requests as r
 from proconsul.domain.acl import types as t
 from proconsul.domain.acl.legacy import ACL
 from proconsul.domain.diagnosis import changes as c
+from proconsul.domain.federation.deletions import DeletionsRequest
 from proconsul.domain.mesh.config_entries.kinds import SERVICE_INTENTIONS
 from proconsul.domain.mesh.config_entries.messages import ConfigEntryRequest
 from proconsul.domain.mesh.config_entries.opaque import to_delete
@@ -59,6 +60,9 @@ async def keys_of_request(store: Store, request: Any) -> list[RowKey]:
             return [(entry.KIND, go_lower(entry.name))]
         case EntryTransaction(changes=changes):
             return [change.key for change in changes if change.op != KEEP]
+        case DeletionsRequest(deletions=deletions):  # Each token is deleted by a call of its own.
+            names = sorted({row.key.destination for row in deletions})
+            return [(SERVICE_INTENTIONS, name) for name in names if name]
         case IntentionRequest(intention=Intention() as intention):
             names = [intention.destination_name]
             if intention.id:

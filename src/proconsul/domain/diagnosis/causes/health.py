@@ -271,9 +271,12 @@ NAMESAKES = Cause(
 PROMOTION_CONFLICTS = PlainCause(
     "promotion-conflicts",
     Component.REPLICATION,
-    Severity.NOTE,
-    "Some rows differed from those of a new primary, and were saved.",
-    investigate("review them with `proconsul federation conflicts`"),
+    Severity.CRITICAL,
+    "A forced promotion has undone changes, which may have taken access away, and nobody has reviewed them.",
+    investigate(
+        "list them with `proconsul federation conflicts -datacenter {datacenter}`, repeat the changes"
+        " that you still want, and then run it again with -discard"
+    ),
 )
 INTENTION_DATACENTER = PlainCause(
     "intention-datacenter",

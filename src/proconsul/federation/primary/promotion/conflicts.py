@@ -1,24 +1,31 @@
 """Saves the rows that replication from a new primary would destroy, before it begins.
 
 After a forced promotion, the former primary and any datacenter that copied from it may have changes that the
-new primary never saw. They are not merged, because a wrong merge of ACLs or intentions grants access.
+new primary never saw. Apart from the `deletions`, they are not merged, because a wrong merge of ACLs or
+intentions grants access. The status fails until an operator has discarded the saved rows.
 """
 
 from __future__ import annotations
 
 import hashlib
 import logging
-from collections.abc import Callable, Hashable, Sequence
+from collections.abc import Callable, Hashable, Iterator, Sequence
 from operator import attrgetter
 from typing import Any, NamedTuple
 
 from proconsul.compat.capabilities import Capability
 from proconsul.domain.codec.json_view import json_view
+from proconsul.domain.diagnosis.causes import health
+from proconsul.domain.diagnosis.findings import Finding
+from proconsul.domain.errors import UnknownMethodError
+from proconsul.domain.federation.deletions import InheritedKeysRequest
 from proconsul.domain.federation.promotion import CONFLICTS, RECONCILED, Conflict
 from proconsul.domain.federation.roles import Promotion
 from proconsul.domain.golang.json import to_json
 from proconsul.domain.mesh.config_entries.keys import key_of
+from proconsul.domain.mesh.config_entries.shared_keys import SHARED_KEYS
 from proconsul.domain.mesh.intentions.entries import as_entries
+from proconsul.federation.primary.promotion import deletions
 from proconsul.federation.sync.lists.acl_kinds import (
     ReplicatedKind,
     ReplicatedPolicies,
@@ -28,6 +35,7 @@ from proconsul.federation.sync.lists.acl_kinds import (
 from proconsul.federation.sync.lists.entries import ConfigEntryReplica
 from proconsul.federation.sync.lists.intentions import IntentionReplica
 from proconsul.mesh.config_entries.transition import content
+from proconsul.rpc import methods
 from proconsul.runtime.scheduler import run_steps
 from proconsul.server.acl.batches import batches
 from proconsul.server.context import ServerContext
@@ -68,6 +76,9 @@ async def reconcile(context: ServerContext, token: str) -> None:
     # The rows of a branch are neither trusted nor complete, so nobody could write them back.
     if not (roles.is_lossless_since(known) or context.is_branch):
         await context.shared_writes.drain()
+        await deletions.note_index(context, roles.latest.epoch, context.store.last_index())
+        await context.primary.check(token)
+        await deletions.send(context, token, known)
         comparisons = await _read_both(context, token)
         was_primary = context.datacenter in roles.primaries and _has_history(context.store)
         if was_primary or any(comparison.ours for comparison in comparisons):
@@ -152,6 +163,24 @@ def _conflicts(rows: _Comparison, promotion: Promotion, datacenter: str) -> Step
     ]
 
 
+async def save_deleted_keys(context: ServerContext, epoch: int, keys: Sequence[str]) -> None:
+    """Saves shared keys that our copy from this epoch lacks, unless the new primary has created them.
+
+    Raises `ProconsulError` or `TimeoutError`. The keys must not be copied then.
+    """
+    latest = context.membership.roles.latest
+    for batch in batches(keys, len):
+        token = context.config.replication_token()
+        request = InheritedKeysRequest(token=token, epoch=epoch, keys=tuple(batch))
+        try:
+            inherited = await context.primary.read(methods.FEDERATION_INHERITED_KEYS, request)
+        except UnknownMethodError:
+            inherited = list(batch)
+        await _save(
+            context, [Conflict(latest.epoch, SHARED_KEYS, key, "missing-here") for key in inherited]
+        )
+
+
 async def _save(context: ServerContext, conflicts: list[Conflict]) -> None:
     for batch in batches(conflicts, lambda conflict: len(conflict.name) + len(conflict.row)):
         await _put(context, list(batch), keep=True)
@@ -172,6 +201,16 @@ def saved(store: Store) -> list[Conflict]:
     """Returns all conflicts of this datacenter, with their secrets."""
     found = {conflict for batch in store.metadata.all(CONFLICTS).value for conflict in batch}
     return sorted(found, key=attrgetter("epoch", "kind", "name"))
+
+
+def findings(context: ServerContext) -> Iterator[Finding]:
+    """Yields a finding until the conflicts are discarded. Superseded rows have lost nothing."""
+    if count := sum(not conflict.superseded for conflict in saved(context.store)):
+        here = context.datacenter
+        reason = (
+            f"{here} had changes that the new primary lacks. The number of conflicts is {count}"
+        )
+        yield health.PROMOTION_CONFLICTS.found(reason, datacenter=here)
 
 
 async def discard(context: ServerContext) -> None:

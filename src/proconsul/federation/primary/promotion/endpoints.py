@@ -12,7 +12,7 @@ from proconsul.domain.federation import promotion as p
 from proconsul.domain.federation.roles import Promotion
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.federation.primary.exchange import RoleExchange
-from proconsul.federation.primary.promotion import conflicts, handover
+from proconsul.federation.primary.promotion import conflicts, deletions, handover
 from proconsul.federation.primary.promotion.plan import Planner
 from proconsul.raft.node import RaftNode
 from proconsul.rpc import methods
@@ -74,6 +74,7 @@ class Promotions:
                 plan.epoch, context.unix_ns(), plan.target, plan.primary,
                 forced=True, index=self._raft.applied_index, replicated=self._planner.replicated(),
             )  # fmt: skip
+            await deletions.note_index(context, promotion.epoch, promotion.index)
             await handover.commit(context, promotion)
         else:
             await handover.begin(context, plan)
@@ -122,6 +123,7 @@ def promotion(
 ) -> Subsystem:
     """Returns the subsystem. It must be prepared first, so that a role is stored before it is used."""
     context.primary.reconcile = partial(conflicts.reconcile, context)
+    returns = deletions.Deletions(context, planner.replication_tokens)
     return Subsystem(
         [
             Endpoint(methods.FEDERATION_ROLES, Cost.POINT, exchange.respond, needs_token=False),
@@ -135,9 +137,12 @@ def promotion(
             Endpoint(
                 methods.FEDERATION_DISCARD_CONFLICTS, Cost.WRITE, promotions.discard_conflicts
             ),
+            Endpoint(methods.FEDERATION_REPEAT_DELETIONS, Cost.ROWS, returns.repeat),
+            Endpoint(methods.FEDERATION_INHERITED_KEYS, Cost.ROWS, returns.inherited_keys),
         ],
         prepare=exchange.store,
         leader_routines={"roles-storage": exchange.store_forever},
         primary_routines={"handover": partial(handover.drive_forever, context)},
         loops={"roles-tag": exchange.advertise, "role-hints": exchange.hints.run},
+        findings=partial(conflicts.findings, context),
     )

@@ -25,6 +25,7 @@ from proconsul.domain.federation.promotion import (
     ServerFacts,
 )
 from proconsul.domain.federation.roles import Roles
+from proconsul.domain.federation.token_ledger import token_hash
 from proconsul.domain.mesh.config_entries.shared_keys import SharedKeysConfigEntry
 from proconsul.federation.primary.exchange import RoleExchange
 from proconsul.gossip.core.serf import Member, MemberStatus
@@ -95,7 +96,14 @@ class Planner:
             can_sign=bool(agent_ca and agent_ca.signers),
             is_token_untested=fault is not None and fault.is_untested,
             shared_prefixes=tuple(self._context.store.tables.shared_prefixes),
+            replication_token_hash=token_hash(config.replication_token()),
         )
+
+    async def replication_tokens(self, token: str) -> set[str]:
+        """Returns the hashes of the replication tokens of all servers that respond."""
+        request = PromoteRequest(token=token, target=self._identity.datacenter)
+        responses = (await self._inspect_all(request)).values()
+        return {row.replication_token_hash for row in responses if isinstance(row, ServerFacts)}
 
     def replicated(self) -> tuple[tuple[str, int], ...]:
         """Returns the primary's index up to which this leader has copied each kind."""
@@ -112,16 +120,9 @@ class Planner:
             primary = self._identity.primary_datacenter
             return PromotionPlan(primary, request.target, refusals=(refusal,))
         await self._wait_for_unverified()
-        removed = roles.removed
-        servers = [s for s in self._gossip.servers().values() if s.meta.datacenter not in removed]
-        members = [server.member for server in servers]
-        alive = [
-            server.meta.destination
-            for server in servers
-            if server.is_alive and server.meta.has(Capability.ROLE_EXCHANGE)
-        ]
-        results = await run_concurrently("inspect", (self._inspect(to, request) for to in alive))
-        responses = dict(zip(alive, results, strict=True))
+        servers = self._gossip.servers().values()
+        members = [row.member for row in servers if row.meta.datacenter not in roles.removed]
+        responses = await self._inspect_all(request)
         latest = self._context.membership.roles.latest
         primary = self._identity.primary_datacenter
         if primary == request.target and (latest.primary == primary or not request.force):
@@ -154,6 +155,20 @@ class Planner:
             if not consul_agents(hint for hint in hints if hint.status is MemberStatus.ALIVE):
                 return
             await asyncio.sleep(UNVERIFIED_POLL_S)
+
+    async def _inspect_all(
+        self, request: PromoteRequest
+    ) -> dict[Destination, ServerFacts | RemoteError | None]:
+        removed = self._context.membership.roles.removed
+        alive = [
+            server.meta.destination
+            for server in self._gossip.servers().values()
+            if server.is_alive
+            and server.meta.has(Capability.ROLE_EXCHANGE)
+            and server.meta.datacenter not in removed
+        ]
+        results = await run_concurrently("inspect", (self._inspect(to, request) for to in alive))
+        return dict(zip(alive, results, strict=True))
 
     async def _inspect(
         self, to: Destination, request: PromoteRequest

@@ -178,12 +178,13 @@ async def test_data_that_a_forced_primary_lacks_is_saved_wherever_it_was(tmp_pat
             ("service-defaults/lost", "only-here"),
             ("service-defaults/changed", "different"),
         }
-        tokens = {(revoked.accessor_id, "missing-here"), (lost.accessor_id, "only-here")}
+        tokens = {(lost.accessor_id, "only-here")}
+        assert not fed.servers["dc2"].store.acl.token_by_secret(revoked.secret_id).value
         assert fed.conflicts("dc3") >= entries
         assert fed.conflicts("dc1") >= entries | tokens
         rows = await fed.rpc("dc1", methods.FEDERATION_CONFLICTS)
         assert [row.kind for row in rows] == [
-            *["acl-tokens"] * 2,
+            "acl-tokens",
             *["config-entries"] * 2,
             "intentions",
         ]
@@ -191,8 +192,8 @@ async def test_data_that_a_forced_primary_lacks_is_saved_wherever_it_was(tmp_pat
         assert any(lost.secret_id in row.row for row in rows)
         with pytest.raises(ProconsulError, match="Permission denied"):
             await fed.rpc("dc1", methods.FEDERATION_CONFLICTS, token="")
-        survey = await fed.rpc("dc1", methods.INTERNAL_FEDERATION_SURVEY)
-        assert "5 rows differed" in survey.document
+        survey = await fed.rpc("dc2", methods.INTERNAL_FEDERATION_SURVEY)
+        assert "dc1 had changes that the new primary lacks" in survey.document
         await fed.rpc("dc1", methods.FEDERATION_DISCARD_CONFLICTS)
         assert not fed.conflicts("dc1")
 

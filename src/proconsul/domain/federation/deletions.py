@@ -1,0 +1,105 @@
+"""The records and requests by which a former primary's deletions outlast a forced promotion.
+
+Consul has none of them. The records are portable, because a server that ignores them only turns a deletion
+into a conflict.
+"""
+
+from __future__ import annotations
+
+from proconsul.domain.acl.types import ACLToken
+from proconsul.domain.base import GoStruct, Int64, Uint64
+from proconsul.domain.federation.roles import Roles
+from proconsul.domain.mesh.intentions.types import Intention
+from proconsul.domain.options import QueryOptions, WriteRequest
+from proconsul.domain.system_metadata import Record
+from proconsul.util.gocase import go_lower
+
+PAGE_CHANGES = 50
+PAGES = 100
+"""The journal is a ring of pages, so that a change rewrites only one of them."""
+PROMOTIONS_MAX = 16
+
+
+class AccessKey(GoStruct, frozen=True, gc=False):
+    """Names a global token, or else one source of a destination's intentions. Names are in lower case."""
+
+    accessor_id: str = ""
+    destination: str = ""
+    source: str = ""
+    peer: str = ""
+    datacenter: str = ""
+
+    @staticmethod
+    def of(row: ACLToken | Intention) -> AccessKey:
+        if isinstance(row, ACLToken):
+            return AccessKey(go_lower(row.accessor_id))
+        return AccessKey(
+            destination=go_lower(row.destination_name),
+            source=go_lower(row.source_name),
+            peer=row.source_peer or "",
+            datacenter=row.source_datacenter or "",
+        )
+
+
+class AccessChange(GoStruct, frozen=True, gc=False):
+    """One entry of a primary's journal."""
+
+    key: AccessKey = AccessKey()
+    is_deletion: bool = False
+    """True if a token or an allowing source is gone. A denial in the place of the source counts too."""
+    created_ns: Int64 = 0
+    """When the deleted row was created, or 0 if it does not say."""
+    epoch: Uint64 = 0
+    generation: Uint64 = 0
+    """That of the cluster. A cluster that was rebuilt from a snapshot lacks the end of its journal."""
+
+
+class JournalPage(GoStruct, frozen=True):
+    """Consecutive changes. The ID of its record is `number % PAGES`."""
+
+    number: Uint64 = 0
+    changes: tuple[AccessChange, ...] = ()
+
+
+class PromotionIndex(GoStruct, frozen=True, gc=False):
+    """This datacenter's Raft index when it made a forced promotion, or began to follow one."""
+
+    epoch: Uint64 = 0
+    index: Uint64 = 0
+
+
+class DeletionsRequest(WriteRequest, frozen=True):
+    """A former primary asks the present one to repeat these deletions."""
+
+    datacenter: str = ""
+    deletions: tuple[AccessChange, ...] = ()
+
+
+class InheritedKeysRequest(QueryOptions, frozen=True):
+    """Asks which of these shared keys the primary has had since the end of an earlier epoch."""
+
+    datacenter: str = ""
+    epoch: Uint64 = 0
+    keys: tuple[str, ...] = ()
+
+
+JOURNAL = Record("access-journal", JournalPage, is_portable=True)
+PROMOTION_INDEXES = Record("promotion-indexes", list[PromotionIndex], is_portable=True)
+"""The last `PROMOTIONS_MAX`, sorted by epoch. A snapshot from before a promotion lacks its index, so the rows
+that such a snapshot brings back never count as unchanged."""
+
+
+def is_handed_over(roles: Roles, primary: str, epoch: int) -> bool:
+    """Returns True if a planned promotion has ended a primary's epoch, so that no write was lost."""
+    ends = (row for row in roles.history if (row.previous, row.epoch) == (primary, epoch + 1))
+    return any(not row.forced for row in ends)
+
+
+def allows_something(source: Intention) -> bool:
+    """Returns True if some request of this source passes."""
+    return any(row.action == "allow" for row in source.permissions or (source,))
+
+
+def created_ns(row: ACLToken | Intention) -> int:
+    """Returns the Unix time of a row's creation, or 0 for a source that was written with its entry."""
+    return max(row.created_ns if isinstance(row, ACLToken) else row.created_at_ns, 0)
