@@ -14,6 +14,7 @@ from operator import attrgetter
 from typing import Any, NamedTuple
 
 from proconsul.compat.capabilities import Capability
+from proconsul.domain.base import bytes_of
 from proconsul.domain.codec.json_view import json_view
 from proconsul.domain.diagnosis.causes import health
 from proconsul.domain.diagnosis.findings import Finding
@@ -120,6 +121,8 @@ async def _read_both(context: ServerContext, token: str) -> list[_Comparison]:
         mine = await kind.mine()
         if mine or kind.noun != "token":  # without token replication, no token is missing
             _, rows = await kind.listed(0, token)
+            if kind.noun == "token":
+                mine, rows = _without_machine_tokens(context, mine, rows)
             found.append(
                 _Comparison(
                     kind=f"acl-{kind.plural}",
@@ -131,6 +134,24 @@ async def _read_both(context: ServerContext, token: str) -> list[_Comparison]:
                 )
             )
     return found
+
+
+def _without_machine_tokens(
+    context: ServerContext, ours: Sequence[Any], theirs: Sequence[Any]
+) -> tuple[list[Any], list[Any]]:
+    """Leaves out the tokens that follow from the membership record, unless their permissions differ.
+
+    Either primary may have created such a token again, or deleted it after a revocation.
+    """
+    listed = {row.accessor_id for row in context.membership.current.tokens.values()}
+    hashes = {row.accessor_id: bytes_of(row.raw_hash) for row in ours}
+    for row in theirs:
+        if hashes.get(row.accessor_id) not in (None, bytes_of(row.raw_hash)):
+            listed.discard(row.accessor_id)
+    return (
+        [row for row in ours if row.accessor_id not in listed],
+        [row for row in theirs if row.accessor_id not in listed],
+    )
 
 
 def _conflicts(rows: _Comparison, promotion: Promotion, datacenter: str) -> Steps[list[Conflict]]:
