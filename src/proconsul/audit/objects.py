@@ -23,7 +23,7 @@ from proconsul.domain.enrolment.declarations import DeclareRequest
 from proconsul.domain.enrolment.grants import GrantRequest
 from proconsul.domain.enrolment.initial_config import InitialRequest
 from proconsul.domain.enrolment.machines import Enrolment
-from proconsul.domain.federation import machines
+from proconsul.domain.federation import deletions, machines
 from proconsul.domain.federation.confinement import ConfineRequest
 from proconsul.domain.federation.promotion import PromoteRequest, PromotionPlan
 from proconsul.domain.federation.removal import RemovalRequest
@@ -135,6 +135,8 @@ FIELDS: dict[type, str] = {
     FederationStateRequest: "op target=state.datacenter",
     PromoteRequest: "target force dry_run",
     PromotionPlan: "epoch",
+    deletions.DeletionsRequest: "deletions",
+    deletions.AccessChange: "key.accessor_id key.destination key.source key.peer key.datacenter",
     ConfineRequest: "target dry_run keep_connections",
     RelaysRequest: (
         "relays add_spokes remove_spokes"
