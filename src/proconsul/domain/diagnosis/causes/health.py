@@ -65,8 +65,8 @@ BRANCH_OBSTACLE = PlainCause(
     "branch-obstacle",
     Component.CONFIGURATION,
     Severity.CRITICAL,
-    "The federation has branches, but an agent or a setting does not confine them: Consul, an older"
-    " proconsul, or a server without ACLs, the managed CA or mesh gateways.",
+    "The federation has branches, but an agent or a setting does not confine them: Consul,"
+    " or a server without ACLs, the managed CA or mesh gateways.",
     investigate("upgrade or stop the agent that the reason names, or restore the setting"),
     branch_may_report=True,
 )
