@@ -20,6 +20,7 @@ from proconsul.app.server_parts.features import FederationParts, PeeringParts, S
 from proconsul.app.subsystems import subsystems
 from proconsul.cluster import membership_file
 from proconsul.cluster.server_meta import ServerMeta
+from proconsul.diagnostics.sites.history import timeline
 from proconsul.domain.federation.generations import latest_lineage
 from proconsul.federation.membership.enforcement import admit_by, keep_out
 from proconsul.gossip.pool import PoolEvent
@@ -135,6 +136,8 @@ class Server:
         if data_dir and self.config.agent_ca.enabled:
             membership.learn(await asyncio.to_thread(membership_file.read, data_dir), is_news=False)
             _ = self._scope.supervise("membership-file", partial(membership.keep_file, data_dir))
+        if data_dir:
+            await asyncio.to_thread(timeline.convert, data_dir, self.config.identity)
         await self.port.start()
         known = latest_lineage(membership.current, self.context.datacenter)
         own_id = self.config.identity.node_id

@@ -1,20 +1,20 @@
 """An agent's own copy of the membership record, which it needs before Raft has a leader (ADR 38).
 
 A client has only the rows about its servers. A server appends its changes to a journal, with one JSON
-object on each line (ADR 67). Merging is idempotent, so a line may be read twice. All functions block.
+object on each line (ADR 67). Merging is idempotent, so a line may be read twice. The file and each line
+state their version beside the rows, so no signature or digest covers it. All functions block.
 """
 
 from __future__ import annotations
 
 import logging
-from contextlib import suppress
 from pathlib import Path
 
 import msgspec
 
-from proconsul.domain.errors import DomainError
 from proconsul.domain.federation.membership import Membership
 from proconsul.runtime import atomic_file, portable, regular_file
+from proconsul.runtime.file_format import DAMAGE, FileFormat, keep_unreadable
 
 log = logging.getLogger("proconsul.federation")
 
@@ -22,23 +22,45 @@ NAME = "membership.json"
 JOURNAL = "membership.journal"
 
 
+def _decode(content: bytes) -> Membership:
+    rows = msgspec.json.decode(content, type=dict[str, msgspec.Raw])
+    return Membership.decode({key: bytes(row).decode() for key, row in rows.items()})
+
+
+_FORMAT = FileFormat(_decode)
+
+
 def read(data_dir: Path) -> Membership:
-    """Returns the saved copy. It is empty if the file is missing or damaged, and Raft then supplies it."""
+    """Returns the saved copy. It is empty if the file is missing or unreadable, and Raft then supplies it."""
     try:
-        changes = _read_journal(data_dir)  # It comes first, since a running server may compact it.
-        return Membership.decode(_decode(regular_file.read(data_dir / NAME))).merged(changes)
-    except FileNotFoundError:
-        return Membership()
-    except (OSError, ValueError, msgspec.DecodeError, DomainError) as error:
+        # The journal comes first, since a running server may compact it.
+        changes, faults = _read_journal(data_dir)
+        for fault in faults:
+            log.warning("skipping a damaged line of %s: %s", data_dir / JOURNAL, fault)
+        saved = _FORMAT.read(data_dir / NAME)
+        return Membership() if saved is None else saved.merged(changes)
+    except (OSError, *DAMAGE) as error:
         log.error("ignoring %s, which cannot be read: %s", data_dir / NAME, error)
         return Membership()
 
 
 def write(data_dir: Path, membership: Membership) -> int:
-    """Replaces the saved copy atomically and durably, and returns its size in bytes. Raises `OSError`."""
+    """Replaces the saved copy atomically and durably, and returns its size in bytes. Raises `OSError`.
+
+    An unreadable file is renamed and kept. So is a journal that `read` could not use as a whole.
+    """
+    journal = data_dir / JOURNAL
+    saved = _FORMAT.read_or_keep(data_dir / NAME)
     content = _encode(membership)
     atomic_file.write(data_dir / NAME, content.decode())
-    (data_dir / JOURNAL).unlink(missing_ok=True)
+    if journal.exists():
+        try:
+            faults = [f"{NAME} was not read"] if saved is None else _read_journal(data_dir)[1]
+        except OSError as error:
+            faults = [str(error)]
+        if faults:
+            keep_unreadable(journal, faults[0])
+        journal.unlink(missing_ok=True)
     return len(content)
 
 
@@ -73,22 +95,26 @@ class Writer:
             portable.sync_file(journal.fileno())
 
 
-def _read_journal(data_dir: Path) -> Membership:
-    """Skips damaged lines, such as a crash may leave. The others do not depend on them."""
+def _read_journal(data_dir: Path) -> tuple[Membership, list[str]]:
+    """Returns the rows, and the errors of the lines that it has skipped. The others do not depend on them.
+
+    A last line without its end is no error. A crash has interrupted it, so nothing has relied on it.
+    """
+    try:
+        lines = regular_file.read(data_dir / JOURNAL).splitlines(keepends=True)
+    except FileNotFoundError:
+        lines = []
     rows: dict[str, str] = {}
-    with suppress(FileNotFoundError):
-        for line in regular_file.read(data_dir / JOURNAL).splitlines():
-            try:
-                rows |= Membership.decode(_decode(line)).encode()
-            except (ValueError, msgspec.DecodeError, DomainError) as error:
-                log.warning("skipping a damaged line of %s: %s", data_dir / JOURNAL, error)
-    return Membership.decode(rows)
-
-
-def _decode(content: bytes) -> dict[str, str]:
-    rows = msgspec.json.decode(content, type=dict[str, msgspec.Raw])
-    return {key: bytes(row).decode() for key, row in rows.items()}
+    faults = []
+    for line in lines:
+        try:
+            rows |= _FORMAT.parse(line).encode()
+        except DAMAGE as error:
+            if line.endswith(b"\n"):
+                faults.append(str(error))
+    return Membership.decode(rows), faults
 
 
 def _encode(record: Membership) -> bytes:
-    return msgspec.json.encode({key: msgspec.Raw(row) for key, row in record.encode().items()})
+    rows = {key: msgspec.Raw(row) for key, row in record.encode().items()}
+    return _FORMAT.stamped(msgspec.json.encode(rows))

@@ -10,16 +10,13 @@ All functions block and may raise `OSError`. Each file is replaced atomically an
 
 from __future__ import annotations
 
-import logging
 import uuid
 from datetime import UTC, datetime
 from pathlib import Path
-from typing import TypeVar
 
 import msgspec
 
 from proconsul.cluster import membership_file
-from proconsul.domain.base import prepared
 from proconsul.domain.enrolment.agent_ca import AgentName, Issued, Signer, Trust
 from proconsul.domain.enrolment.machines import SERVER, Enrolment
 from proconsul.domain.federation.membership import Membership
@@ -28,16 +25,15 @@ from proconsul.pki import agent_ca
 from proconsul.pki.agent_listings import sign_listing
 from proconsul.pki.agent_proofs import claims_of
 from proconsul.pki.certificates import CertificateError, load_certificate, load_key
-from proconsul.runtime import atomic_file, regular_file
+from proconsul.runtime import atomic_file
+from proconsul.runtime.file_format import FileFormat
 from proconsul.settings.enrolment import AgentCaSection
 from proconsul.util import defaults
 
-T = TypeVar("T")
-
-log = logging.getLogger("proconsul.agent.certificates")
-
 FIRST_CA_FILE = "tls/first-ca.json"
 LISTING_FILE = "tls/listing.json"
+_FIRST_CA = FileFormat.of(Signer)
+_LISTING = FileFormat.of(ListedMachine)
 
 
 def create_first(
@@ -50,7 +46,7 @@ def create_first(
     """Creates the CA and the membership record, and enrols the first server. Replaces earlier files."""
     root = agent_ca.create_root(1, datetime.now(UTC))
     record = Membership.of(Trust().with_root(name.datacenter, root), UNLISTED_KEYS)
-    atomic_file.write(data_dir / FIRST_CA_FILE, msgspec.json.encode(root).decode())
+    _FIRST_CA.write(data_dir / FIRST_CA_FILE, msgspec.json.encode(root))
     enrol_offline(
         data_dir=data_dir, name=name, roles=roles, signer=root, record=record, domain=domain
     )
@@ -110,15 +106,15 @@ def _install_identity(data_dir: Path, key: str, issued: Issued, record: Membersh
 
 def read_listing(data_dir: Path) -> ListedMachine | None:
     """Returns the machine's own row. A machine that an older build enrolled has none."""
-    return _read(data_dir / LISTING_FILE, ListedMachine)
+    return _LISTING.read_or_ignore(data_dir / LISTING_FILE)
 
 
 def write_listing(data_dir: Path, machine: ListedMachine | None) -> None:
     """Saves or deletes the machine's own row."""
     if machine is None:
-        (data_dir / LISTING_FILE).unlink(missing_ok=True)
+        _LISTING.delete(data_dir / LISTING_FILE)
     else:
-        atomic_file.write(data_dir / LISTING_FILE, msgspec.json.encode(machine).decode())
+        _LISTING.write(data_dir / LISTING_FILE, msgspec.json.encode(machine))
 
 
 def install(data_dir: Path, key: str, issued: Issued) -> None:
@@ -131,14 +127,4 @@ def install(data_dir: Path, key: str, issued: Issued) -> None:
 
 def read_first_ca(data_dir: Path) -> Signer | None:
     """Returns the root that `create_first` has saved, if it is still there."""
-    return _read(data_dir / FIRST_CA_FILE, Signer)
-
-
-def _read(path: Path, kind: type[T]) -> T | None:
-    try:
-        return msgspec.json.decode(regular_file.read(path), type=prepared(kind))
-    except FileNotFoundError:
-        return None
-    except (OSError, msgspec.DecodeError) as error:
-        log.error("cannot read %s: %s", path, error)
-        return None
+    return _FIRST_CA.read_or_ignore(data_dir / FIRST_CA_FILE)

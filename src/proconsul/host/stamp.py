@@ -1,20 +1,33 @@
-"""The first line of `agent.hcl`. It records the options of `setup`, which are the next defaults."""
+"""The first lines of `agent.hcl`. They record the options of `setup`, which are the next defaults.
+
+The second line has the version of all files that `setup` writes into the configuration directory.
+"""
 
 from __future__ import annotations
 
+import errno
 import re
 from dataclasses import dataclass
 from pathlib import Path
 
 from proconsul.host import system as host
 from proconsul.host import texts
+from proconsul.runtime import file_format
 
+FORMAT_VERSION = 1
 _PREFIX = "# Written by proconsul setup "
 _LINE = re.compile(
-    rf"^{_PREFIX}-datacenter (\S+) -node (\S+)((?: -role \w+)+) -address (\S+)(?: -wan-address (\S+))?"
-    r"((?: -[\w-]+=false)*) \((.*)\)$",
+    rf"^\ufeff?{_PREFIX}-datacenter (\S+) -node (\S+)((?: -role \w+)+) -address (\S+)"
+    r"(?: -wan-address (\S+))?"
+    r"((?: -[\w-]+=false)*) \((.*)\)[ \t\r]*$",
     re.MULTILINE,
 )
+_VERSION = re.compile(rf"^# {file_format.KEY} (\d{{1,9}})\b.*\n", re.MULTILINE)
+
+
+def without_stamp(text: str) -> str:
+    """Returns the settings of an `agent.hcl`."""
+    return _VERSION.sub("", text.partition("\n")[2], count=1)
 
 
 @dataclass(frozen=True, slots=True)
@@ -32,8 +45,19 @@ class Stamp:
 
     @classmethod
     def read(cls, config: Path) -> Stamp | None:
-        """Returns None unless `setup` has written this directory for this machine. Raises `OSError`."""
-        if not (found := _LINE.search(host.read(config / texts.AGENT_FILE))):
+        """Returns None unless `setup` has written this directory for this machine.
+
+        Raises `OSError`, also for a newer format.
+        """
+        path = config / texts.AGENT_FILE
+        text = host.read(path)
+        try:
+            if stated := _VERSION.search(text):
+                file_format.check(int(stated[1]), FORMAT_VERSION)
+        except file_format.NewerFormatError as error:
+            reason = f"Upgrade proconsul to use this file, because {error}"
+            raise OSError(errno.EINVAL, reason, str(path)) from None
+        if not (found := _LINE.search(text)):
             return None
         datacenter, node, roles, address, wan, declined, origin = found.groups("")
         names = tuple(re.findall(r" -([\w-]+)=", declined))
@@ -58,5 +82,5 @@ class Stamp:
         )
 
     @property
-    def line(self) -> str:
-        return f"{_PREFIX}{self.options} ({self.origin})"
+    def lines(self) -> str:
+        return f"{_PREFIX}{self.options} ({self.origin})\n# {file_format.KEY} {FORMAT_VERSION}"

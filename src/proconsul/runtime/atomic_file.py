@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import os
 import tempfile
+import time
+from itertools import count
 from pathlib import Path
 
 from proconsul.runtime import portable
@@ -28,6 +30,15 @@ def replace(path: Path, content: str, mode: int = 0o600) -> None:
     finally:
         Path(temporary).unlink(missing_ok=True)
     sync_directory(path.parent)
+
+
+def rename_aside(path: Path, infix: str) -> Path:
+    """Appends `infix` and the time in UTC to a name, durably. Returns the new path, which was unused."""
+    stem = path.name + infix + time.strftime("%Y%m%dT%H%M%SZ", time.gmtime(time.time()))
+    paths = (path.with_name(f"{stem}-{number}" if number else stem) for number in count())
+    target = path.rename(next(other for other in paths if not other.exists()))
+    sync_directory(path.parent)
+    return target
 
 
 def sync_directory(path: Path) -> None:

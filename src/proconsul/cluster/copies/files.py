@@ -11,6 +11,7 @@ from msgspec.structs import replace
 from proconsul.domain.base import GoStruct, prepared
 from proconsul.domain.operator.copies import AgentAddress, IdentityClaim
 from proconsul.runtime import atomic_file, regular_file
+from proconsul.runtime.file_format import FileFormat
 from proconsul.util.gocase import go_lower
 
 LAST_RUN_FILE = "last-run.json"
@@ -53,10 +54,13 @@ class IdentityFence(GoStruct, frozen=True):
         return has_id or go_lower(claim.node) == go_lower(self.original.node)
 
 
+_LAST_RUN = FileFormat.of(LastRun)
+
+
 def load(data_dir: Path | None, own: IdentityClaim) -> LastRun:
     """Returns the record for this start. A machine with a new name and a new ID gets a new secret."""
     fresh = LastRun(secrets.token_hex(32), own.node, own.node_id, own.address)
-    if data_dir is None or (last := _read_last_run(data_dir)) is None:
+    if data_dir is None or (last := _LAST_RUN.read_or_ignore(data_dir / LAST_RUN_FILE)) is None:
         return fresh
     former = tuple(row for row in (last.address, *last.former) if str(row) != str(own.address))
     is_same = last.node == own.node or last.node_id == own.node_id
@@ -69,18 +73,9 @@ def load(data_dir: Path | None, own: IdentityClaim) -> LastRun:
     )
 
 
-def _read_last_run(data_dir: Path) -> LastRun | None:
-    try:
-        data = regular_file.read(data_dir / LAST_RUN_FILE)
-        last: LastRun = msgspec.json.decode(data, type=prepared(LastRun))
-    except (OSError, ValueError, msgspec.DecodeError):
-        return None
-    return last
-
-
 def save(data_dir: Path, record: LastRun) -> None:
     """Writes the record for the next start atomically. Raises `OSError`."""
-    atomic_file.write(data_dir / LAST_RUN_FILE, msgspec.json.encode(record).decode())
+    _LAST_RUN.write(data_dir / LAST_RUN_FILE, msgspec.json.encode(record))
 
 
 def write_fence(data_dir: Path, fence: IdentityFence) -> None:
@@ -98,7 +93,7 @@ def read_fence(data_dir: Path) -> IdentityFence | None:
         fence: IdentityFence = msgspec.json.decode(data, type=prepared(IdentityFence))
     except (ValueError, msgspec.DecodeError):
         # Release 0.2.0 wrote only the reason.
-        last = _read_last_run(data_dir)
+        last = _LAST_RUN.read_or_ignore(data_dir / LAST_RUN_FILE)
         original = IdentityClaim(last.node, last.node_id, last.address, "") if last else None
         return IdentityFence(data.decode("utf-8", "replace").strip(), original)
     return fence

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from pathlib import Path
 
 import msgspec
 
-from proconsul.domain.base import GoStruct, prepared
-from proconsul.runtime import atomic_file, regular_file
+from proconsul.domain.base import GoStruct
+from proconsul.runtime import atomic_file
+from proconsul.runtime.file_format import FileFormat
 
 FILE = "last-good-config.json"
 
@@ -36,17 +38,17 @@ class LastGood(GoStruct, frozen=True):
     failed: FailedStarts | None = None
 
 
+_FORMAT = FileFormat.of(LastGood)
+
+
 def read(data_dir: Path) -> LastGood | None:
-    """Returns the record, or None if it is missing, unreadable or damaged. It blocks."""
-    try:
-        record: LastGood = msgspec.json.decode(
-            regular_file.read(data_dir / FILE), type=prepared(LastGood)
-        )
-    except (OSError, ValueError, msgspec.DecodeError):
-        return None
-    return record
+    """Returns the record, or None if it is missing or unreadable. It blocks."""
+    with suppress(OSError):
+        return _FORMAT.read(data_dir / FILE)
+    return None
 
 
 def write(data_dir: Path, record: LastGood) -> None:
-    """Replaces the record atomically and durably. It blocks, and raises `OSError`."""
-    atomic_file.replace(data_dir / FILE, msgspec.json.encode(record).decode())
+    """Replaces the record durably, but creates no directory. It blocks, and raises `OSError`."""
+    _FORMAT.read_or_keep(data_dir / FILE)
+    atomic_file.replace(data_dir / FILE, _FORMAT.stamped(msgspec.json.encode(record)).decode())

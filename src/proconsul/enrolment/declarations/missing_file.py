@@ -5,33 +5,35 @@ It also marks a machine that may have a row in the record. Without it, an agent 
 
 from __future__ import annotations
 
-import errno
 from collections.abc import Sequence
 from pathlib import Path
 
 import msgspec
 
 from proconsul.domain.enrolment.declarations import ServiceDeclaration, decode_services
-from proconsul.runtime import atomic_file, regular_file
+from proconsul.runtime.file_format import FileFormat
 
 FILE = "missing-services.json"
 
 
+def _decode(content: bytes) -> tuple[ServiceDeclaration, ...]:
+    services = decode_services(content.decode())
+    if services is None:
+        raise ValueError("the file is damaged: delete it")
+    return services
+
+
+_FORMAT = FileFormat(_decode, has_header=False)
+
+
 def read(data_dir: Path) -> tuple[ServiceDeclaration, ...] | None:
     """Returns the declarations, or None without the file. Raises `OSError`, also if they are invalid."""
-    path = data_dir / FILE
-    try:
-        services = decode_services(regular_file.read_text(path))
-    except FileNotFoundError:
-        return None
-    if services is None:
-        raise OSError(errno.EINVAL, "The file is damaged: delete it", str(path))
-    return services
+    return _FORMAT.read(data_dir / FILE)
 
 
 def write(data_dir: Path, services: Sequence[ServiceDeclaration]) -> None:
     """Replaces the file durably. Raises `OSError`."""
-    atomic_file.write(data_dir / FILE, msgspec.json.encode(services).decode())
+    _FORMAT.write(data_dir / FILE, msgspec.json.encode(services))
 
 
 def reset(data_dir: Path, inherited: Sequence[ServiceDeclaration]) -> None:
@@ -39,4 +41,4 @@ def reset(data_dir: Path, inherited: Sequence[ServiceDeclaration]) -> None:
     if inherited:
         write(data_dir, inherited)
     else:
-        (data_dir / FILE).unlink(missing_ok=True)
+        _FORMAT.delete(data_dir / FILE)

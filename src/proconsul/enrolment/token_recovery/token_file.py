@@ -2,17 +2,13 @@
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Mapping
 from pathlib import Path
 
 import msgspec
 
-from proconsul.domain.base import prepared
 from proconsul.domain.federation.token_ledger import token_hash
-from proconsul.runtime import atomic_file, regular_file
-
-log = logging.getLogger("proconsul.agent")
+from proconsul.runtime.file_format import FileFormat
 
 FILE = "machine-tokens.json"
 
@@ -36,17 +32,14 @@ class OwnTokens(msgspec.Struct, frozen=True):
         return OwnTokens(dict(secrets), tuple(row for row in former if row not in current))
 
 
+_FORMAT = FileFormat.of(OwnTokens)
+
+
 def read(data_dir: Path) -> OwnTokens:
-    """Returns no tokens if the file is missing, as on a machine of an older build, or is damaged."""
-    try:
-        return msgspec.json.decode(regular_file.read(data_dir / FILE), type=prepared(OwnTokens))
-    except FileNotFoundError:
-        pass
-    except (OSError, msgspec.DecodeError) as error:
-        log.error("cannot read %s: %s", data_dir / FILE, error)
-    return OwnTokens()
+    """Returns no tokens if the file is missing or unreadable."""
+    return _FORMAT.read_or_ignore(data_dir / FILE) or OwnTokens()
 
 
 def write(data_dir: Path, tokens: OwnTokens) -> None:
     """Replaces the file durably. Raises `OSError`."""
-    atomic_file.write(data_dir / FILE, msgspec.json.encode(tokens).decode())
+    _FORMAT.write(data_dir / FILE, msgspec.json.encode(tokens))

@@ -244,5 +244,5 @@ class WriteSettings(HostAction):
     def apply(self, executor: Executor) -> None:
         spec = self.spec
         settings = spec.agent_config(self.datacenter or executor.credentials.datacenter)
-        text = f"{spec.stamp.line}\n{settings}"
+        text = f"{spec.stamp.lines}\n{settings}"
         atomic_file.write(spec.config / texts.AGENT_FILE, text, spec.config_mode)

@@ -53,6 +53,7 @@ from proconsul.host.setup.file_actions import (
 )
 from proconsul.host.setup.observation import RAFT_DIRECTORY, MachineState
 from proconsul.host.setup.spec import SNAPSHOTS, MachineSpec
+from proconsul.host.stamp import without_stamp
 from proconsul.server.standing.disk import SET_ASIDE
 from proconsul.util import defaults
 from proconsul.util.address import host_port
@@ -168,7 +169,7 @@ def _converge(
     written = earlier.datacenter()
     datacenter = _with_servers_of_via(written, desired, installed.preview.ports.serf_lan)
     edits = earlier.edited_keys(desired)
-    is_current = earlier.text.partition("\n")[2] == desired.agent_config(datacenter)
+    is_current = without_stamp(earlier.text) == desired.agent_config(datacenter)
     has_options = (
         saved == desired.stamp and earlier.is_read_replica() == desired.machine.is_read_replica
     )

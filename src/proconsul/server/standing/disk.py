@@ -7,8 +7,6 @@ from __future__ import annotations
 
 import logging
 import os
-import time
-from itertools import count
 from pathlib import Path
 
 import msgspec
@@ -18,6 +16,7 @@ from msgspec.structs import replace
 from proconsul.domain.operator.lineage import Lineage
 from proconsul.domain.operator.standing import COPIED
 from proconsul.runtime import atomic_file, portable
+from proconsul.runtime.file_format import FileFormat
 from proconsul.util.errors import ConfigError
 
 log = logging.getLogger("proconsul.server")
@@ -47,6 +46,9 @@ class DiskRecord(Struct, frozen=True):
     """The request of the copy to which `operator raft move` has given the vote. It implies `set_aside`."""
 
 
+_FORMAT = FileFormat.of(DiskRecord)
+
+
 def log_inode(directory: Path) -> str:
     """Returns a value that changes when the log's file is replaced by a copy, but not when it is moved."""
     return _inode(directory / "data.mdb")
@@ -71,7 +73,7 @@ def read(directory: Path) -> DiskRecord | None:
     Raises `ConfigError` if it is damaged.
     """
     try:
-        record = msgspec.json.decode((directory / FILE).read_bytes(), type=DiskRecord)
+        record = _FORMAT.parse((directory / FILE).read_bytes())
     except (FileNotFoundError, NotADirectoryError):
         return None
     except ValueError as error:
@@ -95,7 +97,7 @@ def write(directory: Path, record: DiskRecord) -> None:
         atomic_file.replace(directory.with_name(_LATEST_FILE), record.inode)
     new = directory / f"{FILE}.new"
     with new.open("wb") as file:
-        file.write(msgspec.json.encode(replace(record, own_inode=_inode(new))))
+        file.write(_FORMAT.stamped(msgspec.json.encode(replace(record, own_inode=_inode(new)))))
         file.flush()
         portable.sync_file(file.fileno())
     new.replace(directory / FILE)
@@ -104,11 +106,7 @@ def write(directory: Path, record: DiskRecord) -> None:
 
 def set_aside(directory: Path) -> Path:
     """Renames Raft's directory, which must not be in use. Returns its new path."""
-    stem = directory.name + SET_ASIDE + time.strftime("%Y%m%dT%H%M%SZ", time.gmtime(time.time()))
-    paths = (directory.with_name(f"{stem}-{number}" if number else stem) for number in count())
-    target = directory.rename(next(path for path in paths if not path.exists()))
-    atomic_file.sync_directory(directory.parent)
-    return target
+    return atomic_file.rename_aside(directory, SET_ASIDE)
 
 
 def set_aside_if_marked(directory: Path) -> None:

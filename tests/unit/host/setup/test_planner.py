@@ -89,7 +89,7 @@ def installed(roles: Roles, **system: Any) -> MachineState:
     written = {step.path: step.text for step in of_type(WriteFile, plan_changes(before, earlier))}
     paths = {DATA, CERTIFICATE, DATA / "node-id", DATA / "acl-tokens.json", CONFIG / "agent.hcl"}
     of_role = {"server": DATA / "raft", "gateway": CONFIG / "tokens/gateway"}
-    text = f"{earlier.stamp.line}\n{earlier.agent_config(DC1)}"
+    text = f"{earlier.stamp.lines}\n{earlier.agent_config(DC1)}"
     return replace(
         before,
         agent_file=AgentFile(CONFIG / "agent.hcl", earlier.stamp, text),

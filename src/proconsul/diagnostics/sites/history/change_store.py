@@ -68,7 +68,7 @@ class ChangeStore:
         )
 
     async def load(self) -> None:
-        """Reads the files. Damaged ones are ignored, and the other servers fill them again."""
+        """Reads the files. Unreadable ones are renamed, and the other servers fill them again."""
         if self._data_dir is None:
             return
         directory = self._data_dir / "history/changes"

@@ -76,7 +76,7 @@ class HistoryStore:
             self.add(current, before or current)
 
     async def load(self) -> None:
-        """Reads the files. Damaged ones are ignored, so their time is unknown."""
+        """Reads the files. Unreadable ones are renamed, so their time is unknown."""
         if self._data_dir is None:
             return
         await self.changes.load()
@@ -110,15 +110,16 @@ class HistoryStore:
                 table.pop(name, None)
             if self._data_dir:
                 with suppress(OSError):
-                    await asyncio.to_thread((self._data_dir / "history" / _path(name)).unlink)
+                    await asyncio.to_thread((self._data_dir / "history" / site_file(name)).unlink)
 
     def _file(self, name: str) -> HistoryFile[SiteHistory]:
         if name not in self._files:
-            self._files[name] = HistoryFile(self._data_dir, _path(name), SiteHistory)
+            self._files[name] = HistoryFile(self._data_dir, site_file(name), SiteHistory)
         return self._files[name]
 
 
-def _path(name: str) -> str:
+def site_file(name: str) -> str:
+    """Returns the file of a site's settled part, below `history/`."""
     return f"sites/{quote(name, safe='', errors='replace')}.json"
 
 

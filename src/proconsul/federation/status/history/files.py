@@ -8,11 +8,9 @@ import math
 from pathlib import Path
 from typing import Generic, TypeVar
 
-import msgspec
-
-from proconsul.domain.base import prepared
 from proconsul.domain.golang.json import to_json
 from proconsul.runtime import atomic_file
+from proconsul.runtime.file_format import FileFormat
 
 log = logging.getLogger("proconsul.federation")
 
@@ -26,21 +24,20 @@ class HistoryFile(Generic[T]):
 
     def __init__(self, data_dir: Path | None, name: str, type_: type[T]) -> None:
         self._path = data_dir / "history" / name if data_dir else None
-        self._type = type_
+        self._format = FileFormat.of(type_)
+        self._may_replace = False
+        """True once the file is known to be readable, or missing."""
         self._failed_at = -math.inf
         self.is_outdated = False
         """Set it when the value changes."""
 
     async def load(self) -> T | None:
-        """Returns the value, or None if the file is missing or damaged."""
+        """Returns the value, or None if the file is missing. An unreadable one is renamed and kept."""
         if self._path is None:
             return None
         try:
-            data = await asyncio.to_thread(self._path.read_bytes)
-            return msgspec.json.decode(data, type=prepared(self._type))
-        except FileNotFoundError:
-            return None
-        except (OSError, ValueError, RecursionError, msgspec.DecodeError) as error:
+            return await asyncio.to_thread(self._read, self._path)
+        except OSError as error:
             log.warning("ignoring an unreadable history: file=%s error=%s", self._path, error)
             return None
 
@@ -50,10 +47,20 @@ class HistoryFile(Generic[T]):
         if self._path is None or not self.is_outdated or now - self._failed_at < RETRY_S:
             return
         self.is_outdated = False
-        content = to_json(value).decode()
+        content = to_json(value)
         try:
-            await asyncio.to_thread(atomic_file.write, self._path, content)
+            await asyncio.to_thread(self._write, self._path, content)
         except OSError as error:
             self.is_outdated = True
             self._failed_at = now
             log.warning("the history is only in memory: file=%s error=%s", self._path, error)
+
+    def _read(self, path: Path) -> T | None:
+        value = self._format.read_or_keep(path)
+        self._may_replace = True
+        return value
+
+    def _write(self, path: Path, content: bytes) -> None:
+        if not self._may_replace:
+            self._read(path)
+        atomic_file.write(path, self._format.stamped(content).decode())

@@ -19,14 +19,19 @@ from proconsul.runtime.scope import TaskScope
 from proconsul.server.context import ServerContext
 from proconsul.server.network import ServerNetwork
 
+FILE = "events.json"
 SAMPLE_S = 1.0
 FORGET_S = 72 * 3600.0
 """How long a datacenter is kept that only the file knows. Gossip keeps failed servers for as long."""
 _OFFLINE_GAUGE = "consul.federation.offline"
 
 
-class Saved(GoStruct, frozen=True):
+class Saved(GoStruct, frozen=True, omit_defaults=True):
+    """The content of `FILE`."""
+
     last_seen: dict[str, h.UnixSeconds] = field(default_factory=dict)
+    changes: tuple[()] = ()
+    """Events of an earlier timeline that were not converted make the file unreadable, so it is kept."""
 
 
 class Recorder:
@@ -41,7 +46,7 @@ class Recorder:
         self._context = context
         self._network = network
         self._here = context.datacenter
-        self._file = HistoryFile(context.config.state_dir, "events.json", Saved)
+        self._file = HistoryFile(context.config.state_dir, FILE, Saved)
         self._saved_links: dict[str, bool] | None = None
         """The state of the links when the file was last written. None before it is loaded."""
         self._monitor = monitor

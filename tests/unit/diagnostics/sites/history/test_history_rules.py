@@ -194,7 +194,8 @@ async def test_a_site_whose_file_cannot_be_written_is_unknown_after_a_restart(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(store_module, "MARK_S", 0.0)
-    (tmp_path / "history/sites/shop.json").mkdir(parents=True)
+    (tmp_path / "history").mkdir()
+    (tmp_path / "history/sites").touch()
     store = HistoryStore(tmp_path)
     recording = Recording(store)
     look(recording, 100, down("till"))

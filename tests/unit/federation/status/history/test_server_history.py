@@ -127,19 +127,16 @@ async def test_an_idle_exchange_sends_one_digest_and_still_notices_a_change(
         await is_saved(tmp_path / "dc2/history/services.json", "late")
 
 
-async def test_a_damaged_file_and_a_failed_write_are_only_logged(
+async def test_a_failed_write_is_only_logged(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
-    (tmp_path / "history/directory").mkdir(parents=True)
-    for content in (b'{"Changes": [\xff', b'{"Other":' + b"[" * 100_000):
-        (tmp_path / "history/damaged").write_bytes(content)
-        assert await HistoryFile(tmp_path, "damaged", recorder.Saved).load() is None
-    unwritable = HistoryFile(tmp_path, "directory", recorder.Saved)
+    (tmp_path / "history").touch()
+    unwritable = HistoryFile(tmp_path, recorder.FILE, recorder.Saved)
     unwritable.is_outdated = True
     for _ in range(3):
         await unwritable.save(recorder.Saved())
     assert unwritable.is_outdated
-    assert [record.levelname for record in caplog.records] == ["WARNING"] * 3
+    assert [record.levelname for record in caplog.records] == ["WARNING"]
 
 
 def test_a_long_list_is_cut_off_between_two_names() -> None:
