@@ -25,7 +25,6 @@ import signal
 import subprocess
 import sys
 import tarfile
-import tempfile
 import time
 import urllib.error
 import urllib.request
@@ -42,7 +41,7 @@ from scripts import documented_names
 ROOT = Path(__file__).parents[1]
 FIXTURES = ROOT / "tests/golden/releases"
 WORKPLACE = Path("/tmp/proconsul-fixture")
-"""`setup` writes its directory into the files, so that must be the same on every machine."""
+"""It gets into the files of `setup` and into unused bytes of LMDB, so it is the same on every machine."""
 TOKEN = "11111111-2222-4333-8444-555555555555"
 """The management token of a server without `setup`."""
 READS = (
@@ -166,7 +165,7 @@ def extract(commit: str, directory: Path) -> Path:
     """Writes the code and the references of a commit into a directory, and returns that."""
     parts = "pyproject.toml", "src", "docs"
     archive = subprocess.check_output(["git", "archive", commit, *parts], cwd=ROOT)
-    directory.mkdir(exist_ok=True)
+    directory.mkdir()
     subprocess.run(["tar", "x"], input=archive, cwd=directory, check=True)
     return directory
 
@@ -256,18 +255,18 @@ def _pack(directory: Path, archive: Path) -> None:
 
 
 def main(commit: str, name: str = "") -> None:
-    with tempfile.TemporaryDirectory() as temporary:
-        checkout = extract(commit, Path(temporary))
+    WORKPLACE.mkdir(mode=0o700)
+    try:
+        checkout = extract(commit, WORKPLACE / "code")
         package = (checkout / "src/proconsul/__init__.py").read_text()
         version = re.findall(r'^VERSION = "(.*)"', package, re.MULTILINE)[0]
-        WORKPLACE.mkdir(mode=0o700)
-        try:
-            write_files(OldServer.set_up(commit, checkout, WORKPLACE))
-            _pack(WORKPLACE, FIXTURES / f"{name or version}.tar.xz")
-        finally:
-            shutil.rmtree(WORKPLACE)
+        write_files(OldServer.set_up(commit, checkout, WORKPLACE))
         if not name:
             documented_names.record(checkout, version)
+        shutil.rmtree(checkout)
+        _pack(WORKPLACE, FIXTURES / f"{name or version}.tar.xz")
+    finally:
+        shutil.rmtree(WORKPLACE)
 
 
 if __name__ == "__main__":
