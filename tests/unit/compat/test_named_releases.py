@@ -16,6 +16,7 @@ REPORT_TOO_OLD = {"cli/snapshot/restore.py"}
 READ_STORED_DATA = {
     "cluster/copies/files.py",
     "cluster/unfinished_migration.py",
+    "diagnostics/sites/history/timeline.py",
     "domain/federation/membership_rows.py",
     "gitops/directory.py",
     "gitops/documents.py",
