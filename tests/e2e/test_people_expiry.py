@@ -19,6 +19,11 @@ pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.nightly, pytest.m
 LIFETIME_S = 60
 
 
+def _delete_token(hub: Node, file: str) -> None:
+    read = f"proconsul acl token read -self -token $(cat {file})"
+    hub.run(f"proconsul acl token delete -id $({read} | awk '/^AccessorID/ {{print $2}}')")
+
+
 def test_his_session_ends_within_a_minute_and_those_of_another_identity_stay(
     tmp_path: Path,
 ) -> None:
@@ -56,8 +61,11 @@ def test_his_session_ends_within_a_minute_and_those_of_another_identity_stay(
         assert time.monotonic() - expiry < 60
         assert "has ended" not in hub.until("echo second >&7; cat bob", "shop2 second")
 
-        accessor = hub.run(
-            "proconsul acl token read -self -token-file bob.token | awk '/^AccessorID/ {print $2}'"
-        )
-        hub.run(f"proconsul acl token delete -id {accessor.strip()}")
+        # His commands go on with the new token in his file, as after another sign-in.
+        hub.run("cp bob.token former.token; proconsul people add -identity staff bob > new.token")
+        hub.run("mv new.token bob.token")
+        _delete_token(hub, "former.token")
+        time.sleep(35)  # longer than the command takes to notice
+        assert "has ended" not in hub.until("echo third >&7; cat bob", "shop2 third")
+        _delete_token(hub, "bob.token")
         hub.until("cat bob", "The token of bob has expired or was deleted")

@@ -295,3 +295,23 @@ def test_wrong_flags_are_named(
 ) -> None:
     assert main(["connect", "proxy", *flags.split()]) == 1
     assert message in capsys.readouterr().err
+
+
+@pytest.mark.nightly
+def test_a_proxy_whose_token_is_deleted_admits_nobody_until_it_is_back(
+    mesh: ProxiedServices,
+) -> None:
+    agent = mesh.machine.agent
+    mesh.machine.register("vault", mesh.application)
+    token = agent.put("/v1/acl/token", {"ServiceIdentities": [{"ServiceName": "vault"}]})
+    mesh.machine.run("proxy", "-sidecar-for", "vault", "-token", token["SecretID"])
+    mesh.intention("create", "web", "vault")
+    port = mesh.web_to("vault")
+    held = mesh.machine.connected(port)
+    delete = ["acl", "token", "delete", f"-http-addr={mesh.machine.host}:8500"]
+    assert main([*delete, "-id", token["AccessorID"]]) == 0
+    until(lambda: not echoes(held))
+    assert not echoes(mesh.machine.dial(port))
+    fields = ("AccessorID", "SecretID", "ServiceIdentities")
+    agent.put("/v1/acl/token", {name: token[name] for name in fields})
+    mesh.machine.connected(port)

@@ -111,7 +111,7 @@ def test_a_denial_closes_what_wildcards_have_admitted_into_out_of_and_inside_a_b
 
 @pytest.mark.parametrize("is_deleted", [False, True])
 @starts_from(hub_and_branch)
-def test_a_request_waits_for_an_absent_site_whoever_writes_or_deletes_the_entry_mesh(
+def test_a_request_reaches_an_absent_site_after_a_write_or_deletion_of_the_entry_mesh(
     federation: Federation, is_deleted: bool
 ) -> None:
     s1 = federation["s1"]

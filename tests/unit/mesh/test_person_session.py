@@ -3,15 +3,21 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import AsyncIterator
 from datetime import datetime, time, timedelta
+from functools import partial
+from types import SimpleNamespace
+from typing import Any
 
 import pytest
 
 from proconsul.cli.acl.viewer import lifetime_ns
-from proconsul.client import NoResponseError
+from proconsul.client import NoResponseError, calls
 from proconsul.client.models import ACLToken
-from proconsul.domain.errors import AclNotFoundError
+from proconsul.domain.errors import AclNotFoundError, UncheckedTokenError
+from proconsul.mesh.builtin_proxy.agent_api import AgentApi
 from proconsul.mesh.builtin_proxy.person_session import PersonSession
+from proconsul.runtime.scope import TaskScope
 from proconsul.util.command_errors import CommandError, UsageError
 
 pytestmark = pytest.mark.virtual_time
@@ -77,3 +83,29 @@ async def test_a_date_is_the_last_day_of_a_token_in_local_time() -> None:
     for invalid in ("2001-01-01", "2030-02-30", "9999-12-31"):
         with pytest.raises(UsageError, match="YYYY-MM-DD"):
             lifetime_ns(invalid)
+
+
+async def test_the_watches_of_a_proxy_start_again_with_her_new_token_and_report_refusals() -> None:
+    errors = [NoResponseError("down"), UncheckedTokenError(), AclNotFoundError()]
+    seen: list[str] = []
+
+    def client(token: str) -> Any:
+        async def watch(_call: object, **_options: object) -> AsyncIterator[str]:
+            if errors:
+                raise errors.pop(0)
+            yield token
+            await asyncio.Event().wait()
+
+        return SimpleNamespace(watch=watch, using=client)
+
+    async def changed(token: str) -> None:
+        seen.append(token)
+
+    agent = AgentApi(client("first"))
+    async with TaskScope("proxy") as scope:
+        refused = partial(seen.append, "refused")
+        _ = scope.spawn("watch", agent.follow(calls.agent.ca_roots(), changed, refused))
+        await asyncio.sleep(10)
+        agent.use_token("second")
+        await asyncio.sleep(10)
+    assert seen == ["refused", "first", "second"]

@@ -7,6 +7,7 @@ import logging
 import sys
 
 from proconsul.cli.command import CLIENT_FLAGS, DATACENTER_FLAG, command, connect, err
+from proconsul.cli.mesh.renewed_token import renewed_token
 from proconsul.config.goflags import Parsed, duration_flag, string_flag
 from proconsul.mesh.builtin_proxy.dialer import CONNECT_TIMEOUT_S
 from proconsul.mesh.builtin_proxy.routes import CalledService
@@ -60,6 +61,6 @@ def run(parsed: Parsed) -> None:
         settings=connect(parsed).settings,
         files=_STANDARD_FILES,
         warn=err,
-        read_secret=lambda: connect(parsed).settings.token,
+        read_secret=lambda: renewed_token(parsed),
     )
     asyncio.run(call.run(callee, parsed["timeout"]))

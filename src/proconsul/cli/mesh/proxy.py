@@ -8,11 +8,13 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from dataclasses import replace
+from functools import partial
 
 import uvloop
 
 from proconsul.cli.command import API_FLAGS, Command, connect, out
 from proconsul.cli.mesh.proxy_flags import proxy_flags
+from proconsul.cli.mesh.renewed_token import renewed_token
 from proconsul.cli.startup_retry import WAIT_FLAG, startup_retry
 from proconsul.client import Client, ConnectionSettings
 from proconsul.config.goflags import Flag, Parsed, bool_flag, string_flag
@@ -42,7 +44,8 @@ HELP = """
   from a branch need `connect envoy`.
   The token needs service:write for the service that the proxy represents. Root
   needs none on a machine with the management token, except with -register.
-  With a person's token, other users of this machine cannot call the upstreams.
+  With a person's token, other users of this machine cannot call the upstreams,
+  and the proxy ends once she has no valid token.
 
   Runs the sidecar that is registered for the service "web":
 
@@ -103,13 +106,22 @@ def _run(flags: Parsed) -> int:
     definition = None
     if flags["register"]:
         definition = process.own_definition(flags["service"], flags["listen"], flags["register-id"])
+    read_secret = partial(renewed_token, flags, as_root=not flags["register"])
     _announce(config)
     logs.setup(Logging(flags["log-level"], json=flags["log-json"]))
     with (
         error_prefix("==> Failed running proxy", CommandError, OSError),
         contextlib.suppress(asyncio.CancelledError),
     ):  # by a signal
-        uvloop.run(process.run(config, settings, definition=definition, pprof=flags["pprof-addr"]))
+        uvloop.run(
+            process.run(
+                config,
+                settings,
+                definition=definition,
+                pprof=flags["pprof-addr"],
+                read_secret=read_secret,
+            )
+        )
     out("==> Consul Connect proxy shutdown")
     return 0
 

@@ -9,7 +9,9 @@ from contextlib import aclosing
 from typing import NoReturn, TypeVar
 
 from proconsul.client import ApiCall, ApiError, AsyncClient, NoResponseError
+from proconsul.domain.errors import AclNotFoundError, PermissionDeniedError, UncheckedTokenError
 from proconsul.runtime.backoff import Backoff
+from proconsul.runtime.time_limit import TimeLimit
 from proconsul.util.command_errors import CommandError
 from proconsul.util.errors import ProconsulError
 
@@ -32,6 +34,7 @@ class AgentApi:
     def __init__(self, client: AsyncClient) -> None:
         self._client = client
         self._places = asyncio.Semaphore(REQUESTS_MAX)
+        self._watches: set[TimeLimit] = set()
 
     @property
     def has_token(self) -> bool:
@@ -47,23 +50,52 @@ class AgentApi:
             address = self._client.settings.address
             raise NoResponseError(f"the agent at {address} does not answer") from None
 
-    async def follow(self, call: ApiCall[T], changed: Callable[[T], Awaitable[None]]) -> None:
+    async def execute_as(self, secret: str, call: ApiCall[T]) -> T:
+        """Does the same with another token."""
+        return await AgentApi(self._client.using(token=secret)).execute(call)
+
+    def use_token(self, secret: str) -> None:
+        """Makes all requests with this token from now on, and starts the watches again with it."""
+        self._client = self._client.using(token=secret)
+        for watch in self._watches:
+            watch.shorten(0.0)
+
+    async def follow(
+        self,
+        call: ApiCall[T],
+        changed: Callable[[T], Awaitable[None]],
+        refused: Callable[[], None] = lambda: None,
+    ) -> None:
         """Passes each new result of a blocking query to `changed`, until it is cancelled.
 
         After a failure of either, a new watch delivers the result again, even if it is the same. A port may
-        have become free, or the agent may have restarted with another default policy.
+        have become free, or the agent may have restarted with another default policy. It calls `refused`
+        if the servers refuse the token, but not during an outage.
         """
         call = call.with_timeout(WATCH_TIMEOUT_S)
         backoff = Backoff(PAUSE_S, RETRY_S_MAX)
         while True:
+            self._watches.add(limit := TimeLimit())
             try:
-                async with aclosing(self._client.watch(call, on_error=_end_watch)) as results:
-                    async for result in results:
-                        await changed(result)
-                        backoff.reset()
+                with limit:
+                    async with aclosing(self._client.watch(call, on_error=_end_watch)) as results:
+                        async for result in results:
+                            await changed(result)
+                            backoff.reset()
             except (CommandError, ProconsulError, OSError) as error:
-                log.warning("cannot follow %s, trying again: %s", call.path, error)
+                if not limit.has_expired:
+                    log.warning("cannot follow %s, trying again: %s", call.path, error)
+                if _is_refusal(error):
+                    refused()
+            finally:
+                limit.close()
+                self._watches.remove(limit)
             await backoff.wait()
+
+
+def _is_refusal(error: Exception) -> bool:
+    is_denied = isinstance(error, AclNotFoundError | PermissionDeniedError)
+    return is_denied and not isinstance(error, UncheckedTokenError)
 
 
 def _end_watch(error: ApiError) -> NoReturn:

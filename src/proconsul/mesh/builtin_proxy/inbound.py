@@ -74,6 +74,12 @@ class InboundListener:
         self._has_intentions = True
         self._enforce()
 
+    def deny_all(self) -> None:
+        """Admits nobody until the next `take_intentions`, because a denial could not reach us."""
+        self._intentions = BySource()
+        self._allows_unmatched = False
+        self._enforce()
+
     async def take_defaults(self, kind: str, entry: dict[str, Any] | None) -> None:
         """Denies all calls while this entry has a guard. A registration's copy may be absent or stale."""
         extensions = map(models.EnvoyExtension.from_raw, (entry or {}).get("EnvoyExtensions") or ())
@@ -90,9 +96,12 @@ class InboundListener:
                 )
                 task.cancel()
 
-    async def take_mesh(self, entry: dict[str, Any] | None) -> None:
-        """Closes the connections that new requests of `intention disconnect` in the entry `mesh` name."""
-        requests = disconnects_of((entry or {}).get("Meta"), self._service)
+    async def take_mesh(self, entries: list[dict[str, Any]]) -> None:
+        """Closes the connections that new requests of `intention disconnect` in the entry `mesh` name.
+
+        Only the list of that kind has the requests.
+        """
+        requests = disconnects_of(next(iter(entries), {}).get("Meta"), self._service)
         new = [row for row in requests if row.generation > self._disconnect_generation]
         self._disconnect_generation = max((row.generation for row in requests), default=0)
         for task, source in self._sources.items():

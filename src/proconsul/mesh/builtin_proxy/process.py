@@ -7,6 +7,7 @@ import contextlib
 import logging
 import signal
 import time
+from collections.abc import Callable
 from urllib.parse import parse_qsl
 
 from proconsul.client import ApiCall, ApiError, AsyncClient, ConnectionSettings, calls
@@ -14,6 +15,7 @@ from proconsul.client.models import ConnectProxyConfig, ServiceCheckDefinition, 
 from proconsul.domain.catalog.types import CONNECT_PROXY, PASSING
 from proconsul.mesh.builtin_proxy.agent_api import AgentApi
 from proconsul.mesh.builtin_proxy.config import ANY_ADDRESS, ProxyConfig
+from proconsul.mesh.builtin_proxy.person_session import PersonSession
 from proconsul.mesh.builtin_proxy.proxy import Proxy
 from proconsul.net.http import HttpServer, Request, Response
 from proconsul.net.http.profiler import Profiler
@@ -37,9 +39,11 @@ async def run(
     *,
     definition: ServiceDefinition | None,
     pprof: Address | None,
+    read_secret: Callable[[], str] = str,
 ) -> None:
     """Runs until SIGINT or SIGTERM cancels it. Raises `CommandError` or OSError if it cannot listen.
 
+    It also raises `CommandError` once its person has no valid token (`PersonSession`, with `read_secret`).
     It keeps `definition` registered, and serves profiles at `pprof`. The datacenter of `settings` applies
     only to upstreams: certificates and intentions always come from the agent's own.
     """
@@ -56,10 +60,17 @@ async def run(
         _push_metrics(config, metrics, scope)
         if pprof:
             await _serve_profiles(pprof)
-        await proxy.start(scope)
-        if definition:
-            await _stay_registered(agent, definition)
-        await asyncio.Event().wait()
+        session = PersonSession(settings.token, read_secret, agent.execute_as)
+        await session.guard(_serve(proxy, agent, scope, definition), agent.use_token)
+
+
+async def _serve(
+    proxy: Proxy, agent: AgentApi, scope: TaskScope, definition: ServiceDefinition | None
+) -> None:
+    await proxy.start(scope)
+    if definition:
+        await _stay_registered(agent, definition)
+    await asyncio.Event().wait()
 
 
 def own_definition(service: str, address: Address, id_suffix: str) -> ServiceDefinition:

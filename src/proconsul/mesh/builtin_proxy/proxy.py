@@ -63,7 +63,9 @@ class Proxy:
         follow(calls.agent.leaf_certificate(config.service), certificates.take_leaf)
         if config.public is not None or config.proxy_id:  # A registration may gain the listener.
             matches = calls.intention.match(by="destination", name=[config.service])
-            follow(matches, self._inbound.take_intentions)
+            inbound = self._inbound
+            watch = partial(self._agent.follow, matches, inbound.take_intentions, inbound.deny_all)
+            _ = scope.supervise(matches.path, watch)
             for kind, name in self._inbound.defaults.items():
                 follow(calls.config.get(kind, name), partial(self._inbound.take_defaults, kind))
             await self._inbound.ready.wait()
@@ -71,7 +73,7 @@ class Proxy:
         if await self._load_anchors():
             follow(calls.agent.ca_anchors(), self._inbound.take_anchors)
         if await self._load_mesh_entry():
-            follow(calls.config.get("mesh", "mesh"), self._inbound.take_mesh)
+            follow(calls.config.list("mesh"), self._inbound.take_mesh)
         await self._callers.read_token()
         await self._apply(config)
         if config.proxy_id:
@@ -90,12 +92,12 @@ class Proxy:
     async def _load_mesh_entry(self) -> bool:
         """Returns False if the servers do not know this kind, like those of Consul 1.8."""
         try:
-            entry = await self._agent.execute(calls.config.get("mesh", "mesh"))
+            entries = await self._agent.execute(calls.config.list("mesh"))
         except ApiError as error:
             log.info("cannot read the entry mesh: %s", error)
             return not isinstance(error, UnknownKindError)
-        await self._inbound.take_mesh(entry)
-        tls = MeshConfigEntry.from_raw(entry or {}).tls
+        await self._inbound.take_mesh(entries)
+        tls = MeshConfigEntry.from_raw(next(iter(entries), {})).tls
         if tls and any(tls.raw.values()):
             log.warning(_IGNORED, "TLS in the entry mesh")
         return True

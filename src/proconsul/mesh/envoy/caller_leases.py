@@ -161,7 +161,8 @@ class LostCallers:
             case [service, place, protocol, "caller", _, name]:
                 versions = self._shrunk.get(f"{service}/{place}/{protocol}/shared")
                 return versions is not None and versions[0].loses(unquote(name), versions[1])
-        return lease in self._shrunk
+            case _:
+                return lease in self._shrunk
 
 
 def _generation(disconnects: Iterable[Disconnect], cutoffs: int) -> int:
