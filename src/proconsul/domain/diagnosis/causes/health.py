@@ -148,8 +148,8 @@ PROXY_TOKEN = Cause(
     "proxy-token",
     Component.PROXY,
     Severity.CRITICAL,
-    "A proxy's token was deleted, perhaps by a restore, so its Envoy keeps the last"
-    " intentions that it received.",
+    "A proxy's token was deleted, perhaps by a restore, so it gets no new certificate or"
+    " endpoints, and may admit nobody.",
     (Step(Action.SET_PROXY_TOKEN, DATACENTER, (NODE,)),),
     branch_may_report=True,
 )
