@@ -31,7 +31,7 @@ from proconsul.client import (
     models,
 )
 from proconsul.client.recipes.watch import PAUSE_S_MAX
-from proconsul.domain.errors import PermissionDeniedError
+from proconsul.domain.errors import AccessChoiceError, PermissionDeniedError
 from tests.interop.agent_support import (
     OURS,
     ROOT,
@@ -295,6 +295,19 @@ def test_the_examples_run() -> None:
         [sys.executable, "-c", code], capture_output=True, text=True, timeout=100, check=False
     )
     assert (done.returncode, done.stderr) == (0, "")
+
+
+@pytest.mark.parametrize("cluster", [OURS], ids=["ours"], indirect=True)
+def test_a_restore_raises_an_error_until_it_has_a_choice_about_access(client: Client) -> None:
+    token = client.acl.create_token(description="leaked")
+    snapshot = client.snapshot.save()
+    client.acl.delete_token(token.accessor_id)
+    with pytest.raises(AccessChoiceError, match="access=keep"):
+        client.snapshot.restore(snapshot)
+    (difference,) = client.snapshot.dry_run(snapshot).differences
+    assert (difference.name, difference.gives_access) == (token.accessor_id, True)
+    assert client.snapshot.restore(snapshot, access="keep").differences == [difference]
+    assert client.snapshot.dry_run(snapshot).differences == [difference]
 
 
 def test_a_watch_follows_a_restore(client: Client, name: str) -> None:

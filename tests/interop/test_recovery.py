@@ -212,7 +212,8 @@ def test_snapshots_in_a_quorum_of_both(agents: Agents, tmp_path: Path) -> None:
         for server in servers:
             insist(server, f"/v1/kv/goes-{server.name}", "away")
         status, out, err = target.cli(OURS, "snapshot", "restore", str(path))
-        assert (status, out, err) == (0, "Restored snapshot\n", "")
+        assert (status, out.splitlines()[0], err) == (0, "Restored snapshot", "")
+        assert ("were not compared" in out) is not leader_ours
         for server in servers:
             until(lambda server=server: values(server) == expected)
         refused = target.request("PUT", "/v1/snapshot", b"no archive")

@@ -52,4 +52,6 @@ def test_age_reads_our_snapshots_and_we_restore_its_files(tmp_path: Path) -> Non
             theirs = tmp_path / "theirs.age"
             theirs.write_bytes(run("age", *options, "-r", public[key], data=archive))
             call_json(server, "DELETE", f"/v1/acl/token/{accessor}")
-            assert accessor in snapshot(server, "restore", f"-decrypt-with={key}", str(theirs))
+            assert accessor in snapshot(
+                server, "restore", "-access=restore", f"-decrypt-with={key}", str(theirs)
+            )

@@ -23,7 +23,7 @@ from proconsul.raft import stats
 from proconsul.raft.applier import Applier
 from proconsul.raft.core.machine import Raft
 from proconsul.raft.core.membership import ConfigurationChange
-from proconsul.raft.core.types import Config, NotLeader, RaftError, Role
+from proconsul.raft.core.types import Config, LeadershipLost, NotLeader, RaftError, Role
 from proconsul.raft.engine import Engine, Hooks
 from proconsul.raft.errors import ApplyTimeout, WriteHeldUp
 from proconsul.raft.group_commit import GroupCommit
@@ -450,15 +450,16 @@ class RaftNode:
     async def writes_held(self, deadline: float) -> AsyncIterator[None]:
         """Waits until the whole log is applied here, and makes further proposals wait until the block ends.
 
-        The state therefore stays the same while this server leads. Raises `NotLeader` and `ApplyTimeout`.
+        The state therefore stays the same while this server leads. Raises the same errors as `apply`.
         """
         with self._group_commit.held():
             await self._raft_loop.run(
                 asyncio.sleep(0)
             )  # Raft has now appended all earlier proposals
             while self.applied_index < self.last_index:
+                self._check_disk_space()
                 if not self.is_leader:
-                    raise NotLeader(self.leader)
+                    raise LeadershipLost
                 if self._loop.time() > deadline:
                     raise ApplyTimeout("restore")
                 await asyncio.sleep(CATCH_UP_POLL_S)

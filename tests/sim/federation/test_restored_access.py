@@ -73,6 +73,35 @@ def test_a_restore_that_would_give_back_access_waits_for_a_choice(federation: Fe
     assert f'~ added token "{accessor}" "leaked"' in restored["Difference"]
 
 
+@starts_from(one_server)
+def test_unchanged_rows_and_new_grants_raise_no_question(federation: Federation) -> None:
+    s1 = federation["s1"]
+    rule = {"Action": "allow", "HTTP": {"PathPrefix": "/", "Methods": [], "Header": []}}
+    config = {"protocol": "http", "limits": {"share": 0.5, "names": []}}
+    for entry in (
+        {"Kind": "proxy-defaults", "Name": "global", "Config": config, "Meta": {}},
+        {"Kind": "service-resolver", "Name": "db", "Subsets": {"a": {}}, "Failover": {}},
+        {
+            "Kind": "service-intentions",
+            "Name": "db",
+            "Sources": [{"Name": "a", "Permissions": [rule]}],
+        },
+        {
+            "Kind": "api-gateway",
+            "Name": "in",
+            "Listeners": [{"Name": "a", "Port": 80, "Protocol": "http"}],
+        },
+    ):
+        s1.put("/v1/config", entry)
+    s1.put("/v1/acl/role", {"Name": "none", "Policies": [], "NodeIdentities": []})
+    snapshot = federation.snapshot("dc1")
+    federation.sleep(5)
+    assert s1.put("/v1/snapshot/dry-run", snapshot.read_bytes())["Differences"] == []
+    _, secret = open_access(s1)
+    assert s1.run(f"snapshot restore {snapshot}").strip() == "Restored snapshot"
+    assert (knows(s1, secret), allows(s1)) == (False, False)
+
+
 @pytest.mark.parametrize("flag", ["", "-access=keep", "-access=restore"])
 @starts_from(one_server)
 def test_the_present_logins_stay_and_raise_no_question(federation: Federation, flag: str) -> None:

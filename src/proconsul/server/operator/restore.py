@@ -163,6 +163,8 @@ class Restorer:
 
     async def _compare(self, present: Tables, snapshot: _CheckedSnapshot) -> RestoreReport:
         context = self._context
+        if not (context.config.acl.enabled or context.config.connect.enabled):
+            return RestoreReport(True, (), snapshot.lost_features)  # nothing restricts access
         if context.is_empty or not _is_related(context.store, snapshot.tables):
             return RestoreReport(lost_features=snapshot.lost_features)
         comparison = AccessComparison(
@@ -225,7 +227,7 @@ class Restorer:
         index = max(snapshot.meta.index, self._raft.applied_index)
         # Ours is the last one, because the others recognise our own snapshots by their anonymous token.
         amendments = list(filter(None, self._amendments()))
-        if keeps_access or report.compared:
+        if keeps_access or (report.compared and self._context.config.acl.enabled):
             keep = partial(keep_access if keeps_access else keep_logins, present)
             amendments.append(partial(_write, index + 1, keep))
         if amendments:
