@@ -32,6 +32,7 @@ MANIFEST = ".directory"
 MANIFEST_VERSION = 1
 OLDER_EXPORT = ".exported"
 """The file in which `export` of release 0.3.0 noted what it had read."""
+ENTRY_ERRORS = (SettingError, ConfigEntryError, WeakDecodeError)
 _SUFFIXES = (".hcl", ".json")
 _STEM_CHARS_MAX = 200
 
@@ -52,6 +53,8 @@ class Manifest(GoStruct, frozen=True, omit_defaults=True):
     export: str = ""
     """The ID of the last export, or "" if there was none."""
     exported: tuple[ExportedClaim, ...] = ()
+    revisions: tuple[str, ...] = ()
+    """The recorded checkouts whose changes the files have. Only a directory outside of git adds any."""
 
 
 @dataclass
@@ -99,7 +102,7 @@ def load(root: Path, owner: str) -> EntryDirectory:
             continue
         try:
             version = _read_entry(path)
-        except (SettingError, ConfigEntryError, WeakDecodeError) as error:
+        except ENTRY_ERRORS as error:
             problems.append(f"{path}: {error}")
             continue
         if is_derived(version.entry):
@@ -131,7 +134,18 @@ def _files(folder: Path, above: tuple[Path, ...]) -> Iterator[Path]:
 
 def _read_entry(path: Path) -> EntryVersion:
     with file_errors("Cannot read an entry", str(path)):
-        text = regular_file.read(path, MAX_FILE_BYTES).decode("utf-8-sig", "surrogateescape")
+        return parse_entry(regular_file.read(path, MAX_FILE_BYTES))
+
+
+def is_entry_file(path: str) -> bool:
+    """Returns True if `load` takes a file for an entry, given its path below the directory."""
+    is_hidden = any(part.startswith(".") for part in Path(path).parts)
+    return Path(path).suffix.lower() in _SUFFIXES and not is_hidden
+
+
+def parse_entry(data: bytes) -> EntryVersion:
+    """Returns the entry in a file's contents. Raises one of `ENTRY_ERRORS`."""
+    text = data.decode("utf-8-sig", "surrogateescape")
     is_json = text.lstrip().startswith("{")
     raw = parse_object(text, "json" if is_json else "hcl", "it")
     if raw and not is_json:

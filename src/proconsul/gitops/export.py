@@ -22,6 +22,7 @@ from proconsul.gitops.directory import (
 )
 from proconsul.gitops.documents import EntryVersion, Versions
 from proconsul.gitops.generated import ACME, generator_of
+from proconsul.gitops.git import Repository
 from proconsul.gitops.ownership import Ownership
 from proconsul.gitops.primary import PrimaryState
 from proconsul.util.command_errors import CommandError, file_errors
@@ -149,7 +150,11 @@ def _note_export(
     )
     # Repeating an export leaves the file as it is, but one after an `apply` has another ID.
     export_id = sha256(encode((ownership.record.revision, rows))).hexdigest()[:_ID_CHARS]
-    manifest = Manifest(directory.manifest.id, is_complete, export_id, rows)
+    revisions = directory.manifest.revisions
+    if Repository.around(directory.root) is None:
+        # It is never empty, which would mean that the directory cannot keep any.
+        revisions = tuple(row.revision for row in ownership.record.checkouts) or (export_id,)
+    manifest = Manifest(directory.manifest.id, is_complete, export_id, rows, revisions)
     write_manifest(directory, manifest)
     if directory.older_export is not None:
         _remove(directory.root / OLDER_EXPORT)

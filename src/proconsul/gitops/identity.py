@@ -20,7 +20,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from proconsul.domain.mesh.config_entries.directories import CLAIM_CHARS_MAX
-from proconsul.runtime import regular_file
+from proconsul.gitops.git_files import git_directory, read_text
 from proconsul.util.printable import printable
 
 _REMOTE = re.compile(
@@ -46,28 +46,16 @@ class Origin(NamedTuple):
 
 
 def origin_of(root: Path) -> Origin:
-    """Returns the origin of a directory. It reads git's files itself, since CI's images often lack git."""
+    """Returns the origin of a directory."""
     path = Path(os.path.realpath(root))
-    top = next((up for up in (path, *path.parents) if os.path.lexists(up / ".git")), None)
     name = str(path)
     remote = ""
-    if top is not None:
-        remote, git = _repository(top)
-        name = str(Path(_location(remote or str(git), top), path.relative_to(top)))
+    if git := git_directory(root):
+        with suppress(OSError):
+            if found := _REMOTE.search(read_text(git.shared / "config")):
+                remote = found[1]
+        name = str(Path(_location(remote or str(git.shared), git.top), path.relative_to(git.top)))
     return Origin(printable(name)[-CLAIM_CHARS_MAX:], has_remote=bool(remote))
-
-
-def _repository(top: Path) -> tuple[str, Path]:
-    """Returns the remote of a checkout, or "", and the directory in which git keeps its files."""
-    git = top / ".git"
-    with suppress(OSError):
-        if git.is_file():  # a submodule, or a further working tree
-            git = top / _read(git).removeprefix("gitdir:").strip()
-        if (git / "commondir").exists():
-            git /= _read(git / "commondir").strip()
-        if found := _REMOTE.search(_read(git / "config")):
-            return found[1], git
-    return "", git
 
 
 def _location(remote: str, top: Path) -> str:
@@ -78,7 +66,3 @@ def _location(remote: str, top: Path) -> str:
     else:
         location = os.path.realpath(top / remote.removeprefix("file://"))
     return location.rstrip("/").removesuffix(".git").rstrip("/")
-
-
-def _read(path: Path) -> str:
-    return regular_file.read(path).decode(errors="replace")

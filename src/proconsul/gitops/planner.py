@@ -5,12 +5,14 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import Any, TypeAlias
 
+from msgspec import to_builtins
 from msgspec.structs import replace
 
 from proconsul.client import ApiError, Client, models
 from proconsul.domain.catalog.bounds import excess_in_entry
 from proconsul.domain.codec.json_view import json_view
 from proconsul.domain.mesh.config_entries import kinds
+from proconsul.domain.mesh.config_entries.directories import Checkout
 from proconsul.domain.mesh.config_entries.keys import EntryKey
 from proconsul.domain.mesh.config_entries.transaction import KEEP
 from proconsul.domain.requirements import unsupported_fields_in
@@ -67,15 +69,17 @@ def _place(directory: EntryDirectory, changes: Changes, key: EntryKey) -> str:
 
 
 def commit(
-    client: Client, ownership: Ownership, changes: Changes
+    client: Client, ownership: Ownership, changes: Changes, checkout: Checkout | None
 ) -> models.DirectoryTransactionResult:
     """Sends the transaction. Raises `CommandError`, which says whether the outcome is known."""
-    body = {
+    body: dict[str, Any] = {
         "Directory": ownership.record.id,
         "Revision": ownership.record.revision,
         "Export": ownership.export,
         "Changes": [_request(change, ownership.owner_of(key)) for key, change in changes.items()],
     }
+    if checkout:
+        body["Checkout"] = to_builtins(checkout)
     try:
         return client.using(timeout_s=_TIMEOUT_S).config.transact(body=body)
     except ApiError as error:

@@ -6,10 +6,13 @@ from msgspec.structs import replace
 
 from proconsul.domain.mesh.config_entries import kinds as c
 from proconsul.domain.mesh.config_entries.directories import (
+    DELETIONS_MAX,
     DIRECTORIES,
     DIRECTORIES_MAX,
     EXPORTS_MAX,
     RECORD_BYTES_MAX,
+    ChangedEntry,
+    Checkout,
     DirectoryRecord,
     EntryClaim,
 )
@@ -90,13 +93,33 @@ def _change_records(tx: Transaction, request: EntryTransaction) -> None:
                 revision=request.next_revision,
                 taken_over=(),
                 exports=tuple(exports)[-EXPORTS_MAX:],
+                checkouts=_with_checkout(record.checkouts, request.checkout, claims),
             )
         else:
             lost = (claim for claim in record.claims if _key_of(claim) in changed)
-            record = replace(record, taken_over=(*record.taken_over, *lost))
+            checkouts = record.checkouts if request.checkout else ()
+            record = replace(record, taken_over=(*record.taken_over, *lost), checkouts=checkouts)
         _put(tx, replace(record, claims=tuple(sorted(claims, key=_key_of))))
     tx.bump(DIRECTORY_RECORDS)
     tx.touch(DIRECTORY_RECORDS)
+
+
+def _with_checkout(
+    earlier: tuple[Checkout, ...], new: Checkout | None, claims: list[EntryClaim]
+) -> tuple[Checkout, ...]:
+    """Lists each entry only under the last checkout that has changed it, and forgets the oldest deletions."""
+    if new is None:
+        return ()
+    checkouts = (*earlier, new)
+    last = {_key_of(entry): at for at, row in enumerate(checkouts) for entry in row.entries}
+    deleted = sorted(last.keys() - set(map(_key_of, claims)), key=lambda key: (last[key], key))
+    for key in deleted[:-DELETIONS_MAX]:
+        del last[key]
+    trimmed = (
+        replace(row, entries=[each for each in row.entries if last.get(_key_of(each)) == at])
+        for at, row in enumerate(checkouts)
+    )
+    return tuple(row for row in trimmed if row.entries)
 
 
 def _drop_empty(tx: Transaction, stored: dict[str, DirectoryRecord]) -> None:
@@ -114,5 +137,5 @@ def _put(tx: Transaction, record: DirectoryRecord) -> None:
     connect.set_provider_state(tx, records.message(DIRECTORIES.key(record.id), value))
 
 
-def _key_of(claim: EntryClaim) -> tuple[str, str]:
+def _key_of(claim: EntryClaim | ChangedEntry) -> tuple[str, str]:
     return entry_key(claim.kind, claim.name)

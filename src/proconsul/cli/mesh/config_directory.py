@@ -27,9 +27,11 @@ from proconsul.util.printable import printable
 
 if TYPE_CHECKING:
     from proconsul.cli.mesh.protocols import ProtocolChanges
+    from proconsul.domain.mesh.config_entries.directories import Checkout
     from proconsul.domain.mesh.config_entries.keys import EntryKey
     from proconsul.gitops.changes import Comparison, PlannedChange
     from proconsul.gitops.directory import EntryDirectory
+    from proconsul.gitops.outdated import WorkingCopy
     from proconsul.gitops.ownership import Ownership
     from proconsul.gitops.primary import PrimaryState
 
@@ -48,15 +50,19 @@ _ATTEMPTS = 3
 _NO_RECORDS = (
     "This agent or a server runs Consul, which does not record what a directory has applied"
 )
+_NO_CHECKOUTS = (
+    "An outdated checkout can undo this until this agent and all full members are upgraded"
+)
 
 
 class _Sides(NamedTuple):
-    """The three things that the commands compare, and the client for the primary."""
+    """The things that the commands compare, and the client for the primary."""
 
     client: Client
     directory: EntryDirectory
     state: PrimaryState
     ownership: Ownership
+    files: WorkingCopy
 
 
 @command(
@@ -78,7 +84,7 @@ def export(parsed: Parsed) -> None:
     """
     from proconsul.gitops.export import export as export_to
 
-    _, directory, state, ownership = _read(parsed, creates=True)
+    _, directory, state, ownership, _ = _read(parsed, creates=True)
     is_new = not (directory.has_manifest or ownership.record.revision)
     is_complete = is_new or directory.manifest.complete or parsed["complete"] or parsed["all"]
     result = export_to(
@@ -177,7 +183,11 @@ def apply(parsed: Parsed) -> int:
                 " and run the command on a machine there that has it too"
             )
         comparison = _compare(parsed, sides)
-        if not comparison.changes or _commit(parsed, sides, comparison):
+        if not comparison.changes:
+            if sides.directory.has_manifest:
+                _write_manifest(parsed, sides, None)
+            break
+        if _commit(parsed, sides, comparison):
             break
     else:
         raise CommandError(
@@ -200,6 +210,7 @@ def apply(parsed: Parsed) -> int:
 def _read(parsed: Parsed, *, creates: bool = False) -> _Sides:
     from proconsul.domain.mesh.config_entries.directories import DIRECTORY_ID, DirectoryRecords
     from proconsul.gitops.directory import load
+    from proconsul.gitops.outdated import WorkingCopy
     from proconsul.gitops.ownership import Ownership
     from proconsul.gitops.primary import read_state, require_readable
 
@@ -231,7 +242,7 @@ def _read(parsed: Parsed, *, creates: bool = False) -> _Sides:
     if ownership.record.is_filtered:
         raise CommandError(f"The token may not read all entries that belong to {root}: use another")
     require_readable(client, state, directory.versions)
-    return _Sides(client, directory, state, ownership)
+    return _Sides(client, directory, state, ownership, WorkingCopy(directory, ownership))
 
 
 def _require_identity(parsed: Parsed, directory: EntryDirectory, ownership: Ownership) -> None:
@@ -266,6 +277,7 @@ def _compare(parsed: Parsed, sides: _Sides) -> Comparison:
     prunes = parsed["prune"]
     directory = sides.directory
     comparison = compare(directory.versions, sides.state.stored, sides.ownership, prunes=prunes)
+    comparison.changes |= sides.files.conflicts(comparison.changes)
     notes = {"only -prune deletes them": comparison.unpruned}
     if prunes and not directory.manifest.complete:
         notes["do not belong to the directory"] = comparison.unowned
@@ -302,11 +314,14 @@ def _commit(parsed: Parsed, sides: _Sides, comparison: Comparison) -> bool:
     validate(sides.directory, sides.state, changes)
     if parsed["prune"] and _confirm_pruning(parsed, sides, comparison):
         changes = _with_new_origin(sides, comparison)
-    else:
-        _warn_of_copy(sides, comparison)
     _confirm_protocols(parsed, _protocol_changes(sides, comparison))
-    _keep_id(parsed, sides.directory)
-    result = commit(sides.client, sides.ownership, changes)
+    checkout = None
+    if sides.state.records and sides.state.records.stores_checkouts:
+        checkout = sides.files.checkout(changes)
+    else:
+        err(f"Warning: {_NO_CHECKOUTS}")
+    _write_manifest(parsed, sides, checkout)
+    result = commit(sides.client, sides.ownership, changes, checkout)
     for warning in result.warnings:
         err(f"Warning: {printable(warning)}")
     return result.applied
@@ -338,19 +353,6 @@ def _pruning_of_copy(sides: _Sides, comparison: Comparison) -> str | None:
         f"-prune deletes the {some_names([pruned[key] for key in foreign])}, which came from"
         f" {ownership.seen[foreign[0]].origin}, but this is {ownership.origin}"
     )
-
-
-def _warn_of_copy(sides: _Sides, comparison: Comparison) -> None:
-    """It is no refusal, because each checkout outside of git has an origin of its own."""
-    ownership = sides.ownership
-    claims = (
-        ownership.seen.get(key) for key, row in comparison.changes.items() if row.changes_entry
-    )
-    if origins := sorted({claim.origin for claim in claims if claim} - {ownership.origin}):
-        err(
-            f"Warning: This changes entries that came from {printable(some_names(origins))}. If"
-            f" {ownership.origin} is an outdated copy of that, it undoes the changes made there"
-        )
 
 
 def _confirm_pruning(parsed: Parsed, sides: _Sides, comparison: Comparison) -> bool:
@@ -398,19 +400,31 @@ def _confirm_protocols(parsed: Parsed, changes: ProtocolChanges) -> None:
         _confirm(parsed, effect, "If you want that, add -yes")
 
 
-def _keep_id(parsed: Parsed, directory: EntryDirectory) -> None:
-    """Writes a new ID before the servers learn of it, so that a lost response cannot lose it."""
+def _write_manifest(parsed: Parsed, sides: _Sides, checkout: Checkout | None) -> None:
+    """Writes a new ID or revision before the servers learn of it, so that a lost response cannot lose it."""
+    from msgspec.structs import replace
+
     from proconsul.gitops.directory import MANIFEST, write_manifest
 
-    if directory.has_manifest:
+    directory = sides.directory
+    manifest = directory.manifest
+    if not sides.files.is_in_git:
+        new = (checkout.revision,) if checkout else ()
+        manifest = replace(manifest, revisions=(*sides.files.revisions(), *new))
+    if directory.has_manifest and set(manifest.revisions) <= set(directory.manifest.revisions):
         return
     try:
-        write_manifest(directory, directory.manifest)
+        write_manifest(directory, manifest)
     except CommandError as error:
-        if not (parsed["owner"] or directory.origin.has_remote):  # Otherwise it is not lost.
+        if not (directory.has_manifest or parsed["owner"] or directory.origin.has_remote):
             raise CommandError(f"Nothing was changed. {error}\nName an ID with -owner") from None
+        if directory.manifest.revisions:
+            err(f"Warning: {error}. Changing these entries again will therefore be a conflict")
     else:
-        err(f"Note: {directory.root / MANIFEST} now has the ID of the directory. Commit that file")
+        if not directory.has_manifest:
+            err(
+                f"Note: {directory.root / MANIFEST} now has the ID of the directory. Commit that file"
+            )
 
 
 def _shown(comparison: Comparison) -> list[PlannedChange]:

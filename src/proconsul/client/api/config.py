@@ -144,6 +144,7 @@ class ConfigOperations(ApiGroup[ClientT]):
         revision: str | None = None,
         export: str | None = None,
         changes: Sequence[models.DirectoryChange] | None = None,
+        checkout: models.Checkout | None = None,
         body: models.DirectoryTransaction | Mapping[str, Any] | None = None,
     ) -> ApiCall[models.DirectoryTransactionResult]:
         """Changes several config entries atomically.
@@ -163,6 +164,7 @@ class ConfigOperations(ApiGroup[ClientT]):
                     "Revision": revision,
                     "Export": export,
                     "Changes": changes,
+                    "Checkout": checkout,
                 },
             ),
             returns="DirectoryTransactionResult",

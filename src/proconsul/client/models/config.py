@@ -105,6 +105,25 @@ class BoundAPIGatewayListener(Model):
     certificates: list[models.ResourceReference] = json_field("Certificates")
 
 
+class ChangedEntry(Model):
+    """An object of `config.directories` and other operations."""
+
+    kind: str = json_field("Kind")
+    name: str = json_field("Name")
+    is_uncommitted: bool = json_field("IsUncommitted")
+
+
+class Checkout(Model):
+    """An object of `config.directories` and other operations."""
+
+    revision: str = json_field("Revision")
+    commit: str = json_field("Commit")
+    time: int = json_field("Time")
+    folder: str = json_field("Folder")
+    worktree: str = json_field("Worktree")
+    entries: list[models.ChangedEntry] = json_field("Entries")
+
+
 class CookieConfig(Model):
     """An object of `config.put` and other operations."""
 
@@ -153,6 +172,7 @@ class DirectoryRecord(Model):
     claims: list[models.EntryClaim] = json_field("Claims")
     taken_over: list[models.EntryClaim] = json_field("TakenOver")
     exports: list[str] = json_field("Exports")
+    checkouts: list[models.Checkout] = json_field("Checkouts")
     is_filtered: bool = json_field("IsFiltered")
 
 
@@ -161,6 +181,7 @@ class DirectoryRecords(Model):
 
     datacenter: str = json_field("Datacenter")
     directories: list[models.DirectoryRecord] = json_field("Directories")
+    stores_checkouts: bool = json_field("StoresCheckouts")
 
 
 class DirectoryTransaction(Model):
@@ -170,6 +191,7 @@ class DirectoryTransaction(Model):
     revision: str = json_field("Revision")
     export: str = json_field("Export")
     changes: list[models.DirectoryChange] = json_field("Changes")
+    checkout: models.Checkout | None = json_field("Checkout")
 
 
 class DirectoryTransactionResult(Model):

@@ -167,6 +167,7 @@ def _transaction(body: bytes) -> EntryTransaction:
         directory=given.directory,
         revision=given.revision,
         export=given.export,
+        checkout=given.checkout,
         changes=tuple(changes),
     )
     for problem in request.problems():

@@ -17,6 +17,8 @@ from proconsul.domain.mesh.config_entries import kinds as c
 from proconsul.domain.mesh.config_entries.acme_certificate import ACME_CERTIFICATE
 from proconsul.domain.mesh.config_entries.directories import (
     DIRECTORIES,
+    ChangedEntry,
+    Checkout,
     DirectoryRecord,
     DirectoryRecords,
     EntryClaim,
@@ -59,10 +61,14 @@ class Directories:
         """Returns the records, with the claims for the entries that the caller may read."""
         await self._context.consistent_read()
         records = await run_steps(self._visible_records(call.authorizer))
-        return DirectoryRecords(self._context.datacenter, records)
+        return DirectoryRecords(self._context.datacenter, records, self._stores_checkouts())
+
+    def _stores_checkouts(self) -> bool:
+        """A full member that dropped them from its copies would never be in sync."""
+        return not self._context.replicas.refusal_anywhere(Capability.CHECKOUTS, "drops checkouts")
 
     def _visible_records(self, authorizer: Authorizer) -> Steps[tuple[DirectoryRecord, ...]]:
-        def is_visible(claim: EntryClaim) -> bool:
+        def is_visible(claim: EntryClaim | ChangedEntry) -> bool:
             stored = self._context.store.config_entries.find(claim.kind, claim.name)
             if claim.kind == c.INLINE_CERTIFICATE:  # Reads hide only its key.
                 return authorizer.mesh_read()
@@ -72,8 +78,13 @@ class Directories:
         for record in stored_records(self._context.store.tables).values():
             claims = tuple((yield from filter_rows(record.claims, is_visible)))
             lost = tuple((yield from filter_rows(record.taken_over, is_visible)))
-            is_filtered = claims != record.claims
-            records.append(replace(record, claims=claims, taken_over=lost, is_filtered=is_filtered))
+            checkouts = []
+            for checkout in record.checkouts:
+                entries = yield from filter_rows(checkout.entries, is_visible)
+                if entries:
+                    checkouts.append(replace(checkout, entries=entries))
+            visible = replace(record, claims=claims, taken_over=lost, checkouts=tuple(checkouts))
+            records.append(replace(visible, is_filtered=claims != record.claims))
         return tuple(records)
 
     async def transact(self, request: EntryTransaction, call: Call) -> bool:
@@ -88,6 +99,9 @@ class Directories:
         refuse(context.raft_servers().refusal(Capability.CONFIG_TRANSACTIONS, consequence))
         changes = [await self._validated(change, call.authorizer) for change in request.changes]
         request = replace(request, token="", changes=tuple(changes))
+        if request.checkout in (None, Checkout()):
+            unknown = Checkout(time=context.unix_ns() // 10**9)
+            request = replace(request, checkout=unknown if self._stores_checkouts() else None)
         for problem in request.problems():  # Normalising may have changed a name.
             raise RequestError(problem)
         async with self._alone(request):

@@ -7,8 +7,12 @@ servers merely store them. Records are portable, so Consul keeps them without re
 from __future__ import annotations
 
 import re
+from typing import Annotated
 
-from proconsul.domain.base import GoStruct
+from msgspec import field
+
+from proconsul.compat.capabilities import Capability
+from proconsul.domain.base import GoStruct, Int64
 from proconsul.domain.system_metadata import Record
 
 DIRECTORY_ID = re.compile(r"[\w.-]{1,64}", re.ASCII)
@@ -16,6 +20,8 @@ DIRECTORIES_MAX = 1000
 """At this number, the records without a claim make way for new ones."""
 EXPORTS_MAX = 32
 """A record remembers this many exports that the directory has applied."""
+DELETIONS_MAX = 4096
+"""A record remembers this many entries that the directory no longer has, and which checkout dropped them."""
 CLAIM_CHARS_MAX = 512
 """The limit for each field of a claim, except for the name."""
 RECORD_BYTES_MAX = 4 << 20
@@ -36,6 +42,32 @@ class EntryClaim(GoStruct, frozen=True, omit_defaults=True):
     """True if the directory has taken over what one of our commands had written into the entry."""
 
 
+class ChangedEntry(GoStruct, frozen=True, omit_defaults=True):
+    """An entry that a checkout has written, adopted or deleted."""
+
+    kind: str = ""
+    name: str = ""
+    is_uncommitted: bool = False
+    """True if the change was only in the working tree, so that the commit does not have it."""
+
+
+class Checkout(GoStruct, frozen=True, omit_defaults=True):
+    """The state of a directory at one `config apply`. `gitops.outdated` compares later ones with it."""
+
+    revision: str = ""
+    """A random value. A directory outside of git lists those whose changes it has."""
+    commit: str = ""
+    """The ID of git's HEAD, or "" outside of git."""
+    time: Int64 = 0
+    """The Unix time of the commit in seconds, or outside of git that of the command."""
+    folder: str = ""
+    """A digest of the directory's path in its repository."""
+    worktree: str = ""
+    """A digest of the machine's name and the directory's path."""
+    entries: list[ChangedEntry] = field(default_factory=list)
+    """The entries that no later checkout has changed."""
+
+
 class DirectoryRecord(GoStruct, frozen=True, omit_defaults=True):
     """The claims of one directory. No two records have a claim for the same entry."""
 
@@ -47,6 +79,8 @@ class DirectoryRecord(GoStruct, frozen=True, omit_defaults=True):
     """The claims that it has lost to others since its last `config apply`. It may still have their files."""
     exports: tuple[str, ...] = ()
     """The IDs of the exports whose claims have entered the record, the newest last."""
+    checkouts: Annotated[tuple[Checkout, ...], Capability.CHECKOUTS] = ()
+    """The origins of the last change of each entry, the newest last."""
     is_filtered: bool = False
     """Only in a response: True if the token may not read the entries of further claims."""
 
@@ -59,3 +93,5 @@ class DirectoryRecords(GoStruct, frozen=True):
 
     datacenter: str = ""
     directories: tuple[DirectoryRecord, ...] = ()
+    stores_checkouts: bool = False
+    """False while the agent or a server of a full member lacks `Capability.CHECKOUTS`."""

@@ -6,11 +6,12 @@ It is also the command in the log. Consul has nothing like it.
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Self
+from typing import Annotated, Self
 
-from msgspec import Raw
+from msgspec import UNSET, Raw, UnsetType
 from typing_extensions import override
 
+from proconsul.compat.capabilities import Capability
 from proconsul.domain.base import NIL, GoStruct, SelfMarshalled, Uint64, encode, is_nil
 from proconsul.domain.codec.decoding import decode_large
 from proconsul.domain.codec.unknown_fields import decode_whole
@@ -18,6 +19,7 @@ from proconsul.domain.mesh.config_entries import kinds as c
 from proconsul.domain.mesh.config_entries.directories import (
     CLAIM_CHARS_MAX,
     DIRECTORY_ID,
+    Checkout,
     EntryClaim,
 )
 from proconsul.domain.mesh.config_entries.opaque import lacking_fields
@@ -95,6 +97,7 @@ class _EncodedTransaction(GoStruct, frozen=True, gc=False):
     next_revision: str = ""
     export: str = ""
     changes: tuple[_EncodedChange, ...] = ()
+    checkout: Checkout | UnsetType = UNSET
 
 
 class EntryTransaction(SelfMarshalled, frozen=True, gc=False):
@@ -110,6 +113,9 @@ class EntryTransaction(SelfMarshalled, frozen=True, gc=False):
     export: str = ""
     """The ID of the export that the directory has, if any."""
     changes: tuple[TransactionChange, ...] = ()
+    checkout: Annotated[Checkout | None, Capability.CHECKOUTS] = None
+    """Where the changes come from. With None, the record loses its checkouts, as it does on a server that
+    lacks the capability. The leader therefore sets it if all servers have that."""
 
     def problems(self) -> Iterator[str]:
         """Yields what makes the request malformed. It does not validate the entries."""
@@ -125,6 +131,14 @@ class EntryTransaction(SelfMarshalled, frozen=True, gc=False):
             if change.key in seen:
                 yield f"{change.title[:200]} is changed twice"
             seen.add(change.key)
+        checkout = self.checkout or Checkout()
+        names = (checkout.revision, checkout.commit, checkout.folder, checkout.worktree)
+        if not all(DIRECTORY_ID.fullmatch(name) for name in names if name):
+            yield "each ID in Checkout must have the same form as Directory"
+        keys = [(entry.kind, go_lower(entry.name)) for entry in checkout.entries]
+        is_text = all(_is_utf8(entry.name) for entry in checkout.entries)
+        if len(seen.intersection(keys)) != len(keys) or not is_text:
+            yield "the Entries of Checkout must be among the Changes, each once"
 
     @override
     def to_wire(self) -> bytes:
@@ -148,6 +162,7 @@ class EntryTransaction(SelfMarshalled, frozen=True, gc=False):
             next_revision=self.next_revision,
             export=self.export,
             changes=tuple(changes),
+            checkout=self.checkout or UNSET,
         )
         return encode(message)
 
@@ -175,6 +190,7 @@ class EntryTransaction(SelfMarshalled, frozen=True, gc=False):
             next_revision=message.next_revision,
             export=message.export,
             changes=tuple(changes),
+            checkout=message.checkout or None,
         )
 
 

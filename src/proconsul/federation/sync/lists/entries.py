@@ -25,7 +25,7 @@ from proconsul.domain.mesh.config_entries.messages import (
 )
 from proconsul.domain.mesh.config_entries.opaque import OPAQUE_KINDS
 from proconsul.domain.options import DCSpecificRequest
-from proconsul.domain.requirements import unsupported_fields_in
+from proconsul.domain.requirements import unsupported_fields_in, without_guarded_fields
 from proconsul.federation.sync.problems import unsupported_message, warn_of_exports
 from proconsul.mesh.config_entries.intentions import commit_entry
 from proconsul.mesh.config_entries.transition import EntryOperation, content, plan
@@ -125,7 +125,8 @@ class ConfigEntryReplica:
         if records is UNSET:
             return
         ours = stored_records(self._context.store.tables)
-        theirs = {record.id: record for record in records}
+        storable = self._context.raft_servers().capabilities
+        theirs = {record.id: without_guarded_fields(record, storable) for record in records}
         differing = [key for key in sorted(ours | theirs) if ours.get(key) != theirs.get(key)]
         progress.begin(len(differing))
         for key in differing:

@@ -7,7 +7,7 @@ from typing import Any
 
 from proconsul.domain.base import GoStruct, Uint64
 from proconsul.domain.catalog.types import ServiceName
-from proconsul.domain.mesh.config_entries.directories import EntryClaim
+from proconsul.domain.mesh.config_entries.directories import Checkout, EntryClaim
 from proconsul.domain.mesh.discovery_chain.types import CompiledDiscoveryChain
 
 
@@ -43,6 +43,8 @@ class DirectoryTransaction(GoStruct, frozen=True):
     export: str = ""
     """The ID of the directory's last export, which the record then lists as applied."""
     changes: list[DirectoryChange] | None = None
+    checkout: Checkout | None = None
+    """Where the changes come from. The record lists it until others have changed all its entries."""
 
 
 class DirectoryTransactionResult(GoStruct, frozen=True):

@@ -1,0 +1,304 @@
+"""A checkout that lacks an applied change cannot undo it, and one that has it needs no flag."""
+
+from __future__ import annotations
+
+import json
+import os
+import shutil
+import subprocess
+import time
+from itertools import count
+from pathlib import Path
+
+import pytest
+
+from proconsul.domain.mesh.config_entries.directories import DirectoryRecord
+from proconsul.gitops.git_files import Commit, git_directory, read_head
+from proconsul.state import directories
+from proconsul.util.refusal import Refusal
+from tests.support.gitops.desk import Desk, lose_response
+
+REMOTE = "https://git.example/acme/infra"
+_SECONDS = count(1_700_000_000, 60)
+
+
+class Clone:
+    """A clone whose directory `policy` has one file for each destination. Its commits have rising times."""
+
+    def __init__(self, desk: Desk, top: Path) -> None:
+        self.desk = desk
+        self.top = top
+        self.root = top / "policy"
+
+    def git(self, *words: str) -> str:
+        date = f"{next(_SECONDS)} +0000"
+        identity = ("-c", "user.name=Ada", "-c", "user.email=ada@example.com")
+        environment = os.environ | {"GIT_COMMITTER_DATE": date, "GIT_AUTHOR_DATE": date}
+        command = ["git", "-C", str(self.top), *identity, *words]
+        return subprocess.check_output(command, env=environment, text=True).strip()
+
+    def clone(self, name: str, *flags: str) -> Clone:
+        self.git("clone", "-q", *flags, self.top.as_uri(), f"../{name}")
+        other = Clone(self.desk, self.top.with_name(name))
+        other.git("remote", "set-url", "origin", REMOTE)
+        return other
+
+    def allow(self, destination: str, *sources: str) -> Clone:
+        """Without sources, it deletes the file."""
+        path = self.root / f"{destination}.json"
+        rows = [{"Name": name, "Action": "allow"} for name in sources]
+        self.root.mkdir(parents=True, exist_ok=True)
+        path.write_text(
+            json.dumps({"Kind": "service-intentions", "Name": destination, "Sources": rows})
+        )
+        if not sources:
+            path.unlink()
+        return self
+
+    def commit(self) -> Clone:
+        self.git("add", "-A")
+        self.git("commit", "-qm", "Change the policy")
+        return self
+
+    def pull(self, other: Clone) -> Clone:
+        self.git("pull", "-q", "--no-rebase", "--no-edit", str(other.top))
+        return self
+
+    async def apply(self, flags: str = "") -> None:
+        self.desk.root = self.root
+        await self.desk.run(f"apply -prune {flags}")
+
+    async def refused(self, flags: str = "-prune") -> str:
+        self.desk.root = self.root
+        output = await self.desk.refused(f"apply {flags}")
+        assert "lacks that change (pull it" in output
+        return output
+
+    def allowed(self) -> dict[str, set[str]]:
+        entries = self.desk.primary.state().values()
+        return {entry["Name"]: {row["Name"] for row in entry["Sources"]} for entry in entries}
+
+
+@pytest.fixture
+def desk(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Desk:
+    monkeypatch.setenv("GIT_CONFIG_GLOBAL", os.devnull)
+    return Desk(tmp_path, monkeypatch)
+
+
+async def founded(desk: Desk) -> Clone:
+    """Returns Ada's clone, which has applied its only commit. Nobody commits `.directory`."""
+    ada = Clone(desk, desk.root.with_name("ada")).allow("db", "vendor", "web").allow("api", "web")
+    (ada.top / ".gitignore").write_text(".directory\n")
+    ada.git("init", "-q")
+    ada.git("remote", "add", "origin", REMOTE)
+    await ada.commit().apply()
+    return ada
+
+
+def record(desk: Desk) -> DirectoryRecord:
+    (found,) = directories.stored_records(desk.primary.context.store.tables).values()
+    return found
+
+
+async def test_a_clone_that_is_behind_must_pull_before_it_applies(desk: Desk) -> None:
+    ada = await founded(desk)
+    bob = ada.clone("bob")
+    await ada.allow("db", "web").commit().apply()
+    bob.allow("mail", "web").commit()
+    assert (
+        f"db was changed from the commit {ada.git('rev-parse', 'HEAD')[:10]}"
+        in await bob.refused("")
+    )
+    assert "needs -force" in (await desk.run("diff", 1)).output
+    await bob.pull(ada).apply()
+    assert bob.allowed() == {"api": {"web"}, "db": {"web"}, "mail": {"web"}}
+    assert "Revisions" not in (bob.root / ".directory").read_text()
+
+
+async def test_a_clone_that_is_behind_prunes_no_new_entry_even_after_an_apply(desk: Desk) -> None:
+    ada = await founded(desk)
+    bob = ada.clone("bob")
+    await ada.allow("cache", "web").commit().apply()
+    desk.root = bob.allow("mail", "web").commit().root
+    await desk.run("apply")
+    assert "cache was changed" in await bob.refused()
+    await bob.apply("-force")
+    assert "cache" not in bob.allowed()
+
+
+async def test_a_clone_that_is_behind_does_not_create_a_deleted_entry_again(desk: Desk) -> None:
+    ada = await founded(desk)
+    bob = ada.clone("bob")
+    await ada.allow("db").commit().apply()
+    (bob.root / "db.json").rename(bob.root / "moved.json")
+    assert "db was deleted from the commit" in await bob.commit().refused()
+
+
+@pytest.mark.ci
+async def test_an_urgent_change_that_was_copied_into_the_files_is_protected(desk: Desk) -> None:
+    ada = await founded(desk)
+    bob = ada.clone("bob")
+    await desk.primary.send("DELETE", "/v1/connect/intentions/exact?source=vendor&destination=db")
+    await ada.allow("db", "web").commit().apply()
+    await bob.refused()
+
+
+@pytest.mark.ci
+async def test_a_revert_needs_no_flag_but_an_old_commit_does(desk: Desk) -> None:
+    ada = await founded(desk)
+    await ada.allow("db", "web").commit().apply()
+    ada.git("checkout", "-q", "HEAD^")
+    await ada.refused()
+    ada.git("checkout", "-q", "-")
+    ada.git("revert", "--no-edit", "HEAD")
+    await ada.clone("ci").apply()
+    assert ada.allowed()["db"] == {"vendor", "web"}
+
+
+@pytest.mark.ci
+async def test_a_change_that_was_applied_before_its_commit_is_protected(desk: Desk) -> None:
+    ada = await founded(desk)
+    bob = ada.clone("bob")
+    await ada.allow("db", "web", "typo").allow("api").apply()
+    await ada.allow("db", "web").apply()
+    output = await bob.allow("mail", "web").commit().refused()
+    assert "db was changed from files that were edited after" in output
+    assert "api was deleted from files that were edited after" in output
+    await bob.pull(ada.commit()).allow("db", "web", "mail").allow("api", "mail").commit().apply()
+
+
+@pytest.mark.ci
+@pytest.mark.parametrize("flags", [(), ("--depth=3",)])
+async def test_a_squashed_branch_counts_as_merged(desk: Desk, flags: tuple[str, ...]) -> None:
+    ada = await founded(desk)
+    branch = ada.clone("branch")
+    await branch.allow("db", "web").commit().apply()
+    await ada.allow("mail", "web").commit().clone("early", *flags).refused()
+    ada.allow("db", "web").commit().allow("db", "web", "mail").commit()
+    await ada.clone("late", *flags).apply()
+
+
+@pytest.mark.ci
+@pytest.mark.parametrize("has_git", [True, False])
+async def test_clones_of_depth_1_are_ordered_by_the_times_of_their_commits(
+    desk: Desk, monkeypatch: pytest.MonkeyPatch, *, has_git: bool
+) -> None:
+    ada = await founded(desk)
+    older = ada.allow("db", "vendor").commit().clone("older", "--depth=1")
+    newer = ada.allow("db", "web").commit().clone("newer", "--depth=1")
+    newest = ada.allow("db", "mail").commit().clone("newest", "--depth=1")
+    if not has_git:
+        monkeypatch.setenv("PATH", "/nonexistent")
+    await newer.apply()
+    await older.refused()
+    await newest.apply()
+    assert ada.allowed()["db"] == {"mail"}
+
+
+@pytest.mark.ci
+async def test_files_that_each_job_generates_follow_their_commit(desk: Desk) -> None:
+    source = Clone(desk, desk.root.with_name("source"))
+    source.top.mkdir()
+    source.git("init", "-q")
+    jobs = []
+    for caller in ("vendor", "web"):
+        (source.top / "template").write_text(caller)
+        jobs.append(source.commit().clone(caller).allow("db", caller))
+        await jobs[-1].apply()
+    await jobs[0].refused()
+
+
+@pytest.mark.ci
+async def test_a_copy_in_the_same_repository_is_outdated_but_a_moved_directory_is_not(
+    desk: Desk,
+) -> None:
+    ada = await founded(desk)
+    copy = Clone(desk, ada.top)
+    copy.root = shutil.copytree(ada.root, ada.top / "copy")
+    await ada.commit().allow("db", "web").commit().apply()
+    await copy.refused()
+    ada.root = ada.root.rename(ada.top / "moved")
+    await ada.commit().allow("db", "mail").commit().apply()
+
+
+async def test_outside_of_git_the_file_with_the_id_has_the_revisions(desk: Desk) -> None:
+    ada = Clone(desk, desk.root.with_name("ada"))
+    await ada.allow("db", "vendor", "web").apply()
+    bob = Clone(desk, shutil.copytree(ada.top, ada.top.with_name("bob")))
+    await ada.allow("db", "web").apply()
+    await bob.allow("mail", "web").refused()
+    await bob.allow("db", "web").apply()
+    await bob.allow("db", "vendor").apply()
+    await ada.refused("")
+    await desk.run("export -force")
+    await ada.allow("db", "web").apply("-yes")
+
+
+async def test_a_copy_of_an_export_outside_of_git_is_outdated_however_new_its_files_are(
+    desk: Desk,
+) -> None:
+    await desk.primary.send(
+        "PUT", "/v1/connect/intentions/exact?source=vendor&destination=db", {"Action": "allow"}
+    )
+    await desk.run("export")
+    stale = Clone(desk, desk.root.with_name("stale"))
+    shutil.copytree(desk.root, stale.root)
+    await desk.order(flags="-yes")
+    _set_times(stale, time.time() + 60)
+    await stale.refused()
+
+
+async def test_artifacts_without_git_and_revisions_are_ordered_by_their_files(desk: Desk) -> None:
+    first, second = (Clone(desk, desk.root.with_name(name)) for name in ("first", "second"))
+    await first.allow("db", "web").apply("-owner=team")
+    _set_times(second.allow("db", "vendor"), time.time() - 60)
+    await second.refused("-owner=team")
+    _set_times(second, time.time() + 60)
+    await second.apply("-owner=team")
+
+
+def _set_times(clone: Clone, unix_s: float) -> None:
+    for path in clone.root.rglob("*.json"):
+        os.utime(path, (unix_s, unix_s))
+
+
+async def test_a_lost_response_does_not_outdate_a_directory_outside_of_git(desk: Desk) -> None:
+    ada = Clone(desk, desk.root.parent).allow("db", "vendor")
+    desk.primary.after_write = lose_response
+    await desk.run("apply", 1)
+    desk.primary.after_write = lambda: None
+    await ada.allow("db", "web").apply()
+
+
+async def test_beside_an_older_server_the_record_stays_as_that_one_would_store_it(
+    desk: Desk,
+) -> None:
+    ada = Clone(desk, desk.root.parent)
+    await ada.allow("db", "vendor").apply()
+    desk.primary.context.replicas.refusal_anywhere = lambda *_: Refusal("an older server")
+    ada.allow("db", "web")
+    assert "An outdated checkout can undo this" in (await desk.run("apply")).output
+    assert (ada.allowed(), record(desk).checkouts) == ({"db": {"web"}}, ())
+
+
+async def test_the_record_has_each_entry_once_and_only_the_last_deletions(
+    desk: Desk, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(directories, "DELETIONS_MAX", 1)
+    ada = Clone(desk, desk.root.parent)
+    await ada.allow("a", "web").allow("b", "web").allow("c", "web").apply()
+    await ada.allow("b").apply()
+    await ada.allow("a").apply()
+    names = [[entry.name for entry in checkout.entries] for checkout in record(desk).checkouts]
+    assert names == [["c"], ["a"]]
+
+
+@pytest.mark.ci
+async def test_the_head_is_read_without_git_wherever_it_is_stored(desk: Desk) -> None:
+    ada = await founded(desk)
+    commit, seconds = ada.git("log", "-1", "--format=%H %ct").split()
+    for command in ("status", "gc -q", "checkout -q --detach", "worktree add -q ../other"):
+        ada.git(*command.split())
+        git = git_directory(ada.top.with_name("other") if "other" in command else ada.root)
+        assert git
+        assert read_head(git) == Commit(commit, int(seconds))
