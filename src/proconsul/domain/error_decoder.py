@@ -97,6 +97,7 @@ CAUSES: tuple[type[errors.KnownError], ...] = (
     errors.UnknownServiceError, errors.UnknownCheckError, errors.UnknownKindError,
     errors.ProviderStateError, errors.RestoreError, errors.LeaderActionsError,
     errors.ForeignPrimaryError, errors.GrantRefusedError, errors.TrustRequiredError,
+    errors.RowChangedError,
     errors.AccessChoiceError,
 )  # fmt: skip
 """An error has at most one of these classes. Here and below, a subclass stands before its base."""

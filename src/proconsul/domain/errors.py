@@ -225,6 +225,12 @@ class TrustRequiredError(RefusalError):
     MESSAGE = "a new datacenter needs -branch or -full"
 
 
+class RowChangedError(RefusalError):
+    """The index of a check-and-set is not that of the stored ACL object or intention."""
+
+    MESSAGE = "nothing was written, because somebody else has changed it meanwhile"
+
+
 class GrantRefusedError(RefusalError):
     """Service names cannot be granted to a machine, or withdrawn from it."""
 

@@ -183,18 +183,20 @@ class IntentionChange(NamedTuple):
         return found is not None and _paths_of(found) == self.paths
 
     def apply(self, primary: Client) -> None:
-        """Raises `CommandError`. The API has no conditional write, so this looks again at the last moment."""
+        """Raises `CommandError`."""
         with error_prefix(f"Cannot change the intention {EDGE_SERVICE} => {self.service}"):
             present = primary.intention.get(source=EDGE_SERVICE, destination=self.service)
             if (admitted_paths(present) if present else ()) != self.before:
                 raise CommandError("it was changed meanwhile. Repeat the command")
+            cas = present.modify_index if present else 0
             if not self.paths:
-                primary.intention.delete(source=EDGE_SERVICE, destination=self.service)
+                primary.intention.delete(source=EDGE_SERVICE, destination=self.service, cas=cas)
                 return
             is_whole = self.paths == (ALL_PATHS,)
             primary.intention.put(
                 source=EDGE_SERVICE,
                 destination=self.service,
+                cas=cas,
                 description=AUTHOR,
                 action="allow" if is_whole else None,
                 permissions=None if is_whole else _permissions(self.paths),

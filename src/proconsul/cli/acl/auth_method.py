@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 import json
+from collections.abc import Callable
+from functools import cache
 from typing import Any
 
 from proconsul.cli import arrival
 from proconsul.cli.acl import formats
 from proconsul.cli.acl import support as s
+from proconsul.cli.check_and_set import check_and_set
 from proconsul.cli.command import FORMAT_FLAG, NAMESPACED_FLAGS, command, connect
-from proconsul.client import Client, calls
+from proconsul.client import ApiCall, Client, calls
 from proconsul.client.models import (
     ACLAuthMethod,
     ACLAuthMethodListStub,
@@ -113,30 +116,30 @@ def _stored(parsed: Parsed) -> ACLAuthMethod:
     return method
 
 
-def _config(parsed: Parsed, base: ACLAuthMethod) -> Any:
+def _config(parsed: Parsed, base: ACLAuthMethod, load: Callable[[str], str]) -> Any:
     """Returns the configuration of -config, or else that of `base` with the changes of other flags."""
-    given = {key: s.data_source(parsed[flag]) for flag, key in _KUBERNETES.items() if parsed[flag]}
+    given = {key: load(parsed[flag]) for flag, key in _KUBERNETES.items() if parsed[flag]}
     if parsed["config"]:
         if given:
             raise CommandError("Cannot use command line arguments with '-config' flags")
         with error_prefix("Error parsing JSON configuration file", ValueError):
-            return json.loads(s.data_source(parsed["config"]))
+            return json.loads(load(parsed["config"]))
     if base.type == "kubernetes" and not base.config:
         s.require_flags(parsed, *_KUBERNETES)
     return base.config | given
 
 
-def _write(parsed: Parsed, base: ACLAuthMethod, failure: str) -> None:
-    call = calls.acl.create_auth_method(
-        display_name=parsed.given.get("display-name"),
-        description=parsed.given.get("description"),
-        max_token_ttl=parsed.given.get("max-token-ttl"),
-        token_locality=parsed.given.get("token-locality"),
-        token_name_format=parsed.given.get("token-name-format"),
-        config=_config(parsed, base),
-        body=base,
-    )
-    _show(parsed, s.attempt(connect(parsed), call, failure))
+def _fields(parsed: Parsed, base: ACLAuthMethod, load: Callable[[str], str]) -> dict[str, Any]:
+    """Returns the arguments of a write. `load` reads a value that may name a file or standard input."""
+    return {
+        "display_name": parsed.given.get("display-name"),
+        "description": parsed.given.get("description"),
+        "max_token_ttl": parsed.given.get("max-token-ttl"),
+        "token_locality": parsed.given.get("token-locality"),
+        "token_name_format": parsed.given.get("token-name-format"),
+        "config": _config(parsed, base, load),
+        "body": base,
+    }
 
 
 @command(string_flag("type", "The type {jwt|kubernetes|oidc}"), *_CONTENT)
@@ -149,7 +152,8 @@ def create(parsed: Parsed) -> None:
     """
     s.require_flags(parsed, "type", "name")
     base = ACLAuthMethod(name=parsed["name"], type=parsed["type"])
-    _write(parsed, base, "Failed to create new auth method")
+    call = calls.acl.create_auth_method(**_fields(parsed, base, s.data_source))
+    _show(parsed, s.attempt(connect(parsed), call, "Failed to create new auth method"))
 
 
 @command(_NAME, *_SHOWN, usage="-name NAME [options]")
@@ -168,9 +172,16 @@ def update(parsed: Parsed) -> None:
 
     $ proconsul acl auth-method update -name ci -max-token-ttl 15m
     """
-    old = _stored(parsed)
-    base = ACLAuthMethod(name=old.name, type=old.type) if parsed["no-merge"] else old
-    _write(parsed, base, f"Error updating auth method {go_quote(old.name)}")
+    failure = f"Error updating auth method {go_quote(_name(parsed))}"
+    load = cache(s.data_source)  # Standard input can be read only once.
+
+    def prepare() -> ApiCall[ACLAuthMethod]:
+        old = _stored(parsed)
+        base = ACLAuthMethod(name=old.name, type=old.type) if parsed["no-merge"] else old
+        fields = _fields(parsed, base, load)
+        return calls.acl.update_auth_method(old.name, cas=old.modify_index, **fields)
+
+    _show(parsed, check_and_set(connect(parsed), prepare, failure))
 
 
 @command(_NAME, arrival.WAIT_FLAG, *NAMESPACED_FLAGS)

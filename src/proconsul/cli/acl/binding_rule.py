@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from proconsul.cli.acl import formats
 from proconsul.cli.acl import support as s
+from proconsul.cli.check_and_set import check_and_set
 from proconsul.cli.command import FORMAT_FLAG, NAMESPACED_FLAGS, command, connect, pairs
-from proconsul.client import calls
+from proconsul.client import ApiCall, calls
 from proconsul.client.models import (
     ACLBindingRule,
     ACLTemplateVariables,
@@ -73,8 +74,7 @@ def _id(parsed: Parsed) -> str:
         return s.rule_id(connect(parsed), parsed["id"])
 
 
-def _stored(parsed: Parsed) -> ACLBindingRule:
-    rule_id = _id(parsed)
+def _stored(parsed: Parsed, rule_id: str) -> ACLBindingRule:
     with error_prefix(f"Error reading binding rule {go_quote(rule_id)}"):
         rule = connect(parsed).acl.binding_rule(rule_id)
     if rule is None:
@@ -114,7 +114,7 @@ def read(parsed: Parsed) -> None:
 
     $ proconsul acl binding-rule read -id 43cb72df
     """
-    _show(parsed, _stored(parsed))
+    _show(parsed, _stored(parsed, _id(parsed)))
 
 
 @command(_ID, s.no_merge_flag("binding rule"), *_CONTENT)
@@ -124,12 +124,16 @@ def update(parsed: Parsed) -> None:
 
     $ proconsul acl binding-rule update -id 43cb72df -bind-type role -bind-name shop
     """
-    old = _stored(parsed)
-    failure = f"Error updating binding rule {go_quote(old.id)}"
-    rule = ACLBindingRule() if parsed["no-merge"] else old
-    _apply_flags(parsed, rule)
-    call = calls.acl.update_binding_rule(old.id, body=rule)
-    _show(parsed, s.attempt(connect(parsed), call, failure))
+    rule_id = _id(parsed)
+
+    def prepare() -> ApiCall[ACLBindingRule]:
+        old = _stored(parsed, rule_id)
+        rule = ACLBindingRule() if parsed["no-merge"] else old
+        _apply_flags(parsed, rule)
+        return calls.acl.update_binding_rule(old.id, cas=old.modify_index, body=rule)
+
+    failure = f"Error updating binding rule {go_quote(rule_id)}"
+    _show(parsed, check_and_set(connect(parsed), prepare, failure))
 
 
 @command(_ID, *NAMESPACED_FLAGS)

@@ -7,8 +7,10 @@ from contextlib import suppress
 from proconsul.cli import arrival
 from proconsul.cli.acl import formats
 from proconsul.cli.acl import support as s
+from proconsul.cli.check_and_set import check_and_set
 from proconsul.cli.command import FORMAT_FLAG, NAMESPACED_FLAGS, command, connect, err
-from proconsul.client import Client, calls
+from proconsul.cli.mesh.primary import in_primary
+from proconsul.client import ApiCall, Client, calls
 from proconsul.client.call import required
 from proconsul.client.models import (
     ACLPolicy,
@@ -143,19 +145,24 @@ def update(parsed: Parsed) -> int:
     $ proconsul acl policy update -id 0479e93e -name on-call
     """
     client = connect(parsed)
-    policy_id = _found(client, parsed)
+    primary = in_primary(client)
+    policy_id = _found(primary, parsed)
     with error_prefix("Error loading data source"):
         rules = s.data_source(parsed["rules"])
-    old = ACLPolicy() if parsed["no-merge"] else _stored(client, policy_id)
-    call = calls.acl.update_policy(
-        policy_id,
-        id=policy_id,
-        name=parsed.given.get("name", old.name),
-        description=parsed.given.get("description", old.description),
-        rules=rules if "rules" in parsed.given else old.rules,
-        datacenters=parsed["valid-datacenter"] or old.datacenters or None,
-    )
-    _show(parsed, s.attempt(client, call, f"Error updating policy {go_quote(policy_id)}"))
+
+    def prepare() -> ApiCall[ACLPolicy]:
+        old = ACLPolicy() if parsed["no-merge"] else _stored(primary, policy_id)
+        return calls.acl.update_policy(
+            policy_id,
+            cas=None if parsed["no-merge"] else old.modify_index,
+            id=policy_id,
+            name=parsed.given.get("name", old.name),
+            description=parsed.given.get("description", old.description),
+            rules=rules if "rules" in parsed.given else old.rules,
+            datacenters=parsed["valid-datacenter"] or old.datacenters or None,
+        )
+
+    _show(parsed, check_and_set(client, prepare, f"Error updating policy {go_quote(policy_id)}"))
     return arrival.await_on_request(parsed, client, arrival.POLICIES)
 
 

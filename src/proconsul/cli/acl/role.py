@@ -5,8 +5,10 @@ from __future__ import annotations
 from proconsul.cli import arrival
 from proconsul.cli.acl import formats, templated_policy
 from proconsul.cli.acl import support as s
+from proconsul.cli.check_and_set import check_and_set
 from proconsul.cli.command import FORMAT_FLAG, NAMESPACED_FLAGS, command, connect
-from proconsul.client import Client, calls
+from proconsul.cli.mesh.primary import in_primary
+from proconsul.client import ApiCall, Client, calls
 from proconsul.client.models import (
     ACLRole,
 )
@@ -111,23 +113,31 @@ def update(parsed: Parsed) -> int:
     if not parsed["id"]:
         raise CommandError("Cannot update a role without specifying the -id parameter")
     client = connect(parsed)
-    role_id = s.selected_id(client, parsed, "role")
-    role = _from_flags(client, parsed)
+    primary = in_primary(client)
+    role_id = s.selected_id(primary, parsed, "role")
     shown = go_quote(role_id)
-    old = s.attempt(client, calls.acl.role(role_id), "Error when retrieving current role")
-    if old is None:
-        raise CommandError(f"Role not found with ID {shown}")
-    if not parsed["no-merge"]:
-        role.name = role.name or old.name
-        role.description = role.description or old.description
-        role.policies = s.merged_links(old.policies, role.policies)
-        role.service_identities = s.merged_services(old.service_identities, role.service_identities)
-        role.node_identities = s.merged_nodes(old.node_identities, role.node_identities)
-    templated = [] if parsed["no-merge"] else old.templated_policies
-    templated_policy.attach(role, templated_policy.updated(parsed, templated))
-    call = calls.acl.update_role(role_id, id=role_id, body=role)
-    _show(parsed, s.attempt(client, call, f"Error updating role {shown}"))
+
+    def prepare() -> ApiCall[ACLRole]:
+        role = _from_flags(primary, parsed)
+        old = s.attempt(primary, calls.acl.role(role_id), "Error when retrieving current role")
+        if old is None:
+            raise CommandError(f"Role not found with ID {shown}")
+        if not parsed["no-merge"]:
+            _merge(old, role)
+        templated = [] if parsed["no-merge"] else old.templated_policies
+        templated_policy.attach(role, templated_policy.updated(parsed, templated))
+        return calls.acl.update_role(role_id, cas=old.modify_index, id=role_id, body=role)
+
+    _show(parsed, check_and_set(client, prepare, f"Error updating role {shown}"))
     return arrival.await_on_request(parsed, client, arrival.ROLES)
+
+
+def _merge(old: ACLRole, role: ACLRole) -> None:
+    role.name = role.name or old.name
+    role.description = role.description or old.description
+    role.policies = s.merged_links(old.policies, role.policies)
+    role.service_identities = s.merged_services(old.service_identities, role.service_identities)
+    role.node_identities = s.merged_nodes(old.node_identities, role.node_identities)
 
 
 @command(_ID, _NAME, arrival.WAIT_FLAG, *NAMESPACED_FLAGS, usage="[options] -id ROLE")

@@ -5,6 +5,7 @@ from __future__ import annotations
 from proconsul.cli import arrival
 from proconsul.cli.acl import formats, templated_policy
 from proconsul.cli.acl import support as s
+from proconsul.cli.check_and_set import check_and_set
 from proconsul.cli.command import (
     API_FLAGS,
     FORMAT_FLAG,
@@ -13,7 +14,8 @@ from proconsul.cli.command import (
     connect,
     load_file,
 )
-from proconsul.client import Client, calls
+from proconsul.cli.mesh.primary import in_primary
+from proconsul.client import ApiCall, Client, calls
 from proconsul.client.models import (
     ACLToken,
     ACLTokenListStub,
@@ -273,14 +275,31 @@ def update(parsed: Parsed) -> int:
         raise CommandError("Cannot update a token without specifying the -id parameter")
     client = connect(parsed)
     accessor = _accessor(client, parsed)
-    token = s.attempt(client, calls.acl.token(accessor), "Error when retrieving current token")
+    read = calls.acl.token(accessor)
+    unread = "Error when retrieving current token"
+    owner = client if s.attempt(client, read, unread).local else in_primary(client)
+    merged = [field for field in _GRANTS if _merges(parsed, field)]
+
+    def prepare() -> ApiCall[ACLToken]:
+        token = s.attempt(owner, read, unread)
+        _apply_flags(owner, parsed, token, merged)
+        return calls.acl.update_token(
+            accessor, cas=token.modify_index, name=parsed.given.get("name"), body=token
+        )
+
+    stored = check_and_set(client, prepare, f"Failed to update token {accessor}")
+    return _show_written(parsed, client, stored)
+
+
+def _apply_flags(client: Client, parsed: Parsed, token: ACLToken, merged: list[str]) -> None:
+    """Changes a token as the flags of `update` say. The `merged` fields keep their present items."""
     if parsed["upgrade-legacy"]:
         if not token.rules:
             raise CommandError("Can't use -upgrade-legacy on a non-legacy token")
         token.rules = ""
     if parsed["description"]:
         token.description = parsed["description"]
-    kept = ACLToken(**{field: getattr(token, field) for field in _GRANTS if _merges(parsed, field)})
+    kept = ACLToken(**{field: getattr(token, field) for field in merged})
     token.service_identities = s.merged_services(
         kept.service_identities, s.service_identities(parsed)
     )
@@ -288,10 +307,6 @@ def update(parsed: Parsed) -> int:
     token.policies = s.merged_links(kept.policies, s.links(client, parsed, "policy"))
     token.roles = s.merged_links(kept.roles, s.links(client, parsed, "role"))
     templated_policy.attach(token, templated_policy.updated(parsed, token.templated_policies))
-    call = calls.acl.update_token(accessor, name=parsed.given.get("name"), body=token)
-    return _show_written(
-        parsed, client, s.attempt(client, call, f"Failed to update token {accessor}")
-    )
 
 
 @command(*_ID, arrival.WAIT_FLAG, *NAMESPACED_FLAGS, usage="[options] -id TOKEN")

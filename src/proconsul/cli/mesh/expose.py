@@ -8,6 +8,7 @@ from __future__ import annotations
 from proconsul.cli import arrival
 from proconsul.cli.command import API_FLAGS, command, connect, out
 from proconsul.cli.mesh.intention_names import Finder
+from proconsul.cli.mesh.primary import in_primary
 from proconsul.client import Client
 from proconsul.client.models import IngressGatewayConfigEntry, IngressListener, IngressService
 from proconsul.config.goflags import Parsed, int_flag, string_flag, strings_flag
@@ -36,8 +37,9 @@ def run(flags: Parsed) -> int:
     if not flags["port"]:
         raise UsageError("A port must be provided via the -port flag.")
     client = connect(flags)
+    primary = in_primary(client)
     entry = IngressGatewayConfigEntry(kind=_KIND, name=gateway)
-    entry.raw.update(client.config.get(_KIND, gateway) or {})
+    entry.raw.update(primary.config.get(_KIND, gateway) or {})
     listener = _listener(entry, flags["port"], flags["protocol"])
     exposed = next((known for known in listener.services if known.name == service), None)
     if exposed is None:
@@ -54,7 +56,7 @@ def run(flags: Parsed) -> int:
         )
     out(f'Successfully updated config entry for ingress service "{gateway}"')
     with error_prefix("Error creating intention"):
-        _allow(client, gateway, service)
+        _allow(client, primary, gateway, service)
     return arrival.await_on_request(flags, client, arrival.ENTRIES)
 
 
@@ -81,9 +83,9 @@ def _listener(entry: IngressGatewayConfigEntry, port: int, protocol: str) -> Ing
     return found
 
 
-def _allow(client: Client, gateway: str, service: str) -> None:
+def _allow(client: Client, primary: Client, gateway: str, service: str) -> None:
     """An intention with permissions stays, because replacing it would allow more than its author wanted."""
-    known = Finder(client).find(gateway, service)
+    known = Finder(primary).find(gateway, service)
     pair = f'"{gateway}" -> "{service}"'
     if known is None:
         client.intention.create(source_name=gateway, destination_name=service, action="allow")
@@ -91,7 +93,7 @@ def _allow(client: Client, gateway: str, service: str) -> None:
         out(f"Intention already exists for {pair}")
         return
     elif known.id:
-        client.intention.update_by_id(known.id, action="allow", body=known)
+        client.intention.update_by_id(known.id, cas=known.modify_index, action="allow", body=known)
     else:
         raise CommandError(f"the service-intentions entry of {service} denies {gateway}: edit it")
     out(f"Successfully set up intention for {pair}")

@@ -5,8 +5,10 @@ from __future__ import annotations
 import json
 from contextlib import suppress
 from datetime import UTC, datetime
+from typing import Any
 
 from proconsul.cli import arrival
+from proconsul.cli.check_and_set import check_and_set
 from proconsul.cli.command import (
     JSON_FLAG,
     NAMESPACED_FLAGS,
@@ -27,7 +29,7 @@ from proconsul.cli.mesh.intention_names import (
     source_of,
 )
 from proconsul.cli.mesh.primary import in_primary
-from proconsul.client import ApiError, Client, calls
+from proconsul.client import ApiCall, ApiError, Client, calls
 from proconsul.client.call import required
 from proconsul.client.models import Intention
 from proconsul.config.goflags import Parsed, bool_flag, strings_flag
@@ -82,10 +84,9 @@ def create(parsed: Parsed) -> int:
         raise CommandError("Only one of -allow or -deny may be specified.")
     wanted = _from_files(parsed.args) if parsed["file"] else [_from_args(parsed)]
     client = connect(parsed)
-    finder = Finder(client)
     for intention in wanted:
         needs_entry = intention.source_peer or intention.source_datacenter
-        if parsed["replace"] and not needs_entry and _replaced(client, finder, intention):
+        if parsed["replace"] and not needs_entry and _replaced(client, intention):
             continue
         warning = None
         with error_prefix(f"Error creating intention {json.dumps(_describe(intention))}"):
@@ -131,23 +132,25 @@ def _from_files(paths: list[str]) -> list[Intention]:
     return found
 
 
-def _replaced(client: Client, finder: Finder, intention: Intention) -> bool:
+def _replaced(client: Client, intention: Intention) -> bool:
     """Updates the intention between the same services. Returns False if there is none."""
-    source = json.dumps(source_of(intention))
-    to = json.dumps(destination_of(intention))
-    with error_prefix(
-        f"Error looking up intention for replacement with source {source} and destination {to}"
-    ):
-        old = finder.find(source_of(intention), destination_of(intention))
-    if old is None:
+    source = source_of(intention)
+    destination = destination_of(intention)
+    sides = f"with source {json.dumps(source)} and destination {json.dumps(destination)}"
+    primary = in_primary(client)
+
+    def find() -> Intention | None:
+        with error_prefix(f"Error looking up intention for replacement {sides}"):
+            return Finder(primary).find(source, destination)
+
+    def prepare() -> ApiCall[Any]:
+        if (old := find()) and old.id:
+            return calls.intention.update_by_id(old.id, cas=old.modify_index, body=intention)
+        return calls.intention.put(source=source, destination=destination, body=intention)
+
+    if find() is None:
         return False
-    with error_prefix(f"Error replacing intention with source {source} and destination {to}"):
-        if old.id:
-            client.intention.update_by_id(old.id, body=intention)
-        else:
-            client.intention.put(
-                source=source_of(old), destination=destination_of(old), body=intention
-            )
+    check_and_set(client, prepare, f"Error replacing intention {sides}")
     return True
 
 
@@ -289,20 +292,31 @@ def delete(parsed: Parsed) -> int:
         with error_prefix("Error deleting the intention"):
             entry_sources.remove(in_primary(client), intention)
     else:
-        located = Finder(client).locate(parsed.args)
-        with suppress(CommandError):  # the deletion reports its own errors
-            intention = _read(client, located)
-        with error_prefix("Error reading the intention"):
-            if located.id:
-                client.intention.delete_by_id(located.id)
-            else:
-                client.intention.delete(
-                    source=source_of(located), destination=destination_of(located)
-                )
+        intention = _delete_local(client, parsed.args)
     out("Intention deleted.")
     if intention and _action(intention) != "deny":
         note_spared([source_of(intention)], destination_of(intention))
     return arrival.await_on_request(parsed, client, arrival.INTENTIONS)
+
+
+def _delete_local(client: Client, args: list[str]) -> Intention | None:
+    """Deletes an intention by its ID or its names. Returns it, if the token may read it."""
+    primary = in_primary(client)
+    deleted = None
+
+    def prepare() -> ApiCall[bool]:
+        nonlocal deleted
+        located = Finder(primary).locate(args)
+        with suppress(CommandError):  # the deletion reports its own errors
+            deleted = _read(primary, located)
+        if located.id:  # Meanwhile, that ID may get another source.
+            return calls.intention.delete_by_id(located.id, cas=located.modify_index or None)
+        return calls.intention.delete(
+            source=source_of(located), destination=destination_of(located)
+        )
+
+    check_and_set(client, prepare, "Error reading the intention")
+    return deleted
 
 
 @command(arrival.WAIT_FLAG, JSON_FLAG, *NAMESPACED_FLAGS, usage="[options] SRC DST")

@@ -217,6 +217,7 @@ class AclOperations(ApiGroup[ClientT]):
         self,
         accessor_id: str,
         *,
+        cas: int | None = None,
         secret_id: str | None = None,
         description: str | None = None,
         policies: Sequence[models.ACLLink] | None = None,
@@ -239,10 +240,15 @@ class AclOperations(ApiGroup[ClientT]):
         """Replaces a token, and returns it.
 
         Permissions: acl:write.
+
+        Args:
+            cas: Writes only if the object has this `ModifyIndex`, or with 0 if it does not exist.
+                Read a replicated object in the primary, because its copies have other indexes
         """
         return ApiCall(
             "PUT",
             f"/v1/acl/token/{accessor_id}",
+            query={"cas": cas},
             body=object_body(
                 body,
                 {
@@ -467,6 +473,7 @@ class AclOperations(ApiGroup[ClientT]):
         self,
         policy_id: str,
         *,
+        cas: int | None = None,
         id: str | None = None,
         name: str | None = None,
         description: str | None = None,
@@ -480,10 +487,15 @@ class AclOperations(ApiGroup[ClientT]):
         """Replaces a policy, and returns it.
 
         Permissions: acl:write.
+
+        Args:
+            cas: Writes only if the object has this `ModifyIndex`, or with 0 if it does not exist.
+                Read a replicated object in the primary, because its copies have other indexes
         """
         return ApiCall(
             "PUT",
             f"/v1/acl/policy/{policy_id}",
+            query={"cas": cas},
             body=object_body(
                 body,
                 {
@@ -647,6 +659,7 @@ class AclOperations(ApiGroup[ClientT]):
         self,
         role_id: str,
         *,
+        cas: int | None = None,
         id: str | None = None,
         name: str | None = None,
         description: str | None = None,
@@ -662,10 +675,15 @@ class AclOperations(ApiGroup[ClientT]):
         """Replaces a role, and returns it.
 
         Permissions: acl:write.
+
+        Args:
+            cas: Writes only if the object has this `ModifyIndex`, or with 0 if it does not exist.
+                Read a replicated object in the primary, because its copies have other indexes
         """
         return ApiCall(
             "PUT",
             f"/v1/acl/role/{role_id}",
+            query={"cas": cas},
             body=object_body(
                 body,
                 {
@@ -959,6 +977,7 @@ class AclOperations(ApiGroup[ClientT]):
         self,
         method: str,
         *,
+        cas: int | None = None,
         dc: str | None = None,
         name: str | None = None,
         type: str | None = None,
@@ -975,11 +994,15 @@ class AclOperations(ApiGroup[ClientT]):
         """Replaces an auth method, and returns it.
 
         Permissions: acl:write.
+
+        Args:
+            cas: Writes only if the object has this `ModifyIndex`, or with 0 if it does not exist.
+                Read a replicated object in the primary, because its copies have other indexes
         """
         return ApiCall(
             "PUT",
             f"/v1/acl/auth-method/{method}",
-            query={"dc": dc or None},
+            query={"cas": cas, "dc": dc or None},
             body=object_body(
                 body,
                 {
@@ -1117,6 +1140,7 @@ class AclOperations(ApiGroup[ClientT]):
         self,
         rule_id: str,
         *,
+        cas: int | None = None,
         dc: str | None = None,
         id: str | None = None,
         description: str | None = None,
@@ -1132,11 +1156,15 @@ class AclOperations(ApiGroup[ClientT]):
         """Replaces a binding rule, and returns it.
 
         Permissions: acl:write.
+
+        Args:
+            cas: Writes only if the object has this `ModifyIndex`, or with 0 if it does not exist.
+                Read a replicated object in the primary, because its copies have other indexes
         """
         return ApiCall(
             "PUT",
             f"/v1/acl/binding-rule/{rule_id}",
-            query={"dc": dc or None},
+            query={"cas": cas, "dc": dc or None},
             body=object_body(
                 body,
                 {

@@ -128,6 +128,7 @@ class IntentionOperations(ApiGroup[ClientT]):
         *,
         source: str,
         destination: str,
+        cas: int | None = None,
         id: str | None = None,
         description: str | None = None,
         source_namespace: str | None = None,
@@ -163,11 +164,13 @@ class IntentionOperations(ApiGroup[ClientT]):
         Args:
             source: The calling service
             destination: The called service
+            cas: Writes only if the object has this `ModifyIndex`, or with 0 if it does not exist.
+                Read a replicated object in the primary, because its copies have other indexes
         """
         return ApiCall(
             "PUT",
             "/v1/connect/intentions/exact",
-            query={"source": source, "destination": destination},
+            query={"source": source, "destination": destination, "cas": cas},
             body=object_body(
                 body,
                 {
@@ -237,7 +240,7 @@ class IntentionOperations(ApiGroup[ClientT]):
         )
 
     @operation
-    def delete(self, *, source: str, destination: str) -> ApiCall[bool]:
+    def delete(self, *, source: str, destination: str, cas: int | None = None) -> ApiCall[bool]:
         """Deletes the intention between two services.
 
         Permissions: intention:write on the destination.
@@ -245,11 +248,13 @@ class IntentionOperations(ApiGroup[ClientT]):
         Args:
             source: The calling service
             destination: The called service
+            cas: Writes only if the object has this `ModifyIndex`, or with 0 if it does not exist.
+                Read a replicated object in the primary, because its copies have other indexes
         """
         return ApiCall(
             "DELETE",
             "/v1/connect/intentions/exact",
-            query={"source": source, "destination": destination},
+            query={"source": source, "destination": destination, "cas": cas},
             returns="bool",
         )
 
@@ -369,6 +374,7 @@ class IntentionOperations(ApiGroup[ClientT]):
         self,
         intention_id: str,
         *,
+        cas: int | None = None,
         id: str | None = None,
         description: str | None = None,
         source_namespace: str | None = None,
@@ -398,10 +404,15 @@ class IntentionOperations(ApiGroup[ClientT]):
         """Replaces an intention by its ID.
 
         Permissions: intention:write on the destination.
+
+        Args:
+            cas: Writes only if the object has this `ModifyIndex`, or with 0 if it does not exist.
+                Read a replicated object in the primary, because its copies have other indexes
         """
         return ApiCall(
             "PUT",
             f"/v1/connect/intentions/{intention_id}",
+            query={"cas": cas},
             body=object_body(
                 body,
                 {
@@ -435,9 +446,15 @@ class IntentionOperations(ApiGroup[ClientT]):
         )
 
     @operation
-    def delete_by_id(self, intention_id: str) -> ApiCall[bool]:
+    def delete_by_id(self, intention_id: str, *, cas: int | None = None) -> ApiCall[bool]:
         """Deletes an intention by its ID.
 
         Permissions: intention:write on the destination.
+
+        Args:
+            cas: Writes only if the object has this `ModifyIndex`, or with 0 if it does not exist.
+                Read a replicated object in the primary, because its copies have other indexes
         """
-        return ApiCall("DELETE", f"/v1/connect/intentions/{intention_id}", returns="bool")
+        return ApiCall(
+            "DELETE", f"/v1/connect/intentions/{intention_id}", query={"cas": cas}, returns="bool"
+        )

@@ -7,12 +7,15 @@ from __future__ import annotations
 
 import builtins
 from collections.abc import Mapping
+from contextlib import suppress
 from typing import Any
 
 from msgspec import Struct, field
 
+from proconsul.domain.acl.types import ACLAuthMethod
 from proconsul.domain.base import GoStruct, Int64
 from proconsul.domain.errors import DomainError, PermissionDeniedError
+from proconsul.domain.golang.weak_decode import WeakDecodeError, weak_decode
 from proconsul.util.goquote import go_quote
 
 ALGORITHMS = (
@@ -42,6 +45,11 @@ class JwtConfig(GoStruct, frozen=True, gc=False):
     not_before_leeway_ns: Int64 = 0
     """How long before its `exp` a JWT without `nbf` and `iat` becomes valid."""
     clock_skew_leeway_ns: Int64 = 0
+
+    @property
+    def accepts_any_audience(self) -> bool:
+        """True if a JWT that the issuer has made for any other program passes, as it does in Consul."""
+        return bool(self.oidc_discovery_url) and not self.bound_audiences
 
     def validate(self) -> None:
         """Raises `DomainError` if settings contradict each other."""
@@ -80,6 +88,14 @@ class MappedClaims(Struct, frozen=True):
     list: dict[str, builtins.list[str]]
 
 
+def lacks_audiences(method: ACLAuthMethod) -> bool:
+    """Returns True for a `jwt` method that accepts any audience. `oidc` checks its client's ID."""
+    with suppress(WeakDecodeError, ValueError, OverflowError):  # Such a method accepts nothing.
+        if method.type == "jwt":
+            return weak_decode(method.config or {}, JwtConfig)[0].accepts_any_audience
+    return False
+
+
 def check_claims(config: JwtConfig, claims: Mapping[str, Any], now_s: float) -> None:
     """Raises `PermissionDeniedError` unless issuer, audience and times are right. `now_s` is Unix time."""
     if config.bound_issuer and claims.get("iss") != config.bound_issuer:
@@ -88,7 +104,7 @@ def check_claims(config: JwtConfig, claims: Mapping[str, Any], now_s: float) -> 
     if config.bound_audiences:
         if not any(bound in audiences for bound in config.bound_audiences):
             raise PermissionDeniedError("aud claim does not match any bound audience")
-    elif audiences and not config.oidc_discovery_url:
+    elif audiences and not config.accepts_any_audience:
         raise PermissionDeniedError(
             "audience claim found in JWT but no audiences are bound: set BoundAudiences"
         )

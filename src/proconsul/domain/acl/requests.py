@@ -22,6 +22,11 @@ class _Write(WriteRequest, frozen=True, gc=False):
     datacenter: str = ""
 
 
+class _Set(_Write, frozen=True, gc=False):
+    cas: Uint64 | UnsetType = UNSET
+    """The `ModifyIndex` that the row must have, or 0 if there must be none. Consul ignores it."""
+
+
 # --- tokens
 
 
@@ -31,7 +36,7 @@ class ACLBootstrapRequest(DCSpecificRequest, frozen=True, gc=False):
     bootstrap_secret: str = ""
 
 
-class ACLTokenSetRequest(_Write, frozen=True, gc=False):
+class ACLTokenSetRequest(_Set, frozen=True, gc=False):
     """With `create`, a new token is created even if an accessor is given."""
 
     acl_token: t.ACLToken = t.ACLToken()
@@ -121,7 +126,7 @@ class ACLTokenBootstrapRequest(GoStruct, frozen=True, gc=False):
 # --- policies
 
 
-class ACLPolicySetRequest(_Write, frozen=True, gc=False):
+class ACLPolicySetRequest(_Set, frozen=True, gc=False):
     policy: t.ACLPolicy = t.ACLPolicy()
 
 
@@ -174,7 +179,7 @@ class ACLPolicyBatchDeleteRequest(GoStruct, frozen=True, gc=False):
 # --- roles
 
 
-class ACLRoleSetRequest(_Write, frozen=True, gc=False):
+class ACLRoleSetRequest(_Set, frozen=True, gc=False):
     role: t.ACLRole = t.ACLRole()
 
 
@@ -262,7 +267,7 @@ class ACLAuthMethodListResponse(QueryMeta, frozen=True, gc=False):
     auth_methods: list[t.ACLAuthMethodListStub] | None = None
 
 
-class ACLBindingRuleSetRequest(_Write, frozen=True, gc=False):
+class ACLBindingRuleSetRequest(_Set, frozen=True, gc=False):
     binding_rule: t.ACLBindingRule = t.ACLBindingRule()
 
 
@@ -270,7 +275,7 @@ class ACLBindingRuleDeleteRequest(_Write, frozen=True, gc=False):
     binding_rule_id: str = ""
 
 
-class ACLAuthMethodSetRequest(_Write, frozen=True, gc=False):
+class ACLAuthMethodSetRequest(_Set, frozen=True, gc=False):
     auth_method: t.ACLAuthMethod = t.ACLAuthMethod()
 
 

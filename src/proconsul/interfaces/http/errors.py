@@ -18,6 +18,7 @@ _STATUSES = {
     errors.GrantRefusedError: 400,
     errors.TrustRequiredError: 409,
     errors.AccessChoiceError: 409,
+    errors.RowChangedError: 409,
     errors.RetryElsewhereError: 429,
     errors.OverBudgetError: 429,
     errors.OutcomeUnknownError: 500,  # a 503 would invite the client to repeat the write

@@ -103,7 +103,7 @@ def _decode(body: bytes) -> ixn.Intention:
 async def _apply(api: HttpApi, req: ApiRequest, op: str, row: ixn.Intention) -> Any:
     if row.permissions and row.action:  # a server of Consul 1.8 would store the action alone
         raise refused("Action must be omitted if Permissions are specified")
-    request = ixn.IntentionRequest(op=op, intention=row, **api.write_options(req))
+    request = ixn.IntentionRequest(op=op, intention=row, cas=req.cas(), **api.write_options(req))
     return await api.agent.rpc(methods.INTENTION_APPLY, request)
 
 

@@ -6,6 +6,8 @@ import ipaddress
 import posixpath
 import re
 
+from msgspec import UNSET, UnsetType
+
 from proconsul.interfaces.http.errors import HttpError
 from proconsul.net.http import Request
 from proconsul.util.goduration import parse_duration_ns
@@ -85,6 +87,10 @@ class ApiRequest:
             problem = "value out of range" if raw.isdecimal() else "invalid syntax"
             raise HttpError(500, f"strconv.ParseUint: parsing {quoted}: {problem}")
         return value
+
+    def cas(self) -> int | UnsetType:
+        """Returns the parameter `cas`, or `UNSET` without it. Raises `HttpError` as `uint64` does."""
+        return self.uint64("cas") if self.has("cas") else UNSET
 
     def duration_ns(self, name: str, complaint: str) -> int:
         """Returns a Go duration in nanoseconds, 0 without the parameter.

@@ -40,6 +40,7 @@ from proconsul.runtime.scheduler import run_steps
 from proconsul.server.context import ServerContext
 from proconsul.server.reads import RequestError, Scanner, refuse
 from proconsul.server.subsystem import Subsystem
+from proconsul.server.writes.check_and_set import require_unchanged
 from proconsul.state.watch import QueryResult
 from proconsul.util.goquote import go_quote
 from proconsul.util.steps import Steps
@@ -81,6 +82,7 @@ class Intentions:
             names = (new.source_name, new.destination_name)
             if old and (old.source_name, old.destination_name) != names:
                 old = None
+            require_unchanged(old, request.cas)
             if request.op == ixn.UPSERT:
                 await self._write(request, old, new)
             elif old:
@@ -102,6 +104,7 @@ class Intentions:
         old = await self._existing(new.id, verb, authorizer)
         async with exclusively(self._context, old.destination_name):
             old = await self._existing(new.id, verb, authorizer)  # it may have changed meanwhile
+            require_unchanged(old, request.cas)
             if request.op == ixn.UPDATE:
                 return await self._write(request, old, ixn.completed(new))
             await self._delete(old)
@@ -143,7 +146,7 @@ class Intentions:
             new = replace(new, id=new.id or old.id).updated(context.unix_ns())
         else:
             new = replace(new, id=str(uuid.uuid4())).created(context.unix_ns())
-        request = replace(request, op=ixn.UPDATE if old else ixn.CREATE)
+        request = replace(request, op=ixn.UPDATE if old else ixn.CREATE, cas=UNSET)
         await context.apply(MessageType.INTENTION, replace(request, intention=ixn.with_hash(new)))
         return new.id
 

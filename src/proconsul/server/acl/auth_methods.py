@@ -8,6 +8,7 @@ from proconsul.compat.capabilities import Capability
 from proconsul.domain.acl import bindings, oidc
 from proconsul.domain.acl import requests as r
 from proconsul.domain.acl import types as t
+from proconsul.domain.acl.claims import lacks_audiences
 from proconsul.domain.errors import DomainError
 from proconsul.domain.log.messages import MessageType
 from proconsul.rpc import methods
@@ -16,6 +17,7 @@ from proconsul.runtime.scheduler import run_steps
 from proconsul.server.acl.batches import BATCH_DELETES_MAX
 from proconsul.server.acl.system import TOKEN_LIFE_NS_MAX, TOKEN_LIFE_NS_MIN, AclSystem
 from proconsul.server.reads import RequestError, read, refuse
+from proconsul.server.writes.check_and_set import require_unchanged
 from proconsul.state.table import AUTH_METHODS
 from proconsul.util.goduration import format_duration_ns
 from proconsul.util.steps import batched
@@ -60,6 +62,11 @@ class AuthMethods:
         method = self._checked(request.auth_method)
         try:
             validator = await self._system.validators.build(method)
+            if lacks_audiences(method):
+                raise DomainError(
+                    "with OIDCDiscoveryURL, set BoundAudiences to the aud claim of the JWTs that may log"
+                    " in. Otherwise a JWT for any other program of that issuer would"
+                )
             await validator.probe()
         except DomainError as error:
             raise RequestError(f"Invalid Auth Method: {error}") from None
@@ -67,6 +74,9 @@ class AuthMethods:
             self._check_name_format(method, validator.blank)
         # The issuer may have taken seconds, in which the token or the method may have changed.
         (await self._system.resolver.resolve(request.token)).require("acl:write")
+        command = r.ACLAuthMethodBatchSetRequest([method])
+        await self._context.settled(MessageType.ACL_AUTH_METHOD_SET, command)
+        require_unchanged(self._rows.by_name(AUTH_METHODS, method.name).value, request.cas)
         await self._store(self._checked(method))
         return self._rows.by_name(AUTH_METHODS, method.name).value or method
 

@@ -20,6 +20,7 @@ from proconsul.server.acl.read_only import store_if_linked
 from proconsul.server.acl.system import AclSystem
 from proconsul.server.context import new_id
 from proconsul.server.reads import RequestError, read
+from proconsul.server.writes.check_and_set import require_unchanged
 from proconsul.state.table import AUTH_METHODS, BINDING_RULES
 from proconsul.util.gocase import go_lower
 from proconsul.util.goquote import go_quote
@@ -86,6 +87,7 @@ class BindingRules:
         command = r.ACLBindingRuleBatchSetRequest([rule])
         await self._context.settled(MessageType.ACL_BINDING_RULE_SET, command)
         self._identified(request.binding_rule)  # It may have been deleted meanwhile.
+        require_unchanged(self._find(rule.id), request.cas)
         await self._context.apply(MessageType.ACL_BINDING_RULE_SET, command)
         return self._find(rule.id) or rule
 

@@ -15,6 +15,7 @@ from proconsul.server.acl.checks import identified, rows_of_token
 from proconsul.server.acl.read_only import READ_ONLY, is_missing, store_if_linked
 from proconsul.server.acl.system import AclSystem
 from proconsul.server.reads import RequestError, read, with_meta
+from proconsul.server.writes.check_and_set import require_unchanged
 from proconsul.state.keys import uuid_key
 from proconsul.state.table import POLICIES
 from proconsul.util.gocase import go_lower
@@ -106,6 +107,7 @@ class Policies:
         command = r.ACLPolicyBatchSetRequest([policy])
         await self._context.settled(MessageType.ACL_POLICY_SET, command)
         identified(self._rows, POLICIES, request.policy)  # It may have been deleted meanwhile.
+        require_unchanged(self._rows.by_id(POLICIES, policy.id).value, request.cas)
         await self._system.write(MessageType.ACL_POLICY_SET, command, "policy", policy.id)
         return self._rows.by_id(POLICIES, policy.id).value or policy
 

@@ -21,6 +21,7 @@ from proconsul.server.acl.checks import (
 from proconsul.server.acl.read_only import store_if_linked
 from proconsul.server.acl.system import AclSystem
 from proconsul.server.reads import read, with_meta
+from proconsul.server.writes.check_and_set import require_unchanged
 from proconsul.state.acl_queries import leads_to
 from proconsul.state.table import POLICIES, ROLES
 from proconsul.util.steps import map_rows
@@ -96,6 +97,7 @@ class RoleEndpoints:
         command = r.ACLRoleBatchSetRequest([role])
         await self._context.settled(MessageType.ACL_ROLE_SET, command)
         identified(self._rows, ROLES, request.role)  # It may have been deleted meanwhile.
+        require_unchanged(self._rows.by_id(ROLES, role.id).value, request.cas)
         await self._system.write(MessageType.ACL_ROLE_SET, command, "role", role.id)
         return self._rows.by_id(ROLES, role.id).value or role
 

@@ -6,7 +6,7 @@ Everybody who knows a token's secret may read the token. Other reads need `acl:r
 
 from __future__ import annotations
 
-from msgspec import UNSET
+from msgspec import UNSET, UnsetType
 from msgspec.structs import replace
 
 from proconsul.acl.resolver import ROOTS
@@ -35,6 +35,7 @@ from proconsul.server.acl.people import creation_time_ns, note_token
 from proconsul.server.acl.read_only import store_if_linked
 from proconsul.server.acl.system import TOKEN_LIFE_NS_MAX, TOKEN_LIFE_NS_MIN, AclSystem
 from proconsul.server.reads import RequestError, Scanner, read, scan
+from proconsul.server.writes.check_and_set import require_unchanged
 from proconsul.state.errors import StateError
 from proconsul.state.table import POLICIES, ROLES, TOKENS
 from proconsul.state.watch import QueryResult
@@ -174,7 +175,7 @@ class Tokens:
     async def set(self, request: r.ACLTokenSetRequest, call: Call) -> t.ACLToken:
         call.authorizer.require("acl:write")
         await store_if_linked(self._system, request.acl_token.policies)
-        return await self._set(request.acl_token, create=request.create)
+        return await self._set(request.acl_token, create=request.create, cas=request.cas)
 
     async def clone(self, request: r.ACLTokenSetRequest, call: Call) -> t.ACLToken:
         call.authorizer.require("acl:write")
@@ -221,7 +222,12 @@ class Tokens:
         return token.accessor_id
 
     async def _set(
-        self, token: t.ACLToken, *, create: bool, original: t.ACLToken | None = None
+        self,
+        token: t.ACLToken,
+        *,
+        create: bool,
+        original: t.ACLToken | None = None,
+        cas: int | UnsetType = UNSET,
     ) -> t.ACLToken:
         if not self._system.keeps_tokens:
             raise RequestError("Cannot upsert tokens within this datacenter")
@@ -234,15 +240,17 @@ class Tokens:
                 raise RequestError(f"Failed acl token lookup by accessor: {error}") from error
         is_new = create or not token.accessor_id
         token = self._checked(self._created(token) if is_new else self._updated(token))
+        require_unchanged(self._rows.token_by_accessor(token.accessor_id).value, cas)
         await machine_tokens.before_write(self._context, token, original)
         await note_token(self._context, token)
         await self._context.settled(MessageType.ACL_TOKEN_SET, r.ACLTokenBatchSetRequest([token]))
-        # Meanwhile, another write may have taken its IDs, or deleted it.
+        # Meanwhile, another write may have taken its IDs, or changed or deleted it.
         if is_new:
             token_id(self._rows, token.accessor_id, "AccessorID")
             token_id(self._rows, token.secret_id, "SecretID")
         else:
             self._updated(token)
+        require_unchanged(self._rows.token_by_accessor(token.accessor_id).value, cas)
         return await self._store(token)
 
     async def issue(self, token: t.ACLToken, auth_method: str) -> t.ACLToken:

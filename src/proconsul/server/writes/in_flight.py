@@ -202,6 +202,10 @@ def _acl_ids(type_: MessageType, request: Any) -> Iterable[str]:
             return (rule.id for rule in request.binding_rules or ())
         case MessageType.ACL_BINDING_RULE_DELETE:
             return request.binding_rule_ids or ()
+        case MessageType.ACL_AUTH_METHOD_SET:
+            return (method.name for method in request.auth_methods or ())
+        case MessageType.ACL_AUTH_METHOD_DELETE:
+            return request.auth_method_names or ()
         case _:
             return ()
 

@@ -102,5 +102,6 @@ def test_an_update_keeps_policies_and_roles_that_it_does_not_mention(
     path = f"/v1/acl/token/{'a' * 36}"
     with fake_agent(monkeypatch) as agent:
         agent.responses = {path: (200, links), f"PUT {path}": (500, "")}
+        agent.responses["/v1/acl/replication"] = (200, {"SourceDatacenter": "dc1"})
         main(["acl", "token", "update", "-id", "a" * 36, "-description=x"])
     assert links.items() <= json.loads(agent.requests[-1][2]).items()

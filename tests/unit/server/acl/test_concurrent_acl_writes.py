@@ -13,10 +13,11 @@ from msgspec.structs import replace
 from proconsul.app.server import Server
 from proconsul.domain.acl import requests as r
 from proconsul.domain.acl import types as t
+from proconsul.domain.errors import RowChangedError
 from proconsul.domain.log.messages import MessageType
 from proconsul.rpc.methods import METHODS
 from proconsul.settings.acl import AclSettings
-from proconsul.state.table import BINDING_RULES, POLICIES, ROLES, TOKENS, Table
+from proconsul.state.table import AUTH_METHODS, BINDING_RULES, POLICIES, ROLES, TOKENS, Table
 from proconsul.telemetry.metrics import Metrics
 from tests.support.issuer_support import Issuer
 from tests.support.server_support import running, server_config
@@ -47,20 +48,33 @@ def _stored(server: Server, table: Table[Any]) -> list[Any]:
     return [row for row in table.rows(server.store.tables).values() if row.description == "ours"]
 
 
-@pytest.mark.parametrize(
-    ("noun", "field", "table", "row"),
-    [
-        ("Token", "acl_token", TOKENS, t.ACLToken()),
-        ("Policy", "policy", POLICIES, t.ACLPolicy(name="p")),
-        ("Role", "role", ROLES, t.ACLRole(name="r")),
-        (
-            "BindingRule",
-            "binding_rule",
-            BINDING_RULES,
-            t.ACLBindingRule(auth_method="m", bind_type="service", bind_name="web"),
-        ),
-    ],
-)
+ROWS = [
+    ("Token", "acl_token", TOKENS, t.ACLToken()),
+    ("Policy", "policy", POLICIES, t.ACLPolicy(name="p")),
+    ("Role", "role", ROLES, t.ACLRole(name="r")),
+    (
+        "BindingRule",
+        "binding_rule",
+        BINDING_RULES,
+        t.ACLBindingRule(auth_method="m", bind_type="service", bind_name="web"),
+    ),
+]
+
+
+async def test_only_one_of_two_updates_with_the_same_index_is_written() -> None:
+    method = t.ACLAuthMethod("m", type="jwt", config=Issuer().config())
+    async with _leader() as server:
+        for noun, field, table, new in (("AuthMethod", "auth_method", AUTH_METHODS, method), *ROWS):
+            row = await _call(server, f"{noun}Set", **{field: new})
+            update = {field: replace(row, description="ours"), "cas": row.modify_index}
+            results = await asyncio.gather(
+                *(_call(server, f"{noun}Set", **update) for _ in range(2)), return_exceptions=True
+            )
+            written = [result for result in results if not isinstance(result, RowChangedError)]
+            assert written == _stored(server, table)
+
+
+@pytest.mark.parametrize(("noun", "field", "table", "row"), ROWS)
 async def test_an_update_does_not_bring_back_a_row_that_is_being_deleted(
     noun: str, field: str, table: Table[Any], row: Any
 ) -> None:

@@ -243,6 +243,9 @@ class IntentionRequest(WriteRequest, frozen=True, gc=False):
     op: str = ""
     intention: Intention | None = None
     mutation: IntentionMutation | UnsetType | None = UNSET
+    cas: Annotated[Uint64 | UnsetType, Capability.CHECK_AND_SET] = UNSET
+    """The `ModifyIndex` that the intention must have, or 0 if there must be none. The leader checks and
+    removes it, and Consul ignores it."""
 
 
 class IntentionQueryCheckResponse(GoStruct, frozen=True, gc=False):

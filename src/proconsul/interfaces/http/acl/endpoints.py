@@ -85,7 +85,7 @@ async def delete_row(
     return api.json(req, True)
 
 
-async def acl_write_options(api: HttpApi, req: ApiRequest) -> dict[str, str]:
+async def acl_write_options(api: HttpApi, req: ApiRequest) -> dict[str, Any]:
     """Returns the options of a write. Our own datacenter forwards it to the primary one if needed.
 
     `?dc=` is ignored as in Consul. If it names a branch, `PermissionDeniedError` is raised.
@@ -177,7 +177,7 @@ async def _read_policy(api: HttpApi, req: ApiRequest, **selector: Any) -> Respon
 
 
 async def _set_policy(api: HttpApi, req: ApiRequest, row: t.ACLPolicy) -> Response:
-    request = r.ACLPolicySetRequest(policy=row, **await acl_write_options(api, req))
+    request = r.ACLPolicySetRequest(policy=row, cas=req.cas(), **await acl_write_options(api, req))
     stored = await api.agent.rpc(methods.ACL_POLICY_SET, request)
     return api.json(req, json_view(stored))
 
@@ -226,7 +226,7 @@ async def set_role(api: HttpApi, req: ApiRequest) -> Response:
     if row.id not in ("", req.rest):
         raise refused("Role ID in URL and payload do not match")
     request = r.ACLRoleSetRequest(
-        role=replace(row, id=req.rest), **await acl_write_options(api, req)
+        role=replace(row, id=req.rest), cas=req.cas(), **await acl_write_options(api, req)
     )
     stored = await api.agent.rpc(methods.ACL_ROLE_SET, request)
     require_templates_kept(row, stored, f"role {stored.id}")

@@ -148,7 +148,7 @@ async def set_rule(api: HttpApi, req: ApiRequest) -> Response:
     if row.id not in ("", req.rest):
         raise refused("BindingRule ID in URL and payload do not match")
     request = r.ACLBindingRuleSetRequest(
-        binding_rule=replace(row, id=req.rest), **api.write_options(req)
+        binding_rule=replace(row, id=req.rest), cas=req.cas(), **api.write_options(req)
     )
     stored = await api.agent.rpc(methods.ACL_BINDING_RULE_SET, request)
     return api.json(req, json_view(stored))
@@ -160,6 +160,6 @@ async def set_auth_method(api: HttpApi, req: ApiRequest) -> Response:
     if req.rest and row.name not in ("", req.rest):
         raise refused("AuthMethod Name in URL and payload do not match")
     row = replace(row, name=row.name or req.rest)
-    request = r.ACLAuthMethodSetRequest(auth_method=row, **api.write_options(req))
+    request = r.ACLAuthMethodSetRequest(auth_method=row, cas=req.cas(), **api.write_options(req))
     stored = await api.agent.rpc(methods.ACL_AUTH_METHOD_SET, request)
     return api.json(req, json_view(stored))

@@ -131,7 +131,7 @@ async def _read_token(api: HttpApi, req: ApiRequest, token_id: str, id_type: str
 
 async def _set_token(api: HttpApi, req: ApiRequest, row: t.ACLToken, *, create: bool) -> Response:
     request = r.ACLTokenSetRequest(
-        acl_token=row, create=create, **await acl_write_options(api, req)
+        acl_token=row, create=create, cas=req.cas(), **await acl_write_options(api, req)
     )
     stored = await api.agent.rpc(methods.ACL_TOKEN_SET, request)
     require_templates_kept(row, stored, f"token {stored.accessor_id}")

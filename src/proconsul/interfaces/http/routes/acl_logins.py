@@ -24,6 +24,7 @@ from proconsul.interfaces.http.operation import (
     Supports,
     Trait,
 )
+from proconsul.interfaces.http.routes.parameters import CAS, CHANGED
 from proconsul.interfaces.http.shapes.acl import SignInAddress, TokenPermissions
 from proconsul.rpc.table import Cost
 
@@ -135,10 +136,12 @@ OPERATIONS = (
         cost=Cost.WRITE,
         description="Replaces an auth method, and returns it.",
         needs=["acl:write"],
+        parameters=[CAS],
         supports=Supports.DC,
         traits=Trait.NEEDS_ACLS,
         body=ACLAuthMethod,
         returns=ACLAuthMethod,
+        statuses=[CHANGED],
         example_body=(
             '{"Type": "jwt", "MaxTokenTTL": "1h", "Config": {"JWTValidationPubKeys": '
             '["$PUBLIC_KEY"], "BoundAudiences": ["consul"]}}'
@@ -200,10 +203,12 @@ OPERATIONS = (
         cost=Cost.WRITE,
         description="Replaces a binding rule, and returns it.",
         needs=["acl:write"],
+        parameters=[CAS],
         supports=Supports.DC,
         traits=Trait.NEEDS_ACLS,
         body=ACLBindingRule,
         returns=ACLBindingRule,
+        statuses=[CHANGED],
         example_body='{"AuthMethod": "ci", "BindType": "role", "BindName": "web"}',
     ),
     ApiOperation(

@@ -12,6 +12,7 @@ from proconsul.interfaces.http.operation import (
     Supports,
     Trait,
 )
+from proconsul.interfaces.http.routes.parameters import CAS, CHANGED
 from proconsul.interfaces.http.shapes.acl import PolicyTemplateInfo
 from proconsul.rpc.table import Cost
 
@@ -58,9 +59,11 @@ OPERATIONS = (
         cost=Cost.WRITE,
         description="Replaces a policy, and returns it.",
         needs=["acl:write"],
+        parameters=[CAS],
         traits=Trait.NEEDS_ACLS,
         body=ACLPolicy,
         returns=ACLPolicy,
+        statuses=[CHANGED],
         example_body='{"Name": "operators", "Rules": "operator = \\"write\\""}',
     ),
     ApiOperation(
@@ -129,9 +132,11 @@ OPERATIONS = (
         cost=Cost.WRITE,
         description="Replaces a role, and returns it.",
         needs=["acl:write"],
+        parameters=[CAS],
         traits=Trait.NEEDS_ACLS,
         body=ACLRole,
         returns=ACLRole,
+        statuses=[CHANGED],
         example_body='{"Name": "testers", "Policies": [{"Name": "web"}]}',
     ),
     ApiOperation(

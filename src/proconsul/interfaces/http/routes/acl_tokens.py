@@ -12,6 +12,7 @@ from proconsul.interfaces.http.operation import (
     Supports,
     Trait,
 )
+from proconsul.interfaces.http.routes.parameters import CAS, CHANGED
 from proconsul.interfaces.http.shapes.acl import BootstrapOptions, BootstrapToken, ExpandedToken
 from proconsul.rpc.table import Cost
 
@@ -98,9 +99,11 @@ OPERATIONS = (
         cost=Cost.WRITE,
         description="Replaces a token, and returns it.",
         needs=["acl:write"],
+        parameters=[CAS],
         traits=Trait.NEEDS_ACLS,
         body=ACLToken,
         returns=ACLToken,
+        statuses=[CHANGED],
         example_body='{"Description": "web", "Policies": [{"Name": "web"}]}',
     ),
     ApiOperation(

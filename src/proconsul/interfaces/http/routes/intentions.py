@@ -14,6 +14,8 @@ from proconsul.interfaces.http.operation import (
     Trait,
 )
 from proconsul.interfaces.http.routes.parameters import (
+    CAS,
+    CHANGED,
     DESTINATION,
     SOURCE,
 )
@@ -49,9 +51,10 @@ OPERATIONS = (
             "entry](config-entries.md#service-intentions-sources)."
         ),
         needs=["intention:write on the destination"],
-        parameters=[SOURCE, DESTINATION],
+        parameters=[SOURCE, DESTINATION, CAS],
         body=Intention,
         returns=bool,
+        statuses=[CHANGED],
         example_query="source=shop&destination=db",
         example_body='{"Action": "allow"}',
     ),
@@ -75,8 +78,9 @@ OPERATIONS = (
         cost=Cost.ROWS,
         description="Deletes the intention between two services.",
         needs=["intention:write on the destination"],
-        parameters=[SOURCE, DESTINATION],
+        parameters=[SOURCE, DESTINATION, CAS],
         returns=bool,
+        statuses=[CHANGED],
         example_query="source=shop&destination=db",
     ),
     ApiOperation(
@@ -157,8 +161,10 @@ OPERATIONS = (
         cost=Cost.ROWS,
         description="Replaces an intention by its ID.",
         needs=["intention:write on the destination"],
+        parameters=[CAS],
         body=Intention,
         returns=WrittenID,
+        statuses=[CHANGED],
         example_body='{"SourceName": "shop", "DestinationName": "db", "Action": "deny"}',
     ),
     ApiOperation(
@@ -168,6 +174,8 @@ OPERATIONS = (
         cost=Cost.ROWS,
         description="Deletes an intention by its ID.",
         needs=["intention:write on the destination"],
+        parameters=[CAS],
         returns=bool,
+        statuses=[CHANGED],
     ),
 )

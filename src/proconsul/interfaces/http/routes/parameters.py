@@ -11,6 +11,7 @@ from proconsul.domain.base import Uint64
 from proconsul.interfaces.http.operation import (
     PRESENCE,
     QueryParameter,
+    ResponseStatus,
     Supports,
 )
 
@@ -32,6 +33,13 @@ MERGE_CENTRAL_CONFIG = QueryParameter(
 )
 SOURCE = QueryParameter("source", str, "The calling service", is_required=True)
 DESTINATION = QueryParameter("destination", str, "The called service", is_required=True)
+CAS = QueryParameter(
+    "cas",
+    Uint64,
+    "Writes only if the object has this `ModifyIndex`, or with 0 if it does not exist. Read a "
+    "replicated object in the primary, because its copies have other indexes",
+)
+CHANGED = ResponseStatus(409, "`cas` is not the object's index, so nothing was written.")
 RELAY_FACTOR = QueryParameter(
     "relay-factor",
     Annotated[int, Meta(ge=0, le=5)],

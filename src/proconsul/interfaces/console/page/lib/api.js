@@ -102,18 +102,30 @@ export async function send(method, endpoint, query = {}, value) {
 }
 
 /**
- * Replaces an object for which the API has no check-and-set. Throws if it has changed since the user saw it.
- * A change between this read and this write is not noticed.
+ * Returns the index for the check-and-set of an object. Throws if it has changed since the user saw it.
+ * The user may have seen a secondary's copy, which has other indexes, so this compares the contents.
  * @param {string} endpoint
- * @param {{ModifyIndex?: number}} seen
- * @param {unknown} value
- * @param {Query} query
+ * @param {object} seen
+ * @param {string} dc The datacenter that writes the object.
+ * @returns {Promise<number>}
  */
-export async function update(endpoint, seen, value, query = {}) {
-  const stored = await send("GET", endpoint, query);
+export async function unchangedIndex(endpoint, seen, dc) {
+  const contents = (/** @type {object} */ row) => JSON.stringify({ ...row, CreateIndex: 0, ModifyIndex: 0 });
+  const stored = await send("GET", endpoint, { dc });
   if (!stored) throw new Error("Somebody else has deleted this, so nothing was written.");
-  if (stored.ModifyIndex !== seen.ModifyIndex) {
+  if (contents(stored) !== contents(seen)) {
     throw new Error("Somebody else has changed this, so nothing was written. Copy your changes, and open it again.");
   }
-  return send("PUT", endpoint, query, value);
+  return stored.ModifyIndex;
+}
+
+/**
+ * Replaces an object with check-and-set. Throws if it has changed since the user saw it.
+ * @param {string} endpoint
+ * @param {object} seen
+ * @param {unknown} value
+ * @param {string} dc The datacenter that writes the object.
+ */
+export async function update(endpoint, seen, value, dc) {
+  return send("PUT", endpoint, { dc, cas: await unchangedIndex(endpoint, seen, dc) }, value);
 }

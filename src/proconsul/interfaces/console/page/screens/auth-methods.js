@@ -122,9 +122,9 @@ function editMethod(method, dc) {
       if (changed.Type === "oidc") changed.TokenLocality = "global"; // The tokens of people always are.
       const name = method.Name ?? fields.Name;
       const endpoint = path`acl/auth-method/${name}`;
-      if (method.Name) await update(endpoint, method, changed, { dc });
+      if (method.Name) await update(endpoint, method, changed, dc);
       else if (await send("GET", endpoint, { dc })) throw new Error(`${name} exists already. Choose another name.`);
-      else await send("PUT", endpoint, { dc }, changed);
+      else await send("PUT", endpoint, { dc, cas: 0 }, changed);
       choose({ name });
       return `Saved the auth method ${name}.`;
     },
@@ -167,7 +167,7 @@ function editRule(rule, dc) {
     ],
     async submit({ variable, ...fields }) {
       const changed = { ...rule, ...fields, BindVars: variable ? { Name: variable } : undefined };
-      if (rule.ID) await update(path`acl/binding-rule/${rule.ID}`, rule, changed, { dc });
+      if (rule.ID) await update(path`acl/binding-rule/${rule.ID}`, rule, changed, dc);
       else await send("PUT", "acl/binding-rule", { dc }, changed);
       return "Saved the binding rule.";
     },

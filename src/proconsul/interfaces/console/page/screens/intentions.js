@@ -1,6 +1,6 @@
 /** Intentions: which service may call which. They are the same in all datacenters. */
 
-import { path, send, update } from "../lib/api.js";
+import { path, send, unchangedIndex, update } from "../lib/api.js";
 import { count, title } from "../lib/format.js";
 import { html } from "../lib/html.js";
 import { poll } from "../lib/live.js";
@@ -124,10 +124,12 @@ function serviceLink(name) {
 }
 
 /** @param {Intention} intention */
-function remove({ ID, SourceName, DestinationName }) {
+function remove(intention) {
+  const { ID, SourceName, DestinationName } = intention;
+  const endpoint = path`connect/intentions/${ID}`;
   const consequence = `The next matching intention decides then, or the default policy. ${SPARED}`;
-  confirmDeletion(`the intention ${SourceName} → ${DestinationName}`, consequence, WRITE, () =>
-    send("DELETE", path`connect/intentions/${ID}`),
+  confirmDeletion(`the intention ${SourceName} → ${DestinationName}`, consequence, WRITE, async () =>
+    send("DELETE", endpoint, { cas: await unchangedIndex(endpoint, intention, primary()) }),
   );
 }
 
@@ -164,7 +166,7 @@ export function editIntention(intention) {
       // The JWT belongs to the service-intentions entry, which keeps it.
       const Permissions = JSON.parse(fields.Permissions ?? "null");
       const changed = { ...intention, ...fields, Permissions, JWT: undefined };
-      if (intention.ID) await update(path`connect/intentions/${intention.ID}`, intention, changed);
+      if (intention.ID) await update(path`connect/intentions/${intention.ID}`, intention, changed, primary());
       else await send("POST", "connect/intentions", {}, changed);
       return `Saved the intention ${fields.SourceName} → ${fields.DestinationName}.`;
     },

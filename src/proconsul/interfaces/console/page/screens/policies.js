@@ -87,7 +87,7 @@ function editPolicy(policy) {
     ],
     async submit(fields) {
       const changed = { ...fields, Datacenters: listed(fields.Datacenters) };
-      if (policy.ID) await update(path`acl/policy/${policy.ID}`, policy, changed);
+      if (policy.ID) await update(path`acl/policy/${policy.ID}`, policy, changed, primary());
       else await send("PUT", "acl/policy", {}, changed);
       choose({ name: fields.Name });
       return `Saved the policy ${fields.Name}.`;
@@ -136,7 +136,7 @@ function editRole(role) {
     async submit(fields) {
       const grants = { ...chosenGrants(fields, role), Roles: undefined };
       const changed = { ...role, Name: fields.Name, Description: fields.Description, ...grants };
-      if (role.ID) await update(path`acl/role/${role.ID}`, role, changed);
+      if (role.ID) await update(path`acl/role/${role.ID}`, role, changed, primary());
       else await send("PUT", "acl/role", {}, changed);
       return `Saved the role ${fields.Name}.`;
     },

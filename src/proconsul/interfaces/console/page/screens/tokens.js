@@ -216,7 +216,7 @@ function edit(row, dc) {
       const base = AccessorID ? row : { Local: Boolean(fields.local), ExpirationTTL: fields.lifetime || undefined };
       const changed = { ...base, Description: fields.Description, ...chosenGrants(fields, row) };
       const saved = AccessorID
-        ? await update(path`acl/token/${AccessorID}`, row, changed, { dc })
+        ? await update(path`acl/token/${AccessorID}`, row, changed, row.Local ? dc : primary())
         : await send("PUT", "acl/token", { dc }, changed);
       return `Saved ${nameOf(saved)}.`;
     },

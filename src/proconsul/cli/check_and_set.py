@@ -1,0 +1,31 @@
+"""Changes an ACL object or an intention without undoing what somebody else writes at the same time."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import suppress
+from typing import TypeVar
+
+from proconsul.client import ApiCall, Client
+from proconsul.domain.errors import RowChangedError
+from proconsul.util.command_errors import error_prefix
+
+T = TypeVar("T")
+
+ATTEMPTS = 20
+"""One writer succeeds in each round, so this many commands can change one object concurrently."""
+
+
+def check_and_set(client: Client, prepare: Callable[[], ApiCall[T]], failure: str) -> T:
+    """Executes the write that `prepare` returns, and starts again if the object has changed meanwhile.
+
+    `prepare` reads the object where it is written, which for a replicated one is the primary. It passes the
+    object's index as `cas`. An error of the write becomes a `CommandError` that begins with `failure`.
+    """
+    for _ in range(ATTEMPTS - 1):
+        call = prepare()
+        with error_prefix(failure), suppress(RowChangedError):
+            return client.execute(call)
+    call = prepare()
+    with error_prefix(failure):
+        return client.execute(call)
