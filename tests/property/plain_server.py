@@ -26,6 +26,7 @@ def start_plain_server(federation: Federation, **settings: Any) -> Machine:
         "ca_file": files.ca,
         "cert_file": files.certificate,
         "key_file": files.key,
+        "verify_incoming": False,
         "connect": {"enabled": True},
         "peering": {"enabled": True},
         "auto_encrypt": {"allow_tls": True},

@@ -57,6 +57,7 @@ def build(
         tls_https=agent_ca.with_files(tls.of_port(merged, "https"), merged),
         tls_grpc=agent_ca.with_files(tls.of_port(merged, "grpc"), merged),
         grpc_tls_is_explicit=merged.is_set("ports.grpc_tls"),
+        verify_incoming_is_explicit=tls.sets_verify_incoming(merged),
         auto_encrypt=auto_encrypt.build(config.auto_encrypt, warnings),
     )
     addresses = AddressBuilder(merged, _ports(config, merged, warnings), interfaces)

@@ -27,6 +27,15 @@ Port = Literal["internal_rpc", "https", "grpc"]
 OUTGOING = ("verify_outgoing", "verify_server_hostname")
 """They apply only between agents."""
 _OLD_VERIFY_INCOMING = {"internal_rpc": "verify_incoming_rpc", "https": "verify_incoming_https"}
+OPEN_SERVER_PORT = (
+    "ACLs deny by default, but the server port verifies no caller, so any host that reaches it can join"
+    " as a server and read the management token"
+)
+CLOSE_SERVER_PORT = (
+    "Turn on TLS with `proconsul setup`, or with ca_file, cert_file, key_file, verify_incoming,"
+    " verify_outgoing and verify_server_hostname. If you trust all those hosts, set"
+    " verify_incoming = false"
+)
 _KNOWN_VERSIONS = ("tls10", "tls11", "tls12", "tls13")
 
 
@@ -43,6 +52,21 @@ def between_agents(merged: Merged) -> Tls:
     tls = of_port(merged, "internal_rpc")
     # Checking names without TLS would have no effect (CVE-2018-19653)
     return replace(tls, verify_outgoing=tls.verify_outgoing or tls.verify_server_hostname)
+
+
+def sets_verify_incoming(merged: Merged) -> bool:
+    """Returns True if a source says whether the server port verifies its callers."""
+    keys = (_spelling(merged, "internal_rpc", "verify_incoming"), "verify_incoming_rpc")
+    return any(map(merged.origin, keys))
+
+
+def has_open_server_port(config: AgentConfig) -> bool:
+    """Returns True if ACLs deny, but other hosts can speak Raft, and the operator has not chosen that."""
+    denies = config.acl.enabled and config.acl.default_policy == "deny"
+    is_chosen = config.verify_incoming_is_explicit or config.tls.verifies_incoming_rpc
+    if is_chosen or not (config.server and denies):
+        return False
+    return not ip_address(config.addresses.rpc_bind[0] or "::").is_loopback
 
 
 def with_legacy_grpc(config: AgentConfig, merged: Merged, warnings: list[str]) -> AgentConfig:

@@ -181,6 +181,8 @@ class _Rules:
         auto_encrypt.check(self.c, self.refuse)
         self._warnings.extend(auto_encrypt.warnings(self.c))
         tls.check(self.c, self._m, self.refuse, self.refuse_here, self._warnings)
+        if tls.has_open_server_port(self.c):
+            self.warn(f"{tls.OPEN_SERVER_PORT}. {tls.CLOSE_SERVER_PORT}")
         tls.check_grpc(self.c, self._m, self.refuse, self._warnings)
 
     def federation(self) -> None:

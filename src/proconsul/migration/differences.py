@@ -7,6 +7,8 @@ from __future__ import annotations
 
 from operator import attrgetter
 
+from proconsul.config.tls import has_open_server_port
+from proconsul.domain.acl.claims import lacks_audiences
 from proconsul.domain.acl.raw_envoy import raw_settings_of
 from proconsul.domain.mesh.config_entries.extensions import scope
 from proconsul.mesh.proxycfg.patterns import route_problem
@@ -96,6 +98,16 @@ DIFFERENCES = (
         d.rows_where(POLICIES, d.has_unknown_keys_or_capitals),
     ),
     Difference("A refused login gets 403 and the reason", d.unusable_selectors, is_obstacle=True),
+    Difference(
+        "A JWT auth method with discovery needs BoundAudiences",
+        d.rows_where(AUTH_METHODS, lacks_audiences),
+    ),
+    Difference(
+        "A server whose ACLs deny founds no cluster without a word on verify_incoming",
+        lambda findings: (
+            ["verify_incoming"] if findings.config and has_open_server_port(findings.config) else []
+        ),
+    ),
     Difference(
         "JWTSupportedAlgs and BoundIssuer apply to every source of keys",
         d.rows_where(AUTH_METHODS, lambda method: method.type == "jwt"),

@@ -76,6 +76,8 @@ class AgentConfig(SettingGroup, frozen=True):
     ports: Ports = Ports()
     grpc_tls_is_explicit: Annotated[bool, derived()] = False
     """False if `ports.grpc_tls` has its default. The agent then does without the port if it is taken."""
+    verify_incoming_is_explicit: Annotated[bool, Setting("", debug="", reloadable=True)] = False
+    """True if a source sets `verify_incoming` for the server port, even to false."""
     peering_port: Annotated[int, derived()] = 0
     """The port on which this server accepts cluster peers, or 0. It is `ports.grpc_tls` or its default."""
     limits: Limits = Limits()

@@ -17,7 +17,9 @@ def agent(federation: Federation) -> AttackedAgent:
     federation.token = "root"
     tokens = {"initial_management": "root", "agent": "root"}
     acl = {"enabled": True, "default_policy": "deny", "tokens": tokens}
-    server = configure(federation.machine("dc1", "s1", "server"), bootstrap=True, acl=acl)
+    server = configure(
+        federation.machine("dc1", "s1", "server"), bootstrap=True, acl=acl, verify_incoming=False
+    )
     federation.until(server.is_ready)
 
     def send(method: str, path: str, body: Any, token: str) -> tuple[int, bytes]:

@@ -20,7 +20,9 @@ from tests.support.simulation.machine import Machine
 def server(federation: Federation) -> Machine:
     federation.token = "root"
     acl = {"enabled": True, "default_policy": "deny", "tokens": {"initial_management": "root"}}
-    server = configure(federation.machine("dc1", "new", "server"), bootstrap=True, acl=acl)
+    server = configure(
+        federation.machine("dc1", "new", "server"), bootstrap=True, acl=acl, verify_incoming=False
+    )
     federation.until(lambda: server.http("PUT", "/v1/kv/before", b"1"))
     return server
 

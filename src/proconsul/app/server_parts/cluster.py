@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from functools import partial
 
 from proconsul.app.server_parts.consensus import ConsensusParts
@@ -10,7 +11,7 @@ from proconsul.federation.transport.gateway_federation import Federation
 from proconsul.server import lost_state
 from proconsul.server.acl.source import resolver
 from proconsul.server.leadership.leader import LeaderRoutines, ServerLeadership
-from proconsul.server.lifecycle.bootstrap import Bootstrapper
+from proconsul.server.lifecycle.bootstrap import Bootstrapper, founding_refusal
 from proconsul.server.network import ServerNetwork
 from proconsul.server.operator.admission import QuorumGuard
 from proconsul.server.operator.status import RaftViews
@@ -18,6 +19,7 @@ from proconsul.server.peers.gossip import ServerGossip
 from proconsul.server.routes import ServerRoutes
 from proconsul.server.standing.keeper import Standing
 from proconsul.server.standing.poll import ServerPoll
+from proconsul.wire.raft import RaftPeer
 
 
 class ClusterParts:
@@ -87,11 +89,18 @@ def _create_bootstrapper(
     consensus: ConsensusParts, network: ServerNetwork, standing: Standing
 ) -> Bootstrapper:
     config = consensus.context.config
+
+    async def bootstrap(servers: Sequence[RaftPeer]) -> None:
+        if refusal := founding_refusal(consensus.context.config):
+            consensus.fail(refusal)
+        else:
+            await standing.bootstrap(servers)
+
     return Bootstrapper(
         identity=config.identity,
         expect=0 if config.read_replica else config.bootstrap_expect,
         raft=consensus.raft,
-        bootstrap=standing.bootstrap,
+        bootstrap=bootstrap,
         pool=network.connections,
         servers=network.gossip.lan_servers,
         is_settled=lambda: network.gossip.verified_lan.is_settled,

@@ -6,6 +6,7 @@ from functools import lru_cache
 from types import ModuleType
 
 from proconsul.domain.diagnosis.causes import (
+    access,
     callers,
     calls,
     certificates,
@@ -50,6 +51,7 @@ AREAS = (
     certificates,
     snapshots,
     maintenance,
+    access,
     peering,
     machine,
     callers,

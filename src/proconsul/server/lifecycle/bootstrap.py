@@ -10,7 +10,9 @@ from pathlib import Path
 from proconsul.cluster.identity import Identity
 from proconsul.cluster.server_meta import SERVERS_MAX, ServerMeta
 from proconsul.cluster.versions import may_vote
+from proconsul.config import tls
 from proconsul.domain.base import decode, encode
+from proconsul.domain.catalog.kubernetes import namespace_of_server
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.raft.core.types import ConfigurationError
 from proconsul.raft.node import RaftNode
@@ -23,7 +25,7 @@ from proconsul.server.lifecycle.takeover import raft_directory
 from proconsul.server.standing.disk import JOIN_ONLY_FILE
 from proconsul.util.address import host_port
 from proconsul.util.defaults import BOOTSTRAP_ONCE_FILE
-from proconsul.util.errors import ProconsulError
+from proconsul.util.errors import ConfigError, ProconsulError
 from proconsul.wire.raft import RaftPeer, Suffrage
 
 log = logging.getLogger("proconsul.server")
@@ -44,6 +46,7 @@ async def bootstrap_alone(
     """Begins a cluster of one server in dev mode, with `bootstrap`, or if the data directory asks for it.
 
     Unlike the setting, the file cannot start a second cluster after the server has lost its state.
+    Raises the error of `founding_refusal`.
     """
     is_wanted = config.bootstrap or config.state_dir is None
     if config.state_dir is not None:
@@ -59,8 +62,20 @@ async def bootstrap_alone(
             " To begin an empty one instead, delete %s, and restart", file,
         )  # fmt: skip
         return
+    if refusal := founding_refusal(config):
+        raise refusal
     address = host_port(config.addresses.rpc_advertise)
     await bootstrap([RaftPeer(Suffrage.VOTER, config.identity.node_id, address)])
+
+
+def founding_refusal(config: ServerConfig) -> ConfigError | None:
+    """Returns the error that stops a server from beginning a cluster that any host could take over.
+
+    HashiCorp's Helm chart writes that configuration itself, and its servers only report a finding.
+    """
+    if not tls.has_open_server_port(config) or namespace_of_server(config.join_lan.retry_join):
+        return None
+    return ConfigError(f"not beginning a cluster: {tls.OPEN_SERVER_PORT}. {tls.CLOSE_SERVER_PORT}")
 
 
 def _join_only_file(state_dir: Path) -> Path | None:

@@ -1,10 +1,12 @@
-"""Finds weak points in a configuration whose calls work today. The leader reports them."""
+"""Finds weak points in a configuration whose calls work today."""
 
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator
 
-from proconsul.domain.diagnosis.causes import health
+from proconsul.config import tls
+from proconsul.domain.acl.claims import lacks_audiences
+from proconsul.domain.diagnosis.causes import access, health
 from proconsul.domain.diagnosis.findings import Finding
 from proconsul.domain.enrolment.invitations import OPEN
 from proconsul.domain.federation.states import exposed
@@ -12,6 +14,7 @@ from proconsul.domain.mesh.source_names import ALL_BRANCHES
 from proconsul.enrolment.invitations import USUAL_SERVERS, invitations_to, summarize
 from proconsul.runtime.scheduler import run_steps
 from proconsul.server.context import ServerContext
+from proconsul.state.table import AUTH_METHODS
 from proconsul.util.listing import some_names
 
 
@@ -39,6 +42,31 @@ async def unknown_sources(context: ServerContext, routed: Collection[str]) -> li
         " invited"
     )
     return [health.INTENTION_DATACENTER.found(reason, datacenter=context.datacenter)]
+
+
+def open_settings(context: ServerContext) -> Iterator[Finding]:
+    """Yields the settings by which this server admits more than its ACLs suggest."""
+    config = context.config
+    here = context.datacenter
+    node = config.identity.node_name
+    if tls.has_open_server_port(config):
+        reason = f"on {node}, {tls.OPEN_SERVER_PORT}"
+        yield access.SERVER_PORT_OPEN.found(reason, datacenter=here, node=node)
+    rules = config.auto_config.rules
+    if rules and rules.jwt.accepts_any_audience:
+        reason = f"auto_config on {node} has oidc_discovery_url, but no bound_audiences"
+        yield access.ANY_AUDIENCE.found(reason, datacenter=here, node=node)
+
+
+def open_auth_methods(context: ServerContext) -> Iterator[Finding]:
+    """Names no method, because the reader may lack the permission to see it."""
+    methods = AUTH_METHODS.rows(context.store.tables).values()
+    if count := sum(map(lacks_audiences, methods)):
+        reason = (
+            f"{count} of the auth methods in {context.datacenter} use discovery without BoundAudiences,"
+            " so a JWT for any other program logs in"
+        )
+        yield access.ANY_AUDIENCE.found(reason, datacenter=context.datacenter)
 
 
 def single_gateway(context: ServerContext, server_count: int) -> Iterator[Finding]:

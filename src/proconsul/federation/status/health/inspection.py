@@ -22,7 +22,12 @@ from proconsul.domain.operator.standing import StandingReport
 from proconsul.federation.primary.following import by_reason, problems
 from proconsul.federation.status.faults import GatewayGroup
 from proconsul.federation.status.health import standing as standing_findings
-from proconsul.federation.status.health.configuration import single_gateway, unknown_sources
+from proconsul.federation.status.health.configuration import (
+    open_auth_methods,
+    open_settings,
+    single_gateway,
+    unknown_sources,
+)
 from proconsul.federation.status.health.outdated import outdated_agents
 from proconsul.federation.status.health.roll_call import roll_call
 from proconsul.federation.status.health.signer import signer_faults
@@ -78,6 +83,7 @@ class Inspector:
         found = list(self._stall())
         found += self._integrity()
         found += self._branch_obstacles()
+        found += open_settings(context)
         found += outdated_agents(context.datacenter, self._network.gossip.lan.members())
         if is_leader := context.is_leader:
             machines, replication, signer = await gather_in_order(
@@ -85,6 +91,7 @@ class Inspector:
             )
             found += (*self._authorities(), *signer, *replication, *machines)
             found += self._missing_services()
+            found += open_auth_methods(context)
             found += self._findings()
             gateways = context.store.catalog.mesh_gateways().value
             found += GatewayGroup(context.datacenter, gateways).maintenance

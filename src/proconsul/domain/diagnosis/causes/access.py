@@ -1,0 +1,28 @@
+"""Settings that admit more than their ACLs suggest. New ones are refused, but existing ones keep working."""
+
+from __future__ import annotations
+
+from proconsul.domain.diagnosis.findings import Component, PlainCause, Severity
+from proconsul.domain.federation.remedies import investigate
+
+SERVER_PORT_OPEN = PlainCause(
+    "server-port-open",
+    Component.CONFIGURATION,
+    Severity.CRITICAL,
+    "ACLs deny by default, but any host can join as a server, and then has all tokens.",
+    investigate(
+        "turn on TLS with verify_incoming on {node}, or set verify_incoming = false if you trust all"
+        " hosts that reach it"
+    ),
+)
+ANY_AUDIENCE = PlainCause(
+    "jwt-any-audience",
+    Component.CONFIGURATION,
+    Severity.CRITICAL,
+    "An auth method or `auto_config` accepts the JWTs that its issuer has made for other programs.",
+    investigate(
+        "set BoundAudiences in each auth method of the type jwt that has an OIDCDiscoveryURL, and"
+        " bound_audiences in auto_config"
+    ),
+    branch_may_report=True,
+)
