@@ -17,7 +17,7 @@ import pytest
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 from msgspec.structs import replace
-from playwright.sync_api import Browser, expect
+from playwright.sync_api import Browser, Route, expect
 
 from proconsul.dev.mesh import Mesh, upstream
 from proconsul.dev.waiting import until
@@ -225,6 +225,36 @@ def test_a_client_of_a_secondary_edits_a_config_entry_safely(
         console.press("Delete")
         console.submit("Delete")
         console.shows("Deleted service-defaults mail")
+
+
+@pytest.mark.nightly
+def test_a_client_of_a_secondary_edits_acls_and_intentions_by_check_and_set(
+    browser: Browser, world: World, api: Api
+) -> None:
+    policy = {"Name": "raced", "Rules": ""}
+    policy_path = f"/v1/acl/policy/{json.loads(api.put('/v1/acl/policy', policy))['ID']}"
+    api.put("/v1/connect/intentions/exact?source=racer&destination=track", {"Action": "allow"})
+
+    def change_first(route: Route) -> None:
+        api.put(policy_path, policy | {"Description": "theirs"})
+        route.continue_()
+
+    with tab(browser, world.url(world.gateways("virginia")[0]), world.spec.acl.master) as console:
+        console.visit("policies?name=raced")
+        console.shows("raced")
+        console.press("Edit")
+        console.page.route(re.compile("cas="), change_first, times=1)
+        console.submit("Save", Description="mine")
+        console.shows("somebody else has changed it")
+        console.press("Cancel")
+        console.shows("theirs")
+        console.press("Edit")
+        console.submit("Save", Description="mine")
+        console.shows("Saved")
+        console.visit("intentions")
+        console.row("racer").get_by_role("button", name="Delete").click()
+        console.submit("Delete")
+        console.shows("Deleted the intention")
 
 
 @pytest.mark.nightly

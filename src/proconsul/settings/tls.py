@@ -50,7 +50,8 @@ class Tls(SettingGroup, frozen=True):
     """The curves for the key exchange, separated by commas: `X25519MLKEM768`, `X25519`, `P-256`, `P-384` or
     `P-521`. The first needs OpenSSL 3.5, and is otherwise left out with a warning. Default: OpenSSL's."""
     verify_incoming: Annotated[bool, Setting(alias="verify_incoming")] = False
-    """Requires a client certificate from the CA. The older spelling does not apply to gRPC."""
+    """Requires a client certificate from the CA. The older spelling does not apply to gRPC. A server
+    whose ACLs deny must set it to found a cluster beyond loopback, if only to `false`."""
     verify_outgoing: Annotated[bool, Setting(alias="verify_outgoing")] = False
     """Connects to servers only with TLS, and verifies that the CA signed their certificates."""
     verify_server_hostname: Annotated[bool, Setting(alias="verify_server_hostname")] = False

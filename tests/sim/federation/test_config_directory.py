@@ -98,7 +98,7 @@ def test_a_team_needs_the_permissions_for_exactly_its_own_entries(federation: Fe
     assert "service:write" in s1.try_run(f"config apply -force {folder}", token=team).output
     emptied = federation.directory / "emptied"
     _add(emptied)
-    result = s1.try_run(f"config apply -owner=theirs -prune -yes {emptied}", token=team)
+    result = s1.try_run(f"config apply -owner=theirs -prune -yes -force {emptied}", token=team)
     assert "Permission denied" in result.output
     assert _records(s1) == before
 

@@ -75,6 +75,8 @@ def test_writing_a_documented_default_changes_nothing() -> None:
         for setting in settings.settings()
         if setting.default.startswith("`")
         and setting.key != "bind_addr"  # `built_with` sets it
+        # Writing `false` there accepts an open server port, as their description says.
+        and setting.key not in ("tls.defaults.verify_incoming", "verify_incoming_rpc")
         and built_with(setting.key, json.loads(setting.default.strip("`")))
         != built_with(setting.key)
     ]
