@@ -222,7 +222,7 @@ def test_the_lost_token_of_a_machine_is_not_deleted_early(federation: Federation
         state = await source.refresh()
         view = SiteView(None, asyncio.Lock())
         kinds = RowKind.TOKENS, RowKind.LIVE_TOKENS
-        local = {kind: (await view.tree(kind, state)).tree for kind in kinds}
+        local = {kind: (await view.tree(kind, state, None)).tree for kind in kinds}
         difference = TreeDifference(local, {RowKind.LIVE_TOKENS: empty_tree(SortedRows())})
         plan = run_to_completion(AclPlanner(context).plan_urgent(difference))
         return {accessor for command in plan.commands for accessor in command.deleted}

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import re
 from functools import partial
 from typing import Any
@@ -9,11 +10,9 @@ from unittest import mock
 
 import pytest
 
-from proconsul.compat.releases import OUTDATED
 from proconsul.domain.errors import UnknownMethodError
 from proconsul.domain.federation.sync import ChangesRequest, KnownRows
 from proconsul.domain.kv import sharing
-from proconsul.federation.sync import replica
 from proconsul.rpc import methods
 from proconsul.server.replication.source import Primary
 from tests.sim.federation.layouts import hub_and_branch, starts_from, two_datacenters
@@ -511,12 +510,16 @@ def test_a_prefix_beyond_the_limit_is_suspended_until_it_shrinks(federation: Fed
 
 @pytest.mark.ci
 @starts_from(hub_and_branch)
-def test_an_older_branch_lags_until_it_is_upgraded(federation: Federation) -> None:
+def test_a_branch_that_does_not_ask_for_its_keys_is_reported(federation: Federation) -> None:
     t1 = federation["t1"]
-    with (
-        mock.patch.object(Primary, "_capabilities", return_value=OUTDATED.capabilities.to_tag()),
-        mock.patch.object(replica, "THIS_BUILD", OUTDATED),
-    ):
+    read = Primary.read
+
+    async def read_all_but_keys(primary: Primary, method: Any, request: Any) -> Any:
+        if method is methods.KVS_SHARED_CHANGES:
+            await asyncio.Event().wait()
+        return await read(primary, method, request)
+
+    with mock.patch.object(Primary, "read", read_all_but_keys):
         t1.restart()
         federation.until(t1.is_ready)
         share_prices(federation)
