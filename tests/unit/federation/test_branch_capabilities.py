@@ -89,6 +89,15 @@ def test_each_restriction_that_a_branch_may_lack_has_a_denial() -> None:
         )
 
 
+def test_no_field_of_intentions_is_withheld_while_their_sources_still_allow() -> None:
+    """`entry_for` runs first, so the reduction could not turn such a field into a denial."""
+    entry = filled(c.ServiceIntentionsConfigEntry, str, r"jwt|\.header\.")
+    assert entry_for(entry, "shop").meta is None, (
+        "Every branch would ignore these fields. List them in domain/branch_config/entries.py, or deny"
+        " the sources there, as for JWT"
+    )
+
+
 @pytest.mark.ci
 def test_an_older_branch_can_read_each_restriction_in_a_forwarded_write() -> None:
     writes = [method for method in METHODS.values() if not method.is_read]

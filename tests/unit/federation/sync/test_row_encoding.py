@@ -16,7 +16,7 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from proconsul.compat.releases import THIS_BUILD
+from proconsul.compat.releases import BASELINE, THIS_BUILD, Release
 from proconsul.domain.acl import types as t
 from proconsul.domain.acl.authorizer import NOBODY
 from proconsul.domain.base import bytes_of, decode, encode, raw_bytes, raw_time
@@ -74,7 +74,7 @@ def stored_rows() -> list[tuple[str, str]]:
     return [(kind, b64encode(encode(row)).decode()) for kind, row in rows]
 
 
-async def hashes(stored: list[tuple[str, str]]) -> dict[str, str]:
+async def hashes(stored: list[tuple[str, str]], release: Release = THIS_BUILD) -> dict[str, str]:
     """Returns the hash of each row and the digest of each tree that a full member and a branch get."""
     primary = Pair(0, {}).primary
     primary.membership.learn(Membership.of(Roles(confined={"shop": 0})))
@@ -98,7 +98,7 @@ async def hashes(stored: list[tuple[str, str]]) -> dict[str, str]:
                 site=site,
                 kinds=list(map(str, kinds)),
                 known=[KnownRows(kind.prefix) for kind in kinds],
-                capabilities=THIS_BUILD.capabilities.to_tag(),
+                capabilities=release.capabilities.to_tag(),
             )
             empty = await primary.publisher.changes(request, call)
             every_bucket = [
@@ -113,9 +113,12 @@ async def hashes(stored: list[tuple[str, str]]) -> dict[str, str]:
     return found
 
 
-async def test_rows_and_digests_are_those_of_the_release_that_wrote_the_vectors() -> None:
+@pytest.mark.parametrize("site", [THIS_BUILD, BASELINE], ids=["current", "reduced"])
+async def test_rows_and_digests_are_those_of_the_release_that_wrote_the_vectors(
+    site: Release,
+) -> None:
     vectors = json.loads(VECTORS.read_text(encoding="utf-8"))
-    assert await hashes(vectors["stored"]) == vectors["hashes"]
+    assert await hashes(vectors["stored"], site) == vectors["hashes"]
 
 
 def test_every_kind_has_a_vector() -> None:
