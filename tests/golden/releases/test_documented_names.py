@@ -20,7 +20,7 @@ def unannounced(vanished: Collection[str], changes: str) -> list[str]:
     flags of a vanished command, and the members of a vanished class or method, need no mention.
     """
     entries = [
-        " ".join(re.findall(r"`([^`]+)`", " ".join(entry.split())))
+        " ".join(re.findall(r"`[^`]+`", " ".join(entry.split()))).replace("`proconsul ", "`")
         for entry in re.split(r"^(?:- |\|)", changes, flags=re.MULTILINE)
     ]
     missing = []
@@ -28,15 +28,15 @@ def unannounced(vanished: Collection[str], changes: str) -> list[str]:
         kind, _, spelling = name.partition(" ")
         parts = [spelling]
         owner = ""
-        if kind == "flag":
+        if kind == "command":
+            parts = [f"`{spelling}"]
+        elif kind == "flag":
             command, _, flag = spelling.rpartition(" ")
-            parts = [command, flag]
+            parts = [command and f"`{command}", flag]
             owner = f"command {command}"
         elif kind == "client":
             parts = spelling.split(".")
             owner = name.rpartition(".")[0]
-        elif kind == "route":
-            parts = spelling.split()[1:]
         dot = "" if kind == "client" else r"."
         patterns = [rf"(?<![\w/{dot}-]){re.escape(part)}(?![\w/{dot}-])" for part in parts if part]
         is_named = any(all(re.search(p, entry) for p in patterns) for entry in entries)
@@ -77,6 +77,8 @@ def test_the_list_has_each_kind_of_name() -> None:
             "- `kv put` is new.\n- `-cas` is gone.",
         ),
         ("command kv put", "- `proconsul kv put`", "- kv put is gone, unlike `kv putall`."),
+        ("command status", "- `status`", "- `federation status`"),
+        ("route GET /v1/snapshot", "- `GET /v1/snapshot`", "- `PUT /v1/snapshot`"),
         ("setting acl.tokens", "- `acl.tokens`", "- `acl.tokens.agent`"),
         ("route GET /v1/kv", "- `GET /v1/kv`", "- `/v1/kv/:key`"),
         ("metric consul.raft.apply", "- `consul.raft.apply`", "- `consul.raft.apply_total`"),
