@@ -63,7 +63,7 @@ def command_requirements(request: Any) -> list[Requirement]:
     Those are encoded, and only replication proposes them. Raises `WireError` if one is malformed.
     """
     if isinstance(request, BatchPart):
-        return [Requirement("replicated rows", Capability(request.needs & GUARDED.value))]
+        return [Requirement("replicated rows", request.capabilities & GUARDED)]
     found = requirements(request)
     if isinstance(request, TxnRequest):
         encoded = (bytes(op.intention) for op in request.ops or () if not is_nil(op.intention))

@@ -6,8 +6,11 @@ has had them together.
 
 from __future__ import annotations
 
-from msgspec import Raw
+from typing import Annotated, Self
 
+from msgspec import UNSET, Raw, UnsetType
+
+from proconsul.compat.capabilities import Capability
 from proconsul.domain.base import GoStruct, Uint64
 from proconsul.domain.log.messages import MessageType
 
@@ -19,6 +22,7 @@ BATCHED_TYPES = frozenset({
     MessageType.ACL_ROLE_DELETE, MessageType.ACL_TOKEN_SET, MessageType.ACL_TOKEN_DELETE,
 })  # fmt: skip
 """The commands that a batch may enclose. `CONNECT_CA` carries portable records."""
+_IN_INTEGER = (1 << 64) - 1
 
 
 class BatchPart(GoStruct, frozen=True, gc=False):
@@ -29,6 +33,20 @@ class BatchPart(GoStruct, frozen=True, gc=False):
     sequence: Uint64 = 0
     count: Uint64 = 1
     needs: Uint64 = 0
-    """The bits of the capabilities that the enclosed rows need."""
+    """The bits of the capabilities that the enclosed rows need, as far as they fit."""
+    later_needs: Annotated[list[str] | UnsetType, Capability.CHECKOUTS] = UNSET
+    """The names of the others, of which `CHECKOUTS` is the first."""
     commands: list[Raw] | None = None
     """Byte fields, each with a command's type and request."""
+
+    @classmethod
+    def of(cls, commands: list[Raw], needs: Capability) -> Self:
+        """Returns a part without its number, for rows that need these capabilities."""
+        later = Capability(needs.value & ~_IN_INTEGER).names
+        return cls(needs=needs.value & _IN_INTEGER, later_needs=later or UNSET, commands=commands)
+
+    @property
+    def capabilities(self) -> Capability:
+        """All that the enclosed rows need."""
+        later = sum(Capability[name].value for name in self.later_needs or ())
+        return Capability(self.needs | later)

@@ -8,6 +8,7 @@ from typing import Any, NamedTuple, Protocol
 
 from msgspec import Raw
 
+from proconsul.compat.capabilities import Capability
 from proconsul.domain.base import raw_bytes
 from proconsul.domain.federation.sync import RowKind
 from proconsul.domain.log.batch import PART_BYTES, BatchPart
@@ -120,7 +121,8 @@ def _parts(
     groups: list[list[Raw]] = [[]]
     included = []
     refusals = []
-    needs = size = 0
+    needs = Capability.NONE
+    size = 0
     for command in commands:
         request = adapt_command(command.request, context.store.tables.rules, context.raft_servers)
         data = encode_command(command.type, request)
@@ -140,5 +142,5 @@ def _parts(
         size += len(data)
         groups[-1].append(raw_bytes(data))
         included.append(command)
-        needs |= guarded_needs(required).value
-    return [BatchPart(needs=needs, commands=group) for group in groups], included, refusals
+        needs |= guarded_needs(required)
+    return [BatchPart.of(group, needs) for group in groups], included, refusals

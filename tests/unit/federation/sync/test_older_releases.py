@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from typing import Annotated
+from typing import Annotated, Any
 
 import pytest
 
@@ -18,8 +18,11 @@ from proconsul.domain.diagnosis.replication_errors import diagnose_replication
 from proconsul.domain.diagnosis.site_report import SiteReport
 from proconsul.domain.errors import AclDisabledError, UnknownMethodError
 from proconsul.domain.federation.sync import ChangesRequest, KnownRows, RowKind
+from proconsul.domain.log.batch import BatchPart
+from proconsul.domain.log.messages import MessageType
 from proconsul.domain.mesh.config_entries import kinds as c
 from proconsul.domain.mesh.config_entries.service_intentions import SourceIntention
+from proconsul.domain.requirements import command_requirements, guarded_needs
 from proconsul.federation.sync import source
 from proconsul.federation.sync.acl_rows import decode_acl
 from proconsul.federation.sync.branch_rows import BranchValues
@@ -42,6 +45,7 @@ pytestmark = pytest.mark.virtual_time
 # Released capabilities stand for future ones here. `test_sites_awaiting_upgrade.py` invents a real one.
 NEWER = Capability.DATACENTER_GROUPS
 OLDER = THIS_BUILD.capabilities & ~NEWER
+LATEST = list(Capability)[-1]
 
 
 class Source(SourceIntention, frozen=True, gc=False):
@@ -175,6 +179,28 @@ async def test_a_full_member_that_would_ignore_a_restriction_gets_only_acls_unti
 
         run_older_server(member, THIS_BUILD.capabilities)
         await pair.converged()
+
+
+async def test_a_transaction_that_needs_the_latest_capability_arrives(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """There are more capabilities than an integer on the wire has bits."""
+    monkeypatch.setattr(c.ServiceConfigEntry, "NEEDS", LATEST)
+    async with federated() as pair:
+        parts = []
+        apply = pair.secondary.apply
+
+        async def record(type_: MessageType, request: Any, **options: Any) -> Any:
+            parts.extend([decode(encode(request), BatchPart)] if type_ is MessageType.BATCH else [])
+            return await apply(type_, request, **options)
+
+        monkeypatch.setattr(pair.secondary, "apply", record)
+        pair.cut()
+        for name in ("web", "db"):
+            await pair.primary.write("service-defaults", name)
+        pair.is_cut = False
+        await pair.converged(60)
+        assert [guarded_needs(command_requirements(part)) for part in parts] == [LATEST]
 
 
 async def test_a_primary_without_acls_or_a_mesh_serves_a_branch_but_no_real_secret() -> None:
