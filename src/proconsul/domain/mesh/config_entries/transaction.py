@@ -15,6 +15,7 @@ from proconsul.compat.capabilities import Capability
 from proconsul.domain.base import NIL, GoStruct, SelfMarshalled, Uint64, encode, is_nil
 from proconsul.domain.codec.decoding import decode_large
 from proconsul.domain.codec.unknown_fields import decode_whole
+from proconsul.domain.fields import Tag
 from proconsul.domain.mesh.config_entries import kinds as c
 from proconsul.domain.mesh.config_entries.directories import (
     CLAIM_CHARS_MAX,
@@ -113,7 +114,7 @@ class EntryTransaction(SelfMarshalled, frozen=True, gc=False):
     export: str = ""
     """The ID of the export that the directory has, if any."""
     changes: tuple[TransactionChange, ...] = ()
-    checkout: Annotated[Checkout | None, Capability.CHECKOUTS] = None
+    checkout: Annotated[Checkout | None, Capability.CHECKOUTS, Tag.DROPPABLE] = None
     """Where the changes come from. With None, the record loses its checkouts, as it does on a server that
     lacks the capability. The leader therefore sets it if all servers have that."""
 
