@@ -115,7 +115,9 @@ def test_a_stream_waits_for_its_registration_and_ends_with_it(
     assert end_of(call) == "NOT_FOUND"
 
 
-def test_streams_end_with_their_token_or_its_permission(site: DataplaneServer) -> None:
+def test_only_an_admitted_stream_outlasts_its_token_or_its_permission(
+    site: DataplaneServer,
+) -> None:
     site.register("brief")
     secret = site.login("brief")
     token = site.put("acl/token", {"ServiceIdentities": [{"ServiceName": "brief"}]})
@@ -126,7 +128,11 @@ def test_streams_end_with_their_token_or_its_permission(site: DataplaneServer) -
     assert next(demoted)
     site.call(d.LOGOUT, {1: secret})
     site.put(f"acl/token/{token['AccessorID']}", {"ServiceIdentities": [{"ServiceName": "other"}]})
-    assert {end_of(call) for call in (waiting, served, demoted)} == {"PERMISSION_DENIED"}
+    assert end_of(waiting) == "PERMISSION_DENIED"
+    until(lambda: "brief-pod: its token is refused" in site.server.log())
+    assert end_of(xds(site, "brief", secret)) == "PERMISSION_DENIED"
+    site.put("catalog/deregister", {"Node": NODE, "ServiceID": "brief-pod"})
+    assert {end_of(call) for call in (served, demoted)} == {"NOT_FOUND"}
 
 
 @pytest.mark.ci

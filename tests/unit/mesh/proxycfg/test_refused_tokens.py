@@ -128,14 +128,23 @@ async def test_the_stream_ends_with_a_refusal_if_the_agent_cannot_read_intention
         await anext(updates)
 
 
-async def test_a_server_sends_denials_to_a_pod_whose_token_is_deleted() -> None:
+@pytest.mark.parametrize("is_deleted", [True, False])
+async def test_a_server_sends_denials_to_a_pod_whose_token_is_deleted_or_demoted(
+    is_deleted: bool,
+) -> None:
     async with TaskScope("mesh") as scope:
         mesh = MeshInMemory(scope)
         served = mesh.serve(scope, *add_pods(mesh, sidecar("web", "db")))
         mesh.allow("web", "vendor", "intern")
         await settle()
-        token = mesh.http.tokens.peek("web")[1]
-        mesh.apply(MessageType.ACL_TOKEN_DELETE, ACLTokenBatchDeleteRequest([token.accessor_id]))
+        if is_deleted:
+            accessors = [mesh.http.tokens.accessor("web")]
+            mesh.apply(MessageType.ACL_TOKEN_DELETE, ACLTokenBatchDeleteRequest(accessors))
+        else:
+            mesh.set_policy("reader", 'service_prefix "" { policy = "read" }')
+            mesh.set_token("web", "reader")
+        await asyncio.sleep(2)
+        assert served["web"].is_partial
         await asyncio.sleep(400)
         mesh.allow("web", "intern")
         await asyncio.sleep(1)
