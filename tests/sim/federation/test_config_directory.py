@@ -233,10 +233,15 @@ def test_a_secondary_applies_to_the_primary_and_continues_after_a_promotion(
 def test_a_write_of_the_entry_mesh_keeps_the_requests_to_disconnect(federation: Federation) -> None:
     s1 = federation["s1"]
     s1.run("intention disconnect web db")
-    requests = s1.get("/v1/config/mesh/mesh")["Meta"]
+    requests = s1.get("/v1/config/mesh")[0]["Meta"]
     _add(federation.directory, {"Kind": "mesh", "Name": "mesh", "Meta": {"team": "ops"}})
     s1.run(f"config write {federation.directory}/mesh-mesh.json")
-    assert s1.get("/v1/config/mesh/mesh")["Meta"] == requests | {"team": "ops"}
+    (stored,) = s1.get("/v1/config/mesh")
+    assert stored["Meta"] == requests | {"team": "ops"}
+    assert s1.get("/v1/config/mesh/mesh")["Meta"] == {"team": "ops"}  # Terraform compares this.
+    change = {"Op": "delete", "Kind": "mesh", "Name": "mesh", "ModifyIndex": stored["ModifyIndex"]}
+    s1.put("/v1/internal/config/transaction", {"Directory": "ops", "Changes": [change]})
+    assert s1.get("/v1/config/mesh")[0]["Meta"] == requests
 
 
 @starts_from(one_server)

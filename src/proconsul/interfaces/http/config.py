@@ -26,6 +26,7 @@ from proconsul.domain.mesh.config_entries.messages import (
 from proconsul.domain.mesh.config_entries.opaque import to_delete
 from proconsul.domain.mesh.config_entries.service_intentions import ServiceIntentionsConfigEntry
 from proconsul.domain.mesh.config_entries.transaction import EntryTransaction, TransactionChange
+from proconsul.domain.mesh.intentions.disconnects import disconnect_notes, without_disconnects
 from proconsul.domain.mesh.requests import entry_query
 from proconsul.domain.mesh.source_names import ALL_BRANCHES
 from proconsul.domain.options import DatacentersRequest, DCSpecificRequest
@@ -211,10 +212,17 @@ def get(api: HttpApi, req: ApiRequest) -> HandlerResult:
         if out.entry is None:
             wanted = f"{go_quote(kind)} / {go_quote(name)}"
             raise HttpError(404, f"Config entry not found for {wanted}", api.meta(out))
-        return api.json(req, Row(out.entry, json_view), api.meta(out), cache=True)
+        return api.json(req, Row(_as_written(out.entry), json_view), api.meta(out), cache=True)
 
     request = entry_query(kind, name, **query_options(req, api.config))
     return api.query(methods.CONFIG_ENTRY_GET, request, render)
+
+
+def _as_written(entry: c.ConfigEntry) -> c.ConfigEntry:
+    """Leaves out the requests of `intention disconnect`, which Terraform would try to remove for ever."""
+    if entry.KIND != c.MESH or not disconnect_notes(entry.meta):
+        return entry
+    return replace(entry, meta=without_disconnects(entry.meta) or None)
 
 
 async def _kept(api: HttpApi, req: ApiRequest, kind: str, name: str | None) -> Response:

@@ -181,10 +181,10 @@ class Directories:
             self._authorize(change, authorizer)
             if change.kind == c.SERVICE_INTENTIONS and change.op != KEEP:
                 require_replaceable(self._context, change.name)
-        if change.entry is None:
-            return change
         stored = self._context.store.config_entries.find(change.kind, change.name)
-        return replace(change, entry=change.entry.replacing(stored))
+        if change.op == c.DELETE and stored and (remainder := stored.remainder()):
+            return replace(change, op=c.UPSERT, entry=remainder)
+        return replace(change, entry=change.entry.replacing(stored)) if change.entry else change
 
     @asynccontextmanager
     async def _alone(self, request: EntryTransaction) -> AsyncIterator[None]:
