@@ -526,7 +526,7 @@ def test_a_branch_that_does_not_ask_for_its_keys_is_reported(federation: Federat
         federation.sleep(15)
         assert [*findings_at(federation["s1"])] == [("dc2", "keys-lag")]
         (site,) = federation["s1"].get("/v1/internal/federation/findings?site=dc2")["Sites"]
-        assert [row["Cause"] for row in site["Findings"]] == ["keys-lag"]
+        assert [row["Cause"] for row in site["Findings"]] == ["replication", "keys-lag"]
         scraped = federation["s1"].http("GET", "/v1/internal/federation/metrics").body.decode()
         assert re.findall(r'site="(\w+)",cause="keys-lag"', scraped) == ["dc2"]
         assert not keys_at(t1)
