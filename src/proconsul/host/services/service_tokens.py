@@ -16,7 +16,6 @@ from proconsul.domain.enrolment.token_claims import (
     ServiceSettings,
     TokenClaim,
 )
-from proconsul.domain.error_decoder import ClaimSignatureError
 from proconsul.domain.federation.token_ledger import token_hash
 from proconsul.host import system as host
 from proconsul.host.credentials import new_token, read_identity
@@ -121,11 +120,4 @@ def _send(machine: Installed, claim: TokenClaim) -> models.ClaimResult:
     with host.as_owner(machine.directory):
         certificate, key = read_identity(Path(machine.config.data_dir))
     body = msgspec.to_builtins(sign_claim(claim, certificate, key))
-    try:
-        return machine.agent(AgentTokenKind.AGENT_MASTER).machine.claim_tokens(body=body)
-    except ClaimSignatureError:
-        if claim.service and claim.service.has_options:
-            raise CommandError(
-                "For -protocol, -shared and -separate, first upgrade this agent and all servers"
-            ) from None
-        raise
+    return machine.agent(AgentTokenKind.AGENT_MASTER).machine.claim_tokens(body=body)
