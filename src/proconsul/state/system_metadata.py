@@ -53,12 +53,6 @@ def apply(tx: Transaction, request: SystemMetadataRequest) -> bool | None:
     return True
 
 
-def value_of(tables: Tables, key: str) -> str:
-    """Returns the value of a row, such as Consul's `virtual-ips`, or "" if there is none."""
-    row = METADATA.rows(tables).get(key)
-    return row.value if row else ""
-
-
 class MetadataQueries:
     """Reads of records. Each read decodes them. All but the portable ones share one index and watch."""
 

@@ -2,17 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from itertools import chain
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from msgspec.structs import replace
 
 from proconsul.domain.diagnosis.causes import health, routes
 from proconsul.domain.diagnosis.faults import Faults, Viewpoint, place_of
 from proconsul.domain.diagnosis.findings import Cause, Finding, Severity
-
-RowT = TypeVar("RowT")
 
 
 class RankedFinding(NamedTuple):
@@ -167,14 +165,6 @@ def _hides_lockout(root: Finding, effect: Finding) -> bool:
         return False
     is_same_machine = root.node and (root.datacenter, root.node) == (effect.datacenter, effect.node)
     return not (is_same_machine or root.cause in (health.AUTHORITY_INVALID, routes.CLOCK_SKEW))
-
-
-def in_causal_order(rows: Iterable[RowT], finding_of: Callable[[RowT], Finding]) -> list[RowT]:
-    """Returns the rows of a report in the order that `root_causes_first` gives their findings."""
-    by_finding: dict[Finding, list[RowT]] = {}
-    for row in rows:
-        by_finding.setdefault(finding_of(row), []).append(row)
-    return [row for ranked in root_causes_first(by_finding) for row in by_finding[ranked.finding]]
 
 
 def ancestors(cause: Cause) -> set[Cause]:

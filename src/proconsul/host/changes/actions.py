@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shlex
 from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -128,19 +127,6 @@ class DeleteEmptyDirectory(HostAction):
     def apply(self, executor: Executor) -> None:
         with suppress(OSError):
             self.path.rmdir()
-
-
-@dataclass(frozen=True)
-class RunProgram(HostAction):
-    command: tuple[str, ...]
-
-    @override
-    def describe(self) -> str:
-        return f"Run `{shlex.join(self.command)}`"
-
-    @override
-    def apply(self, executor: Executor) -> None:
-        host.run(*self.command)
 
 
 @dataclass(frozen=True)
