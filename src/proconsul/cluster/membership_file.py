@@ -1,7 +1,7 @@
-"""An agent's own copy of the membership record, which it needs before Raft has a leader (ADR 38).
+"""An agent's own copy of the membership record, which it needs before Raft has a leader.
 
 A client has only the rows about its servers. A server appends its changes to a journal, with one JSON
-object on each line (ADR 67). Merging is idempotent, so a line may be read twice. The file and each line
+object on each line. Merging is idempotent, so a line may be read twice. The file and each line
 state their version beside the rows, so no signature or digest covers it. All functions block.
 """
 

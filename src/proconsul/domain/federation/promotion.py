@@ -23,7 +23,7 @@ class RolesRequest(GoStruct, frozen=True):
 
 
 class RolesResponse(GoStruct, frozen=True):
-    """What one server knows. The last two fields identify its federation, as in ADR 17."""
+    """What one server knows. The last two fields are the fingerprint of its federation."""
 
     primary: str
     roles: Roles

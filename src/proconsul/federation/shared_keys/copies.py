@@ -1,6 +1,6 @@
 """A secondary's side: it commits what the primary shares with it, unless that would destroy local keys.
 
-The loop and the evidence of ADR 17 are those of `server.replication.replicator`. A datacenter that gets no
+The loop and the checks of the primary are those of `server.replication.replicator`. A datacenter that gets no
 keys does not run it, and so never asks the primary.
 """
 
