@@ -57,8 +57,8 @@ BASELINE_VERSION = "0.4.0"
 BASELINE = Release("an older proconsul", Capability(0x59F8E8FC7BFFFFFF))
 """That release. A server of ours that lacks one of its capabilities is outdated."""
 OUTDATED = Release(f"proconsul before {BASELINE_VERSION}", Capability(0x1C7BFFFFFF))
-"""The least that an agent of ours can read. We no longer work around such a release, but never credit it with
-more than it announces. A missing tag or an unknown server therefore means this, and not `BASELINE`."""
+"""The least that an agent of ours can read. We never credit an agent with more than it announces, so a
+missing or malformed tag means this, and not `BASELINE`."""
 THIS_BUILD = Release("proconsul", ~Capability.NONE)
 
 UNGUARDED = Capability(0x7FFFF)

@@ -22,9 +22,9 @@ class CallHooks(Struct, frozen=True):
     check: Callable[[Method, Any], None] | None = None
     """Sees each request before it is routed, but not those of branches, which could learn from a refusal."""
     check_redirect: Callable[[str], None] | None = None
-    """Gets the other datacenter that a write has named, if the write goes to a different one instead."""
+    """Sees the name of a third datacenter in a write that is redirected to the primary, and may refuse it."""
     resolve: Callable[[Method, str], Endpoint | None] | None = None
-    """Returns the endpoint that answers here if the request's datacenter is the name of something else."""
+    """Returns the endpoint that answers here if the request names a group in place of a datacenter."""
     substitute: Callable[[Method, bool], Endpoint | None] | None = None
     """Returns the endpoint that answers here in place of another datacenter, or None to send the call.
     The flag is True if the server itself needs the call, and not its agent or a user."""

@@ -94,7 +94,7 @@ class _RemovalSettler:
         await context.membership.commit(*map(cutoff, sorted(named)))
 
     def _may_sign(self, site: str) -> bool:
-        """Returns False if all servers of a site are known to be too old to sign for people.
+        """Returns False if all servers of a site are known to run Consul, which signs for no person.
 
         The release of a server is unknown if only the membership record lists it.
         """

@@ -25,7 +25,7 @@ from proconsul.server.replication.replicator import TOKEN_POLL_S, RateLimits, Re
 from proconsul.util.errors import ProconsulError
 
 PROBE_S = 300.0
-"""How often an idle site asks a primary that has refused it. A new token or release makes it ask sooner."""
+"""How often an idle site asks a primary that has refused it. A new token or server makes it ask sooner."""
 ACTIVE_PROBE_S = 10.0
 """How often a site asks while its lists change or fail. Its token may have got more permissions."""
 RATE_LIMITS = RateLimits(rounds_per_s=15.0, rounds_burst=30)

@@ -30,7 +30,7 @@ READ_IDS_MAX = 4096
 
 
 class ReplicationError(ProconsulError):
-    """A round failed; the message says what of it."""
+    """A round has failed. The message names the step."""
 
 
 class ReplicatedKind(Protocol):
@@ -105,7 +105,7 @@ class ReplicatedPolicies:
 
 
 class ReplicatedRoles:
-    """The list of roles is complete, so `whole` asks nobody."""
+    """The list of roles is complete, so `whole` makes no call."""
 
     noun = "role"
     plural = "roles"

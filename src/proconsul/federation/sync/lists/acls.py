@@ -1,8 +1,8 @@
 """Copies policies, roles and tokens into a secondary's Raft by lists.
 
-Follows agent/consul/acl_replication.go. The primary's list tells by their hashes which rows
-differ. Only these are fetched whole, and committed in batches. `acl_kinds` knows what differs between
-policies, roles and tokens.
+Follows agent/consul/acl_replication.go. The hashes in the primary's list show which rows
+differ. Only those rows are fetched whole, and committed in batches. `acl_kinds` has the code that is specific
+to policies, roles or tokens.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ RATE_LIMITS = RateLimits(applies_per_s=100.0, applies_burst=10)
 
 
 class ReplicationDiff(NamedTuple):
-    """Ids of what must be deleted, and of what must be fetched and written."""
+    """The IDs of the rows to delete, and of those to fetch and write."""
 
     deletes: list[str]
     upserts: list[str]
@@ -102,7 +102,7 @@ class AclReplica:
         return index, AclChanges(todo.deletes + kind.commands.superseded(updates), updates)
 
     async def commit(self, rows: AclChanges, _last_index: int, progress: RoundProgress) -> None:
-        """Deletions first, then what is new or differs."""
+        """Commits the deletions, and then the new and changed rows."""
         with self._timed("apply"):
             await self._commit(rows, progress)
 
@@ -127,7 +127,7 @@ class AclReplica:
 
 @contextmanager
 def _naming(what: str) -> Iterator[None]:
-    """Names in an error what failed."""
+    """Adds the step that failed to the message of an error."""
     try:
         yield
     except ReplicationError:
@@ -168,7 +168,7 @@ class AclReplication:
         self.by_kind = {f"acl-{kind.plural}": self.loops[kind.noun] for kind in kinds}
 
     def status(self) -> ACLReplicationStatus:
-        """What `/v1/acl/replication` shows; times are whole seconds."""
+        """Returns the response of `/v1/acl/replication`. Its times are whole seconds."""
         of = {noun: loop.status for noun, loop in self.loops.items()}
         tokens = of.get("token")
         return ACLReplicationStatus(
@@ -186,5 +186,5 @@ class AclReplication:
 
 
 def _rounded_time(seconds: float) -> Raw:
-    """Rounded to the second; never is Go's zero time."""
+    """Returns a time rounded to the second, or Go's zero time for 0."""
     return ZERO_TIME if not seconds else raw_time(round(seconds) * 1_000_000_000)
