@@ -94,9 +94,6 @@ class BranchCa:
             cutoffs = replace(cutoffs, identities=UNSET)
             people = tuple(replace(row, has_expired=False) for row in response.people or ())
             response = replace(response, people=people or UNSET)
-        if servers.refusal(Capability.PEOPLE, "cannot store removed people"):
-            # It signs for nobody while a server is unknown.
-            response = replace(response, people=UNSET)
         return max(response.index, 1), replace(response, index=0, cutoffs=cutoffs)
 
     async def _read(self, min_index: int) -> MeshAnchors | None:
