@@ -16,9 +16,9 @@ from proconsul.domain.catalog.types import MESH_GATEWAY, EnvoyExtension, HealthC
 from proconsul.domain.filters.cache import compile_filter
 from proconsul.domain.filters.filter import FilterError
 from proconsul.domain.mesh.config_entries.keys import entry_key
-from proconsul.domain.mesh.config_entries.kinds import ServiceResolverConfigEntry
+from proconsul.domain.mesh.config_entries.kinds import CHAIN_KINDS, ServiceResolverConfigEntry
 from proconsul.domain.mesh.intentions.types import folded
-from proconsul.mesh.config_entries.admission import OF_CHAINS, check_chain_sizes
+from proconsul.mesh.config_entries.admission import check_chain_sizes
 from proconsul.migration.findings import Findings
 from proconsul.net.local_addresses import is_routable
 from proconsul.runtime.scope import TaskScope
@@ -189,7 +189,7 @@ def small_quorum(findings: Findings) -> list[str]:
 def large_chains(findings: Findings) -> Iterator[str]:
     for key, entry in findings.store.tables.config_entries.items():
         try:
-            if key[0] in OF_CHAINS:
+            if key[0] in CHAIN_KINDS:
                 run_to_completion(check_chain_sizes(findings.store, entry))
         except ProconsulError:
             yield "/".join(key)

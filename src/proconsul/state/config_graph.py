@@ -14,7 +14,7 @@ from msgspec.structs import replace
 
 from proconsul.domain.catalog.types import PERMISSIVE
 from proconsul.domain.mesh.config_entries import kinds as c
-from proconsul.domain.mesh.config_entries.keys import entry_key
+from proconsul.domain.mesh.config_entries.keys import EntryKey, entry_key
 from proconsul.domain.mesh.discovery_chain.graph import ChainError, Graph
 from proconsul.domain.mesh.discovery_chain.types import RESOLVER, ChainEntries
 from proconsul.state.errors import StateError
@@ -177,3 +177,15 @@ def check_listeners(
                     f"service {go_quote(service.name)} has protocol {go_quote(protocol)}, which "
                     f"does not match defined listener protocol {go_quote(listener.protocol)}"
                 )
+
+
+def place_entry(tables: Tables, key: EntryKey, entry: c.ConfigEntry | None) -> None:
+    """Stores or removes an entry in tables that serve only for a simulation. It checks nothing."""
+    references = tables.config_references
+    if old := tables.config_entries.pop(key, None):
+        for service in old.related_services():
+            del references[service][key]
+    if entry:
+        tables.config_entries[key] = entry
+        for service in entry.related_services():
+            references.setdefault(service, {})[key] = None

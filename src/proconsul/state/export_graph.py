@@ -32,7 +32,6 @@ from proconsul.state.tables import Tables
 from proconsul.util.goquote import go_quote as quote
 from proconsul.util.refusal import Refusal
 
-_CHAIN_KINDS = (c.SERVICE_ROUTER, c.SERVICE_SPLITTER, c.SERVICE_RESOLVER)
 EXPORTS = entry_key(c.EXPORTED_SERVICES, EXPORTS_NAME)
 
 
@@ -80,7 +79,7 @@ def unsafe_chains(t: Tables, exports: c.ConfigEntry | None = None) -> Iterator[t
 
 def routed_names(t: Tables) -> set[str]:
     """Returns the services that have a router, a splitter or a resolver."""
-    return {entry.name for key, entry in t.config_entries.items() if key[0] in _CHAIN_KINDS}
+    return {entry.name for key, entry in t.config_entries.items() if key[0] in c.CHAIN_KINDS}
 
 
 def chain_problem(service: str, entries: ChainEntries) -> Refusal | None:

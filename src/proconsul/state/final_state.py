@@ -22,10 +22,7 @@ from proconsul.state.errors import StateError
 from proconsul.state.tables import Tables
 
 _Lookup: TypeAlias = Callable[[str, str], c.ConfigEntry | None]
-_AFFECTING_CHAINS = (
-    c.PROXY_DEFAULTS, c.SERVICE_DEFAULTS, c.SERVICE_ROUTER, c.SERVICE_SPLITTER, c.SERVICE_RESOLVER,
-    c.INGRESS_GATEWAY,
-)  # fmt: skip
+_AFFECTING_CHAINS = (c.PROXY_DEFAULTS, c.SERVICE_DEFAULTS, *c.LINKING_KINDS)
 
 
 class Misfit(NamedTuple):
@@ -58,7 +55,7 @@ def affected_chains(t: Tables, replaced: Mapping[EntryKey, c.ConfigEntry | None]
         for other in others:
             if other[0] == c.INGRESS_GATEWAY:
                 affected.gateways.setdefault(other, other if other in replaced else key)
-            elif other[0] in (c.SERVICE_ROUTER, c.SERVICE_SPLITTER, c.SERVICE_RESOLVER):
+            elif other[0] in c.CHAIN_KINDS:
                 affected.services.setdefault(t.config_entries[other].name, key)
     for gateway, key in affected.gateways.items():
         for service in sorted(t.config_entries[gateway].related_services()):

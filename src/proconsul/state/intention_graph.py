@@ -20,7 +20,6 @@ from proconsul.state.tables import Tables
 from proconsul.util.goquote import go_quote
 from proconsul.util.refusal import Refusal
 
-_OF_CHAINS = (c.SERVICE_ROUTER, c.SERVICE_SPLITTER, c.SERVICE_RESOLVER)
 _UNRELATED = (
     c.MESH,
     c.INGRESS_GATEWAY,
@@ -75,7 +74,7 @@ def _chain_problem(
     entry: c.ServiceIntentionsConfigEntry, lookup: Callable[[str, str], Any]
 ) -> Refusal | None:
     name = entry.name
-    if any(lookup(kind, name) for kind in _OF_CHAINS):
+    if any(lookup(kind, name) for kind in c.CHAIN_KINDS):
         try:
             protocol, _ = compiled(name, as_consul_loads(name, ChainEntries.of(lookup)))
         except ChainError as error:

@@ -46,8 +46,7 @@ from proconsul.util.goquote import go_quote
 from proconsul.util.nesting import VALUE_BYTES
 from proconsul.util.steps import Steps
 
-OF_CHAINS = (c.SERVICE_ROUTER, c.SERVICE_SPLITTER, c.SERVICE_RESOLVER)
-OF_SERVICES = (c.SERVICE_DEFAULTS, c.SERVICE_FAILOVER, *OF_CHAINS)
+OF_SERVICES = (c.SERVICE_DEFAULTS, c.SERVICE_FAILOVER, *c.CHAIN_KINDS)
 TOTAL_COST_MAX = 4 * COST_MAX
 """The limit for all chains that the state machine compiles for one change, which it does synchronously.
 Thousands of small entries may each lead to the same large chain."""

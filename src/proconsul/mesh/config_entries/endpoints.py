@@ -23,7 +23,6 @@ from proconsul.domain.mesh.config_entries.keys import entry_key
 from proconsul.domain.mesh.config_entries.opaque import to_delete
 from proconsul.mesh.config_entries.acme import delete_issued
 from proconsul.mesh.config_entries.admission import (
-    OF_CHAINS,
     check_among_others,
     check_chain_sizes,
     check_derived_rows,
@@ -152,7 +151,7 @@ class ConfigEntries:
         if entry.kind == c.SERVICE_INTENTIONS:
             return exclusively(self._context, entry.name)
         is_alone = entry.kind in (
-            *OF_CHAINS,
+            *c.CHAIN_KINDS,
             c.MESH,
         )  # A write of `mesh` keeps a part of the last one.
         return self._changing_chain.slot() if is_alone else nullcontext()

@@ -10,7 +10,6 @@ from collections.abc import Sequence
 from proconsul.domain.mesh.config_entries import kinds as c
 from proconsul.domain.mesh.config_entries.keys import entry_key, key_of
 from proconsul.domain.mesh.discovery_chain.types import ChainEntries
-from proconsul.mesh.config_entries.transition import LINKING_KINDS
 from proconsul.state import config_graph
 from proconsul.state.errors import StateError
 from proconsul.state.tables import Tables
@@ -27,7 +26,9 @@ def overridden(
     chains = ChainEntries.of(lambda kind, name: stored.get(entry_key(kind, name)))
     causes = {row.name: stored[key_of(row)] for row in own if stored[key_of(row)] is not row}
     names = {entry.name for entry in own}
-    links = [(row, names & _services(row, chains)) for row in central if row.kind in LINKING_KINDS]
+    links = [
+        (row, names & _services(row, chains)) for row in central if row.kind in c.LINKING_KINDS
+    ]
     count = -1
     while count != len(causes):  # The loss of one protocol can break another chain.
         count = len(causes)

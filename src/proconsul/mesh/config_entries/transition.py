@@ -23,8 +23,6 @@ from proconsul.state.tables import Tables
 EntriesByKey: TypeAlias = dict[EntryKey, c.ConfigEntry]
 EntryOperation: TypeAlias = tuple[str, c.ConfigEntry]
 
-LINKING_KINDS = (c.INGRESS_GATEWAY, c.SERVICE_ROUTER, c.SERVICE_SPLITTER, c.SERVICE_RESOLVER)
-
 
 def content(entry: c.ConfigEntry) -> c.ConfigEntry:
     """Returns the entry without its indexes and its status, which differ between datacenters."""
@@ -39,7 +37,7 @@ def plan(local: Iterable[c.ConfigEntry], remote: Iterable[c.ConfigEntry]) -> lis
     Afterwards each entry is either the primary's or unchanged, so no stand-in remains.
     """
     start, goal = ({key_of(row): content(row) for row in rows} for rows in (local, remote))
-    replaced = {key for key in start | goal if key[0] in LINKING_KINDS}
+    replaced = {key for key in start | goal if key[0] in c.LINKING_KINDS}
     replaced |= _tcp_defaults(goal.values(), goal).keys()
     replaced |= _http_defaults(start).keys() | _http_defaults(goal).keys()
     best = _Trial(start, goal, replaced)
@@ -70,7 +68,7 @@ class _Trial:
         self._entries = self._tables.config_entries
         self.operations: list[EntryOperation] = []
         for key, entry in start.items():
-            place_entry(self._tables, key, entry)
+            config_graph.place_entry(self._tables, key, entry)
         self._approach(self._with_stand_ins(start))
         self._write_gateways(self._with_stand_ins(goal))
         self._approach(goal)
@@ -133,20 +131,8 @@ class _Trial:
         except StateError:
             return False
         self.operations.append((c.UPSERT if entry else c.DELETE, named))
-        place_entry(self._tables, key, entry)
+        config_graph.place_entry(self._tables, key, entry)
         return True
-
-
-def place_entry(tables: Tables, key: EntryKey, entry: c.ConfigEntry | None) -> None:
-    """Stores or removes an entry in tables that serve only for a simulation. It checks nothing."""
-    references = tables.config_references
-    if old := tables.config_entries.pop(key, None):
-        for service in old.related_services():
-            del references[service][key]
-    if entry:
-        tables.config_entries[key] = entry
-        for service in entry.related_services():
-            references.setdefault(service, {})[key] = None
 
 
 def _tcp_defaults(entries: Iterable[c.ConfigEntry], goal: EntriesByKey) -> EntriesByKey:

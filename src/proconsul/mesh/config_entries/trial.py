@@ -14,8 +14,8 @@ from proconsul.domain.system_metadata import SystemMetadataEntry
 from proconsul.mesh.config_entries import admission
 from proconsul.mesh.config_entries.extensions import check_guarded_protocol
 from proconsul.mesh.config_entries.intentions import check_fit
-from proconsul.mesh.config_entries.transition import place_entry
 from proconsul.state import final_state
+from proconsul.state.config_graph import place_entry
 from proconsul.state.final_state import Misfit
 from proconsul.state.store import Store
 from proconsul.util.errors import ProconsulError

@@ -201,5 +201,9 @@ ENTRY_TYPES: dict[str, type[ConfigEntry]] = {
 """The struct of each kind. A kind follows those that it depends on, and replication writes in this order."""
 LATER_KINDS = frozenset(kind for kind, struct in ENTRY_TYPES.items() if struct.NEEDS)
 """The kinds that Consul 1.8 cannot decode."""
+CHAIN_KINDS = (SERVICE_ROUTER, SERVICE_SPLITTER, SERVICE_RESOLVER)
+"""The kinds that make up the discovery chain of a service."""
+LINKING_KINDS = (INGRESS_GATEWAY, *CHAIN_KINDS)
+"""The kinds that refer to services, and so restrict their protocols."""
 LOCAL_KINDS = frozenset({EXPORTED_SERVICES, BOUND_API_GATEWAY})
 """The kinds that belong to the datacenter in which they were written, and are never replicated (ADR 46)."""
