@@ -20,9 +20,9 @@ import pytest
 from proconsul.dev.waiting import equals
 from proconsul.domain.catalog import types as c
 from proconsul.domain.mesh.ca.types import IssuedCert
+from proconsul.domain.mesh.config_entries.disconnects import Disconnect, with_disconnect
 from proconsul.domain.mesh.config_entries.messages import ConfigEntryResponse
 from proconsul.domain.mesh.gateways import GatewayService, IndexedGatewayServices
-from proconsul.domain.mesh.intentions.disconnects import Disconnect, with_disconnect
 from proconsul.domain.mesh.intentions.types import ClaimForwarding, IndexedIntentionMatches
 from proconsul.mesh.envoy.forwarding import gateway_hint
 from proconsul.mesh.envoy.names import caller_hints, service_sni

@@ -9,7 +9,7 @@ from itertools import product
 
 import pytest
 
-from proconsul.domain.mesh.intentions.disconnects import KEPT_MAX
+from proconsul.domain.mesh.config_entries.disconnects import KEPT_MAX
 from proconsul.net import tcp
 from proconsul.util.errors import ProconsulError
 from tests.sim.federation.layouts import hub_and_branch, starts_from

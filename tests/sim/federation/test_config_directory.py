@@ -239,7 +239,7 @@ def test_a_write_of_the_entry_mesh_keeps_the_requests_to_disconnect(federation: 
     (stored,) = s1.get("/v1/config/mesh")
     assert stored["Meta"] == requests | {"team": "ops"}
     assert s1.get("/v1/config/mesh/mesh")["Meta"] == {"team": "ops"}  # Terraform compares this.
-    change = {"Op": "delete", "Kind": "mesh", "Name": "mesh", "ModifyIndex": stored["ModifyIndex"]}
+    change = {"Op": "delete", "Kind": "mesh", "Name": "mesh", "Index": stored["ModifyIndex"]}
     s1.put("/v1/internal/config/transaction", {"Directory": "ops", "Changes": [change]})
     assert s1.get("/v1/config/mesh")[0]["Meta"] == requests
 

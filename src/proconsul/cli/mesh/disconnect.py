@@ -18,7 +18,7 @@ from proconsul.util.printable import printable
 
 def request_disconnect(client: Client, peer: str, source: str, destination: str) -> None:
     """Adds a request to the entry `mesh`, with check-and-set. Raises `CommandError`."""
-    from proconsul.domain.mesh.intentions.disconnects import (
+    from proconsul.domain.mesh.config_entries.disconnects import (
         KEPT_MAX,
         Disconnect,
         displaced_by,

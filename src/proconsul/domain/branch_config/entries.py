@@ -17,13 +17,13 @@ from msgspec.structs import asdict, replace
 from proconsul.domain.enrolment.grants import MANAGED_BY
 from proconsul.domain.enrolment.namesakes import Choices
 from proconsul.domain.mesh.config_entries import kinds as c
+from proconsul.domain.mesh.config_entries.disconnects import disconnects_for_branch
 from proconsul.domain.mesh.config_entries.extensions.scope import placeholders
 from proconsul.domain.mesh.config_entries.jwt_provider import JWTForwardingConfig, claim_headers
 from proconsul.domain.mesh.config_entries.service_intentions import SourceIntention
 from proconsul.domain.mesh.config_entries.service_router import ServiceRoute
 from proconsul.domain.mesh.config_entries.upstream_config import UpstreamSettings
 from proconsul.domain.mesh.intentions import types as ixn
-from proconsul.domain.mesh.intentions.disconnects import disconnects_for_branch
 
 StructT = TypeVar("StructT", bound=Struct)
 

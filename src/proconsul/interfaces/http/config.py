@@ -16,6 +16,7 @@ from proconsul.domain.federation.roles import Roles
 from proconsul.domain.golang.parse import parse_json, with_floats
 from proconsul.domain.golang.weak_decode import WeakDecodeError, weak_decode
 from proconsul.domain.mesh.config_entries import kinds as c
+from proconsul.domain.mesh.config_entries.disconnects import disconnect_notes, without_disconnects
 from proconsul.domain.mesh.config_entries.entry import ConfigEntryError
 from proconsul.domain.mesh.config_entries.forms import from_map, make
 from proconsul.domain.mesh.config_entries.messages import (
@@ -26,7 +27,6 @@ from proconsul.domain.mesh.config_entries.messages import (
 from proconsul.domain.mesh.config_entries.opaque import to_delete
 from proconsul.domain.mesh.config_entries.service_intentions import ServiceIntentionsConfigEntry
 from proconsul.domain.mesh.config_entries.transaction import EntryTransaction, TransactionChange
-from proconsul.domain.mesh.intentions.disconnects import disconnect_notes, without_disconnects
 from proconsul.domain.mesh.requests import entry_query
 from proconsul.domain.mesh.source_names import ALL_BRANCHES
 from proconsul.domain.options import DatacentersRequest, DCSpecificRequest

@@ -18,8 +18,8 @@ from msgspec import convert
 from proconsul.client import calls, models
 from proconsul.domain.federation.remedies import command_word
 from proconsul.domain.mesh.ca.spiffe import DEFAULT_NAMESPACE, SpiffeServiceId
+from proconsul.domain.mesh.config_entries.disconnects import disconnects_of
 from proconsul.domain.mesh.config_entries.extensions.scope import inbound_guards
-from proconsul.domain.mesh.intentions.disconnects import disconnects_of
 from proconsul.domain.mesh.intentions.types import WILDCARD, BySource, Intention, of_local_sources
 from proconsul.mesh.builtin_proxy.agent_api import AgentApi
 from proconsul.mesh.builtin_proxy.certificates import Certificates, service_of

@@ -11,7 +11,7 @@ from collections.abc import Iterator
 
 from msgspec.structs import replace
 
-from proconsul.domain.mesh.intentions.disconnects import Disconnect
+from proconsul.domain.mesh.config_entries.disconnects import Disconnect
 from proconsul.domain.mesh.source_names import ALL_BRANCHES
 from proconsul.mesh.envoy import tls
 from proconsul.mesh.envoy.access import ServiceAccess

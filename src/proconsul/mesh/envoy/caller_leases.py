@@ -14,7 +14,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from proconsul.domain.mesh.ca.anchors import GATEWAY_NAME, Cutoffs
-from proconsul.domain.mesh.intentions.disconnects import Disconnect
+from proconsul.domain.mesh.config_entries.disconnects import Disconnect
 from proconsul.domain.mesh.intentions.types import WILDCARD, folded
 from proconsul.domain.mesh.rules import allows_something
 from proconsul.domain.mesh.source_names import with_datacenter

@@ -23,9 +23,9 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from proconsul.domain.mesh.ca.anchors import Cutoffs
+from proconsul.domain.mesh.config_entries.disconnects import Disconnect
 from proconsul.domain.mesh.config_entries.load_balancer import LoadBalancer
 from proconsul.domain.mesh.discovery_chain.graph import HTTP_PROTOCOLS
-from proconsul.domain.mesh.intentions.disconnects import Disconnect
 from proconsul.domain.mesh.rules import allows_something
 from proconsul.mesh.envoy import forwarding, profile, tls
 from proconsul.mesh.envoy.access import ServiceAccess

@@ -20,9 +20,9 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from proconsul.domain.catalog.types import ExposePath
+from proconsul.domain.mesh.config_entries.disconnects import Disconnect
 from proconsul.domain.mesh.config_entries.upstream_config import EXACT_BALANCE, balance_problems
 from proconsul.domain.mesh.discovery_chain.types import CompiledDiscoveryChain
-from proconsul.domain.mesh.intentions.disconnects import Disconnect
 from proconsul.mesh.envoy import clusters, tls
 from proconsul.mesh.envoy.access import ServiceAccess
 from proconsul.mesh.envoy.assembly import Assembly, Part

@@ -10,9 +10,9 @@ from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from itertools import product
 
+from proconsul.domain.mesh.config_entries.disconnects import Disconnect
 from proconsul.domain.mesh.config_entries.load_balancer import LoadBalancer
 from proconsul.domain.mesh.config_entries.terminating_gateway import LinkedService
-from proconsul.domain.mesh.intentions.disconnects import Disconnect
 from proconsul.domain.peering.service_names import exported_sni
 from proconsul.mesh.envoy import clusters, profile, tls
 from proconsul.mesh.envoy.access import ServiceAccess

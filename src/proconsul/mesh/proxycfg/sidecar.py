@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from proconsul.domain.catalog.types import TRANSPARENT, ExposePath, NodeService, Upstream
+from proconsul.domain.mesh.config_entries.disconnects import disconnects_of
 from proconsul.domain.mesh.discovery_chain.graph import HTTP_PROTOCOLS
-from proconsul.domain.mesh.intentions.disconnects import disconnects_of
 from proconsul.domain.mesh.local_listeners import (
     ALIASES,
     ALIASES_MAX,

@@ -6,6 +6,7 @@ from dataclasses import replace
 
 from proconsul.domain.catalog.types import TERMINATING_GATEWAY, NodeService
 from proconsul.domain.mesh.config_entries.destination import destination_subset
+from proconsul.domain.mesh.config_entries.disconnects import disconnects_of
 from proconsul.domain.mesh.config_entries.extensions.scope import inbound_guards
 from proconsul.domain.mesh.config_entries.kinds import (
     WILDCARD,
@@ -14,7 +15,6 @@ from proconsul.domain.mesh.config_entries.kinds import (
     ServiceResolverSubset,
 )
 from proconsul.domain.mesh.discovery_chain.graph import NO_RESOLVER
-from proconsul.domain.mesh.intentions.disconnects import disconnects_of
 from proconsul.mesh.envoy.clusters import CONNECT_TIMEOUT_S
 from proconsul.mesh.envoy.endpoints import ClusterEndpoint
 from proconsul.mesh.envoy.registrations import binds_of, is_dns_logical

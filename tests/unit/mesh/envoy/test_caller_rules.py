@@ -7,13 +7,13 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
+from proconsul.domain.mesh.config_entries.disconnects import Disconnect
 from proconsul.domain.mesh.config_entries.intention_permissions import (
     IntentionHTTPPermission,
     IntentionJWTProvider,
     IntentionJWTRequirement,
     IntentionPermission,
 )
-from proconsul.domain.mesh.intentions.disconnects import Disconnect
 from proconsul.mesh.envoy import rbac
 from proconsul.mesh.envoy.access import ServiceAccess, with_datacenters
 from proconsul.mesh.envoy.assembly import Assembly

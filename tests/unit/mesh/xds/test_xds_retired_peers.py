@@ -6,7 +6,7 @@ import itertools
 
 import pytest
 
-from proconsul.domain.mesh.intentions.disconnects import Disconnect
+from proconsul.domain.mesh.config_entries.disconnects import Disconnect
 from proconsul.mesh.envoy.access import ServiceAccess
 from proconsul.mesh.envoy.forwarding import gateway_hint
 from proconsul.mesh.envoy.tls import PeerTrust

@@ -14,18 +14,18 @@ from envoy.extensions.upstreams.http.v3.http_protocol_options_pb2 import HttpPro
 from google.protobuf.wrappers_pb2 import StringValue
 from msgspec.structs import replace
 
-from proconsul.domain.mesh.config_entries.intention_permissions import (
-    IntentionHTTPPermission,
-    IntentionPermission,
-)
-from proconsul.domain.mesh.config_entries.mesh import MeshConfigEntry
-from proconsul.domain.mesh.intentions.disconnects import (
+from proconsul.domain.mesh.config_entries.disconnects import (
     KEPT_MAX,
     Disconnect,
     disconnects_for_branch,
     disconnects_of,
     with_disconnect,
 )
+from proconsul.domain.mesh.config_entries.intention_permissions import (
+    IntentionHTTPPermission,
+    IntentionPermission,
+)
+from proconsul.domain.mesh.config_entries.mesh import MeshConfigEntry
 from proconsul.domain.mesh.intentions.types import Intention, completed, deciding, rank
 from proconsul.mesh.envoy.access import ServiceAccess, access_of
 from proconsul.mesh.envoy.assembly import Assembly

@@ -12,9 +12,12 @@ from proconsul.compat.capabilities import Capability
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.base import GoStruct
 from proconsul.domain.fields import Tag
+from proconsul.domain.mesh.config_entries.disconnects import (
+    disconnect_notes,
+    with_stored_disconnects,
+)
 from proconsul.domain.mesh.config_entries.entry import ConfigEntry, ConfigEntryError
 from proconsul.domain.mesh.config_entries.tls_options import TlsOptions
-from proconsul.domain.mesh.intentions.disconnects import disconnect_notes, with_stored_disconnects
 from proconsul.util.goquote import go_quote as quote
 
 MESH = "mesh"
