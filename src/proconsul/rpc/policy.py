@@ -93,7 +93,7 @@ class ServerCondition(Struct, frozen=True, gc=False):
     replacement: str = ""
     """The message for callers if it is revoked, or leads a superseded generation."""
     may_be_replaced: bool = False
-    """True for some seconds after the start, until it reaches another datacenter."""
+    """True for some seconds after the start or a pause, until it reaches another datacenter."""
     is_deposed: bool = False
     """True if another server has just taken the leadership from it."""
     next_primary: str = ""

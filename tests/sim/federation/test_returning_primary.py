@@ -75,6 +75,41 @@ def test_a_replaced_primary_acknowledges_no_write(federation: Federation, write:
     assert new.http(*request)
 
 
+@pytest.mark.parametrize("is_promoted", [False, pytest.param(True, marks=pytest.mark.ci)])
+@starts_from(two_datacenters)
+def test_a_primary_that_was_only_paused_acknowledges_no_write_that_is_lost(
+    federation: Federation, is_promoted: bool
+) -> None:
+    old = federation["s1"]
+    snapshot = federation.snapshot("dc1")
+    old.pause()
+    federation.sleep(60)
+    if is_promoted:
+        new = federation["t1"]
+        new.run("federation promote -force dc2")
+    else:
+        new = federation.machine("dc1", "new", "server,gateway")
+        federation.rebuild(new, snapshot)
+        federation.until(lambda: new.put("/v1/kv/later", b"1"))
+    federation.sleep(5)
+    old.resume()
+    is_acknowledged = bool(old.http(*DENIAL))
+    assert is_acknowledged == bool(new.http("GET", DENIAL[1]))
+
+
+@starts_from(two_datacenters)
+def test_a_paused_server_that_was_not_replaced_writes_without_a_long_wait(
+    federation: Federation,
+) -> None:
+    server = federation["s1"]
+    server.pause()
+    federation.sleep(25)
+    server.resume()
+    resumed_at = federation.now
+    assert server.http(*DENIAL)
+    assert federation.now - resumed_at < 3
+
+
 @pytest.mark.ci
 @starts_from(two_datacenters)
 def test_a_primary_that_was_deposed_by_force_passes_a_denial_on(federation: Federation) -> None:

@@ -102,6 +102,7 @@ class FederationParts:
             raft=consensus.raft,
             has_caught_up=cluster.routes.heard_from_leader,
             exchanged=self.membership_exchange.exchanged_at,
+            reconnect=self.membership_exchange.reconnect,
         )
         hold_s = context.config.performance.rpc_hold_timeout_s
         self.gate = CallGate(self.condition, cluster.routes, hold_s)

@@ -1,7 +1,8 @@
 """Observes what `rpc.policy` needs to know about this server and its callers. It refuses nothing itself.
 
 A server that has just started may have an old membership record (ADR 61), or a superseded generation
-(ADR 42). A revoked server counts as replaced, because nobody would show it a later generation.
+(ADR 42). One that was paused may be superseded, too. A revoked server counts as replaced, because nobody
+would show it a later generation.
 """
 
 from __future__ import annotations
@@ -20,6 +21,7 @@ from proconsul.domain.federation.membership_rows import Revoked
 from proconsul.domain.federation.recovery import RECOVERY
 from proconsul.domain.federation.row_maps import lookup
 from proconsul.domain.federation.server_names import is_server_name
+from proconsul.federation.membership.pauses import PauseDetector
 from proconsul.net.stream import PeerInfo
 from proconsul.raft.node import RaftNode
 from proconsul.rpc.blocking import next_change
@@ -44,12 +46,20 @@ class ConditionObserver:
         raft: RaftNode,
         has_caught_up: Callable[[], bool],
         exchanged: Collection[str],
+        reconnect: Callable[[], Collection[str]],
     ) -> None:
-        """`exchanged` grows by each datacenter with which this server exchanges the record."""
+        """`exchanged` grows by each datacenter with which this server exchanges the record.
+
+        `reconnect` starts new exchanges, and returns a collection that grows only by those.
+        """
         self._context = context
         self._raft = raft
         self._has_caught_up = has_caught_up
         self._exchanged = exchanged
+        self._reconnect = reconnect
+        self._confirmed_by = exchanged
+        """The datacenters that have shown their record since the start, or since the last pause."""
+        self._pauses = PauseDetector(self._confirm_again)
         self._is_managed = context.config.agent_ca.enabled
         self._verifies_servers = context.config.verifies_calling_servers
         self._has_old_record = True
@@ -60,14 +70,16 @@ class ConditionObserver:
         """The last record that did not replace this server, by whether it was the leader."""
 
     def subsystem(self) -> Subsystem:
-        """Returns the loop. There is none without the managed CA."""
-        return Subsystem([], loops={"recovery": self._follow_recovery} if self._is_managed else {})
+        """Returns the loops. There are none without the managed CA."""
+        loops = {"recovery": self._follow_recovery, "pauses": self._pauses.run}
+        return Subsystem([], loops=loops if self._is_managed else {})
 
     def condition(self) -> ServerCondition:
         """Returns this server's present condition, except for its leadership and a handover."""
         if not self._is_managed:
             return _ORDINARY
         context = self._context
+        self._pauses.check()
         if self._has_old_record and self._has_received_record():
             context.membership.refresh()
             self._has_old_record = False
@@ -161,6 +173,10 @@ class ConditionObserver:
             for machine in rows
         )
 
+    def _confirm_again(self) -> None:
+        self._confirmed_by = self._reconnect()
+        self._confirm_until = asyncio.get_running_loop().time() + CONFIRM_S
+
     def _may_be_replaced(self) -> bool:
         """Lost servers that return as a quorum elect a leader, and only others know of their successor."""
         context = self._context
@@ -169,7 +185,7 @@ class ConditionObserver:
         if context.is_leader or self._has_caught_up():
             self._confirm_until = min(self._confirm_until, now + CONFIRM_S)
         is_over = now >= self._confirm_until
-        if is_over or any(name != context.datacenter for name in self._exchanged):
+        if is_over or any(name != context.datacenter for name in self._confirmed_by):
             self._confirm_until = 0
             return False
         # A follower commits nothing, and its calls are decided again if it leads.

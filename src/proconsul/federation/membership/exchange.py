@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import math
-from collections.abc import Awaitable, Callable, Container
+from collections.abc import Awaitable, Callable, Collection, Container
 from contextlib import AsyncExitStack
 from functools import partial
 
@@ -83,6 +83,8 @@ class MembershipExchange:
         """An ordered set of the open connections that others have dialled."""
         self.exchanged_at: dict[str, float] = {}
         """By datacenter: the loop's time of the last exchange in either direction."""
+        self._greeted: set[str] = set()
+        """The datacenters with a connection that has been opened since the last `reconnect`."""
         self._with_other_key: set[str] = set()
         self._dialled_at: dict[str, float] = {}
         """By datacenter: the loop's time at which it last opened a connection to us."""
@@ -168,6 +170,16 @@ class MembershipExchange:
         if link := self._remote_links.get(datacenter):
             link.renew()
 
+    def reconnect(self) -> Collection[str]:
+        """Calls the other datacenters on new connections. Returns a set that gains each one that responds.
+
+        An open connection proves nothing after a pause, since its messages may have waited in a buffer.
+        """
+        self._greeted = set()
+        for link in self._remote_links.values():
+            link.renew()
+        return self._greeted
+
     async def serve(self, stream: PushStream) -> None:
         """Responds to the calls of another server."""
         if self._is_managed and not (
@@ -178,8 +190,10 @@ class MembershipExchange:
         if not self._is_enabled:
             return
         connection = ExchangeConnection(self._gate, stream, is_caller=False)
+        greeted = self._greeted
         try:
             await connection.greet(stays=self._has_leader())
+            greeted.add(connection.theirs.datacenter)
             self._dialled_at[connection.theirs.datacenter] = asyncio.get_running_loop().time()
             self._note_call(connection)
             self._callers[connection] = None
@@ -271,6 +285,7 @@ class MembershipExchange:
 
     async def _connect(self, to: Destination, *, stays: bool) -> ExchangeConnection:
         """Dials, and makes the first exchange. The caller closes the stream. Raises `ExchangeError`."""
+        greeted = self._greeted
         try:
             async with AsyncExitStack() as on_failure:
                 stream = await self._dial(to)
@@ -285,6 +300,7 @@ class MembershipExchange:
             if self.on_unknown_root and may_readmit and isinstance(error, TlsOwnAuthorityError):
                 await self.on_unknown_root(to)  # noqa: ASYNC120 - a cancelled call needs no error
             raise ExchangeError(str(error) or "timeout") from error
+        greeted.add(connection.theirs.datacenter)
         self._note_exchange(connection)
         return connection
 

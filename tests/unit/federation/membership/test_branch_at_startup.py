@@ -36,7 +36,7 @@ def _server_of(datacenter: str) -> PeerInfo:
 
 
 def _gate(server: Any, has_caught_up: Callable[[], bool], exchanged: Collection[str]) -> CallGate:
-    observer = ConditionObserver(server, mock.Mock(is_leader=False), has_caught_up, exchanged)
+    observer = ConditionObserver(server, mock.Mock(is_leader=False), has_caught_up, exchanged, set)
     return CallGate(observer, server, 7.0)
 
 

@@ -46,7 +46,7 @@ async def running_gate(server: Any, *heard: str) -> AsyncIterator[CallGate]:
     """Yields the gate of a server that has exchanged the record with the datacenters `heard`."""
     raft = mock.Mock(is_leader=server.is_leader, lineage=LINEAGE, last_term=2)
     exchange = mock.AsyncMock(exchanged_at=dict.fromkeys(heard, 0))
-    observer = ConditionObserver(server, raft, lambda: server.is_leader, heard)
+    observer = ConditionObserver(server, raft, lambda: server.is_leader, heard, set)
     recovery = SnapshotRecovery(server, mock.Mock(), exchange).subsystem()
     async with TaskScope("gate") as scope:
         for name, run in {**observer.subsystem().loops, **recovery.leader_routines}.items():
