@@ -21,7 +21,12 @@ from proconsul.diagnostics.explanation.branches import (
 from proconsul.diagnostics.explanation.conditions import conditions
 from proconsul.diagnostics.explanation.dial import dialled_targets
 from proconsul.diagnostics.explanation.facts import Fact, Facts
-from proconsul.diagnostics.explanation.instances import destination_hop, external_hop, gateway_hops
+from proconsul.diagnostics.explanation.instances import (
+    destination_hop,
+    external_hop,
+    gateway_hops,
+    selection_hop,
+)
 from proconsul.diagnostics.explanation.intentions import intention_hop
 from proconsul.diagnostics.explanation.measured import explain_denial, explain_silence, measure
 from proconsul.diagnostics.explanation.peers import hops_to_peer, peer_intention_hop
@@ -40,6 +45,7 @@ from proconsul.domain.mesh.discovery_chain import types as chains
 from proconsul.domain.mesh.requests import ConfigEntryQuery, DiscoveryChainRequest
 from proconsul.domain.mesh.rules import (
     failover_order,
+    first_gateways,
     gateway_mode_entries,
     gateway_mode_of,
     is_terminating,
@@ -282,6 +288,8 @@ def _target_hops(facts: Facts, target: chains.DiscoveryTarget, branch: _Branch) 
         name, there, connect=True, subset=proxy_filter(target.subset)
     )
     destination, healthy = destination_hop(facts, target, proxies)
+    if healthy and branch.query_result and first_gateways(target, here):
+        destination = selection_hop(facts, target, destination, proxies.response.nodes)
     serving = [explain_denial(facts, intention_hop(facts, name, there, healthy), name)]
     if not healthy and _all(serving) is Verdict.FAILS and needs_intention_to_see(facts, there):
         return _Leg(connecting, serving)

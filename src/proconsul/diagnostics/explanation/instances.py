@@ -28,6 +28,7 @@ from proconsul.domain.mesh.discovery_chain.types import DiscoveryTarget
 from proconsul.domain.mesh.local_listeners import is_outbound_only
 from proconsul.domain.mesh.rules import first_gateways, health_of
 from proconsul.domain.options import DCSpecificRequest, ServiceDumpRequest
+from proconsul.domain.queries.gateways import UNSELECTED, gateway_choices, labels_of, reaches_only
 from proconsul.rpc import methods
 from proconsul.util.address import host_port
 from proconsul.util.quoting import without_marks
@@ -211,6 +212,18 @@ def destination_hop(
         finding = _none_healthy(hop, _with_applications(facts, target, rows), _repair(rows))
         hop = facts.absent(hop, finding)
     return hop, healthy
+
+
+def selection_hop(facts: Facts, target: DiscoveryTarget, hop: Hop, selected: InstanceRows) -> Hop:
+    """Returns `hop`, unless a mesh gateway would choose instances that a prepared query has left out."""
+    proxies = facts.instances(target.service, target.datacenter, connect=True)
+    behind = facts.instances(target.service, target.datacenter, connect=False)
+    if proxies.error or behind.error:
+        return (proxies if proxies.error else behind).unknown_hop(hop)
+    choices = gateway_choices(proxies.response.nodes or (), behind.response.nodes or ())
+    if reaches_only(labels_of(selected), choices):
+        return hop
+    return hop.fails(calls.QUERY_BEHIND_GATEWAYS.found(f"Calls are refused, because {UNSELECTED}."))
 
 
 def _with_applications(

@@ -124,7 +124,14 @@ class RouteLookup:
         route = DialRoute(result.service.lower(), datacenter, _addresses(result.nodes))
         if not route.addresses:
             return route
-        return await self._through_gateways(route, callee.gateway_mode) or route
+        through_gateways = await self._through_gateways(route, callee.gateway_mode)
+        if through_gateways is None:
+            return route
+        # `connect dial` starts for each connection, and would load all config entries.
+        from proconsul.mesh.builtin_proxy.query_gateways import check_selection
+
+        await check_selection(self._agent.execute, result.nodes, result.service, datacenter)
+        return through_gateways
 
     async def _is_known_to_be_critical(self, target: DiscoveryTarget) -> bool:
         """Another datacenter may hide all its instances from a local token, so only listed ones count."""

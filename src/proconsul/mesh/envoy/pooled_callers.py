@@ -2,7 +2,7 @@
 
 A filter chain gets a *renewal filter*, a separate resource (ECDS) that is named after those settings and does
 nothing. When they change, the resource disappears. Envoy then runs the filter's default, which closes each
-connection of the retired chain after its next response. This step comes last, so that it sees all settings.
+connection of the retired chain after a response. This step comes last, so that it sees all settings.
 """
 
 from __future__ import annotations
@@ -42,21 +42,38 @@ ENVOY_VERSION_MIN = (1, 37)
 """Earlier Envoys lack the function that the script calls."""
 CONNECTION_S_MAX = pools.AGE_S_MAX + 300
 """Our callers leave earlier, so this ends only the connections of others that offer our hints."""
+SMALL_BODY_BYTES_MAX = 4096
+"""An empty socket takes a response of this size whole, so that closing it loses nothing."""
 _SCRIPT = f"""\
 local since = {{}}
 function envoy_on_request(call)
-  call:streamInfo():drainConnectionUponCompletion()
-  local caller = call:streamInfo():downstreamDirectRemoteAddress()
+  local stream = call:streamInfo()
+  local caller = stream:downstreamDirectRemoteAddress()
+  local is_http2 = stream:protocol() == "HTTP/2"
   since[caller] = since[caller] or os.time()
-  if os.time() - since[caller] >= {CALLER_CONNECTION_S_MAX} then
+  local is_overdue = os.time() - since[caller] >= {CALLER_CONNECTION_S_MAX}
+  if is_http2 or is_overdue then
+    stream:drainConnectionUponCompletion()
+  end
+  if is_http2 and is_overdue then
     call:respond({{[":status"] = "503"}})
   end
 end
 function envoy_on_response(call)
-  since[call:streamInfo():downstreamDirectRemoteAddress()] = nil
+  local stream = call:streamInfo()
+  local length = tonumber(call:headers():get("content-length") or "")
+  if stream:protocol() == "HTTP/2" or (length and length <= {SMALL_BODY_BYTES_MAX}) then
+    stream:drainConnectionUponCompletion()
+    since[stream:downstreamDirectRemoteAddress()] = nil
+  end
 end
 """
-"""Envoy begins to drain with the response, which an HTTP/2 caller could avoid by cancelling each request."""
+"""Envoy begins to drain with the response, which an HTTP/2 caller could avoid by cancelling each request.
+
+When Envoy closes an HTTP/1 connection, it discards what the caller has not read after a pause of one second
+(`profile.linger`). So a larger response leaves the connection open for a while. Our callers learn of the same
+change meanwhile, and close it themselves once they have the whole response (`proxycfg.pools`).
+"""
 
 
 def guarded_listeners(resources: ResourceSet) -> list[XdsResource]:

@@ -10,7 +10,7 @@ import asyncio
 from collections.abc import Sequence
 from functools import partial
 
-from msgspec import Struct
+from msgspec import Struct, msgpack
 from msgspec.structs import replace
 
 from proconsul import CONSUL_VERSION
@@ -18,7 +18,7 @@ from proconsul.domain.acl.requests import ACLTokenGetRequest
 from proconsul.domain.acl.types import ID_SECRET
 from proconsul.domain.catalog import types as catalog
 from proconsul.domain.catalog.kubernetes import HOST_TAG
-from proconsul.domain.errors import QueryNotFoundError, UnknownKindError, UnknownMethodError
+from proconsul.domain.errors import UnknownKindError, UnknownMethodError
 from proconsul.domain.federation.states import SOURCES_TAG
 from proconsul.domain.mesh import requests as mesh_requests
 from proconsul.domain.mesh.ca.anchors import MeshAnchors
@@ -36,10 +36,8 @@ from proconsul.domain.mesh.rules import (
     gateway_mode_of,
     is_terminating,
     proxy_filter,
-    without_ignored_checks,
 )
 from proconsul.domain.options import DCSpecificRequest, ServiceDumpRequest, ServiceSpecificRequest
-from proconsul.domain.queries.types import PreparedQueryExecuteRequest
 from proconsul.mesh.ca.leaf_request import LeafRequest
 from proconsul.mesh.envoy.access import ServiceAccess, access_of, with_datacenters
 from proconsul.mesh.envoy.endpoints import ClusterEndpoint
@@ -51,6 +49,7 @@ from proconsul.mesh.envoy.registrations import (
     exposes_servers,
     tunnelled_gateways,
 )
+from proconsul.mesh.envoy.resources import digest_of
 from proconsul.mesh.envoy.settings import Settings
 from proconsul.mesh.envoy.tls import Leaf, ProxyTrust
 from proconsul.mesh.proxycfg.deleted_subsets import GRACE_S, with_deleted_subsets
@@ -62,8 +61,6 @@ from proconsul.runtime.workers import compute
 from proconsul.util.errors import ProconsulError
 from proconsul.util.gocase import go_lower
 
-POLL_S = 2.0
-"""Prepared queries cannot block."""
 PROVIDERS_WAIT_NS = 10_000_000_000
 """How long a changed `jwt-provider` may take to arrive from servers of Consul."""
 UNKNOWN_KIND_S = 60.0
@@ -89,6 +86,8 @@ class Instances(Struct, frozen=True):
     """Set if a prepared query has found the instances in a cluster peer."""
     may_run_consul: bool = False
     """True if a node does not report the version that our agents do, so Consul may configure its proxy."""
+    proxy_settings: frozenset[str] = frozenset()
+    """Digests of the registered settings that shape the public listeners of the proxies."""
 
     @property
     def is_healthy(self) -> bool:
@@ -329,7 +328,7 @@ async def instances(
         and (not response.index or await _has_local_token(query))
     ):
         return None
-    return _instances(query, service, datacenter, nodes, only_passing=subset.only_passing)
+    return instances_of(query, service, datacenter, nodes, only_passing=subset.only_passing)
 
 
 async def _has_local_token(query: ProxyQuery) -> bool:
@@ -345,24 +344,7 @@ async def _has_local_token(query: ProxyQuery) -> bool:
     return token is not None and token.local
 
 
-async def prepared_query(query: ProxyQuery, name: str, datacenter: str) -> Instances:
-    """Returns the result of a prepared query. One that does not exist has no instances."""
-    query.make_optional()
-    await asyncio.sleep(0 if query.value is None else POLL_S)
-    request = PreparedQueryExecuteRequest(
-        datacenter=datacenter, query_id_or_name=name, connect=True, allow_stale=True
-    )
-    try:
-        response = await query.call(methods.PREPARED_QUERY_EXECUTE, request)
-    except QueryNotFoundError:
-        return Instances(name, datacenter)
-    nodes = without_ignored_checks(response.nodes or ())
-    if nodes and (peer := nodes[0].service.peer_name):
-        return Instances(response.service, "", endpoints_of(nodes, wan=True), peer=peer)
-    return _instances(query, response.service, response.datacenter, nodes)
-
-
-def _instances(
+def instances_of(
     query: ProxyQuery,
     service: str,
     datacenter: str,
@@ -370,6 +352,7 @@ def _instances(
     *,
     only_passing: bool = False,
 ) -> Instances:
+    """Returns what a proxy needs to know about these rows of a datacenter's catalog."""
     wan = datacenter != query.datacenter
     endpoints = endpoints_of(nodes, wan=wan, only_passing=only_passing)
     terminating = frozenset(
@@ -394,7 +377,13 @@ def _instances(
         may_run_consul=any(
             (node.node.meta or {}).get("consul-version") != CONSUL_VERSION for node in nodes
         ),
+        proxy_settings=frozenset(map(_listener_settings, nodes if wan else ())),
     )
+
+
+def _listener_settings(node: catalog.CheckServiceNode) -> str:
+    proxy = replace(node.service.proxy, upstreams=None)
+    return digest_of(msgpack.encode(proxy, order="sorted"), 8)
 
 
 async def mesh_gateways(query: ProxyQuery, datacenter: str) -> tuple[ClusterEndpoint, ...]:

@@ -8,12 +8,14 @@ from __future__ import annotations
 from msgspec import msgpack
 from msgspec.structs import replace
 
+from proconsul.domain.mesh.config_entries import kinds
 from proconsul.domain.mesh.discovery_chain.graph import HTTP_PROTOCOLS
 from proconsul.mesh.envoy.inbound import sources_by_hint
 from proconsul.mesh.envoy.pools import KeptPool
 from proconsul.mesh.envoy.resources import digest_of
 from proconsul.mesh.envoy.upstreams import UpstreamTarget
 from proconsul.mesh.proxycfg import fetch, links
+from proconsul.mesh.proxycfg.entry_queries import entry
 from proconsul.mesh.proxycfg.imports import ImportedService
 from proconsul.mesh.proxycfg.inputs import ProxyInputs
 from proconsul.mesh.proxycfg.queries import ProxyQuery
@@ -33,6 +35,13 @@ async def chain_version(query: ProxyQuery, service: str, default_allows: bool) -
     parts = access, access.datacenters.get(query.datacenter, access)
     facts = access.providers, list(map(sources_by_hint, parts))
     return digest_of(msgpack.encode(facts, order="sorted"), 8)
+
+
+async def entry_version(query: ProxyQuery, kind: str, name: str) -> str:
+    """Returns a digest of the contents of a config entry, which may be missing."""
+    query.make_optional()
+    found = replace(await entry(query, kind, name), create_index=0, modify_index=0)
+    return digest_of(msgpack.encode(found, order="sorted"), 8)
 
 
 class Pools:
@@ -57,9 +66,16 @@ class Pools:
             return target
         # We do not know the default policy of the other site.
         chains = [self._inputs.get(chain_version, found.service, each) for each in (False, True)]
+        # After a change of these, the called proxy would close the connection, which can cut a response.
+        entries = (
+            (kinds.SERVICE_DEFAULTS, found.service),
+            (kinds.PROXY_DEFAULTS, kinds.PROXY_CONFIG_GLOBAL),
+            (kinds.MESH, kinds.MESH),
+        )
+        chains += [self._inputs.get(entry_version, kind, name) for kind, name in entries]
         if None in chains:
             return target
-        admission = target.branch_roots or self._roots_pem, chains
+        admission = target.branch_roots or self._roots_pem, chains, sorted(found.proxy_settings)
         if not target.is_behind_gateways:
             version = self._settled_version(target, admission)
             return replace(target, pool=KeptPool(version)) if version else target

@@ -14,6 +14,7 @@ from proconsul.domain.mesh.discovery_chain import types as chains
 from proconsul.domain.mesh.discovery_chain.compile import CONNECT_TIMEOUT_NS, customization_hash
 from proconsul.domain.mesh.requests import DiscoveryChainRequest
 from proconsul.domain.mesh.rules import first_gateways, gateway_mode_entries
+from proconsul.domain.queries.gateways import UNSELECTED
 from proconsul.mesh.envoy.endpoints import ClusterEndpoint
 from proconsul.mesh.envoy.names import is_valid_sni, peer_cluster, service_sni, trust_domain_of
 from proconsul.mesh.envoy.resources import digest_of
@@ -29,6 +30,7 @@ from proconsul.mesh.proxycfg.inputs import ProxyInputs
 from proconsul.mesh.proxycfg.overrides import PREPARED_QUERY, overrides_of
 from proconsul.mesh.proxycfg.peer_targets import PeerTargets
 from proconsul.mesh.proxycfg.pools import Pools
+from proconsul.mesh.proxycfg.prepared_queries import is_safe_through_gateways, prepared_query
 
 
 class Upstreams:
@@ -193,7 +195,8 @@ class Upstreams:
             digest = customization_hash(mode, overrides.override_protocol, timeout_ns)
         chain = replace(_chain_to(target, overrides), customization_hash=digest)
         pools = self._pools(chain, overrides)
-        found = self._inputs.get(fetch.prepared_query, name, datacenter)
+        result = self._inputs.get(prepared_query, name, datacenter)
+        found = result.instances if result else None
         if found is not None and self._is_other_branch(datacenter):
             # A branch's own query may lead only to that branch.
             is_valid = is_valid_sni(service_sni(found.service, datacenter, self._trust_domain))
@@ -213,8 +216,16 @@ class Upstreams:
                 mesh_gateway=catalog.MeshGatewayConfig(mode or self._configured_mode(found)),
                 sni=service_sni(found.service, found.datacenter, self._trust_domain),
             )
-        targets = {name: pools.to_datacenter(self._target(target, found), found)}
-        return ResolvedUpstream(chain, targets, wanted.config)
+        resolved = self._target(target, found)
+        is_called = resolved.is_behind_gateways and found is not None and found.is_healthy
+        if (
+            result
+            and is_called
+            and not is_safe_through_gateways(self._inputs, name, datacenter, result)
+        ):
+            self._inputs.leave_out(f"the route of the prepared query {name}", UNSELECTED)
+            resolved = replace(resolved, endpoints=())
+        return ResolvedUpstream(chain, {name: pools.to_datacenter(resolved, found)}, wanted.config)
 
     def _is_other_branch(self, datacenter: str) -> bool:
         return datacenter in self._branches and datacenter != self._datacenter

@@ -219,6 +219,9 @@ def test_a_prepared_query_selects_the_target(mesh: TwoDatacenters) -> None:
     result = PreparedQueryExecuteResponse(service="api", datacenter="dc2", nodes=found.nodes)
     mesh.dc1.fixed[methods.PREPARED_QUERY_EXECUTE] = result
     assert mesh.outcome() == "works"
+    tagged = [replace(row, service=replace(row.service, tags=["primary"])) for row in found.nodes]
+    mesh.dc1.fixed[methods.PREPARED_QUERY_EXECUTE] = replace(result, nodes=tagged)
+    assert mesh.outcome() == "fails at destination: query-behind-gateways"
 
 
 def test_the_most_exact_intention_decides_and_else_the_default(mesh: TwoDatacenters) -> None:

@@ -41,8 +41,16 @@ def rows(*numbers: int, version: str = CONSUL_VERSION) -> list[c.CheckServiceNod
     return [replace(row, node=replace(row.node, meta={"consul-version": version})) for row in plain]
 
 
-def instances(*numbers: int, version: str = CONSUL_VERSION) -> Change:
-    return "db.dc2", c.IndexedCheckServiceNodes(nodes=rows(*numbers, version=version))
+def instances(
+    *numbers: int, version: str = CONSUL_VERSION, settings: dict[str, int] | None = None
+) -> Change:
+    nodes = [
+        replace(
+            row, service=replace(row.service, proxy=replace(row.service.proxy, config=settings))
+        )
+        for row in rows(*numbers, version=version)
+    ]
+    return "db.dc2", c.IndexedCheckServiceNodes(nodes=nodes)
 
 
 def routes(**gateways: list[c.CheckServiceNode]) -> Change:
@@ -99,6 +107,11 @@ def tls_restricted() -> Change:
     return f"{methods.CONFIG_ENTRY_GET} mesh", ConfigEntryResponse(entry=entry)
 
 
+def access_logs() -> Change:
+    entry = from_map({"Kind": "proxy-defaults", "Name": "global", "AccessLogs": {"Enabled": True}})
+    return f"{methods.CONFIG_ENTRY_GET} global", ConfigEntryResponse(entry=entry)
+
+
 @asynccontextmanager
 async def proxy(
     *changes: Change, envoy: tuple[int, ...] = (1, 40, 0)
@@ -106,6 +119,7 @@ async def proxy(
     """Serves an HTTP sidecar that calls one instance through a relay."""
     async with running_agent() as agent:
         agent.servers.set(methods.INTERNAL_SERVICE_DUMP, c.ServiceDump(nodes=rows(10)))
+        agent.servers.set(f"{methods.CONFIG_ENTRY_GET} global", ConfigEntryResponse())
         for change in (chain("http"), own_protocol("http"), instances(1), routes(), *changes):
             agent.servers.set(*change)
         seen = agent.serve(sidecar(TO_DB), envoy_version=envoy)
@@ -167,6 +181,9 @@ async def test_each_change_renews_the_pool_until_the_gateways_know_it_too() -> N
             allowed("web"),  # Its connections have to leave the chain that all callers share.
             allowed("*"),
             jwt_required(),
+            tls_restricted(),
+            access_logs(),
+            instances(2, settings={"local_request_timeout_ms": 5000}),
         ):
             before = cluster(seen[-1])
             servers.set(*change)

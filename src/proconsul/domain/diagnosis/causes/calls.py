@@ -156,6 +156,13 @@ EMPTY_SUBSET = Cause(
         "correct the selection or the registrations. The tags, meta and checks of the proxy count"
     ),
 )
+QUERY_BEHIND_GATEWAYS = Cause(
+    "query-behind-gateways",
+    Component.CONFIGURATION,
+    Severity.CRITICAL,
+    "Calls fail because a prepared query selects only some instances, and a gateway chooses among all.",
+    investigate("define a subset in a `service-resolver`, and call that instead of the query"),
+)
 UNHEALTHY = Cause(
     "unhealthy",
     Component.SERVICES,
