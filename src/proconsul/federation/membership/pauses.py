@@ -1,8 +1,8 @@
 """Notices that this server has not run for a while, as after SIGSTOP, a suspend or a paused virtual machine.
 
 The server may have been replaced or deposed meanwhile, like one that was off. A stopped process sees a gap in
-the loop's clock, and a suspended machine only in the wall clock. A guest whose clocks both stood still notices
-nothing until its time is corrected.
+the loop's clock, and a suspended machine only in the wall clock. A guest whose clocks both stood still
+notices nothing until its time is corrected.
 """
 
 from __future__ import annotations
