@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import sys
 from pathlib import Path
 
 import pytest
 
+from proconsul.host.services import definition
+from proconsul.host.services.definition import DeclaredUpstream, Definition
 from tests.e2e.bare_machines import SLOW_S, install, packages, reboot
 from tests.e2e.setup_federation import Node
 from tests.e2e.test_dial_from_a_client import ECHO, _add
@@ -107,6 +110,22 @@ def _check_nobody_poses_as_a_stopped_unit(machine: Machine) -> None:
             assert ("secret" in machine.types(f"cat {port}.stolen")) == (user == "daemon")
     assert "not permitted" in machine.tries(f"{as_user('eve')} {ANSWER}")[0]
     machine.types(f"{as_user('daemon')} {ANSWER}")
+
+
+def test_a_name_with_another_port_does_not_lead_to_this_machine(tmp_path: Path) -> None:
+    peers.namespaces()
+    db = DeclaredUpstream("db", "", 20000, aliases=(("127.128.0.1", 5433),))
+    web = Definition("web", "web", port=0, check_path="", upstreams=(db,))
+    definition.path_of(tmp_path, "web").write_text(definition.encode(web.document()))
+    (tmp_path / "tokens").mkdir()
+    enforce = "from proconsul.host.services.callers import *; enforce(Path())"
+    with some_machines(tmp_path, [1]) as (shell,):
+        for port in (5432, 5433):
+            shell.types(f"python3 -m http.server {port} > /dev/null 2>&1 &")
+            until_seen(shell, f"curl -s 127.128.0.1:{port}", "<title>")
+        shell.types(f"(cd {tmp_path} && {sys.executable} -c '{enforce}')")
+        assert shell.tries("curl -s 127.128.0.1:5432")[1] == 7  # The connection is refused.
+        shell.types("curl -sf 127.128.0.1:5433 && curl -sf 127.0.0.1:5432")
 
 
 def test_a_colleague_cannot_call_through_a_persons_proxy(tmp_path: Path) -> None:

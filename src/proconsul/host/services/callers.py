@@ -10,9 +10,11 @@ from __future__ import annotations
 import os
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
+from ipaddress import ip_address
 from pathlib import Path
 from typing import NamedTuple
 
+from proconsul.domain.mesh.local_listeners import NAMES_NETWORK
 from proconsul.host import system as host
 from proconsul.host.firewall import chains, users
 from proconsul.host.firewall.chains import FilterChain, FilterRule
@@ -128,6 +130,20 @@ def rules_for(service: Definition, allowed: AllowedUsers) -> list[FilterRule]:
     return rules
 
 
+def name_rules(services: Iterable[Definition]) -> list[FilterRule]:
+    """Returns the rules that refuse all ports of the upstreams' host names at which no sidecar listens.
+
+    A name has a loopback address, so another port would lead to a program of this machine. For example,
+    `psql -h db.mesh.consul` would write to the local database if the name's port were 5433.
+    """
+    aliases = {alias for service in services for row in service.upstreams for alias in row.aliases}
+    named = sorted(alias for alias in aliases if ip_address(alias[0]) in NAMES_NETWORK)
+    served = [f"-d {ip}/32 -p tcp -m tcp --dport {port} -j RETURN" for ip, port in named]
+    refusal = f"-p tcp -m tcp {chains.SYN} -j REJECT --reject-with tcp-reset"
+    others = [f"-d {ip}/32 {refusal}" for ip, _ in named]
+    return [FilterRule(4, text) for text in (*served, *others)]
+
+
 def enforce(folder: Path, planned: Iterable[Definition] = ()) -> None:
     """Installs the rules of all added instances, and of those that are about to listen.
 
@@ -136,4 +152,4 @@ def enforce(folder: Path, planned: Iterable[Definition] = ()) -> None:
     with locked(folder / "tokens"):
         services = [*definition.read_all(folder), *planned]
         rules = (rule for row in services for rule in rules_for(row, read(folder, row.id)))
-        chains.install(CHAIN, list(dict.fromkeys(rules)))
+        chains.install(CHAIN, list(dict.fromkeys([*rules, *name_rules(services)])))

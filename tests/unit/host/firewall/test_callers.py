@@ -106,6 +106,20 @@ def test_every_address_of_an_upstream_gets_a_rule(tmp_path: Path, iptables: Mock
         assert f"{place} -p tcp -m tcp --dport {port} {refusal}" in scripts[f"{program}-restore"]
 
 
+def test_the_other_ports_of_a_name_are_refused_after_the_users_are_checked(
+    tmp_path: Path, iptables: Mock
+) -> None:
+    add(tmp_path, WEB)
+    callers.enforce(tmp_path)
+    scripts = {row.args[0]: row.kwargs["stdin"] for row in iptables.call_args_list if row.kwargs}
+    rules = [row for row in scripts["iptables-restore"].splitlines() if "127.128.0.1" in row]
+    assert "--uid-owner" in rules[0]
+    assert [row.partition("-m tcp ")[2] for row in rules[-2:]] == [
+        "--dport 5432 -j RETURN",
+        f"{chains.SYN} -j REJECT --reject-with tcp-reset",
+    ]
+
+
 def test_only_system_users_may_respond_at_the_agents_ports(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(host, "agent_user", lambda: Mock(pw_uid=1500))
     addresses = Addresses(http=(("127.0.0.1", 8500), "/run/socket"), dns=(("127.0.0.1", 8600),))
