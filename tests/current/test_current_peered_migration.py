@@ -111,8 +111,8 @@ def _replace(cluster: Side, server: AgentProcess, program: tuple[str, ...]) -> N
     server.wait_exit()
     cluster.servers.remove(server)
     if server.ours:
-        for name in ("raft", "raft-proconsul"):
-            shutil.rmtree(server.path / "data" / name)
+        (server.path / "data/raft").unlink()
+        shutil.rmtree(server.path / "data/raft-proconsul")
         (server.path / "data/server_metadata.json").unlink()
     until(lambda: len(_voters(cluster)) == 2)
     server.command = program

@@ -61,7 +61,7 @@ def test_a_killed_voter_is_taken_over_and_given_back(agents: Agents, store: str)
 
     for count in (1, 2):
         first.stop()
-        ours = {"raft-proconsul", "history"}
+        ours = {"raft", "raft-proconsul", "history"}
         before = {row for row in _hashes(first) if ours.isdisjoint(row[0].parts)}
         _become(first, OURS)
         until(lambda n=count: first.log().count("took over from Consul") == n)
@@ -73,6 +73,10 @@ def test_a_killed_voter_is_taken_over_and_given_back(agents: Agents, store: str)
         first.wait_exit()
         first.config["retry_join"] = [others[0].address]
         _become(first, consul)
+        until(lambda n=count: first.log().count("not a directory") >= n)
+        first.wait_exit()
+        (first.path / "data/raft").unlink()
+        first.start()
         until(lambda n=count: first.get(f"/v1/kv/{n}?stale"))
 
 

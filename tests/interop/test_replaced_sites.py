@@ -228,8 +228,8 @@ def test_a_site_is_replaced_and_goes_back_under_writes(
                 _stop(server, leaves=leaves)
                 _wait_for_rounds(accepted)
                 if is_consul and program is other:
-                    for name in ("raft", "raft-proconsul"):
-                        shutil.rmtree(server.path / "data" / name, ignore_errors=True)
+                    (server.path / "data/raft").unlink()
+                    shutil.rmtree(server.path / "data/raft-proconsul")
                 server.command = program
                 acl_ready(server.start())
                 _wait_until_healthy(site)

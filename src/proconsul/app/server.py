@@ -36,7 +36,12 @@ from proconsul.server.leadership.usage_metrics import measure_usage
 from proconsul.server.lifecycle import departure
 from proconsul.server.lifecycle.bootstrap import bootstrap_alone
 from proconsul.server.lifecycle.read_replica import ReadOffer, is_offering
-from proconsul.server.lifecycle.takeover import Takeover, pending_digest, raft_directory
+from proconsul.server.lifecycle.takeover import (
+    Takeover,
+    pending_digest,
+    raft_directory,
+    retire_consul_log,
+)
 from proconsul.server.operator.recovery_requests import serve_recovery_requests
 from proconsul.server.standing import overview
 from proconsul.telemetry.metrics import Metrics
@@ -131,6 +136,8 @@ class Server:
         data_dir = self.config.state_dir
         digest = await asyncio.to_thread(pending_digest, data_dir) if data_dir else ""
         takeover = Takeover(self.config, self.raft, self.network) if digest else None
+        if data_dir and not digest:  # An earlier takeover may have left it in place.
+            await asyncio.to_thread(retire_consul_log, data_dir)
         membership = self.context.membership
         membership.on_change = partial(admit_by, self.context, self.port, self.tls)
         if data_dir and self.config.agent_ca.enabled:

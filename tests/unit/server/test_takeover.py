@@ -43,8 +43,21 @@ async def test_the_state_comes_from_the_leader_whenever_consul_has_run(tmp_path:
     async with running(leader, server):
         await until(lambda: not server.raft.abstains)
         assert server.raft.applied_index
-    assert [path.read_text() for path in (tmp_path / "raft").iterdir()] == ["log"]
+    assert [path.read_text() for path in tmp_path.glob("raft-consul-*/*")] == ["log"]
+    assert "keeps Consul from starting" in (tmp_path / "raft").read_text()
     assert not takeover.pending_digest(tmp_path)
+    ours = (tmp_path / "raft-proconsul").rename(tmp_path / "set-aside")
+    assert takeover.raft_directory(tmp_path).name == "raft-proconsul"
+    ours.rename(tmp_path / "raft-proconsul")
+    (tmp_path / "raft").unlink()
     assert takeover.pending_digest(_of_consul(tmp_path, content="longer log"))
     with pytest.raises(ConfigError, match=r"move it to .*raft-proconsul"):
         takeover.pending_digest(_of_consul(tmp_path, "peers.json"))
+
+
+async def test_a_log_that_an_earlier_takeover_has_left_in_place_is_moved(tmp_path: Path) -> None:
+    digest = takeover.pending_digest(_of_consul(tmp_path))
+    (tmp_path / "raft-proconsul").mkdir()
+    (tmp_path / "raft-proconsul/taken-over").write_text(digest)
+    async with running(Server(server_config("a", tmp_path), Metrics())):
+        assert (tmp_path / "raft").is_file()

@@ -13,6 +13,7 @@ from proconsul.raft.snapshots import FileSnapshotStore
 from proconsul.raft.store import LmdbStore
 from proconsul.runtime import portable
 from proconsul.runtime.atomic_file import sync_directory
+from proconsul.server.lifecycle.takeover import raft_directory
 from proconsul.util.command_errors import CommandError
 from proconsul.wire.raft import Entry, LogType, encode_entry
 
@@ -53,7 +54,7 @@ class StoppedLog:
 @contextmanager
 def open_stopped_log(data_dir: Path) -> Iterator[StoppedLog]:
     """Opens an existing log, and acts as its owner. Raises `CommandError`, `RaftError`, `OSError`."""
-    directory = data_dir / "raft"
+    directory = raft_directory(data_dir)
     if not (directory / "data.mdb").exists():
         raise CommandError(f"There is no raft log in {directory}: check -data-dir")
     with as_owner_of_raft(directory), closing(LmdbStore(directory)) as store:

@@ -1,4 +1,4 @@
-"""Starts a server in a data directory that has Consul's Raft log, which we neither read nor change (ADR 2).
+"""Starts a server in a data directory that has Consul's Raft log, which we do not read (ADR 2).
 
 The server has Consul's ID without its term, vote and entries, so `standing` treats its disk as empty. Consul
 does not report terms and voters, and can simply be started again, so the conditions are stricter here:
@@ -6,6 +6,10 @@ does not report terms and voters, and can simply be started again, so the condit
 1. It answers none of Raft's requests until all other servers follow one leader. Then no election or deposed
    leader is left that could count on Consul's promises.
 2. It neither votes nor campaigns until it has that leader's log, and so all that Consul acknowledged.
+
+Afterwards Consul's log is out of date. A Consul that started on it, for example because its unit is still
+enabled, would accept deleted tokens, and a majority of such servers would lose all later writes. So the log
+is moved aside, and a plain file in its place keeps Consul from starting.
 """
 
 from __future__ import annotations
@@ -41,6 +45,11 @@ _MARKER = "taken-over"
 """Has the digest of Consul's log at the last takeover. Another digest means that Consul has run since."""
 _DIGEST_BYTES = 1 << 17
 """BoltDB's first two pages have the number of the last transaction."""
+_NOTICE = """\
+proconsul has taken this server over. This file keeps Consul from starting on its outdated log, which is now
+in {aside}. To go back to Consul, run `proconsul leave`, and move this file, raft-proconsul/ and
+server_metadata.json out of this directory.
+"""
 
 
 def _consul_logs(data_dir: Path) -> list[Path]:
@@ -51,7 +60,8 @@ def _consul_logs(data_dir: Path) -> list[Path]:
 def raft_directory(data_dir: Path) -> Path:
     """Returns the directory of our Raft log: `raft`, unless Consul has or had its own there."""
     beside = data_dir / BESIDE_CONSUL
-    return beside if beside.exists() or _consul_logs(data_dir) else data_dir / "raft"
+    usual = data_dir / "raft"
+    return beside if beside.exists() or usual.is_file() or _consul_logs(data_dir) else usual
 
 
 def pending_digest(data_dir: Path) -> str:
@@ -74,6 +84,25 @@ def pending_digest(data_dir: Path) -> str:
     marker = ours / _MARKER
     is_done = marker.exists() and marker.read_bytes() == digest.hexdigest().encode()
     return digest.hexdigest() if logs and not is_done else ""
+
+
+def retire_consul_log(data_dir: Path) -> None:
+    """Moves Consul's log aside, if there is one. Call it only without a `pending_digest`. Blocks.
+
+    A failure is only logged, because the server works all the same.
+    """
+    if not _consul_logs(data_dir):
+        return
+    path = data_dir / "raft"
+    digest = (data_dir / BESIDE_CONSUL / _MARKER).read_text()
+    aside = path.with_name(f"raft-consul-{digest[:8]}")
+    try:
+        path.rename(aside)
+        atomic_file.write(path, _NOTICE.format(aside=aside.name))
+    except OSError as error:
+        log.error(
+            "do not start Consul on %s, which is outdated but still in place: %s", path, error
+        )
 
 
 class Takeover:
@@ -100,6 +129,7 @@ class Takeover:
         while min(raft.applied_index, raft.durable_index) < index or declines_vote():  # noqa: ASYNC110 - it happens once
             await asyncio.sleep(POLL_S)
         await asyncio.to_thread(atomic_file.write, self._data_dir / BESIDE_CONSUL / _MARKER, digest)
+        await asyncio.to_thread(retire_consul_log, self._data_dir)
         raft.abstains = False
         log.info("took over from Consul: index=%d", index)
 
