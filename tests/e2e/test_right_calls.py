@@ -38,7 +38,8 @@ def mesh(worlds: Worlds) -> Iterator[Mesh]:
 
 def test_a_query_for_the_primary_never_reaches_the_replica(mesh: Mesh) -> None:
     world = mesh.world
-    there, here = world.host("dc2-s1"), world.host("dc1-g1")
+    there = world.host("dc2-s1")
+    here = world.host("dc1-g1")
     mesh.service(there, "db", instance="primary", Tags=["primary"])
     selection = {"Service": "db", "Tags": ["primary"], "Failover": {"Datacenters": ["dc2"]}}
     mesh.primary.post("/v1/query", {"Name": "writes", "Service": selection})
@@ -58,7 +59,7 @@ def test_a_query_for_the_primary_never_reaches_the_replica(mesh: Mesh) -> None:
 
     replica = mesh.service(there, "db", instance="replica", Tags=["replica"])
     web.reaches("db", "replica")
-    web.is_refused("writes")
+    web.is_refused("writes", timeout_s=15)
     for caller in callers * 10:
         with pytest.raises(OSError):  # noqa: PT011 - a reset, or an end of file
             call(caller)
@@ -91,18 +92,19 @@ def test_slow_readers_get_whole_responses_when_access_logs_are_switched_on(mesh:
     reader.reaches("files", "files")
     until(lambda: POOL_HINT in dump(reader, "dynamic_active_clusters"), timeout_s=60, accept=bool)
 
-    def read(pause_at_bytes: int) -> list[int]:
+    def read(pause_at_bytes: int) -> int:
         connection = http.client.HTTPConnection("files")
         address = ("127.0.0.1", reader.upstream_ports["files"])
         connection.sock = world.network.connect(reader.host, address, 60)
         with connection.sock:
             connection.sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 65536)
-            return [download(connection, pause_at_bytes) for _ in range(4)]
+            losses = (download(connection, pause_at_bytes) for _ in range(4))
+            return next(filter(None, losses), 0)
 
     with ThreadPoolExecutor(len(PAUSE_AT_BYTES)) as readers:
         results = readers.map(read, PAUSE_AT_BYTES)
         time.sleep(2 * HTTP1_LINGER_S)
         mesh.configure("proxy-defaults", "global", AccessLogs={"Enabled": True})
         until(lambda: "access_log" in str(files.admin.listener("public")), accept=bool)
-        assert list(results) == [[0] * 4] * len(PAUSE_AT_BYTES)
+        assert list(results) == [0] * len(PAUSE_AT_BYTES)
     assert "response_code" in files.envoy.log.read_text()

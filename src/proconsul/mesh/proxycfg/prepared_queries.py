@@ -27,7 +27,7 @@ POLL_S = 2.0
 """Prepared queries cannot block."""
 
 
-class QueryResult(Struct, frozen=True):
+class QuerySelection(Struct, frozen=True):
     """The instances that a prepared query has selected, and their labels."""
 
     instances: Instances
@@ -36,7 +36,7 @@ class QueryResult(Struct, frozen=True):
 
 async def prepared_query(
     query: ProxyQuery, name: str, datacenter: str, _after: frozenset[InstanceLabels] = frozenset()
-) -> QueryResult:
+) -> QuerySelection:
     """Returns the result of a prepared query. One that does not exist has no instances.
 
     Another value of `_after` starts another series of executions, whose first result comes immediately.
@@ -49,14 +49,14 @@ async def prepared_query(
     try:
         response = await query.call(methods.PREPARED_QUERY_EXECUTE, request)
     except QueryNotFoundError:
-        return QueryResult(Instances(name, datacenter))
+        return QuerySelection(Instances(name, datacenter))
     nodes = without_ignored_checks(response.nodes or ())
     if nodes and (peer := nodes[0].service.peer_name):
-        return QueryResult(
+        return QuerySelection(
             Instances(response.service, "", endpoints_of(nodes, wan=True), peer=peer)
         )
     found = instances_of(query, response.service, response.datacenter, nodes)
-    return QueryResult(found, labels_of(nodes))
+    return QuerySelection(found, labels_of(nodes))
 
 
 async def gateway_labels(
@@ -75,7 +75,7 @@ async def gateway_labels(
 
 
 def is_safe_through_gateways(
-    inputs: ProxyInputs, name: str, datacenter: str, result: QueryResult
+    inputs: ProxyInputs, name: str, datacenter: str, result: QuerySelection
 ) -> bool:
     """Returns True if mesh gateways lead only to instances that the query `name` of `datacenter` selects."""
     found = result.instances
