@@ -328,7 +328,7 @@ async def instances(
         and (not response.index or await _has_local_token(query))
     ):
         return None
-    return instances_of(query, service, datacenter, nodes, only_passing=subset.only_passing)
+    return instances_from_rows(query, service, datacenter, nodes, only_passing=subset.only_passing)
 
 
 async def _has_local_token(query: ProxyQuery) -> bool:
@@ -344,7 +344,7 @@ async def _has_local_token(query: ProxyQuery) -> bool:
     return token is not None and token.local
 
 
-def instances_of(
+def instances_from_rows(
     query: ProxyQuery,
     service: str,
     datacenter: str,

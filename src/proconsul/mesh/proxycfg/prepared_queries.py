@@ -18,7 +18,7 @@ from proconsul.domain.queries.gateways import (
 )
 from proconsul.domain.queries.types import PreparedQueryExecuteRequest
 from proconsul.mesh.envoy.registrations import endpoints_of
-from proconsul.mesh.proxycfg.fetch import Instances, instances_of
+from proconsul.mesh.proxycfg.fetch import Instances, instances_from_rows
 from proconsul.mesh.proxycfg.inputs import ProxyInputs
 from proconsul.mesh.proxycfg.queries import WAIT_NS, ProxyQuery
 from proconsul.rpc import methods
@@ -55,7 +55,7 @@ async def prepared_query(
         return QuerySelection(
             Instances(response.service, "", endpoints_of(nodes, wan=True), peer=peer)
         )
-    found = instances_of(query, response.service, response.datacenter, nodes)
+    found = instances_from_rows(query, response.service, response.datacenter, nodes)
     return QuerySelection(found, labels_of(nodes))
 
 

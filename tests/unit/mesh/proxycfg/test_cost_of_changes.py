@@ -89,7 +89,7 @@ async def test_pods_with_different_tokens_share_the_query_for_an_upstream() -> N
         mesh = MeshInMemory(scope)
         mesh.serve(scope, *add_pods(mesh, *(sidecar(f"s{number}", "db") for number in range(10))))
         calls = await calls_after(lambda: mesh.register(sidecar("db")))
-    assert calls["instances_of"] == 1
+    assert calls["instances_from_rows"] == 1
     assert calls["sidecar_resources"] == 10
 
 
