@@ -10,12 +10,13 @@ import asyncio
 from collections.abc import Sequence
 from functools import partial
 
-from msgspec import Struct, msgpack
+from msgspec import Struct
 from msgspec.structs import replace
 
 from proconsul import CONSUL_VERSION
 from proconsul.domain.acl.requests import ACLTokenGetRequest
 from proconsul.domain.acl.types import ID_SECRET
+from proconsul.domain.base import encode
 from proconsul.domain.catalog import types as catalog
 from proconsul.domain.catalog.kubernetes import HOST_TAG
 from proconsul.domain.errors import UnknownKindError, UnknownMethodError
@@ -383,7 +384,7 @@ def instances_from_rows(
 
 def _listener_settings(node: catalog.CheckServiceNode) -> str:
     proxy = replace(node.service.proxy, upstreams=None)
-    return digest_of(msgpack.encode(proxy, order="sorted"), 8)
+    return digest_of(encode(proxy), 8)
 
 
 async def mesh_gateways(query: ProxyQuery, datacenter: str) -> tuple[ClusterEndpoint, ...]:

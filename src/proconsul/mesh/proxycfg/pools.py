@@ -8,6 +8,7 @@ from __future__ import annotations
 from msgspec import msgpack
 from msgspec.structs import replace
 
+from proconsul.domain.base import encode
 from proconsul.domain.mesh.config_entries import kinds
 from proconsul.domain.mesh.discovery_chain.graph import HTTP_PROTOCOLS
 from proconsul.mesh.envoy.inbound import sources_by_hint
@@ -41,7 +42,7 @@ async def entry_version(query: ProxyQuery, kind: str, name: str) -> str:
     """Returns a digest of the contents of a config entry, which may be missing."""
     query.make_optional()
     found = replace(await entry(query, kind, name), create_index=0, modify_index=0)
-    return digest_of(msgpack.encode(found, order="sorted"), 8)
+    return digest_of(encode(found), 8)
 
 
 class Pools:
