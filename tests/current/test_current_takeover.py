@@ -76,6 +76,7 @@ def test_a_killed_voter_is_taken_over_and_given_back(agents: Agents, store: str)
         until(lambda n=count: first.log().count("not a directory") >= n)
         first.wait_exit()
         (first.path / "data/raft").unlink()
+        (first.path / "data/server_metadata.json").unlink(missing_ok=True)
         first.start()
         until(lambda n=count: first.get(f"/v1/kv/{n}?stale"))
 
