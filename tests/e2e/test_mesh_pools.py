@@ -10,9 +10,10 @@ from contextlib import ExitStack
 import pytest
 
 from proconsul.dev import proof
-from proconsul.dev.mesh import Mesh, upstream
+from proconsul.dev.mesh import Mesh, call, upstream
 from proconsul.dev.waiting import Missing, equals, until
 from proconsul.mesh.envoy.http import CALLER_CONNECTION_S_MAX
+from proconsul.mesh.envoy.pooled_callers import SMALL_BODY_BYTES_MAX
 from proconsul.mesh.envoy.pools import POOL_HINT, SPREAD_REQUESTS
 from proconsul.testing.worlds import Worlds, world_spec
 
@@ -65,10 +66,20 @@ def test_infrequent_calls_share_a_connection_until_the_called_proxy_changes(site
     sites.call(6, CALLER_CONNECTION_S_MAX / 5)
     assert sites.handshakes() == before
 
-    sites.mesh.configure("mesh", "mesh", TLS={"Incoming": {"TLSMinVersion": "TLSv1_3"}})
-    until(lambda: "tls_minimum" in str(sites.api.admin.listener("public")), accept=equals(True))
-    sites.call(6, 1)
-    assert sites.handshakes() == before + 1
+    # Without its agent, the caller misses the change, so only the called proxy can close the connection.
+    agent = sites.mesh.world.agent(sites.web.host)
+    with ExitStack() as cleanup:
+        entry = {"Kind": "mesh", "TLS": {"Incoming": {"TLSMinVersion": "TLSv1_3"}}}
+        cleanup.callback(agent.signal, signal.SIGCONT)
+        agent.signal(signal.SIGSTOP)
+        sites.mesh.primary.put("/v1/config", entry)
+        until(lambda: "tls_minimum" in str(sites.api.admin.listener("public")), accept=equals(True))
+        for _ in range(2):
+            call(sites.web.upstreams["api"], body="x" * SMALL_BODY_BYTES_MAX)
+        assert sites.handshakes() == before
+        until(lambda: sites.call(1) and sites.handshakes() - before, timeout_s=40, accept=bool)
+        sites.call(3)
+        assert sites.handshakes() == before + 1
 
 
 def test_calls_spread_and_leave_an_instance_of_which_the_gateway_learns_late(sites: Sites) -> None:
