@@ -59,10 +59,6 @@ class UnsupportedRowsError(ProconsulError):
     """A secondary cannot store or apply some rows of the primary."""
 
 
-class ClaimSignatureError(ProconsulError):
-    """The signature of a machine's claim is wrong, as it is if an older release drops a field."""
-
-
 class GossipEncryptionError(ProconsulError):
     """A join failed because the gossip keys differ, or because only one side has a key."""
 
@@ -118,7 +114,6 @@ _TRAITS: dict[type[ProconsulError], str] = {
     AclRowMissingError: f"does not exist: {errors.AclNotFoundError.MESSAGE}",
     ProtocolConflictError: "permit advanced routing|inconsistent protocols|listener protocol",
     UnsupportedRowsError: "cannot store|cannot apply",
-    ClaimSignatureError: "the claim is not signed by the key of its certificate",
     GossipKeyError: "No installed keys could decrypt the message",
     GossipEncryptionError: "[Rr]emote state is",
     SilentMembersError: "nodes reported success",
