@@ -11,8 +11,8 @@ import pytest
 
 from proconsul.domain.consul_gateways import has_ignored_restriction
 from proconsul.domain.mesh.config_entries import kinds as c
+from proconsul.domain.mesh.config_entries.content import content
 from proconsul.domain.mesh.edge.status_planner import DerivedWrite, StatusPlanner
-from proconsul.mesh.config_entries.transition import content
 from proconsul.util.steps import run_to_completion
 from tests.support.edge_entries import (
     NEEDS_JWT,

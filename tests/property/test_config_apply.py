@@ -14,8 +14,9 @@ from typing import Any
 import pytest
 
 from proconsul.domain.mesh.config_entries import kinds
+from proconsul.domain.mesh.config_entries.content import content
 from proconsul.domain.mesh.config_entries.keys import key_of
-from proconsul.mesh.config_entries import transition
+from proconsul.federation.sync.lists import stand_ins
 from tests.support.certs import TestAuthority
 from tests.support.edge_entries import Json, inline_certificate
 from tests.support.gitops.desk import Desk, PrimaryInMemory, State
@@ -159,12 +160,12 @@ async def can_rewrite(server: PrimaryInMemory, files: State) -> bool:
 def is_copied(copies: tuple[kinds.ConfigEntry, ...], primary: PrimaryInMemory) -> bool:
     """Returns True if a secondary, which writes one entry at a time, finds a way to the primary's entries."""
     wanted = primary.context.store.config_entries.replicated().entries
-    reached = {key_of(entry): transition.content(entry) for entry in copies}
-    for op, entry in transition.plan(copies, wanted):
+    reached = {key_of(entry): content(entry) for entry in copies}
+    for op, entry in stand_ins.plan(copies, wanted):
         reached[key_of(entry)] = entry
         if op == kinds.DELETE:
             del reached[key_of(entry)]
-    return reached == {key_of(entry): transition.content(entry) for entry in wanted}
+    return reached == {key_of(entry): content(entry) for entry in wanted}
 
 
 @pytest.mark.deadline(280)

@@ -23,6 +23,7 @@ from proconsul.domain.acl import types as t
 from proconsul.domain.error_decoder import remote_error
 from proconsul.domain.log.commands import adapt_command
 from proconsul.domain.log.messages import MessageType
+from proconsul.domain.mesh.config_entries.content import content
 from proconsul.domain.mesh.config_entries.forms import from_map
 from proconsul.domain.mesh.intentions import types as ixn
 from proconsul.federation.primary.fence import WriteFence
@@ -35,7 +36,6 @@ from proconsul.federation.sync.publisher import ChangePublisher
 from proconsul.mesh.ca.endpoints import certificate_authority
 from proconsul.mesh.ca.handover import PROPAGATION_S
 from proconsul.mesh.config_entries.endpoints import config_entries
-from proconsul.mesh.config_entries.transition import content
 from proconsul.mesh.intentions.endpoints import intentions
 from proconsul.rpc import methods
 from proconsul.rpc.dialer import Destination

@@ -31,6 +31,7 @@ from proconsul.domain.federation.sync import RowKind
 from proconsul.domain.kv.sharing import SharedRow
 from proconsul.domain.log.messages import MessageType
 from proconsul.domain.mesh.config_entries import kinds as c
+from proconsul.domain.mesh.config_entries.content import content
 from proconsul.domain.mesh.config_entries.directories import DIRECTORIES
 from proconsul.domain.mesh.config_entries.keys import EntryKey, entry_key
 from proconsul.domain.mesh.config_entries.messages import open_request
@@ -45,7 +46,6 @@ from proconsul.domain.requirements import restriction_needs, unsupported_fields_
 from proconsul.domain.system_metadata import SystemMetadataEntry
 from proconsul.federation.sync.branch_rows import BranchValues, branch_values
 from proconsul.federation.sync.source import EncodedRow, mirror_changes
-from proconsul.mesh.config_entries.transition import content
 from proconsul.server.context import ServerContext
 from proconsul.state.keys import uuid_key
 from proconsul.state.table import INTENTIONS

@@ -18,6 +18,7 @@ from proconsul.domain.log.messages import MessageType
 from proconsul.domain.mesh.config_entries import kinds as c
 from proconsul.domain.mesh.config_entries import messages as ce
 from proconsul.domain.mesh.config_entries.acme_certificate import ACME_CERTIFICATE
+from proconsul.domain.mesh.config_entries.content import content
 from proconsul.domain.mesh.config_entries.forms import make
 from proconsul.domain.mesh.config_entries.keys import entry_key
 from proconsul.domain.mesh.config_entries.opaque import to_delete
@@ -53,7 +54,6 @@ from proconsul.mesh.config_entries.intentions import (
     validate_entry,
 )
 from proconsul.mesh.config_entries.reads import ConfigEntryReads
-from proconsul.mesh.config_entries.transition import content
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.runtime.scheduler import FairSemaphore, run_steps

@@ -20,6 +20,7 @@ from proconsul.domain.errors import UnknownKindError
 from proconsul.domain.mesh import requests as m
 from proconsul.domain.mesh.config_entries import kinds as c
 from proconsul.domain.mesh.config_entries import messages as ce
+from proconsul.domain.mesh.config_entries.content import content
 from proconsul.domain.mesh.config_entries.directories import DIRECTORIES, DirectoryRecord
 from proconsul.domain.mesh.config_entries.entry import ConfigEntryError
 from proconsul.domain.mesh.config_entries.forms import make
@@ -29,7 +30,6 @@ from proconsul.domain.mesh.edge.readers import with_gateways
 from proconsul.domain.mesh.intentions.entries import for_consul
 from proconsul.domain.requirements import has_unreadable_restriction
 from proconsul.mesh.config_entries.denials import read_denied
-from proconsul.mesh.config_entries.transition import content
 from proconsul.rpc.table import Call
 from proconsul.server.context import ServerContext
 from proconsul.server.reads import RequestError, Scanner, read, with_meta

@@ -27,12 +27,12 @@ from proconsul.domain.federation.sync import (
     UnitChangesRequest,
 )
 from proconsul.domain.mesh.config_entries import kinds as c
+from proconsul.domain.mesh.config_entries.content import content
 from proconsul.domain.mesh.config_entries.keys import key_of
 from proconsul.federation.sync.acl_rows import ACL_TABLES, decode_acl, id_of
 from proconsul.federation.sync.config_rows import decode_entry, key_parts
 from proconsul.federation.sync.transfer import Transfer
 from proconsul.federation.sync.tree import StoredTree, empty_tree
-from proconsul.mesh.config_entries.transition import content
 from proconsul.rpc import methods
 from proconsul.rpc.methods import METHODS
 from proconsul.rpc.table import Call

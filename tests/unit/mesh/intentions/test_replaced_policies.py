@@ -13,6 +13,7 @@ from msgspec.structs import replace
 
 from proconsul.domain.errors import DomainError, PermissionDeniedError
 from proconsul.domain.log.messages import MessageType
+from proconsul.domain.mesh.config_entries.content import content
 from proconsul.domain.mesh.config_entries.forms import from_map
 from proconsul.domain.mesh.config_entries.messages import ConfigEntryRequest
 from proconsul.domain.mesh.intentions import types as ixn
@@ -26,7 +27,6 @@ from proconsul.domain.mesh.requests import (
 from proconsul.federation.sync.lists.intentions import IntentionReplica, Remote
 from proconsul.mesh.config_entries.bootstrap import bootstrap_config_entries
 from proconsul.mesh.config_entries.destinations import exclusively, has_rows
-from proconsul.mesh.config_entries.transition import content
 from proconsul.rpc import methods
 from proconsul.server.acl import batches
 from proconsul.server.reads import RequestError

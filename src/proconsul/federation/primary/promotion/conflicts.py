@@ -23,6 +23,7 @@ from proconsul.domain.federation.deletions import InheritedKeysRequest
 from proconsul.domain.federation.promotion import CONFLICTS, RECONCILED, Conflict
 from proconsul.domain.federation.roles import Promotion
 from proconsul.domain.golang.json import to_json
+from proconsul.domain.mesh.config_entries.content import content
 from proconsul.domain.mesh.config_entries.keys import key_of
 from proconsul.domain.mesh.config_entries.shared_keys import SHARED_KEYS
 from proconsul.domain.mesh.intentions.entries import as_entries
@@ -35,7 +36,6 @@ from proconsul.federation.sync.lists.acl_kinds import (
 )
 from proconsul.federation.sync.lists.entries import ConfigEntryReplica
 from proconsul.federation.sync.lists.intentions import IntentionReplica
-from proconsul.mesh.config_entries.transition import content
 from proconsul.rpc import methods
 from proconsul.runtime.scheduler import run_steps
 from proconsul.server.acl.batches import batches

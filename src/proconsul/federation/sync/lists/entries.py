@@ -17,6 +17,7 @@ from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.log.commands import check_command
 from proconsul.domain.log.messages import MessageType
 from proconsul.domain.mesh.config_entries import kinds as c
+from proconsul.domain.mesh.config_entries.content import content
 from proconsul.domain.mesh.config_entries.directories import DIRECTORIES, DirectoryRecord
 from proconsul.domain.mesh.config_entries.keys import key_of
 from proconsul.domain.mesh.config_entries.messages import (
@@ -26,9 +27,9 @@ from proconsul.domain.mesh.config_entries.messages import (
 from proconsul.domain.mesh.config_entries.opaque import OPAQUE_KINDS
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.domain.requirements import unsupported_fields_in, without_guarded_fields
+from proconsul.federation.sync.lists.stand_ins import EntryOperation, plan
 from proconsul.federation.sync.problems import unsupported_message, warn_of_exports
 from proconsul.mesh.config_entries.intentions import commit_entry
-from proconsul.mesh.config_entries.transition import EntryOperation, content, plan
 from proconsul.rpc import methods
 from proconsul.server.context import ServerContext
 from proconsul.server.replication.replicator import (

@@ -13,8 +13,8 @@ from typing import Any, TypeAlias
 from msgspec.structs import replace
 
 from proconsul.domain.mesh.config_entries import kinds as c
+from proconsul.domain.mesh.config_entries.content import content
 from proconsul.domain.mesh.config_entries.keys import EntryKey, entry_key, key_of
-from proconsul.domain.mesh.config_entries.opaque import OpaqueEntry
 from proconsul.domain.mesh.config_entries.service_defaults import protocol_of
 from proconsul.state import config_graph
 from proconsul.state.errors import StateError
@@ -22,13 +22,6 @@ from proconsul.state.tables import Tables
 
 EntriesByKey: TypeAlias = dict[EntryKey, c.ConfigEntry]
 EntryOperation: TypeAlias = tuple[str, c.ConfigEntry]
-
-
-def content(entry: c.ConfigEntry) -> c.ConfigEntry:
-    """Returns the entry without its indexes and its status, which differ between datacenters."""
-    if isinstance(entry, OpaqueEntry):
-        return entry.canonical()
-    return replace(entry.with_status_of(None), create_index=0, modify_index=0)
 
 
 def plan(local: Iterable[c.ConfigEntry], remote: Iterable[c.ConfigEntry]) -> list[EntryOperation]:
