@@ -8,13 +8,8 @@ from msgspec.structs import replace
 
 from proconsul.domain.diagnosis.causes import replication
 from proconsul.domain.diagnosis.findings import Finding
-from proconsul.domain.error_decoder import UnsupportedRowsError, is_error
-from proconsul.domain.errors import (
-    AclNotFoundError,
-    ForeignPrimaryError,
-    PermissionDeniedError,
-    UnknownMethodError,
-)
+from proconsul.domain.error_decoder import BranchListsError, UnsupportedRowsError, is_error
+from proconsul.domain.errors import AclNotFoundError, ForeignPrimaryError, PermissionDeniedError
 
 
 def token_hint(reason: str) -> str:
@@ -26,16 +21,11 @@ def token_hint(reason: str) -> str:
     return ""
 
 
-def asks_for_lists(reason: str) -> bool:
-    """Returns True if a branch has failed because no primary serves it whole lists."""
-    return f"{UnknownMethodError.MESSAGE} method Branch." in reason
-
-
 def diagnose_replication(reason: str, datacenter: str = "this datacenter") -> Finding:
     """Returns the finding for an error of replication in `datacenter`."""
     if is_error(reason, ForeignPrimaryError):
         cause = replication.FOREIGN_PRIMARY
-    elif asks_for_lists(reason):
+    elif is_error(reason, BranchListsError):
         cause = replication.BRANCH_NEEDS_LISTS
     elif is_error(reason, UnsupportedRowsError):
         cause = replication.UNSUPPORTED_ROWS

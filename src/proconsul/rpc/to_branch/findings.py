@@ -16,13 +16,13 @@ from proconsul.domain.diagnosis.causes import (
     services,
 )
 from proconsul.domain.diagnosis.findings import FindingRow, Severity, declared_in
-from proconsul.domain.diagnosis.replication_errors import asks_for_lists
 from proconsul.domain.diagnosis.site_report import (
     BRANCH_LIMITS,
     CallPath,
     DownService,
     SiteReport,
 )
+from proconsul.domain.error_decoder import BranchListsError, is_error
 from proconsul.util.printable import plain_name, plain_text
 
 TARGETS_MAX = 32
@@ -97,7 +97,7 @@ def _checked_episode(row: h.Episode, branch: str) -> h.Episode:
 
 
 def _checked_finding(row: FindingRow, branch: str) -> FindingRow:
-    if row.cause == replication.FAILS.code and asks_for_lists(row.reason):
+    if row.cause == replication.FAILS.code and is_error(row.reason, BranchListsError):
         reason = f"the branch {branch} gets no changes, because it does not know one of its servers"
         return FindingRow.of(replication.BRANCH_NEEDS_LISTS.found(reason, datacenter=branch))
     finding = _REPORTABLE.get(row.cause, health.BRANCH_REPORTS).found(
