@@ -12,6 +12,8 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from proconsul.domain.federation.deletions import JOURNAL, PROMOTION_INDEXES
+from proconsul.domain.federation.promotion import CONFLICTS, RECONCILED
 from proconsul.domain.kv.sharing import record_key
 from proconsul.domain.mesh.config_entries.directories import DIRECTORIES
 from proconsul.domain.mesh.intentions.types import FORMAT_KEY
@@ -63,7 +65,7 @@ def keep_access(present: Tables, tx: Transaction) -> None:
     for table in _TABLES:
         _keep_rows(present, tx, table, lambda _: True)
     config_entries.replace_all(tx, present)
-    _keep_directories(present, tx)
+    _keep_records(present, tx, (DIRECTORIES.key(),))
     _keep_sharing(present, tx)
     for query in list(QUERIES.rows(tx.t).values()):
         if query.token and query.token != (token := present_token(present, query)):
@@ -72,6 +74,17 @@ def keep_access(present: Tables, tx: Transaction) -> None:
         tx.bump(name, index)
     for name in _INDEXES:  # the snapshot's indexes may be lower than those of the rows
         tx.bump(name)
+
+
+def keep_promotions(present: Tables, tx: Transaction, *, with_journal: bool) -> None:
+    """Keeps the conflicts of forced promotions, so that a restore neither ends nor repeats their review.
+
+    The journal of deletions describes the ACLs and intentions, and so goes back only if access does.
+    """
+    kept = CONFLICTS.key(), RECONCILED.key()
+    _keep_rows(present, tx, METADATA, lambda row: row.key.startswith(kept))
+    if with_journal:
+        _keep_records(present, tx, (JOURNAL.key(), PROMOTION_INDEXES.key()))
 
 
 def present_token(present: Tables, query: PreparedQuery) -> str:
@@ -95,8 +108,7 @@ def _keep_rows(
         tx.bump(table.index)
 
 
-def _keep_directories(present: Tables, tx: Transaction) -> None:
-    prefix = DIRECTORIES.key()
+def _keep_records(present: Tables, tx: Transaction, prefix: tuple[str, ...]) -> None:
     for key in [key for key in tx.t.portable_records if key.startswith(prefix)]:
         tx.remove(tx.t.portable_records, key)
     for key, row in present.portable_records.items():

@@ -82,6 +82,29 @@ def test_a_promotion_that_has_lost_only_deletions_of_access_needs_no_review(
 
 
 @pytest.mark.ci
+@pytest.mark.parametrize("access", ["keep", "restore"])
+@starts_from(two_datacenters)
+def test_only_a_restore_of_access_cancels_a_deletion_and_none_ends_a_review(
+    federation: Federation, access: str
+) -> None:
+    s1, t1 = federation["s1"], federation["t1"]
+    s1.run("intention create web db")
+    federation.sleep(3)
+    snapshots = {site: federation.snapshot(site) for site in ("dc1", "dc2")}
+    lose_secondary(federation)
+    s1.run("intention delete web db")
+    s1.run("intention create -deny api db")
+    force_promotion(federation)
+    t1.run(f"snapshot restore -access={access} {snapshots['dc2']}")
+    conflicts = await_return(federation)
+    assert len(t1.get("/v1/connect/intentions")) == (access == "restore")
+    assert len(conflicts) == 1 + (access == "restore")
+    s1.run(f"snapshot restore -access={access} {snapshots['dc1']}")
+    federation.sleep(10)
+    assert s1.get(CONFLICTS) == conflicts
+
+
+@pytest.mark.ci
 @starts_from(two_datacenters)
 def test_a_former_primary_that_is_rebuilt_from_a_snapshot_deletes_nothing(
     federation: Federation,

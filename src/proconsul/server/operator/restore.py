@@ -46,7 +46,7 @@ from proconsul.server.operator.archive_files import (
 )
 from proconsul.server.replication.fingerprint import federation_fingerprint
 from proconsul.server.writes.change_queue import PendingChange
-from proconsul.state.access import copy_access, keep_access, keep_logins
+from proconsul.state.access import copy_access, keep_access, keep_logins, keep_promotions
 from proconsul.state.amendment import Amendment, amend
 from proconsul.state.errors import FsmError
 from proconsul.state.portability import Ineffective, examine, unshareable
@@ -229,6 +229,8 @@ class Restorer:
         amendments = list(filter(None, self._amendments()))
         if keeps_access or (report.compared and self._context.config.acl.enabled):
             keep = partial(keep_access if keeps_access else keep_logins, present)
+            amendments.append(partial(_write, index + 1, keep))
+            keep = partial(keep_promotions, present, with_journal=not request.restores_access)
             amendments.append(partial(_write, index + 1, keep))
         if amendments:
             await asyncio.to_thread(amend, snapshot.state, index, *amendments)

@@ -59,12 +59,14 @@ async def send(context: ServerContext, token: str, followed: Promotion) -> None:
     """
     store = context.store
     roles = context.membership.roles
+    # A datacenter may also have followed its own promotion, if it was copying at that moment.
+    first_epoch = followed.epoch + (followed.primary not in ("", context.datacenter))
     deletions = [
         change
         for page in pages(store)
         for change in page.changes
         if change.is_deletion
-        and (change.epoch > followed.epoch or not followed.epoch)
+        and change.epoch >= first_epoch
         and not d.is_handed_over(roles, context.datacenter, change.epoch)
         and change.generation == context.recovered_ms
         and _find(store, change.key) is None
