@@ -34,8 +34,16 @@ WITH_PEOPLE = History.parse(
     "500000 single:relay single:relay single:branch:outbound-only;"
     " write dc1 db *=allow branches:web=allow +0; add_person dc2 ada +3; add_person dc1 bob +3;"
     " snapshot dc1 +0; dial dc2 ada +0; dial dc1 bob +0; leave dc3 cut +0; log_out ada +3;"
-    " remove_person dc2 ada +3; dial dc3 ada +0; come_back dc3 +3; restore dc1 0 +3; dial dc1 ada +0;"
-    " promote dc2 +3; add_person dc2 ada +3; dial dc3 ada +0; remove_person dc3 bob +0"
+    " remove_person dc2 ada +3; dial dc3 ada +0; come_back dc3 +3; restore dc1 0 -access=restore +3;"
+    " dial dc1 ada +0; promote dc2 +3; add_person dc2 ada +3; dial dc3 ada +0; remove_person dc3 bob +0"
+)
+WITH_OLD_STATE = History.parse(
+    "500000 single:relay single:relay;"
+    " put dc1 prices/index 5 +0; write dc1 prices prefix=prices/ to=* +0;"
+    " write dc1 db *=allow web=allow +3; snapshot dc1 +0; delete_by_http dc2 * db +3;"
+    " restore dc1 0 +0; restore dc1 0 -access=keep +3;"
+    " promote dc2 +3; leave dc1 off +0; deny dc2 web db +0; delete_token dc2 team +0;"
+    " put dc2 prices/index +3; promote dc1 -force +3; come_back dc2 +3; review dc2 +0"
 )
 
 
@@ -71,6 +79,11 @@ def test_the_removal_of_a_person_outlasts_an_absence_a_restore_and_a_promotion()
     assert_passes(WITH_PEOPLE)
 
 
+@pytest.mark.ci
+def test_neither_a_restore_nor_a_lost_primary_gives_back_access_unasked() -> None:
+    assert_passes(WITH_OLD_STATE)
+
+
 @pytest.mark.nightly
 @each_fault
 def test_a_generated_history_fails_only_with_the_planted_fault(fault: Fault) -> None:
@@ -88,5 +101,6 @@ def test_the_short_history_finds_the_planted_fault(fault: Fault) -> None:
 
 
 def test_sixty_seeds_have_every_kind_of_step() -> None:
-    kinds = {step.split()[0] for seed in INTENT_SEEDS[:60] for step in generate(seed).steps}
+    steps = (step for seed in INTENT_SEEDS[:60] for step in generate(seed).steps)
+    kinds = {command.split()[0] for step in steps for command in step.split("&")}
     assert kinds == {name for name in vars(Commands) if not name.startswith("_")}

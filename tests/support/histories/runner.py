@@ -193,7 +193,11 @@ class _Run:
             self._note(step)
             kind, *arguments, pause_s = step.split()
             try:
-                if refusal := checks.take(kind, *arguments):
+                if "&" in arguments:
+                    checks.take_together(
+                        [row.split() for row in step.rpartition(" ")[0].split("&")]
+                    )
+                elif refusal := checks.take(kind, *arguments):
                     self._outcome.refused += 1
                     self._note(f"    refused: {' '.join(refusal.split()):.200}")
             except Impossible as reason:

@@ -8,6 +8,7 @@ from itertools import product
 from typing import NamedTuple
 
 from tests.support.histories.intent.keys import Keys
+from tests.support.histories.intent.losses import Loss
 from tests.support.histories.intent.policy import Caller, Disconnect, Policy
 
 SERVICES = ("db", "web")
@@ -66,7 +67,16 @@ class Site:
     """Likewise `People.closed`."""
     total_cutoffs: int = 0
     """Likewise `People.total_cutoffs`."""
-    snapshots: list[tuple[Policy, Keys]] = field(default_factory=list)
+    snapshots: list[tuple[Policy, Keys, int]] = field(default_factory=list)
+    """Each has the number of its step."""
+    missed: set[str] = field(default_factory=set)
+    """The kinds of steps that were taken since it has left."""
+    loss: Loss | None = None
+    """It is set from a forced promotion until this former primary returns."""
+    must_review: bool = False
+    """True if the status must name conflicts of this site."""
+    may_review: bool = False
+    """True if it may, because the site may have had older rows than a primary that was promoted by force."""
 
 
 class Calls:

@@ -10,6 +10,7 @@ import asyncio
 import random
 import re
 from collections import Counter
+from functools import partial
 from typing import Any
 
 from proconsul.domain.options import DCSpecificRequest
@@ -28,12 +29,14 @@ from tests.support.simulation.kernel import Process
 from tests.support.simulation.safety import require
 from tests.support.simulation.services import Service
 
-EVENTS = ("leave", "come_back", "promote", "restore", "replace", "grant", "confine")
+EVENTS = ("leave", "come_back", "promote", "restore", "replace", "grant", "confine", "review")
 """After these steps, the federation has `RECOVERY_S` to agree with the model. After others it has one try."""
 RECOVERY_S = 120
 SAMPLES = 2
 """How many calls are repeated after a step that should not have changed their outcome."""
 CALL_S = 15
+RACE_S = 0.06
+"""Concurrent commands start within this time, which is about a round trip to the primary."""
 
 
 class _Call:
@@ -108,6 +111,20 @@ class IntentChecks:
         assert is_expected, f"{kind} should fail with {refusal!r}, but says:\n{result.output}"
         return result.output
 
+    def take_together(self, commands: list[list[str]]) -> None:
+        """Runs commands concurrently. They must succeed, and their order must not matter to the model."""
+        for words in commands:
+            self._model.take(*words)
+
+        def run(kind: str, *arguments: str) -> None:
+            self._federation.sleep(self._rng.uniform(0, RACE_S))
+            result = getattr(self._commands, kind)(*arguments)
+            if "was changed meanwhile: try again" in result.output:
+                result = getattr(self._commands, kind)(*arguments)
+            assert result, f"{kind} fails beside another command:\n{result.output}"
+
+        self._federation.network.kernel.run_concurrently(*(partial(run, *row) for row in commands))
+
     def compare(self, *, is_last: bool = False) -> None:
         """Raises `AssertionError` or `SafetyViolation` unless the federation is as the model says."""
         samples = len(list(self._model.calls.routes())) if is_last else SAMPLES
@@ -122,10 +139,13 @@ class IntentChecks:
 
         if self._is_recovering:
             self._federation.until(agrees, RECOVERY_S)
+            if any(site.may_review for site in self._model.sites.values()):
+                self._federation.until(self._conflicts_agree, RECOVERY_S)
         else:
             agrees()
         if is_last:
             self._federation.until(self._findings_agree, RECOVERY_S)
+            self._federation.until(self._conflicts_agree, RECOVERY_S)
         self._is_recovering = False
         for route, connection in self._model.calls.connections.items():
             connection.may_end &= bool(self._model.sites[route.target].absence)
@@ -178,6 +198,17 @@ class IntentChecks:
         sites = self._model.sites.values()
         lacking = {site.name for site in sites if site.keys.has_conflict and not site.absence}
         assert {site for site, _ in findings} == lacking, f"{lacking} lack keys, but {findings}"
+        return True
+
+    def _conflicts_agree(self) -> bool:
+        """The status names the sites that have lost changes, until their review. Returns True, or raises."""
+        present = [site for site in self._model.sites.values() if not site.absence]
+        findings = self._federation.server().get("/v1/internal/federation-status")["Findings"]
+        named = {row["Datacenter"] for row in findings if row["Cause"] == "promotion-conflicts"}
+        for site in present:
+            is_right = site.may_review if site.name in named else not site.must_review
+            assert is_right, f"the status names conflicts in {named}, which misjudges {site.name}"
+        self.counts["conflicts"] += len(named)
         return True
 
     def _exchange(self, calls: dict[Route, _Call]) -> dict[Route, bool]:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import re
 import shlex
+import shutil
 from collections import defaultdict
 from pathlib import Path
 from typing import Any
@@ -61,6 +62,7 @@ class Commands:
         self._steps = steps
         self._model = model
         self._snapshots: dict[str, list[Path]] = defaultdict(list)
+        self._absent: set[str] = set()
         self.tokens: dict[str, Any] = {}
         """Every token that was ever created, by its name in the model."""
         self.personal_tokens: dict[str, Any] = {}
@@ -69,6 +71,7 @@ class Commands:
         self.services = {
             (site, name): self._add_service(site, name) for name in SERVICES for site in model.sites
         }
+        federation.server().put("/v1/acl/policy", {"Name": "nothing"})
         for directory in DIRECTORIES:
             self._folder(directory).mkdir(parents=True)
             assert self.create_token(federation.primary, directory)
@@ -96,6 +99,11 @@ class Commands:
 
     def delete(self, at: str, source: str, destination: str) -> Result:
         return self._run(at, "intention", "delete", source, destination)
+
+    def delete_by_http(self, at: str, source: str, destination: str) -> Result:
+        path = f"/v1/connect/intentions/exact?source={source}&destination={destination}"
+        response = self._machine(at).http("DELETE", path)
+        return DONE if response else Result(1, str(response))
 
     def disconnect(self, at: str, source: str, destination: str) -> Result:
         return self._run(at, "intention", "disconnect", source, destination)
@@ -127,10 +135,12 @@ class Commands:
             path.write_text(json.dumps(document_of(entry, content_of(fields))))
         return DONE
 
-    def _config(self, at: str, directory: str, *words: str) -> Result:
+    def _config(self, at: str, directory: str, *words: str, checkout: str = "") -> Result:
         secret = self.tokens[self._model.directories[directory].token]["SecretID"]
         token = self._federation.secret_in(at, secret)
-        return self._run(at, "config", *words, str(self._folder(directory)), token=token)
+        return self._run(
+            at, "config", *words, str(self._folder(checkout or directory)), token=token
+        )
 
     def export(self, at: str, directory: str, *flags: str) -> Result:
         return self._config(at, directory, "export", "-complete", *flags)
@@ -141,9 +151,30 @@ class Commands:
     def apply(self, at: str, directory: str, *flags: str) -> Result:
         return self._config(at, directory, "apply", *flags)
 
-    def delete_token(self, at: str, directory: str) -> Result:
+    def clone(self, directory: str) -> Result:
+        copy = self._folder(f"{directory}-clone")
+        shutil.rmtree(copy, ignore_errors=True)
+        shutil.copytree(self._folder(directory), copy)
+        return DONE
+
+    def apply_clone(self, at: str, directory: str, *flags: str) -> Result:
+        checkout = f"{directory}-clone"
+        unrelated = {"Kind": "service-defaults", "Name": "unrelated"}
+        (self._folder(checkout) / "unrelated.json").write_text(json.dumps(unrelated))
+        return self._config(at, directory, "apply", *flags, checkout=checkout)
+
+    def _token(self, at: str, directory: str, *words: str) -> Result:
         accessor = self.tokens[self._model.directories[directory].token]["AccessorID"]
-        return self._run(at, "acl", "token", "delete", "-id", accessor)
+        return self._run(at, "acl", "token", *words, "-id", accessor)
+
+    def describe_token(self, at: str, directory: str) -> Result:
+        return self._token(at, directory, "update", "-description", f"step {self._model.step}")
+
+    def strip_token(self, at: str, directory: str) -> Result:
+        return self._token(at, directory, "update", "-policy-name", "nothing")
+
+    def delete_token(self, at: str, directory: str) -> Result:
+        return self._token(at, directory, "delete")
 
     def create_token(self, at: str, directory: str) -> Result:
         command = "acl token create -policy-name global-management -format json"
@@ -247,6 +278,7 @@ class Commands:
     # -- events
 
     def leave(self, site: str, absence: str) -> Result:
+        self._absent.add(site)
         if absence == "off":
             self._steps.power_off(site)
         self._cut_absent_sites()
@@ -254,6 +286,7 @@ class Commands:
 
     def come_back(self, site: str) -> Result:
         """The gateway restarts first. Its connections could otherwise deliver a state that has passed."""
+        self._absent.discard(site)
         self._federation.of(site)[0].restart("gateway")
         self._cut_absent_sites()
         for machine in self._federation.of(site):
@@ -268,14 +301,21 @@ class Commands:
                 self._steps.cut(other, site.name)
 
     def promote(self, site: str, *flags: str) -> Result:
+        federation = self._federation
         if flags:
-            self._steps.power_off(self._federation.primary)
-        return Result(0, self._federation.promote(site, force=bool(flags)))
+            self._steps.power_off(federation.primary)
+        if site not in self._absent:
+            return Result(0, federation.promote(site, force=bool(flags)))
+        self.come_back(site)
+        return Result(0, federation.until(lambda: federation.promote(site, force=True)))
+
+    def review(self, site: str) -> Result:
+        return self._run(site, "federation", "conflicts", "-discard")
 
     def snapshot(self, site: str) -> Result:
         self._snapshots[site].append(self._federation.snapshot(site))
         return DONE
 
-    def restore(self, site: str, age: str) -> Result:
+    def restore(self, site: str, age: str, choice: str = "") -> Result:
         path = self._snapshots[site][-1 - int(age)]
-        return self._federation.server(site).try_run(f"snapshot restore -access=restore {path}")
+        return self._federation.server(site).try_run(f"snapshot restore {choice} {path}")

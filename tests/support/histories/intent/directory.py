@@ -6,8 +6,19 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, field
+from typing import NamedTuple
 
 from tests.support.histories.intent.policy import Content, Entries, Export, Policy, Record, Refused
+from tests.support.histories.preconditions import precondition
+
+
+class Checkout(NamedTuple):
+    """A second copy of a directory, which nobody updates."""
+
+    step: int
+    files: Entries
+    recorded: Entries
+    """The entries of the directory's record when it was copied."""
 
 
 @dataclass
@@ -20,6 +31,7 @@ class Directory:
     files: Entries = field(default_factory=dict)
     exported: Export | None = None
     """None if it was made by hand."""
+    checkout: Checkout | None = None
 
     def _record(self, policy: Policy) -> Record:
         return policy.records.get(self.name, Record(0, {}))
@@ -61,6 +73,25 @@ class Directory:
         has_drift = self.exported and unowned
         if has_drift or foreign & self.files.keys() or self._changes(policy, prunes=prunes):
             raise Refused("Entries that differ|overlap")
+
+    def clone(self, policy: Policy, step: int) -> None:
+        precondition(bool(self.exported) or self.name in policy.records, "it has no ID yet")
+        self.checkout = Checkout(step, dict(self.files), self._seen(policy))
+
+    def apply_clone(self, policy: Policy, *, prunes: bool) -> None:
+        """The model covers only a checkout that would undo what the directory has applied since."""
+        record = self._record(policy)
+        checkout = self.checkout
+        precondition(checkout is not None and checkout.step < record.step, "it is not outdated")
+        undone = [
+            name
+            for name, content in record.entries.items()
+            if content == policy.entries.get(name)
+            and content not in (checkout.recorded.get(name), checkout.files.get(name))
+            and (prunes or name in checkout.files)
+        ]
+        precondition(bool(undone), "it would undo nothing")
+        raise Refused("pull|overlap")
 
     def apply(self, policy: Policy, step: int, flags: tuple[str, ...]) -> None:
         prunes = "-prune" in flags

@@ -7,7 +7,7 @@ from contextlib import suppress
 from itertools import count
 
 from tests.support.histories.intent.calls import SERVICES, Route
-from tests.support.histories.intent.model import DIRECTORIES, Model
+from tests.support.histories.intent.model import DIRECTORIES, KEEP, RESTORE, Model
 from tests.support.histories.intent.people import PEOPLE
 from tests.support.histories.intent.policy import (
     DESTINATIONS,
@@ -17,7 +17,7 @@ from tests.support.histories.intent.policy import (
     Content,
     Refused,
 )
-from tests.support.histories.preconditions import Impossible
+from tests.support.histories.preconditions import Impossible, precondition
 
 INTENT_SEEDS = range(500_000, 600_000)
 INTENT_LAYOUTS = {
@@ -35,7 +35,13 @@ EPISODE_WEIGHTS = {
     "absence": 4, "promotion": 4, "snapshot": 2, "restore": 3, "confinement": 9,
 }  # fmt: skip
 """An episode is a method of `_Generator`, and has a few steps that belong together."""
+HAZARD_WEIGHTS = {
+    "outdated_checkout": 4, "race": 4, "wildcard": 3, "lost_primary": 4, "data_restore": 5, "choice": 3,
+    "absence": 1, "promotion": 1, "incident": 1, "disconnect": 1,
+}  # fmt: skip
+"""The episodes of a history's second part, in which old state could bring access back."""
 STEPS = 30
+HAZARD_STEPS = 15
 SPREAD_S = 3
 """A command has taken effect in all present sites after this time."""
 KEYS = ("prices/eu/milk", "prices/eu/tea", "prices/us/milk", "prices/index")
@@ -53,9 +59,11 @@ def intent_steps(rng: random.Random, model: Model, length: int = STEPS) -> tuple
         with suppress(Impossible):
             staff.person()
         length += len(staff.steps) - before
-        (episode,) = rng.choices(list(EPISODE_WEIGHTS), list(EPISODE_WEIGHTS.values()))
-        with suppress(Impossible):
-            getattr(generator, episode)()
+        generator.episode(EPISODE_WEIGHTS)
+    generator.reunite()
+    length = len(generator.steps) + HAZARD_STEPS
+    while len(generator.steps) < length:
+        generator.episode(HAZARD_WEIGHTS)
     generator.end()
     return tuple(generator.steps)
 
@@ -81,6 +89,17 @@ class _Generator:
         self.steps.append(" ".join((kind, *arguments, f"+{pause_s}")))
         return succeeds
 
+    def _take_together(self, *commands: tuple[str, ...]) -> None:
+        """Adds concurrent commands. Only the first may raise `Impossible`, and none may be refused."""
+        for words in commands:
+            self._model.take(*words)
+        self.steps.append(f"{' & '.join(map(' '.join, commands))} +{SPREAD_S}")
+
+    def episode(self, weights: dict[str, int]) -> None:
+        (name,) = self._rng.choices(list(weights), list(weights.values()))
+        with suppress(Impossible):
+            getattr(self, name)()
+
     def _happens(self, chance: float) -> bool:
         return self._rng.random() < chance
 
@@ -93,6 +112,11 @@ class _Generator:
         return self._rng.choices(present, [0.1 if site.is_branch else 1 for site in present])[
             0
         ].name
+
+    def _member(self) -> str:
+        """Returns a present full member."""
+        sites = self._model.sites.values()
+        return self._rng.choice([row.name for row in sites if not (row.absence or row.is_branch)])
 
     def _route(self) -> Route:
         """Returns a call, which usually passes."""
@@ -145,11 +169,14 @@ class _Generator:
         self._take("export", "dc1", "ops", pause_s=0)
         self._take("snapshot", "dc1")
 
-    def end(self) -> None:
-        """All sites return, and the last one may then be removed."""
+    def reunite(self) -> None:
         for site in self._model.sites.values():
             if site.absence:
                 self._take("come_back", site.name)
+
+    def end(self) -> None:
+        """All sites return, and the last one may then be removed."""
+        self.reunite()
         if self._happens(0.2):
             self._take("remove", max(self._model.sites))
 
@@ -313,7 +340,98 @@ class _Generator:
         site = self._model.primary.name if self._happens(0.5) else self._site()
         self._take("snapshot", site, pause_s=0)
 
-    def restore(self) -> None:
+    def restore(self, choice: str = RESTORE) -> None:
         saved = [site for site in self._model.sites.values() if site.snapshots]
         site = self._rng.choice(saved)
-        self._take("restore", site.name, str(self._rng.randrange(len(site.snapshots))))
+        age = str(self._rng.randrange(len(site.snapshots)))
+        self._take("restore", site.name, age, *choice.split())
+
+    # -- old state
+
+    def _allowed(self) -> tuple[str, str]:
+        """Returns an allowing source and its destination. It first adds one if there is none."""
+        if "allow" not in self._model.policy.sources().values():
+            self._take("allow", self._model.primary.name, "web", "db")
+        sources = self._model.policy.sources()
+        return self._rng.choice([key[::-1] for key in sources if sources[key] == "allow"])
+
+    def _take_away(self, at: str) -> None:
+        """Deletes a token, or deletes or denies an allowing source."""
+        if self._happens(0.3):
+            with suppress(Impossible):
+                self._take("delete_token", at, self._rng.choice(DIRECTORIES))
+                return
+        self._take("deny" if self._happens(0.3) else "delete", at, *self._allowed())
+
+    def _renew_tokens(self) -> None:
+        for name, directory in self._model.directories.items():
+            if directory.token not in self._model.policy.tokens:
+                self._take("create_token", self._model.primary.name, name)
+
+    def outdated_checkout(self) -> None:
+        """One checkout applies a change. Another one that lacks it is applied afterwards."""
+        self._renew_tokens()
+        at = self._member()
+        directory = self._model.directories["ops"]
+        self._take("export", at, "ops", "-force", pause_s=0)
+        self._take("clone", "ops", pause_s=0)
+        entry = self._rng.choice(DESTINATIONS)
+        content = self._edited(entry, directory.files.get(entry, {}))
+        self._take("edit", "ops", entry, *_fields(content), pause_s=0)
+        self._take("apply", at, "ops", "-prune")
+        self._take("apply_clone", self._member(), "ops", *["-prune"] * self._happens(0.7))
+
+    def race(self) -> None:
+        """One operator takes access away, while another changes something else in the same row."""
+        first, second = self._member(), self._member()
+        if self._happens(0.5):
+            name = self._rng.choice(DIRECTORIES)
+            self._take_together(("describe_token", first, name), ("strip_token", second, name))
+            self._renew_tokens()
+            return
+        source, destination = self._allowed()
+        other = self._source()
+        precondition(other != source, "the order would matter")
+        self._take_together(
+            ("delete", first, source, destination), ("allow", second, other, destination)
+        )
+
+    def wildcard(self) -> None:
+        """A wildcard admits callers, and is deleted while another source stays."""
+        destination = self._rng.choice(DESTINATIONS)
+        self._take("allow", self._member(), self._source(), destination)
+        self._take("allow", self._member(), "*", destination)
+        self._take("delete_by_http", self._member(), "*", destination)
+
+    def lost_primary(self) -> None:
+        """Access is taken away while the other relay is absent. That one is then promoted by force."""
+        self._allowed()
+        former = self._model.primary
+        successor = "dc2" if former.name == "dc1" else "dc1"
+        self._take("leave", successor, self._rng.choice(("off", "cut")))
+        for _ in range(self._rng.randint(1, 3)):
+            self._take_away(former.name)
+        if self._happens(0.4):
+            self._take("put", former.name, self._rng.choice(KEYS))
+        self._take("promote", successor, "-force")
+        if self._happens(0.5):
+            self._rng.choice((self.incident, self.by_hand, self.choice))()
+        self._take("come_back", former.name)
+        if self._happens(0.3):
+            self.choice()
+        if self._happens(0.6):
+            self._take("review", former.name)
+
+    def data_restore(self) -> None:
+        """Somebody wants a key back from a snapshot. Usually, access has been taken away since."""
+        site = self._model.primary.name if self._happens(0.7) else self._site()
+        self._take("snapshot", site, pause_s=0)
+        if self._happens(0.8):
+            self._take_away(self._member())
+        self.price()
+        if not self._take("restore", site, "0"):
+            self._take("restore", site, "0", KEEP if self._happens(0.7) else RESTORE)
+
+    def choice(self) -> None:
+        """Any snapshot is restored, with either choice or with none."""
+        self.restore(self._rng.choice(("", KEEP, KEEP, RESTORE)))

@@ -11,10 +11,10 @@ from copy import deepcopy
 from tests.support.histories.intent.calls import SERVICES, Calls, Site
 from tests.support.histories.intent.directory import Directory
 from tests.support.histories.intent.keys import Keys
+from tests.support.histories.intent.losses import LOSABLE_STEPS, Loss
 from tests.support.histories.intent.people import People
 from tests.support.histories.intent.policy import (
     DEFAULTS,
-    MESH,
     Content,
     Disconnect,
     Policy,
@@ -23,6 +23,10 @@ from tests.support.histories.intent.policy import (
 from tests.support.histories.preconditions import precondition
 
 DIRECTORIES = ("ops", "team")
+KEEP = "-access=keep"
+RESTORE = "-access=restore"
+WRITES = ("allow", "write", "apply")
+"""These steps name the access that they grant. `Directory` says when an `apply` must be refused instead."""
 
 
 def content_of(fields: tuple[str, ...]) -> Content:
@@ -43,6 +47,10 @@ class Model:
         self.step = 0
         self._epoch = 0
         self._has_cut_off = False
+        self._has_forced = False
+        self._last_change = 0
+        """The last step that may have changed more than keys."""
+        self._taken_away: set[object] = set()
         self._spread()
 
     @property
@@ -52,12 +60,28 @@ class Model:
     def take(self, kind: str, *arguments: str) -> None:
         """Takes a step, and lets its effects reach all present sites."""
         self.step += 1
+        before = self.policy.grants() | self.policy.personal_tokens
         getattr(self, kind)(*arguments)
+        if kind not in ("put", "snapshot"):
+            self._last_change = self.step
+        for site in self.sites.values():
+            site.missed = site.missed | {kind} if site.absence else set()
         self._spread()
+        after = self.policy.grants() | self.policy.personal_tokens
+        returned = (after - before) & self._taken_away
+        never_sent = self.policy.unsent.get(self._epoch, set()) if kind == "promote" else set()
+        is_meant = kind in WRITES or RESTORE in arguments
+        assert is_meant or returned <= never_sent, f"{kind} gives back {returned} without saying so"
+        self._taken_away |= before - after
 
     def _spread(self) -> None:
         self.policy.note_primary(self.primary.name, self._epoch)
         self.primary.keys.share(set(self.policy.shares))
+        for unsent in self.policy.unsent.values():
+            unsent.intersection_update(self.policy.grants())
+        for site in self.sites.values():
+            if site.loss and not site.absence:
+                self.policy.take_away(self.policy.unsent.pop(site.loss.epoch, set()))
         for site in self.sites.values():
             if site.absence:
                 continue
@@ -67,6 +91,9 @@ class Model:
             if site is not self.primary:
                 shares = self.policy.shares_with(site.name, is_branch=site.is_branch)
                 site.keys.follow(self.primary.keys, list(shares))
+            if site.loss:
+                site.must_review |= site.loss.needs_review(self.policy, site.keys)
+                site.loss = None
         self.calls.review()
 
     def _adopt(self, site: Site, policy: Policy) -> None:
@@ -107,6 +134,11 @@ class Model:
         self._at_centre(at)
         self.policy.change({destination: actions})
 
+    def delete_by_http(self, at: str, source: str, destination: str) -> None:
+        is_local = ":" not in source and source in self.policy.entries.get(destination, {})
+        precondition(is_local and not self._present(at).is_branch, "the API cannot delete it")
+        self.delete(at, source, destination)
+
     def disconnect(self, at: str, source: str, destination: str) -> None:
         self._at_centre(at)
         request = Disconnect(self.step, source, destination)
@@ -118,8 +150,6 @@ class Model:
         """Replaces an entry. Without fields, it deletes it."""
         self._at_centre(at)
         self.policy.change({entry: content_of(fields)})
-        if entry == MESH and not fields:  # A site that is away never gets these requests (ADR 49).
-            self.policy.disconnects.clear()
 
     def put(self, at: str, key: str, value: str = "") -> None:
         """Writes a key in this site. Without a value, it deletes it."""
@@ -149,6 +179,22 @@ class Model:
     def apply(self, at: str, directory: str, *flags: str) -> None:
         self._at_centre(at, directory)
         self.directories[directory].apply(self.policy, self.step, flags)
+
+    def clone(self, directory: str) -> None:
+        self.directories[directory].clone(self.policy, self.step)
+
+    def apply_clone(self, at: str, directory: str, *flags: str) -> None:
+        """Somebody adds an unrelated file to the second checkout, and applies that."""
+        self._at_centre(at, directory)
+        self.directories[directory].apply_clone(self.policy, prunes="-prune" in flags)
+
+    def describe_token(self, at: str, directory: str) -> None:
+        precondition(self.directories[directory].token in self.policy.tokens, "it is deleted")
+        self._at_centre(at)
+
+    def strip_token(self, at: str, directory: str) -> None:
+        """Takes its policy away."""
+        self.delete_token(at, directory)
 
     def delete_token(self, at: str, directory: str) -> None:
         token = self.directories[directory].token
@@ -255,6 +301,7 @@ class Model:
         self.calls.stop(site, SERVICES)
         if not site.has_client:
             site.keys = Keys()
+            site.must_review = False
             site.snapshots.clear()
 
     # -- sites
@@ -264,6 +311,7 @@ class Model:
         precondition(not (site.is_relay or site.is_branch), "it is a relay or a branch")
         precondition(not any(other.absence for other in self.sites.values()), "a site is away")
         site.is_branch = True
+        site.may_review = False
         site.snapshots.clear()
         self.calls.allow_to_end(lambda route: route.origin != route.target)
         if (
@@ -300,31 +348,59 @@ class Model:
         self.sites[name].absence = ""
 
     def promote(self, name: str, *flags: str) -> None:
-        """With -force, the primary has lost power."""
-        site = self._present(name)
-        precondition(site.is_relay and site is not self.primary, "it is no other relay")
+        """With -force, the primary has lost power. The site may have been away until then."""
+        site = self.sites[name] if flags else self._present(name)
+        former = self.primary
+        precondition(site.is_relay and site is not former, "it is no other relay")
         _require_copies(site.policy, site.keys)
-        if flags:
-            self._leave(self.primary, "off")
+        if site.absence:
+            originals = former.keys.values.items()
+            shared = {row for row in originals if row[0].startswith(tuple(former.keys.shared))}
+            is_covered = site.missed <= LOSABLE_STEPS and shared <= site.keys.values.items()
+            precondition(is_covered, "the model does not cover what it has missed")
         self.primary = site
         self._epoch += 1
+        if flags:
+            self._has_forced = True
+            site.absence = ""
+            site.policy.unsent[self._epoch] = site.policy.grants() - former.policy.grants()
+            states = ((each.policy, each.keys) for each in (former, site))
+            former.loss = Loss.between(self._epoch, *states)
+            self._leave(former, "off")
+            for other in self.sites.values():
+                other.may_review |= not other.is_branch
+
+    def review(self, name: str) -> None:
+        """Discards the site's conflicts."""
+        site = self._present(name)
+        precondition(site.may_review, "it has no conflicts")
+        site.must_review = site.may_review = False
 
     def snapshot(self, name: str) -> None:
         site = self._present(name)
-        site.snapshots.append(deepcopy((site.policy, site.keys)))
+        site.snapshots.append(deepcopy((site.policy, site.keys, self.step)))
 
-    def restore(self, name: str, age: str) -> None:
+    def restore(self, name: str, age: str, choice: str = "") -> None:
         """`age` is 0 for the site's newest snapshot. A secondary then copies the primary's data again."""
         site = self._present(name)
         precondition(int(age) < len(site.snapshots), "it has no such snapshot")
-        policy, keys = deepcopy(site.snapshots[-1 - int(age)])
+        policy, keys, step = deepcopy(site.snapshots[-1 - int(age)])
+        if not choice and step < self._last_change:
+            saved = policy.tokens if site.is_branch else policy.grants()
+            precondition(bool(saved - site.policy.grants()), "the product may be in doubt")
+            raise Refused(KEEP)
         if site is self.primary:
+            if choice != RESTORE:
+                is_alike = policy.shares.keys() == site.policy.shares.keys()
+                precondition(is_alike and policy.holders == site.policy.holders, "sharing differs")
+                policy = site.policy
             _require_copies(policy, keys)
             keys.known |= site.keys.known
             self._adopt(site, policy)
-        else:
+        elif choice == RESTORE:
             self.calls.allow_to_end(lambda route: route.target == name)
         site.keys = keys
+        site.may_review |= self._has_forced and not site.is_branch  # Its keys may be from before.
 
 
 def _require_copies(policy: Policy, keys: Keys) -> None:

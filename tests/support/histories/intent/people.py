@@ -1,6 +1,6 @@
 """Which tokens and certificates of people count, by docs/how-to/people.md.
 
-A restore rewinds their tokens like all others, but never a removal. A logout ends no certificate.
+`-access=restore` rewinds their tokens like all others, but never a removal. A logout ends no certificate.
 """
 
 from __future__ import annotations

@@ -17,6 +17,8 @@ from typing import NamedTuple
 
 Content = dict[str, str]
 Entries = dict[str, Content]
+Source = tuple[str, str]
+"""A destination, and a source of its intentions."""
 
 DESTINATIONS = ("db", "web", "*")
 SHARES = ("prices", "extra")
@@ -94,6 +96,23 @@ class Policy:
     disconnects: set[Disconnect] = field(default_factory=set)
     tokens: set[str] = field(default_factory=set)
     personal_tokens: set[str] = field(default_factory=set)
+    unsent: dict[int, set[str | Source]] = field(default_factory=dict)
+    """By forced promotion: the `grants` that the lost primary took away, unless they have changed since."""
+
+    def sources(self) -> dict[Source, str]:
+        """Returns the actions of all intentions."""
+        entries = ((name, self.entries.get(name, {})) for name in DESTINATIONS)
+        return {(name, source): action for name, row in entries for source, action in row.items()}
+
+    def grants(self) -> set[str | Source]:
+        """Returns the tokens of directories, and the allowing sources."""
+        allowing = (source for source, action in self.sources().items() if action == "allow")
+        return {*self.tokens, *allowing}
+
+    def take_away(self, grants: set[str | Source]) -> None:
+        self.tokens -= grants
+        for name, source in self.sources().keys() & grants:
+            self.change({name: {k: v for k, v in self.entries[name].items() if k != source}})
 
     def allows(self, caller: Caller, destination: str) -> bool:
         """Decides a call by the precedence in docs/how-to/branches.md. The default is to deny."""
