@@ -253,8 +253,10 @@ async def test_a_broken_connection_does_not_make_a_transfer_start_again() -> Non
             for number in range(30):
                 await write_policy(pair.primary, f"p{number}", rules=LARGE_RULES)
         observer = Observer(pair)
-        await asyncio.sleep(1.5)
-        assert 5 < len(observer.sent) < 25
+        async with asyncio.timeout(60):  # The secondary may still be in its backoff.
+            while len(observer.sent) <= 5:  # noqa: ASYNC110 - the time is virtual
+                await asyncio.sleep(0.05)
+        assert len(observer.sent) < 25
         async with disconnected(pair):
             await asyncio.sleep(1)
         await pair.converged()
