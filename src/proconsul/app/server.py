@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any
 from proconsul.app.server_parts.cluster import ClusterParts
 from proconsul.app.server_parts.consensus import ConsensusParts
 from proconsul.app.server_parts.cycles import Cycles
-from proconsul.app.server_parts.dispatch import create_forwarder, create_port, routing_subsystems
+from proconsul.app.server_parts.dispatch import create_forwarder, create_port
 from proconsul.app.server_parts.events import ServerEvents
 from proconsul.app.server_parts.features import FederationParts, PeeringParts, StateParts
 from proconsul.app.subsystems import subsystems
@@ -82,7 +82,6 @@ class Server:
         self.subsystems = subsystems(
             consensus, cluster, federation=federation, peers=peering, state=state
         )
-        self.subsystems += routing_subsystems(consensus.context, cluster, federation)
         cycles.subsystems.bind(self.subsystems)
         self.forwarder = create_forwarder(consensus.context, cluster, self.subsystems, federation)
         cycles.forwarder.bind(self.forwarder)

@@ -10,6 +10,7 @@ from functools import partial
 
 from proconsul.app.server_parts.cluster import ClusterParts
 from proconsul.app.server_parts.consensus import ConsensusParts
+from proconsul.app.server_parts.dispatch import routing_subsystems
 from proconsul.app.server_parts.features import FederationParts, PeeringParts, StateParts
 from proconsul.compat.capabilities import Capability
 from proconsul.diagnostics.sites.endpoints import site_findings
@@ -133,6 +134,7 @@ def subsystems(
                 detoured=federation.detoured,
             )
         ),
+        *routing_subsystems(context, cluster, federation),
     ]
 
 
