@@ -181,7 +181,11 @@ class Program:
         bundle = self.files.bundle
         config = {
             "jwks": {"JWKSURL": url, "JWKSCACert": bundle},
-            "oidc": {"OIDCDiscoveryURL": url, "OIDCDiscoveryCACert": bundle},
+            "oidc": {
+                "OIDCDiscoveryURL": url,
+                "OIDCDiscoveryCACert": bundle,
+                "BoundAudiences": ["a"],
+            },
             "kubernetes": {
                 "Host": f"https://127.0.0.1:{port}",
                 "CACert": bundle,
