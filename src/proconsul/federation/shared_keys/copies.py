@@ -20,7 +20,6 @@ from proconsul.domain.federation.roles import ROLES
 from proconsul.domain.federation.sync import ChangesRequest, ChangesResponse, KnownRows, TreeChanges
 from proconsul.domain.kv import sharing as s
 from proconsul.domain.mesh.config_entries.shared_keys import SharedKeysConfigEntry
-from proconsul.federation.primary.promotion.conflicts import save_deleted_keys
 from proconsul.federation.shared_keys.obstacles import (
     KeyObstacles,
     deleted_keys,
@@ -235,7 +234,8 @@ class Copies:
                 steps = deleted_keys(share, trees, copy, context.datacenter)
                 keys = await run_steps(steps, internal=True)
                 returning = [key for key in keys if key.startswith(tuple(parts))]
-                await save_deleted_keys(context, version.epoch, returning)
+                if returning and context.primary.save_deleted_keys:
+                    await context.primary.save_deleted_keys(version.epoch, returning)
 
     def findings(self) -> Iterator[Finding]:
         """Yields a finding for each prefix that is not copied whole, because that would destroy keys."""

@@ -42,6 +42,8 @@ class Primary:
         """How often an operator has accepted another cluster."""
         self.reconcile: Callable[[str], Awaitable[None]] | None = None
         """Gets the token, and has to succeed before anything is copied. It saves conflicts (ADR 22)."""
+        self.save_deleted_keys: Callable[[int, list[str]], Awaitable[None]] | None = None
+        """Gets the epoch of a copy of shared keys and the keys that it lacks, and saves the conflicts."""
         self._reconciling = asyncio.Lock()
         self._expected: object = None
 

@@ -151,6 +151,8 @@ def _destinations(store: Store, type_: MessageType, request: Any) -> Iterator[st
         case MessageType.TXN:
             encoded = (op.intention for op in request.ops or () if not is_nil(op.intention))
             rows = (decode(bytes(row), IntentionRequest) for row in encoded)
+        case _:
+            return
     for intention in filter(None, (row.intention for row in rows)):
         stored = store.intentions.get(intention.id).value if is_uuid(intention.id) else None
         yield (stored or intention).destination_name

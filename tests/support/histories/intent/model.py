@@ -390,6 +390,13 @@ class Model:
             precondition(bool(saved - site.policy.grants()), "the product may be in doubt")
             raise Refused(KEEP)
         if site is self.primary:
+            for former in (other.keys for other in self.sites.values() if other.loss):
+                copies = {
+                    row for row in former.values.items() if row[0].startswith(tuple(former.shared))
+                }
+                precondition(
+                    policy.epoch == self._epoch or copies <= keys.known, "they would diverge"
+                )
             if choice != RESTORE:
                 is_alike = policy.shares.keys() == site.policy.shares.keys()
                 precondition(is_alike and policy.holders == site.policy.holders, "sharing differs")

@@ -123,6 +123,7 @@ def promotion(
 ) -> Subsystem:
     """Returns the subsystem. It must be prepared first, so that a role is stored before it is used."""
     context.primary.reconcile = partial(conflicts.reconcile, context)
+    context.primary.save_deleted_keys = partial(conflicts.save_deleted_keys, context)
     returns = deletions.Deletions(context, planner.replication_tokens)
     return Subsystem(
         [
