@@ -85,6 +85,16 @@ def test_neither_a_restore_nor_a_lost_primary_gives_back_access_unasked() -> Non
 
 
 @pytest.mark.nightly
+def test_a_restore_from_before_a_machine_joined_ends_none_of_its_connections() -> None:
+    assert_passes(
+        History.parse(
+            "500025 client:relay single:relay; write dc1 db web=allow +0; snapshot dc1 +3; revoke dc1 +3;"
+            " replace dc1 +3; put dc1 prices/index 1 +30; restore dc1 0 -access=restore +3"
+        )
+    )
+
+
+@pytest.mark.nightly
 @each_fault
 def test_a_generated_history_fails_only_with_the_planted_fault(fault: Fault) -> None:
     history = generate(fault.seed)

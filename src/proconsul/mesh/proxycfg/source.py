@@ -72,6 +72,7 @@ TOKEN_RECHECK_S = 300.0
 """A token is checked again after this time even if nothing changes: it may have been revoked."""
 RESTRICTED_RECHECK_S = 10.0
 """The same for a token that is refused: a restore may bring it back."""
+UNREAD_RECHECK_S = 1.0
 BANNER_RECHECK_S = 3.0
 """How often a mesh gateway's banner is compared with the cached permissions of its token."""
 CLUSTER_GRACE_S = 10.0
@@ -313,6 +314,10 @@ class ProxySource:
                 collecting = _collect(proxy, self._environment, inputs)
                 found = await run_steps(inputs.compute(reader, collecting))
                 snapshot, options, plan = found or (None, builder.options, None)
+                is_unread = is_serving and reader == OWN_READER and inputs.is_token_unknown
+                if reading.is_in_grace(is_unread=is_unread):
+                    await wait_for_event(inputs.changed, UNREAD_RECHECK_S)
+                    continue
                 if _needs_other_reader(proxy, inputs, reading, reader, is_serving=is_serving):
                     continue
                 if found and builder.snapshot is None and await self._gained_defaults(proxy):

@@ -6,7 +6,7 @@ The first row that works applies:
     the token of its registration   everything, if Envoy's token is valid, and otherwise the same as below
     Envoy's token                   everything
     the agent or server itself      only intentions and anchors (`envoy.inbound_only`)
-    none                            no inbound listener, so it admits nobody
+    none                            after `OWN_GRACE_S`, no inbound listener, so it admits nobody
 
 A restore or a rotation can remove a token by accident, which is why allowed calls go on in the third row.
 """
@@ -27,6 +27,9 @@ REGISTERED_RETRY_S = 300.0
 """A refused token is tried again from time to time, since it may only have been replicated late."""
 ENVOY_RETRY_S = 35.0
 """It exceeds the default time for which a client agent caches a token."""
+OWN_GRACE_S = 10.0
+"""How long a proxy keeps its rules without any reader. After a restore has removed the tokens of a newer
+machine, its agent needs a few seconds to claim them again."""
 
 
 def leaf_of(service: str, inputs: ProxyInputs) -> Leaf | None:
@@ -44,6 +47,16 @@ class ReadingToken:
         self._envoy_token = envoy_token
         self._clock = asyncio.get_running_loop().time
         self._retry_at: dict[str, float] = {}
+        self._unread_since: float | None = None
+
+    def is_in_grace(self, *, is_unread: bool) -> bool:
+        """Notes whether the last reader was refused too. Returns True for `OWN_GRACE_S` of such runs."""
+        if not is_unread:
+            self._unread_since = None
+            return False
+        if self._unread_since is None:
+            self._unread_since = self._clock()
+        return self._clock() - self._unread_since < OWN_GRACE_S
 
     def choose(self, registered: str, *, is_envoy_refused: bool = False) -> str:
         """Returns the first token that is not known to be refused, or else `OWN_READER`."""

@@ -114,8 +114,9 @@ async def test_after_a_restart_of_the_agent_only_the_secret_of_the_registration_
 
 @pytest.mark.parametrize("lacks_permission", [False, True])
 async def test_the_stream_ends_with_a_refusal_if_the_agent_cannot_read_intentions_either(
-    agent: Agent, lacks_permission: bool
+    agent: Agent, lacks_permission: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    monkeypatch.setattr("proconsul.mesh.proxycfg.tokens.OWN_GRACE_S", 0.0)
     agent.state.add_service(SIDECAR, "own")
     updates = agent.source.watch("p", "own")
     await anext(updates)
