@@ -18,12 +18,10 @@ from proconsul.domain.mesh.config_entries import kinds
 from proconsul.domain.mesh.config_entries.forms import from_map
 from proconsul.domain.mesh.discovery_chain.types import ChainEntries
 from proconsul.domain.mesh.edge.paths import PathSet
+from proconsul.domain.mesh.edge.published import AUTHOR
 from proconsul.util.command_errors import CommandError, error_prefix
 from proconsul.util.gocase import go_lower
 
-AUTHOR = "proconsul services publish"
-MARK = {"managed-by": AUTHOR}
-"""The metadata of the entries that the command has written."""
 ALL_PATHS = PathSet("prefix", "/")
 _WRITTEN_BY_SERVERS = ("CreateIndex", "ModifyIndex", "Status", "Issuance")
 

@@ -71,7 +71,7 @@ def unpublished_targets(candidate: Candidate, chain: CompiledDiscoveryChain) -> 
     of_peers = go_lower((entry.meta or {}).get(PEER_SERVICES, "")).split()
     reasons = {}
     for key, target in (chain.targets or {}).items():
-        name = name_of(target.service, target.peer)
+        name = name_of(target.service, target.peer or "")
         if target.external:  # Nobody verifies its identity.
             reasons[key] = (
                 f"ExternalSNI of {name} could be any service, so use a terminating gateway"
