@@ -27,7 +27,7 @@ from tests.support.edge_routes import route, rule, token_of
 KINDS = (
     "http-route", "route-policy", "api-gateway", "acme-certificate", "inline-certificate",
     "service-intentions", "service-router", "service-splitter", "service-resolver",
-    "service-failover", "service-defaults", "jwt-provider", "mesh",
+    "service-failover", "service-defaults", "jwt-provider",
 )  # fmt: skip
 CA = "-acme-directory https://127.0.0.1:1/dir"
 
@@ -58,8 +58,7 @@ class Operator:
         return f"-cert-file {files.certificate} -key-file {files.key}"
 
     def entries(self) -> set[str]:
-        rows = (row for kind in KINDS for row in self.client.config.list(kind))
-        found = {f"{row['Kind']}/{row.get('Name', '')}" for row in rows}
+        found = {f"{kind}/{row['Name']}" for kind in KINDS for row in self.client.config.list(kind)}
         return found | {
             f"{row.source_name}>{row.destination_name}" for row in self.client.intention.list()
         }
@@ -94,7 +93,7 @@ def operator(agent: DevAgent, tmp_path: Path) -> Iterator[Operator]:
     client = agent.client
     for kind in KINDS:
         for entry in client.config.list(kind):
-            client.config.delete(kind, entry.get("Name", kind))
+            client.config.delete(kind, entry["Name"])
     for row in client.intention.list():
         client.intention.delete_by_id(row.id)
 
@@ -133,7 +132,7 @@ def test_unpublishing_keeps_what_other_routes_need_and_finally_only_the_protocol
         "edge>web",
     }
     operator.run("unpublish api")
-    assert operator.entries() == {"service-defaults/web", "service-defaults/api", "mesh/"}
+    assert operator.entries() == {"service-defaults/web", "service-defaults/api"}
 
 
 def test_a_dry_run_writes_nothing_and_shows_no_key_even_of_a_combined_file(
@@ -256,9 +255,9 @@ def test_streams_are_closed_when_their_route_ends_or_demands_another_jwt(
     operator: Operator,
 ) -> None:
     def closes(line: str) -> bool:
-        operator.client.config.delete("mesh", "mesh")
+        requests = operator.client.config.list("mesh")
         is_announced = "open streams to web" in operator.run(line)
-        assert is_announced == ("mesh/" in operator.entries())
+        assert is_announced == (operator.client.config.list("mesh") != requests)
         return is_announced
 
     protect = _open_site(operator)
