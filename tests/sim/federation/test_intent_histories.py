@@ -19,7 +19,7 @@ SHORT = History.parse(
     " put dc1 prices/eu/milk 1 +0; put dc1 prices/index 5 +0; write dc1 db *=allow +0; export dc1 ops +0;"
     " edit ops db *=allow branches:web=allow +0; edit ops prices prefix=prices/eu/ to=branches,dc2 +0;"
     " apply dc2 ops +3;"
-    " delete dc1 branches:web db +0; apply dc1 ops +0; deny dc1 web db +0; disconnect dc1 web db +3;"
+    " delete dc1 branches:web db +0; apply dc1 ops +0; disconnect dc1 web db +3; deny dc1 web db +3;"
     " edit team extra prefix=prices/ to=* +0; apply dc1 team +0;"
     " leave dc3 cut +0; write dc1 prices prefix=prices/ to=branches,dc2 +0;"
     " put dc1 prices/eu/milk 2 +3; come_back dc3 +3;"
