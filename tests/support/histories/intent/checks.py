@@ -112,9 +112,13 @@ class IntentChecks:
         return result.output
 
     def take_together(self, commands: list[list[str]]) -> None:
-        """Runs commands concurrently. They must succeed, and their order must not matter to the model."""
+        """Runs commands concurrently. They must succeed, and their order must not matter for the result."""
+        calls = self._model.calls
+        spared = [route for route, row in calls.connections.items() if not row.must_end]
         for words in commands:
             self._model.take(*words)
+        for route in filter(calls.passes, spared):  # In another order, it is never forbidden.
+            calls.connections[route].must_end = ""
 
         def run(kind: str, *arguments: str) -> None:
             self._federation.sleep(self._rng.uniform(0, RACE_S))
