@@ -1,4 +1,4 @@
-"""Changes an ACL object or an intention without undoing what somebody else writes at the same time."""
+"""Changes an ACL object or an intention without undoing a concurrent write."""
 
 from __future__ import annotations
 
@@ -19,8 +19,8 @@ ATTEMPTS = 20
 def check_and_set(client: Client, prepare: Callable[[], ApiCall[T]], failure: str) -> T:
     """Executes the write that `prepare` returns, and starts again if the object has changed meanwhile.
 
-    `prepare` reads the object where it is written, which for a replicated one is the primary. It passes the
-    object's index as `cas`. An error of the write becomes a `CommandError` that begins with `failure`.
+    `prepare` must read a replicated object in the primary, and pass its index as `cas`. An error of the
+    write becomes a `CommandError` that begins with `failure`.
     """
     for _ in range(ATTEMPTS - 1):
         call = prepare()

@@ -51,7 +51,7 @@ class AccessChange(GoStruct, frozen=True, gc=False):
     """When the deleted row was created, or 0 if it does not say."""
     epoch: Uint64 = 0
     generation: Uint64 = 0
-    """That of the cluster. A cluster that was rebuilt from a snapshot lacks the end of its journal."""
+    """The cluster's generation. A cluster that was rebuilt from a snapshot lacks the end of its journal."""
 
 
 class JournalPage(GoStruct, frozen=True):

@@ -53,5 +53,8 @@ def gateway_choices(
 
 
 def reaches_only(selected: frozenset[InstanceLabels], choices: frozenset[InstanceLabels]) -> bool:
-    """Returns True if a gateway reaches only selected instances. Without `choices`, ACLs hide them."""
+    """Returns True if a gateway reaches only selected instances.
+
+    Empty `choices` count as unsafe, because ACLs may have hidden them.
+    """
     return bool(choices) and choices <= selected

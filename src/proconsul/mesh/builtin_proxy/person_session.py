@@ -1,8 +1,8 @@
 """Ends `connect dial` and `connect proxy` once the person who runs them has no valid token (ADR 97).
 
 A sign-in replaces her saved token and deletes the former one, so the command reads its token again, and goes
-on with a new one of the same person. This is a courtesy of honest clients: the called proxies close the
-connections of a removed person in any case.
+on with a new one of the same person. Security does not depend on this, because the called proxies close
+the connections of a removed person in any case.
 """
 
 from __future__ import annotations
@@ -44,8 +44,8 @@ class PersonSession:
     ) -> None:
         """Runs `work`. Cancels it, and raises `CommandError`, once the person has no valid token.
 
-        `renewed` gets the secret of each later sign-in. Other tokens than a person's end nothing, and
-        neither does an outage of the agent or its servers.
+        `renewed` gets the secret of each later sign-in. `work` continues if the token is not a person's,
+        and during an outage of the agent or its servers.
         """
         limit = asyncio.timeout(None)
         person = ""
@@ -68,7 +68,7 @@ class PersonSession:
             ) from None
 
     async def _until_refused(self, renewed: Callable[[str], None]) -> str:
-        """Returns the person whose tokens have ended, or "" as soon as the token is known to be nobody's."""
+        """Returns the person whose tokens have ended, or "" if the token does not belong to a person."""
         person = ""
         refusals = 0
         while refusals < REFUSALS_MAX:

@@ -3,7 +3,7 @@
 The first row that works applies:
 
     reader                          the proxy gets
-    the token of its registration   everything, if Envoy's token is valid, and otherwise the same as below
+    the token of its registration   everything, or only intentions and anchors if Envoy's token is refused
     Envoy's token                   everything
     the agent or server itself      only intentions and anchors (`envoy.inbound_only`)
     none                            after `OWN_GRACE_S`, no inbound listener, so it admits nobody
@@ -40,7 +40,7 @@ def leaf_of(service: str, inputs: ProxyInputs) -> Leaf | None:
 
 
 class ReadingToken:
-    """The choice for one stream."""
+    """Chooses the reader for one xDS stream, and remembers which tokens were refused."""
 
     def __init__(self, proxy_id: str, envoy_token: str) -> None:
         self._proxy_id = proxy_id
@@ -50,7 +50,7 @@ class ReadingToken:
         self._unread_since: float | None = None
 
     def is_in_grace(self, *, is_unread: bool) -> bool:
-        """Notes whether the last reader was refused too. Returns True for `OWN_GRACE_S` of such runs."""
+        """Notes whether all readers were refused. Returns True for the first `OWN_GRACE_S` of that state."""
         if not is_unread:
             self._unread_since = None
             return False

@@ -49,10 +49,10 @@ def services_of(candidate: Candidate) -> set[str]:
 
 
 def chosen_services(candidate: Candidate) -> set[str]:
-    """Returns the backends for which a rule sets its own terms, whatever JWT or limit other rules have.
+    """Returns the backends that a rule's author has chosen. Other rules' JWTs and limits do not apply.
 
-    In a published route, these are only the backend and the service of its alias. The owner of the
-    backend has chosen the others.
+    In a published route, these are only the backend and the service of its alias. The other listed
+    services come from the backend's discovery chain, which its owner writes.
     """
     named = services_of(candidate)
     if not is_published(candidate.route.entry):

@@ -1,7 +1,7 @@
 """Repeats in the new primary the deletions that a former primary has recorded, when that one returns.
 
-Other changes are not merged, because two safe changes can together grant access. These deletions cannot. The
-former primary sends them before it copies anything, and the first matching row decides:
+Other changes are not merged, because two safe changes can together grant access. The former primary
+sends its deletions before it copies anything, and the first matching row decides:
 
     the row in the new primary                                      result
     was created or changed after the promotion                      it stays
