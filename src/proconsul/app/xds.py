@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import AsyncGenerator, Coroutine
+from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from msgspec.structs import replace
 
 from proconsul.agent.agent import Agent
+from proconsul.domain.acl.authorizer import Authorizer
+from proconsul.domain.errors import AclNotFoundError, NoLeaderError
 from proconsul.mesh.envoy.resources import ResourceSet
 from proconsul.mesh.proxycfg.environment import ProtectedMachine, ProxyEnvironment
 from proconsul.mesh.proxycfg.host import HostMonitor
@@ -55,7 +58,7 @@ def start_xds(
         queries=queries,
         registry=agent.local,
         default_token=lambda: agent.tokens.default,
-        authorizer=agent.access.authorizer,
+        authorizer=partial(_authorizer, agent, server),
     )
     remote = None
     if server is not None and balancer is not None:
@@ -104,6 +107,16 @@ def start_xds(
     _ = scope.supervise("standby", local.run)
     _ = scope.supervise("xds-metrics", xds.shared.measure)
     return xds
+
+
+async def _authorizer(agent: Agent, server: Server | None, token: str) -> Authorizer:
+    """A refusal closes a proxy's listeners, so a server that is still catching up reports an outage."""
+    if server is None or server.routes.heard_from_leader():
+        return await agent.access.authorizer(token)
+    with suppress(AclNotFoundError):
+        if (authorizer := await agent.access.authorizer(token)).service_write_any():
+            return authorizer
+    raise NoLeaderError
 
 
 def _read_as_agent(agent: Agent, method: Method, request: Any) -> Coroutine[Any, Any, Any]:

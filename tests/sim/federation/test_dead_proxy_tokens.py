@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import shutil
 from typing import Any
 
 import pytest
@@ -12,7 +13,7 @@ from tests.sim.federation.test_site_findings import token_with
 from tests.support.simulation.federation import Federation
 from tests.support.simulation.forger import HeldCall, stolen_leaf
 from tests.support.simulation.machine import Machine
-from tests.support.simulation.services import AddedService
+from tests.support.simulation.services import AddedService, Service
 
 CALL = "mesh why -format json web till.dc2"
 NODES = 'node_prefix "" { policy = "read" }\n'
@@ -108,3 +109,23 @@ def test_a_denial_reaches_a_sidecar_without_a_token_on_a_client_and_in_a_branch(
         s1.run(f"intention delete -wait 10s {source} vault")
         federation.sleep(2)
         assert not any([held, HeldCall(leaf, called)])
+
+
+def test_a_server_that_has_not_caught_up_takes_no_listener_from_a_sidecar(
+    federation: Federation,
+) -> None:
+    s1, s2 = federation.add_datacenter("dc1", s1="server,gateway", s2="server")
+    called = Service(s2, "vault")
+    # Like a pod's, this token is in no registration, so only the state can vouch for it.
+    identity = {"ServiceIdentities": [{"ServiceName": "vault"}]}
+    s2.units["vault"][-1] = s1.put("/v1/acl/token", identity)["SecretID"]
+    s2.restart("vault")
+    leaf = stolen_leaf(AddedService(s1, "job"))
+    s1.run("intention create job vault")
+    held = federation.until(lambda: HeldCall(leaf, called), 30)
+    s2.stop("agent")
+    s1.stop("agent")
+    shutil.rmtree(s2.data / "raft")
+    s2.start("agent")
+    federation.sleep(10)
+    assert held
