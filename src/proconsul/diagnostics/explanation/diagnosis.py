@@ -288,7 +288,8 @@ def _target_hops(facts: Facts, target: chains.DiscoveryTarget, branch: _Branch) 
         name, there, connect=True, subset=proxy_filter(target.subset)
     )
     destination, healthy = destination_hop(facts, target, proxies)
-    if healthy and branch.query_result and first_gateways(target, here):
+    is_selective = branch.query_result and not branch.query_result.response.ignores_labels
+    if healthy and is_selective and first_gateways(target, here):
         destination = selection_hop(facts, target, destination, proxies.response.nodes)
     serving = [explain_denial(facts, intention_hop(facts, name, there, healthy), name)]
     if not healthy and _all(serving) is Verdict.FAILS and needs_intention_to_see(facts, there):

@@ -174,6 +174,8 @@ class PreparedQueryExecuteResponse(QueryMeta, frozen=True, gc=False):
     datacenter: str = ""
     failovers: Int64 = 0
     peer_name: str | UnsetType = UNSET
+    ignores_labels: bool | UnsetType = UNSET
+    """Set if the query names no tag and no metadata, so that a mesh gateway may choose any instance."""
 
 
 class PreparedQueryExplainResponse(QueryMeta, frozen=True, gc=False):

@@ -32,6 +32,7 @@ class QuerySelection(Struct, frozen=True):
 
     instances: Instances
     labels: frozenset[InstanceLabels] = frozenset()
+    ignores_labels: bool = False
 
 
 async def prepared_query(
@@ -56,7 +57,7 @@ async def prepared_query(
             Instances(response.service, "", endpoints_of(nodes, wan=True), peer=peer)
         )
     found = instances_from_rows(query, response.service, response.datacenter, nodes)
-    return QuerySelection(found, labels_of(nodes))
+    return QuerySelection(found, labels_of(nodes), bool(response.ignores_labels))
 
 
 async def gateway_labels(
@@ -78,6 +79,8 @@ def is_safe_through_gateways(
     inputs: ProxyInputs, name: str, datacenter: str, result: QuerySelection
 ) -> bool:
     """Returns True if mesh gateways lead only to instances that the query `name` of `datacenter` selects."""
+    if result.ignores_labels:
+        return True
     found = result.instances
     choices = inputs.get(gateway_labels, found.service, found.datacenter)
     if not choices:

@@ -70,7 +70,10 @@ class Execution:
         if request.limit > 0:
             rows = rows[: request.limit]
         response = replace(response, nodes=rows)
-        return response if rows else await self._failed_over(request, query, response)
+        if not rows:
+            response = await self._failed_over(request, query, response)
+        has_labels = query.service.tags or query.service.node_meta or query.service.service_meta
+        return replace(response, ignores_labels=UNSET if has_labels else True)
 
     async def execute_remote(
         self, request: q.PreparedQueryExecuteRemoteRequest, _call: Call

@@ -222,6 +222,9 @@ def test_a_prepared_query_selects_the_target(mesh: TwoDatacenters) -> None:
     tagged = [replace(row, service=replace(row.service, tags=["primary"])) for row in found.nodes]
     mesh.dc1.fixed[methods.PREPARED_QUERY_EXECUTE] = replace(result, nodes=tagged)
     assert mesh.outcome() == "fails at destination: query-behind-gateways"
+    untagged = replace(result, nodes=tagged, ignores_labels=True)
+    mesh.dc1.fixed[methods.PREPARED_QUERY_EXECUTE] = untagged
+    assert mesh.outcome() == "works"
 
 
 def test_the_most_exact_intention_decides_and_else_the_default(mesh: TwoDatacenters) -> None:

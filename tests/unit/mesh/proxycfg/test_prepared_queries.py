@@ -105,6 +105,25 @@ async def test_calls_through_gateways_fail_as_soon_and_as_long_as_there_is_a_rep
 
 
 @pytest.mark.virtual_time
+@pytest.mark.parametrize(
+    "visible",
+    [
+        pytest.param([], id="only the query's own token may read the service"),
+        pytest.param([PRIMARY, instance("primary", c.WARNING, pod="b")], id="OnlyPassing"),
+    ],
+)
+async def test_a_query_without_tags_or_metadata_is_always_called(
+    visible: list[c.CheckServiceNode],
+) -> None:
+    async with caller("local") as (servers, seen):
+        result = servers.responses[methods.PREPARED_QUERY_EXECUTE]
+        servers.set(methods.PREPARED_QUERY_EXECUTE, replace(result, ignores_labels=True))
+        servers.set("db.dc2", c.IndexedCheckServiceNodes(nodes=visible))
+        await asyncio.sleep(10)
+        assert dialled(seen[-1]) == [GATEWAY]
+
+
+@pytest.mark.virtual_time
 async def test_a_further_selected_instance_interrupts_no_call() -> None:
     async with caller("local") as (servers, seen):
         del seen[:-1]

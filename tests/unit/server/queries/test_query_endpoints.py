@@ -329,3 +329,12 @@ def test_a_query_for_a_peer_fails_over_to_the_own_catalog_of_a_datacenter() -> N
     assert [(name, bool(sent.query.service.peer)) for name, sent in server.requests] == [
         ("far", False)
     ]
+
+
+@pytest.mark.parametrize(
+    "labels", [{}, {"tags": ["!a"]}, {"node_meta": {"a": "b"}}, {"service_meta": {"a": "b"}}]
+)
+def test_a_result_says_if_its_query_names_no_tag_or_metadata(labels: dict[str, Any]) -> None:
+    server = QueryServerInMemory()
+    server.create(name="ok-q", service=q.ServiceQuery("ok-web", only_passing=True, **labels))
+    assert bool(server.execute("ok-q").ignores_labels) == (not labels)
