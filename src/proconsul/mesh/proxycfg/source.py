@@ -194,11 +194,18 @@ def _is_small(snapshot: Any) -> bool:
 
 
 def _needs_other_reader(
-    proxy: NodeService, inputs: ProxyInputs, reading: ReadingToken, reader: str, *, is_serving: bool
+    proxy: NodeService,
+    inputs: ProxyInputs,
+    reading: ReadingToken,
+    reader: str,
+    *,
+    is_serving: bool,
+    was_served: bool,
 ) -> bool:
     """Returns True if the servers have refused `reader` in the last run, and `reading` has another one.
 
     Raises `TokenRefusedError` if nobody can read the intentions of a proxy that already `is_serving`.
+    Any Envoy can claim that, so a missing permission is made up for only if it `was_served` on this stream.
     """
     may_fall_back = is_serving and proxy.kind in _CALLED_KINDS
     # A terminating gateway leaves out a service that its token could never read.
@@ -212,6 +219,10 @@ def _needs_other_reader(
         raise TokenRefusedError(
             "neither the proxy's token nor the agent's may read intentions, so the proxy admits nobody"
         )
+    if is_denied and not was_served:
+        if not reading.refuse(reader):
+            raise TokenRefusedError("its token may not read intentions, so the proxy admits nobody")
+        return True
     return reading.refuse(reader, may_fall_back=may_fall_back)
 
 
@@ -296,7 +307,8 @@ class ProxySource:
         try:
             while True:
                 inputs.changed.clear()
-                is_serving = is_running or builder.snapshot is not None
+                was_served = builder.snapshot is not None
+                is_serving = is_running or was_served
                 proxy, is_refused = await self._admit(proxy_id, token, is_trusted=is_serving)
                 if _represented(proxy) != service and is_refused:
                     raise TokenRefusedError("permission denied")
@@ -318,7 +330,9 @@ class ProxySource:
                 if reading.is_in_grace(is_unread=is_unread):
                     await wait_for_event(inputs.changed, UNREAD_RECHECK_S)
                     continue
-                if _needs_other_reader(proxy, inputs, reading, reader, is_serving=is_serving):
+                if _needs_other_reader(
+                    proxy, inputs, reading, reader, is_serving=is_serving, was_served=was_served
+                ):
                     continue
                 if found and builder.snapshot is None and await self._gained_defaults(proxy):
                     continue

@@ -158,6 +158,16 @@ async def test_a_server_sends_denials_to_a_pod_whose_token_is_deleted_or_demoted
         assert "leaf:web" in served["web"].of_type(SECRET)
 
 
+async def test_a_valid_token_gets_no_forbidden_intentions_by_claiming_that_it_runs(
+    agent: Agent,
+) -> None:
+    agent.state.add_service(SIDECAR, "own")
+    agent.servers.set(methods.INTENTION_MATCH, PermissionDeniedError())
+    with pytest.raises(TokenRefusedError, match="admits nobody"):
+        await anext(agent.source.watch("p", "own", is_running=True))
+    assert all(request.token != OWN_READER for _, request in agent.servers.calls)
+
+
 async def test_an_outage_is_no_refusal(agent: Agent) -> None:
     seen = agent.serve(SIDECAR, "own")
     await settle()
