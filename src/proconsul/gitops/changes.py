@@ -39,6 +39,8 @@ class PlannedChange:
     claim: EntryClaim | None
     conflict: str = ""
     """Why it needs `-force`, as the predicate of a sentence about the entry."""
+    is_outdated: bool = False
+    """The conflict is with a change that the checkout lacks."""
 
     @property
     def title(self) -> str:

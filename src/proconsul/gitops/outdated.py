@@ -81,7 +81,9 @@ class WorkingCopy:
             entries = [entry for entry in checkout.entries if _key(entry) in suspects]
             for entry in self._lacking(checkout, entries) if entries else ():
                 conflict = self._describe(checkout, entry)
-                found[_key(entry)] = replace(changes[_key(entry)], conflict=conflict)
+                found[_key(entry)] = replace(
+                    changes[_key(entry)], conflict=conflict, is_outdated=True
+                )
         return found
 
     def _lacking(self, checkout: Checkout, entries: list[ChangedEntry]) -> list[ChangedEntry]:

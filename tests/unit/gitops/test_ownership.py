@@ -67,7 +67,10 @@ async def test_a_source_that_was_deleted_by_hand_is_not_allowed_again(
     await desk.run("export")
     await desk.order(allowing("db", *exported, "vendor"))
     await revoke(desk, "vendor", "db")
-    assert "since it was exported or applied" in await desk.refused("apply")
+    output = await desk.refused("apply")
+    assert "since it was exported or applied" in output
+    assert "copy them into the files" in output
+    assert "-take-over" not in output
     assert "needs -force" in (await desk.run("diff", 1)).output
     await desk.run("apply -force")
     assert callers(desk, "db") == {*exported, "vendor"}
@@ -197,7 +200,9 @@ async def test_two_directories_with_one_name_keep_their_entries_apart(
     await desk.order(protocol("shop"))
     assert names(desk) == {"web", "db", "shop"}
     desk.hold([protocol("shop"), protocol("db")])
-    assert f"from {first}" in await desk.refused("apply")
+    output = await desk.refused("apply")
+    assert f"from {first}" in output
+    assert "-take-over moves" in output
     await desk.run("apply -take-over")
     desk.root = first
     assert await desk.order(protocol("web")) == []

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple
 
@@ -135,7 +136,7 @@ def diff(parsed: Parsed) -> int:
     for change in shown:
         _announce(change)
         if change.conflict:
-            out(printable(f"It {change.conflict}, so this needs -force."))
+            out(printable(f"It {change.conflict}. Undoing that needs -force."))
         for line in change.difference():
             out(line)
     drift = comparison.unowned if sides.directory.manifest.complete else []
@@ -306,11 +307,8 @@ def _commit(parsed: Parsed, sides: _Sides, comparison: Comparison) -> bool:
             printable(f"  The {row.title} {row.conflict}{authors.get(key, '')}")
             for key, row in conflicting.items()
         ]
-        raise CommandError(
-            "\n".join(["Nothing was changed, because this would undo other changes:", *conflicts])
-            + "\n`proconsul config diff` shows them. Copy them into the files, or add -force to undo"
-            " them. -take-over moves the entries of another directory to this one"
-        )
+        heading = "Nothing was changed, because this would undo other changes:"
+        raise CommandError("\n".join([heading, *conflicts, *_ways_out(sides, conflicting)]))
     validate(sides.directory, sides.state, changes)
     if parsed["prune"] and _confirm_pruning(parsed, sides, comparison):
         changes = _with_new_origin(sides, comparison)
@@ -325,6 +323,19 @@ def _commit(parsed: Parsed, sides: _Sides, comparison: Comparison) -> bool:
     for warning in result.warnings:
         err(f"Warning: {printable(warning)}")
     return result.applied
+
+
+def _ways_out(sides: _Sides, conflicting: dict[EntryKey, PlannedChange]) -> Iterator[str]:
+    """Yields only the steps that end one of these conflicts, and the harmful one last."""
+    foreign = conflicting.keys() & sides.ownership.foreign.keys()
+    own = [row for key, row in conflicting.items() if key not in foreign]
+    if any(row.is_outdated for row in own):
+        yield "Update this checkout, and repeat the command."
+    if not all(row.is_outdated for row in own):
+        yield "To keep the changes, copy them into the files."
+    if foreign:
+        yield "-take-over moves the entries of another directory to this one."
+    yield "`proconsul config diff` shows the changes. To undo them, add -force."
 
 
 def _confirm(parsed: Parsed, effect: str, remedy: str) -> None:
