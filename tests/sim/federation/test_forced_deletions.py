@@ -58,7 +58,10 @@ def test_deleted_access_stays_away_and_a_deleted_key_needs_a_review(federation: 
         assert "proconsul federation conflicts -datacenter dc1" in status.output
     assert [(row["Kind"], row["Name"]) for row in conflicts] == [("shared-keys", "prices/pear")]
     assert keys_at(s1) == keys_at(t1)
-    assert "prices/pear" in t1.run("federation conflicts -datacenter dc1 -discard")
+    assert "name the former primary with -datacenter" in t1.run("federation conflicts")
+    discarded = t1.run("federation conflicts -datacenter dc1 -discard")
+    assert "prices/pear" in discarded
+    assert "Conflicts discarded: 1" in discarded
     federation.until(lambda: s1.status() and t1.status(), 30)
 
 

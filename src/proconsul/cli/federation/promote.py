@@ -12,6 +12,7 @@ from proconsul.cli.command import (
     connect,
     out,
     out_result,
+    wants_json,
 )
 from proconsul.cli.reports import only_argument, table
 from proconsul.client import models
@@ -129,10 +130,15 @@ def conflicts(parsed: Parsed) -> None:
     with error_prefix("Error reading the conflicts"):
         rows = client.federation.conflicts()
     listed = "".join(table(["Epoch", "Kind", "Difference", "Name"], map(_line, rows)))
-    out_result(parsed, to_json(rows), listed or "This datacenter has saved no conflicts.")
+    none = f"{parsed['datacenter'] or 'This datacenter'} has saved no conflicts."
+    if not parsed["datacenter"]:
+        none += " Each one has its own list, so name the former primary with -datacenter."
+    out_result(parsed, to_json(rows), listed or none)
     if parsed["discard"] and rows:
         with error_prefix("Error discarding the conflicts"):
             client.federation.discard_conflicts()
+        if not wants_json(parsed):
+            out(f"==> Conflicts discarded: {len(rows)}")
 
 
 def _line(row: models.SavedConflict) -> list[str]:
