@@ -14,6 +14,7 @@ from operator import attrgetter
 from typing import Any, NamedTuple
 
 from proconsul.compat.capabilities import Capability
+from proconsul.domain.acl.types import ACLToken
 from proconsul.domain.base import bytes_of
 from proconsul.domain.codec.json_view import json_view
 from proconsul.domain.diagnosis.causes import health
@@ -57,6 +58,7 @@ class _Comparison(NamedTuple):
     key: Callable[[Any], Hashable] = key_of
     version: Callable[[Any], object] = content
     name: Callable[[Any], str] = lambda entry: f"{entry.kind}/{entry.name}"
+    has_expired: Callable[[Any], bool] = lambda _: False
 
 
 async def reconcile(context: ServerContext, token: str) -> None:
@@ -117,6 +119,10 @@ async def _read_both(context: ServerContext, token: str) -> list[_Comparison]:
         (ReplicatedRoles(context), attrgetter("name")),
         (ReplicatedTokens(context), lambda row: f"{row.accessor_id} {row.description}".strip()),
     ]
+
+    def is_expired_token(row: object) -> bool:
+        return isinstance(row, ACLToken) and row.is_expired(context.unix_ns())
+
     for kind, name in kinds if context.config.acl.enabled else ():
         mine = await kind.mine()
         if mine or kind.noun != "token":  # without token replication, no token is missing
@@ -131,6 +137,7 @@ async def _read_both(context: ServerContext, token: str) -> list[_Comparison]:
                     key=kind.key,
                     version=kind.version,
                     name=name,
+                    has_expired=is_expired_token,
                 )
             )
     return found
@@ -164,7 +171,7 @@ def _conflicts(rows: _Comparison, promotion: Promotion, datacenter: str) -> Step
         other = theirs.pop(rows.key(row), None)
         if other is None or rows.version(other) != rows.version(row):
             difference = "only-here" if other is None else "different"
-            superseded = row.modify_index <= copied_index
+            superseded = row.modify_index <= copied_index or rows.has_expired(row)
             text = to_json(json_view(row)).decode()
             found.append(
                 Conflict(

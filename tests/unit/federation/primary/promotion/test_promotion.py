@@ -7,13 +7,17 @@ from collections.abc import AsyncIterator
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
+from uuid import uuid4
 
 import pytest
 from msgspec.structs import replace
 
 from proconsul.domain.acl import types as t
+from proconsul.domain.acl.requests import ACLTokenBatchSetRequest
+from proconsul.domain.base import raw_time
 from proconsul.domain.federation.membership import Membership
 from proconsul.domain.federation.roles import ROLES, Promotion, Roles
+from proconsul.domain.log.messages import MessageType
 from proconsul.domain.mesh.intentions import types as ixn
 from proconsul.domain.operator.types import SnapshotRequest
 from proconsul.federation.primary.promotion import handover
@@ -171,6 +175,11 @@ async def test_data_that_a_forced_primary_lacks_is_saved_wherever_it_was(tmp_pat
         await fed.restart("dc1")
         assert fed.primary("dc1") == "dc2"
         assert "lost" in fed.services("dc1"), "nothing is replaced before it could be compared"
+        expired = t.ACLToken(
+            accessor_id=str(uuid4()), secret_id=str(uuid4()), raw_expiration_time=raw_time(10**18)
+        )
+        batch = ACLTokenBatchSetRequest([expired])
+        await fed.servers["dc1"].context.apply(MessageType.ACL_TOKEN_SET, batch)
         fed.replication_tokens.clear()
         await fed.agree_on("dc2")
 
@@ -184,11 +193,11 @@ async def test_data_that_a_forced_primary_lacks_is_saved_wherever_it_was(tmp_pat
         assert fed.conflicts("dc1") >= entries | tokens
         rows = await fed.rpc("dc1", methods.FEDERATION_CONFLICTS)
         assert [row.kind for row in rows] == [
-            "acl-tokens",
+            *["acl-tokens"] * 2,
             *["config-entries"] * 2,
             "intentions",
         ]
-        assert not any(row.superseded for row in rows)
+        assert [row.name for row in rows if row.superseded] == [expired.accessor_id]
         assert any(lost.secret_id in row.row for row in rows)
         with pytest.raises(ProconsulError, match="Permission denied"):
             await fed.rpc("dc1", methods.FEDERATION_CONFLICTS, token="")
