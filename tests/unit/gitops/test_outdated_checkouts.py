@@ -72,6 +72,7 @@ class Clone:
         self.desk.root = self.root
         output = await self.desk.refused(f"apply {flags}")
         assert "lacks that change (pull it" in output
+        assert "Update this checkout" in output
         return output
 
     def allowed(self) -> dict[str, set[str]]:
