@@ -211,3 +211,20 @@ def test_a_lost_primary_with_other_sites_is_set_up_only_after_a_choice(
     assert "would ask" in s1.set_up(f"{option} -dry-run").output
     assert not s1.data.exists()
     assert s1.set_up(f"{option} -access=restore")
+
+
+@starts_from(two_datacenters)
+def test_a_new_policy_may_restrict_a_local_token_of_another_site(federation: Federation) -> None:
+    s1, t1 = federation["s1"], federation["t1"]
+    s1.put("/v1/acl/policy", {"Name": "keys", "Rules": 'key_prefix "" { policy = "write" }'})
+    snapshot = federation.snapshot("dc1")
+    s1.put("/v1/acl/policy", {"Name": "no-pay", "Rules": 'key_prefix "pay" { policy = "read" }'})
+    token = {"Local": True, "Policies": [{"Name": "keys"}, {"Name": "no-pay"}]}
+    federation.until(lambda: t1.try_run("acl policy read -name no-pay"))
+    secret = t1.put("/v1/acl/token", token)["SecretID"]
+
+    result = s1.try_run(f"snapshot restore {snapshot}")
+
+    federation.sleep(5)
+    assert t1.http("PUT", "/v1/kv/pay", b"1", token=secret).status == 403
+    assert "yes removed policy no-pay" in " ".join(result.output.split())

@@ -5,7 +5,7 @@ may restrict another one, and an intention may hide a wider one.
 
     row              the restore adds or changes it       the restore removes it
     token            access, unless expired or revoked    none
-    policy, role     access                               access if it may restrict a token from a login
+    policy, role     access                               access if it may restrict a token that stays
     auth method      access                               none
     binding rule     access                               access if a remaining method binds a role or policy
     intention        access, unless it then denies all    access, unless it allows without conditions
@@ -15,6 +15,7 @@ may restrict another one, and an intention may hide a wider one.
 A token or role that loses a link is itself changed. A changed intention grants nothing if it allows
 everything now. A change of a description alone is listed, and is no access. Tokens from logins are not
 compared, because the present ones stay. Nor are the rows that the servers create again after a restore.
+The local tokens of other datacenters stay too, and a primary does not know what they link.
 """
 
 from __future__ import annotations
@@ -27,6 +28,7 @@ from proconsul.domain.acl.builtin import CURRENT_RULES
 from proconsul.domain.acl.types import ACLBindingRule, ACLLink, ACLToken
 from proconsul.domain.base import deep_equal
 from proconsul.domain.diagnosis import changes as c
+from proconsul.domain.enrolment.machines import POLICY_RULES
 from proconsul.domain.enrolment.namesakes import Choices
 from proconsul.domain.federation.token_ledger import TokenLedger
 from proconsul.domain.mesh.config_entries import kinds
@@ -95,6 +97,8 @@ class AccessComparison:
     ledger: TokenLedger
     now_ns: int
     allows_by_default: bool
+    has_secondaries: bool = False
+    """True in a primary whose policies and roles other datacenters copy."""
 
     def differences(self) -> Steps[tuple[RestoreDifference, ...]]:
         """Returns all differences, beginning with those that give access. They contain no secret."""
@@ -126,8 +130,14 @@ class AccessComparison:
         return pair.listed(kind, token.accessor_id, details, gives_access=pair.saved is not None)
 
     def _restricting_links(self) -> Steps[set[str]]:
-        """Returns the IDs of the policies and roles without which a token from a login might do more."""
+        """Returns the IDs of the policies and roles without which a token that stays might do more."""
         ids: set[str] = set()
+        if self.has_secondaries:
+            policies = POLICIES.rows(self.present).values()
+            roles = ROLES.rows(self.present).values()
+            of_machines = POLICY_RULES.values()
+            ids.update(uuid_key(row.id) for row in policies if row.rules not in of_machines)
+            ids.update(uuid_key(row.id) for row in roles if row.policies)
         for token in TOKENS.rows(self.present).values():
             if token.auth_method and not token.is_expired(self.now_ns):
                 links = (*(token.policies or ()), *(token.roles or ()))

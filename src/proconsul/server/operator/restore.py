@@ -167,12 +167,14 @@ class Restorer:
             return RestoreReport(True, (), snapshot.lost_features)  # nothing restricts access
         if context.is_empty or not _is_related(context.store, snapshot.tables):
             return RestoreReport(lost_features=snapshot.lost_features)
+        others = context.store.tables.federation_states.keys() - {context.datacenter}
         comparison = AccessComparison(
             present=present,
             saved=snapshot.tables,
             ledger=context.membership.ledger,
             now_ns=context.unix_ns(),
             allows_by_default=context.config.acl.allows_by_default,
+            has_secondaries=context.config.identity.is_primary and bool(others),
         )
         differences = await run_steps(comparison.differences())
         return RestoreReport(True, differences, snapshot.lost_features)
