@@ -15,10 +15,10 @@ from msgspec.structs import replace
 from proconsul.domain.federation.deletions import JOURNAL, PROMOTION_INDEXES
 from proconsul.domain.federation.promotion import CONFLICTS, RECONCILED
 from proconsul.domain.kv.sharing import record_key
-from proconsul.domain.mesh.config_entries.directories import DIRECTORIES
+from proconsul.domain.mesh.config_entries.directories import DIRECTORIES, DirectoryRecord
 from proconsul.domain.mesh.intentions.types import FORMAT_KEY
 from proconsul.domain.queries.types import PreparedQuery
-from proconsul.state import config_entries
+from proconsul.state import config_entries, directories
 from proconsul.state.acl import BOOTSTRAP
 from proconsul.state.table import (
     AUTH_METHODS,
@@ -57,6 +57,19 @@ def copy_access(live: Tables) -> Tables:
 def keep_logins(present: Tables, tx: Transaction) -> None:
     """Replaces the tokens from logins by the present ones, even if their auth method is missing."""
     _keep_rows(present, tx, TOKENS, lambda token: bool(token.auth_method))
+
+
+def keep_checkouts(present: Tables, tx: Transaction) -> None:
+    """Keeps which checkout has last changed each entry, so that older ones stay outdated.
+
+    The claims are the snapshot's, as the entries are.
+    """
+    saved = directories.stored_records(tx.t)
+    for now in directories.stored_records(present).values():
+        record = saved.get(now.id, DirectoryRecord(now.id))
+        if record.checkouts != now.checkouts:
+            directories.put(tx, replace(record, checkouts=now.checkouts))
+            tx.bump(DIRECTORY_RECORDS)
 
 
 def keep_access(present: Tables, tx: Transaction) -> None:

@@ -99,7 +99,7 @@ def _change_records(tx: Transaction, request: EntryTransaction) -> None:
             lost = (claim for claim in record.claims if _key_of(claim) in changed)
             checkouts = record.checkouts if request.checkout else ()
             record = replace(record, taken_over=(*record.taken_over, *lost), checkouts=checkouts)
-        _put(tx, replace(record, claims=tuple(sorted(claims, key=_key_of))))
+        put(tx, replace(record, claims=tuple(sorted(claims, key=_key_of))))
     tx.bump(DIRECTORY_RECORDS)
     tx.touch(DIRECTORY_RECORDS)
 
@@ -130,7 +130,8 @@ def _drop_empty(tx: Transaction, stored: dict[str, DirectoryRecord]) -> None:
         connect.delete_provider_state(tx, DIRECTORIES.key(record_id))
 
 
-def _put(tx: Transaction, record: DirectoryRecord) -> None:
+def put(tx: Transaction, record: DirectoryRecord) -> None:
+    """Stores a record. Raises `StateError` if it is too large."""
     value = DIRECTORIES.encode(record)
     if len(value.encode()) > RECORD_BYTES_MAX:
         raise StateError(f"{len(record.claims)} entries are too many for one directory: split it")

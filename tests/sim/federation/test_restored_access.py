@@ -2,6 +2,10 @@
 
 from __future__ import annotations
 
+import json
+import shutil
+from pathlib import Path
+
 import pytest
 
 from tests.sim.federation.layouts import (
@@ -228,3 +232,31 @@ def test_a_new_policy_may_restrict_a_local_token_of_another_site(federation: Fed
     federation.sleep(5)
     assert t1.http("PUT", "/v1/kv/pay", b"1", token=secret).status == 403
     assert "yes removed policy no-pay" in " ".join(result.output.split())
+
+
+@starts_from(one_server)
+def test_an_outdated_checkout_stays_outdated_after_a_restore(
+    federation: Federation, tmp_path: Path
+) -> None:
+    s1 = federation["s1"]
+    policy, outdated = tmp_path / "policy", tmp_path / "outdated"
+    policy.mkdir()
+
+    def apply(*names: str) -> None:
+        sources = [{"Name": name, "Action": "allow"} for name in names]
+        entry = {"Kind": "service-intentions", "Name": "db", "Sources": sources}
+        (policy / "db.json").write_text(json.dumps(entry))
+        s1.run(f"config apply {policy}")
+
+    apply("web")
+    snapshot = federation.snapshot("dc1")
+    apply("web", "vendor")
+    shutil.copytree(policy, outdated)
+    apply("web", "mail")
+
+    s1.run(f"snapshot restore {snapshot}")
+
+    assert "lacks that change" in s1.try_run(f"config apply {outdated}").output
+    assert not allows(s1)
+    s1.run(f"config apply {policy}")
+    assert "Allowed" in s1.run("intention check mail db")

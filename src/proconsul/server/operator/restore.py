@@ -46,7 +46,13 @@ from proconsul.server.operator.archive_files import (
 )
 from proconsul.server.replication.fingerprint import federation_fingerprint
 from proconsul.server.writes.change_queue import PendingChange
-from proconsul.state.access import copy_access, keep_access, keep_logins, keep_promotions
+from proconsul.state.access import (
+    copy_access,
+    keep_access,
+    keep_checkouts,
+    keep_logins,
+    keep_promotions,
+)
 from proconsul.state.amendment import Amendment, amend
 from proconsul.state.errors import FsmError
 from proconsul.state.portability import Ineffective, examine, unshareable
@@ -234,6 +240,8 @@ class Restorer:
             amendments.append(partial(_write, index + 1, keep))
             keep = partial(keep_promotions, present, with_journal=not request.restores_access)
             amendments.append(partial(_write, index + 1, keep))
+        if report.compared and not (keeps_access or report.returning):
+            amendments.append(partial(_write, index + 1, partial(keep_checkouts, present)))
         if amendments:
             await asyncio.to_thread(amend, snapshot.state, index, *amendments)
         snapshot.state.seek(0)
