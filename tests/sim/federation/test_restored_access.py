@@ -260,3 +260,30 @@ def test_an_outdated_checkout_stays_outdated_after_a_restore(
     assert not allows(s1)
     s1.run(f"config apply {policy}")
     assert "Allowed" in s1.run("intention check mail db")
+
+
+@pytest.mark.parametrize(
+    "_site",
+    [
+        pytest.param("full member", marks=starts_from(two_datacenters)),
+        pytest.param("branch", marks=[starts_from(hub_and_branch), pytest.mark.ci]),
+    ],
+)
+def test_a_lost_secondary_gets_its_local_tokens_back_only_after_a_choice(
+    federation: Federation, _site: str
+) -> None:
+    t1 = federation["t1"]
+    without_any = f"-from-snapshot {federation.snapshot('dc2')}"
+    local = t1.put("/v1/acl/token", WEB | {"Local": True})
+    snapshot = federation.snapshot("dc2")
+    t1.run(f"acl token delete -accessor-id {local['AccessorID']}")
+    t1.lose_disk()
+
+    refusal = t1.set_up(f"-from-snapshot {snapshot}")
+
+    assert refusal.status == 1
+    assert refusal.output.index(local["AccessorID"]) < refusal.output.index("add -access=restore")
+    assert not t1.data.exists()
+    assert "-access" not in t1.set_up(f"{without_any} -dry-run").output
+    federation.rebuild(t1, snapshot)
+    federation.until(lambda: knows(t1, local["SecretID"]))

@@ -341,7 +341,9 @@ class Federation:
             self.until(lambda: self.promote(successor, force=True), 60)
         roles = "".join(f" -role {role}" for role in server.roles)
         invitation = self.invite(server.datacenter, roles)
-        result = self.enrol_again(server, f"-from-snapshot {snapshot} {options} -join {invitation}")
+        result = self.enrol_again(
+            server, f"-from-snapshot {snapshot} -access=restore {options} -join {invitation}"
+        )
         assert result, result.output
         return result.output
 

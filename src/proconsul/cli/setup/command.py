@@ -41,7 +41,8 @@ _FOR_OTHER_MACHINES = {"server", "client", "output"}
     string_flag(
         "access",
         "With -from-snapshot, restore accepts that tokens and intentions return that were deleted after"
-        " the snapshot. Without a terminal, a primary needs it if there are other datacenters.",
+        " the snapshot. Without a terminal, a primary needs it if there are other datacenters, and"
+        " a secondary if it had local tokens or auth methods.",
     ),
     bool_flag(
         "start-empty",

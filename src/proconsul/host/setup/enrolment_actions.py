@@ -154,7 +154,7 @@ class RebuildFromSnapshot(HostAction):
         rebuild = self._read(executor)
         if advice := rebuild.access_advice():
             executor.report(advice)
-            if not executor.confirms("Restore the access of the snapshot in all datacenters?"):
+            if not executor.confirms("Restore the access of the snapshot?"):
                 raise CommandError(
                     "Nothing was restored. To restore the access of the snapshot, add -access=restore"
                 )

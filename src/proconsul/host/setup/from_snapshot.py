@@ -61,7 +61,7 @@ from proconsul.settings.agent import AgentConfig
 from proconsul.util.address import Address, host_port
 from proconsul.util.command_errors import CommandError
 from proconsul.util.listing import some_names
-from proconsul.util.printable import plain_name
+from proconsul.util.printable import plain_name, printable
 from proconsul.wire.raft import RaftPeer, Suffrage
 
 
@@ -94,13 +94,21 @@ class Rebuild:
         """Returns what the operator must read before choosing, or None if there is nothing to choose.
 
         A primary has no present state to compare with, and all other datacenters copy what it restores.
+        A secondary copies the primary's present state, apart from its own local access.
         """
         spec = self._spec
         record = self._saved.record
         others = sorted(self._saved.datacenters(record) - {spec.datacenter})
         is_primary = not spec.invitation and self._saved.primary(record) == spec.datacenter
-        if spec.restores_access or not (is_primary and others):
+        if spec.restores_access or (is_primary and not others):
             return None
+        if not is_primary:
+            if not (local := self._saved.local_access()):
+                return None
+            return (
+                f"==> Only {spec.datacenter} had these, so they return even if they were deleted or"
+                f" narrowed after the snapshot:\n    {printable(some_names(local))}"
+            )
         members = [name for name in others if not record.roles.is_branch(name)]
         promotion = (
             f"==> If a full member has survived ({some_names(members)}), promote it instead, because it has"

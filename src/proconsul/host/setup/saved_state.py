@@ -17,6 +17,7 @@ from proconsul.domain.enrolment.agent_ca import AGENT_CA, AGENTS
 from proconsul.domain.errors import RestoreError
 from proconsul.domain.federation import states
 from proconsul.domain.federation.membership import KEY_PREFIXES, Membership
+from proconsul.domain.federation.token_ledger import TokenLedger
 from proconsul.domain.operator.lineage import Lineage
 from proconsul.federation.states.recorded import recorded_state
 from proconsul.raft import recovery
@@ -28,7 +29,7 @@ from proconsul.runtime.atomic_file import sync_directory
 from proconsul.server.standing import disk
 from proconsul.state.errors import StateError
 from proconsul.state.fsm import Fsm
-from proconsul.state.table import TOKENS
+from proconsul.state.table import AUTH_METHODS, QUERIES, TOKENS
 from proconsul.util.address import Address, parse_host_port
 from proconsul.util.command_errors import CommandError
 from proconsul.wire.raft import Configuration, RaftPeer
@@ -97,6 +98,22 @@ class SavedState:
             if manages and not token.local and token.expires_ns is None:
                 return token.secret_id
         return ""
+
+    def local_access(self) -> list[str]:
+        """Names the rows that grant access, and that no other datacenter has a later version of."""
+        tables = self.store.tables
+        ledger = TokenLedger(self.record, self.datacenter())
+        now_ns = time.time_ns()
+        names = [
+            f"token {token.accessor_id}"
+            for token in TOKENS.rows(tables).values()
+            if token.local
+            and not (token.auth_method or token.is_expired(now_ns) or ledger.row_of(token))
+        ]
+        names += (f"auth method {row.name}" for row in AUTH_METHODS.rows(tables).values())
+        queries = (row for row in QUERIES.rows(tables).values() if row.token)
+        names += (f"prepared query for {row.service.service}" for row in queries)
+        return sorted(names)
 
     def apply(self, commands: Iterable[bytes]) -> None:
         """Changes the state by encoded commands of the log."""

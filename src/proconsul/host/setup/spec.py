@@ -47,7 +47,7 @@ class MachineSpec:
     snapshot_identities: AgeIdentities | None = None
     """The private keys for an encrypted `snapshot`. They are never written."""
     restores_access: bool = False
-    """True if the operator has accepted that a primary's `snapshot` undoes later revocations."""
+    """True if the operator has accepted that `snapshot` undoes later revocations."""
     declined: tuple[str, ...] = ()
     """`HOST_DNS` and `SNAPSHOTS`, if they are turned off."""
     starts_empty: bool = False
