@@ -133,7 +133,7 @@ def test_the_primary_finishes_a_removal_after_an_interruption(
     isolate(t1)
     s1.put("/v1/operator/people/remove?name=ada", b"")
     if event == "restore":
-        s1.run(f"snapshot restore {snapshot}")
+        s1.run(f"snapshot restore -access=restore {snapshot}")
     else:
         s1.restart()
     assert held
