@@ -175,7 +175,7 @@ def snapshots_config(directory: str) -> str:
     """Returns a server's default schedule. With "", the snapshots are in the data directory."""
     storage = f" local_storage {{ path = {_hcl(directory)} }} " if directory else ""
     return f"""
-# The leader saves a snapshot every hour. Copy them off this machine, or set aws_storage in local.hcl.
+# The leader saves a snapshot every hour. Copy them off this machine, or set aws_storage in a private file.
 snapshot_agent {{{storage}}}
 """
 

@@ -36,7 +36,8 @@ def await_return(federation: Federation) -> list[Any]:
 
 @starts_from(two_datacenters)
 def test_deleted_access_stays_away_and_a_deleted_key_needs_a_review(federation: Federation) -> None:
-    s1, t1 = federation["s1"], federation["t1"]
+    s1 = federation["s1"]
+    t1 = federation["t1"]
     leaked = s1.put("/v1/acl/token", {})
     s1.run("intention create web db")
     write(s1, {"prices/apple": "3", "prices/pear": "4"})
@@ -70,7 +71,8 @@ def test_deleted_access_stays_away_and_a_deleted_key_needs_a_review(federation: 
 def test_a_promotion_that_has_lost_only_deletions_of_access_needs_no_review(
     federation: Federation,
 ) -> None:
-    s1, t1 = federation["s1"], federation["t1"]
+    s1 = federation["s1"]
+    t1 = federation["t1"]
     s1.run("intention create web db")
     write(s1, {"prices/apple": "3"})
     share(s1)
@@ -90,7 +92,8 @@ def test_a_promotion_that_has_lost_only_deletions_of_access_needs_no_review(
 def test_only_a_restore_of_access_cancels_a_deletion_and_none_ends_a_review(
     federation: Federation, access: str
 ) -> None:
-    s1, t1 = federation["s1"], federation["t1"]
+    s1 = federation["s1"]
+    t1 = federation["t1"]
     s1.run("intention create web db")
     federation.sleep(3)
     snapshots = {site: federation.snapshot(site) for site in ("dc1", "dc2")}
@@ -113,7 +116,8 @@ def test_a_former_primary_that_is_rebuilt_from_a_snapshot_deletes_nothing(
     federation: Federation,
 ) -> None:
     """The source was allowed again after the snapshot, so the deletion in its journal is outdated."""
-    s1, t1 = federation["s1"], federation["t1"]
+    s1 = federation["s1"]
+    t1 = federation["t1"]
     entry = {"Kind": "service-intentions", "Name": "db"}
     allowing = entry | {"Sources": [{"Name": "web", "Action": "allow"}]}
     s1.put("/v1/config", allowing)

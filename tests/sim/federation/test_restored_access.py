@@ -219,7 +219,8 @@ def test_a_lost_primary_with_other_sites_is_set_up_only_after_a_choice(
 
 @starts_from(two_datacenters)
 def test_a_new_policy_may_restrict_a_local_token_of_another_site(federation: Federation) -> None:
-    s1, t1 = federation["s1"], federation["t1"]
+    s1 = federation["s1"]
+    t1 = federation["t1"]
     s1.put("/v1/acl/policy", {"Name": "keys", "Rules": 'key_prefix "" { policy = "write" }'})
     snapshot = federation.snapshot("dc1")
     s1.put("/v1/acl/policy", {"Name": "no-pay", "Rules": 'key_prefix "pay" { policy = "read" }'})
@@ -239,7 +240,8 @@ def test_an_outdated_checkout_stays_outdated_after_a_restore(
     federation: Federation, tmp_path: Path
 ) -> None:
     s1 = federation["s1"]
-    policy, outdated = tmp_path / "policy", tmp_path / "outdated"
+    policy = tmp_path / "policy"
+    outdated = tmp_path / "outdated"
     policy.mkdir()
 
     def apply(*names: str) -> None:

@@ -31,6 +31,7 @@ IDLE = {
     "prefix_filter",
     "dns_sans",
     "ip_sans",
+    "verify_incoming_is_explicit",
 }
 """Read within the configuration only: summed up there, or checked, or always done."""
 

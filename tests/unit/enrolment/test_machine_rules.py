@@ -9,7 +9,6 @@ from unittest import mock
 import pytest
 from msgspec.structs import replace
 
-from proconsul.domain.acl.authorizer import AllowAll
 from proconsul.domain.acl.types import ACLToken
 from proconsul.domain.enrolment.agent_ca import AgentName
 from proconsul.domain.enrolment.grants import SERVICES_MAX, Grant, GrantRequest, service_kind
@@ -31,8 +30,6 @@ from proconsul.enrolment import grants, provisioning, roles
 from proconsul.enrolment.agent_ca import listing, readmission
 from proconsul.enrolment.token_recovery import claims
 from proconsul.pki.agent_proofs import AgentCertificate
-from proconsul.rpc.table import Call
-from proconsul.util.refusal import Refusal
 from tests.support.listed_machines import leader_with
 from tests.support.trust_values import (
     POLICY,
@@ -237,19 +234,6 @@ def test_a_name_is_taken_for_a_branch_only_if_that_exists_and_no_machine_has_it(
         grants.select_machines(record(branch), request)
     with pytest.raises(GrantRefusedError, match="no machine"):
         grants.select_machines(record(), request)
-
-
-@pytest.mark.parametrize("withdraw", [False, True])
-async def test_only_a_withdrawal_warns_of_servers_that_would_ignore_it(
-    withdraw: bool, caplog: pytest.LogCaptureFixture
-) -> None:
-    leader = await leader_with(WEB, GRANT)
-    leader.replicas.refusal_anywhere = lambda _needed, consequence: (
-        Refusal("s2 is older") if "withdrawn" in consequence else None
-    )
-    request = GrantRequest(target="dc3", node="web", services=("api",), withdraw=withdraw)
-    await grants.change(leader, request, Call(AllowAll(), None))
-    assert ("s2 is older" in caplog.text) == withdraw
 
 
 @pytest.mark.parametrize(

@@ -383,7 +383,8 @@ class _Generator:
 
     def race(self) -> None:
         """One operator takes access away, while another changes something else in the same row."""
-        first, second = self._member(), self._member()
+        first = self._member()
+        second = self._member()
         if self._happens(0.5):
             name = self._rng.choice(DIRECTORIES)
             self._take_together(("describe_token", first, name), ("strip_token", second, name))

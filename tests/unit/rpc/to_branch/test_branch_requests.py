@@ -32,6 +32,7 @@ NO_CREDENTIALS = {
     "ACLAuthMethodSetRequest.auth_method.token_name_format",
     "CARequest.roots.private_key_type",
     "DeclareRequest.row.key_id",
+    "InheritedKeysRequest.keys",
     "KVSRequest.dir_ent.key",
     "KeyRequest.key",
     "TxnRequest.ops.kv.dir_ent.key",

@@ -68,7 +68,8 @@ async def test_deletions_are_repeated_unless_the_new_primary_has_changed_the_row
     tmp_path: Path,
 ) -> None:
     async with federation(tmp_path) as fed:
-        leaked, edited = await new_token(fed), await new_token(fed)
+        leaked = await new_token(fed)
+        edited = await new_token(fed)
         for source in ("gone", "sibling", "renewed", "kept"):
             await change_row(fed, "dc1", ixn.UPSERT, source, "rows")
         allowed = dict.fromkeys(("gone", "denied", "edited", "kept"), "allow")
