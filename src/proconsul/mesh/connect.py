@@ -14,7 +14,7 @@ from proconsul.domain.acl.enforce import ACLAuthorizationRequest, RemoteACLAutho
 from proconsul.domain.errors import MissingPermissionError, UnknownMethodError
 from proconsul.domain.mesh import requests as mr
 from proconsul.domain.mesh.ca import spiffe
-from proconsul.domain.mesh.ca.anchors import serial_tags
+from proconsul.domain.mesh.ca.anchors import PERSON_SUFFIX, serial_tags
 from proconsul.domain.mesh.caller_sites import CallerSite
 from proconsul.domain.mesh.intentions import types as ixn
 from proconsul.domain.options import DCSpecificRequest
@@ -151,7 +151,10 @@ class AgentConnect:
             anchors, _ = await self._cache.get(CA_ANCHORS, request)
         except UnknownMethodError:
             return None
-        if any(marker.startswith(tags) for marker in anchors.local_markers):
+        excluded = [marker for marker in anchors.local_markers if marker.startswith(tags)]
+        if any(marker.endswith(PERSON_SUFFIX) for marker in excluded):
+            return Refusal("The certificate was issued to a person who was removed")
+        if excluded:
             return Refusal(
                 "The certificate was issued to a machine that is revoked, or has lost this name"
             )

@@ -387,3 +387,37 @@ def test_an_expiry_closes_nothing_for_sites_that_are_away_until_they_name_his_id
         federation[name].restart("agent")
     federation.until(lambda: not (held["dc2", "vendor"] or held["dc3", "vendor"]), 90)
     assert all([held["dc2", "people"], held["dc3", "people"]])
+
+
+@pytest.mark.parametrize("desk", ["s1", "c1"])
+@starts_from(server_and_client)
+def test_a_native_service_refuses_her_leaf_after_her_removal(
+    federation: Federation, desk: str
+) -> None:
+    s1 = federation["s1"]
+    s1.run("intention create people ssh")
+    domain = s1.get("/v1/agent/connect/ca/roots")["TrustDomain"]
+
+    def new_leaf(name: str) -> IssuedCert:
+        return leaf_of(federation[desk], add(s1, f"-role dial {name}"))
+
+    def authorize(leaf: IssuedCert) -> dict[str, Any]:
+        body = {
+            "Target": "ssh",
+            "ClientCertURI": f"spiffe://{domain}/ns/default/dc/dc1/svc/people",
+            "ClientCertSerial": leaf.serial_number,
+        }
+        return s1.http("POST", "/v1/agent/connect/authorize", body).json()
+
+    saved = new_leaf("ada")
+    of_colleague = new_leaf("bob")
+    assert authorize(saved)["Authorized"]
+
+    s1.run("people remove ada")
+    federation.sleep(ENDED_S)
+    assert authorize(of_colleague)["Authorized"]
+    assert authorize(new_leaf("ada"))["Authorized"]
+    assert authorize(saved) == {
+        "Authorized": False,
+        "Reason": "The certificate was issued to a person who was removed",
+    }

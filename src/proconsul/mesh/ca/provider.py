@@ -271,7 +271,7 @@ class CaProvider(Struct, frozen=True):
         signer = Authority(state.signing_cert, state.private_key)
         serial = await self.next_serial()
         if subject.markers:
-            serial = marked_serial(subject.markers[0], serial)
+            serial = marked_serial(subject.markers, serial)
         now = self.now()
         # The lifetime counts from the backdated beginning.
         ttl_ns = self._leaf_ttl_ns(ends_ns and ends_ns + BACKDATE.seconds * 10**9)

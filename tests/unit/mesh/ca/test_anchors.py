@@ -237,9 +237,15 @@ def test_an_old_root_stays_while_a_datacenter_is_silent_or_signs_under_it() -> N
 
 
 def test_a_serial_number_names_its_marker() -> None:
-    serial = marked_serial("00ab000000000001@x", 7).to_bytes(15).hex(":")
+    serial = marked_serial(["00ab000000000001@x"], 7).to_bytes(15).hex(":")
     assert serial_tags(serial) == ("00ab000000000001@", "00ab00000000000100000000@")
     assert serial_tags("07") == serial_tags("ff" * 20) == ()
+
+
+def test_the_serial_number_of_a_persons_leaf_names_her_and_her_machine() -> None:
+    markers = ["00ab000000000001cccccccc@x", "0123456789abcdef@people.invalid"]
+    serial = marked_serial(markers, 7).to_bytes(15).hex(":")
+    assert serial_tags(serial) == ("00ab000000000001@", "01234567")
 
 
 def test_a_branchs_roots_and_revocations_concern_only_itself() -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import hashlib
+from collections.abc import Sequence
 from typing import Annotated
 
 from msgspec import UNSET, Struct, UnsetType, field
@@ -21,6 +22,9 @@ GATEWAY_NAMES = frozenset({GATEWAY_NAME, WILDCARD})
 _TAG_DIGITS = 16
 _GRANT_DIGITS = 8
 _COUNTER_DIGITS = 8
+_PERSONAL_BIT = 1 << 4 * _COUNTER_DIGITS - 1
+"""The highest bit of a serial number's counter is set if the leaf is a person's."""
+PERSON_SUFFIX = "@people.invalid"
 
 
 def holder_domain(holder: str) -> str:
@@ -58,20 +62,33 @@ def _tag(name: str) -> str:
     return hashlib.sha256(name.encode(errors="replace")).hexdigest()[:_TAG_DIGITS]
 
 
-def marked_serial(marker: str, counter: int) -> int:
-    """Returns a serial number that contains the marker, too. Native applications report nothing else."""
-    tags = marker.partition("@")[0].ljust(_TAG_DIGITS + _GRANT_DIGITS, "0")
-    step = 1 << 4 * _COUNTER_DIGITS
-    return int(tags, 16) * step + counter % step
+def marked_serial(markers: Sequence[str], counter: int) -> int:
+    """Returns a serial number that contains the first marker. Native applications report nothing else.
+
+    A person's marker comes last, and its first digits replace those of the grant. There is no space for
+    both, and her own token would get a new leaf after a withdrawal anyway.
+    """
+    tags = markers[0].partition("@")[0].ljust(_TAG_DIGITS + _GRANT_DIGITS, "0")
+    counter %= _PERSONAL_BIT
+    if markers[-1].endswith(PERSON_SUFFIX):
+        tags = tags[:_TAG_DIGITS] + markers[-1][:_GRANT_DIGITS]
+        counter |= _PERSONAL_BIT
+    return int(tags, 16) << 4 * _COUNTER_DIGITS | counter
 
 
 def serial_tags(serial: str) -> tuple[str, ...]:
-    """Returns the prefixes of the machine's and the grant's marker in a serial number (hex), or ()."""
-    digits = serial.replace(":", "").lower().lstrip("0")[:-_COUNTER_DIGITS]
-    if not _GRANT_DIGITS < len(digits) <= _TAG_DIGITS + _GRANT_DIGITS:
+    """Returns the prefixes of the markers in a serial number (hex), or ().
+
+    The first is the machine's, and the second is the grant's or the person's.
+    """
+    digits = serial.replace(":", "").lower().lstrip("0")
+    tags = digits[:-_COUNTER_DIGITS]
+    if not _GRANT_DIGITS < len(tags) <= _TAG_DIGITS + _GRANT_DIGITS:
         return ()
-    tags = digits.zfill(_TAG_DIGITS + _GRANT_DIGITS)
-    return f"{tags[:_TAG_DIGITS]}@", f"{tags}@"
+    tags = tags.zfill(_TAG_DIGITS + _GRANT_DIGITS)
+    # The caller's string need not be hexadecimal, so it is not parsed.
+    is_personal = digits[-_COUNTER_DIGITS:] >= f"{_PERSONAL_BIT:x}"
+    return f"{tags[:_TAG_DIGITS]}@", tags[_TAG_DIGITS:] if is_personal else f"{tags}@"
 
 
 class TrustAnchor(GoStruct, frozen=True, order=True):
@@ -155,7 +172,7 @@ class RemovedPerson(GoStruct, frozen=True):
         return [self._marker(since_ns) for since_ns in (0, *self.times_ns)[:-1]]
 
     def _marker(self, since_ns: int) -> str:
-        return _tag(f"{self.tag}/{since_ns}") + "@people.invalid"
+        return _tag(f"{self.tag}/{since_ns}") + PERSON_SUFFIX
 
 
 class MeshAnchors(QueryMeta, frozen=True):
