@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator
+from contextlib import nullcontext
 from datetime import datetime, time, timedelta
 from functools import partial
 from types import SimpleNamespace
@@ -12,15 +13,19 @@ from typing import Any
 import pytest
 
 from proconsul.cli.acl.viewer import lifetime_ns
-from proconsul.client import NoResponseError, calls
-from proconsul.client.models import ACLToken
+from proconsul.client import ConnectionSettings, NoResponseError, calls
+from proconsul.client.models import ACLToken, AgentService
 from proconsul.domain.errors import AclNotFoundError, UncheckedTokenError
+from proconsul.mesh.builtin_proxy import process
 from proconsul.mesh.builtin_proxy.agent_api import AgentApi
+from proconsul.mesh.builtin_proxy.config import from_registration
 from proconsul.mesh.builtin_proxy.person_session import PersonSession
 from proconsul.runtime.scope import TaskScope
 from proconsul.util.command_errors import CommandError, UsageError
 
 pytestmark = pytest.mark.virtual_time
+
+REGISTRATION = {"Kind": "connect-proxy", "Port": 1, "Proxy": {"DestinationServiceName": "web"}}
 
 
 class Desk:
@@ -109,3 +114,67 @@ async def test_the_watches_of_a_proxy_start_again_with_her_new_token_and_report_
         agent.use_token("second")
         await asyncio.sleep(10)
     assert seen == ["refused", "first", "second"]
+
+
+@pytest.mark.parametrize(
+    ("owner", "lag_s", "expected"),
+    [
+        ("person ada", 0, ["first", "second"]),
+        ("person ada", 1, ["first", "second"]),
+        ("person ada", 60, ["first", "refused"]),
+        ("person bob", 0, ["first", "refused"]),
+    ],
+)
+async def test_a_proxy_denies_its_callers_only_if_no_new_token_of_hers_replaces_a_refused_one(
+    monkeypatch: pytest.MonkeyPatch, owner: str, lag_s: float, expected: list[str]
+) -> None:
+    tokens = {"first": "person ada"}
+    signed_in = asyncio.Event()
+    seen: list[str] = []
+
+    class FakeClient(nullcontext[None]):
+        def __init__(self, settings: ConnectionSettings) -> None:
+            super().__init__()
+            self.settings = settings
+
+        def using(self, token: str) -> FakeClient:
+            return FakeClient(self.settings._replace(token=token))
+
+        async def execute(self, _call: object) -> ACLToken:
+            if self.settings.token not in tokens:
+                raise AclNotFoundError
+            return ACLToken(description=tokens[self.settings.token])
+
+        async def watch(self, call: object, **_options: object) -> AsyncIterator[str]:
+            await self.execute(call)
+            yield self.settings.token
+            await (signed_in if self.settings.token == "first" else asyncio.Event()).wait()
+            raise AclNotFoundError
+
+    async def changed(token: str) -> None:
+        seen.append(token)
+
+    async def serve(_proxy: object, agent: AgentApi, *_rest: object) -> None:
+        await agent.follow(calls.agent.ca_roots(), changed, partial(seen.append, "refused"))
+
+    def read_secret() -> str:
+        return "second" if signed_in.is_set() else "first"
+
+    monkeypatch.setattr(process, "AsyncClient", FakeClient)
+    monkeypatch.setattr(process, "_serve", serve)
+    monkeypatch.setattr(process, "allow_open_files", lambda _: None)
+    monkeypatch.setattr(asyncio.get_running_loop(), "add_signal_handler", lambda *_: None)
+    config = from_registration(AgentService.from_raw(REGISTRATION))
+    settings = ConnectionSettings(token="first")
+    async with TaskScope("test") as scope:
+        run = process.run(config, settings, definition=None, pprof=None, read_secret=read_secret)
+        _ = scope.spawn("proxy", run)
+        await asyncio.sleep(1)
+        del tokens["first"]
+        signed_in.set()
+        if lag_s:
+            asyncio.get_running_loop().call_later(lag_s, tokens.update, {"second": owner})
+        else:
+            tokens["second"] = owner
+        await asyncio.sleep(4)
+    assert list(dict.fromkeys(seen)) == expected

@@ -35,6 +35,8 @@ class AgentApi:
         self._client = client
         self._places = asyncio.Semaphore(REQUESTS_MAX)
         self._watches: set[TimeLimit] = set()
+        self.renew_token: Callable[[], Awaitable[None]] | None = None
+        """It runs when a watch is refused, and calls `use_token` if the token has a successor."""
 
     @property
     def has_token(self) -> bool:
@@ -70,15 +72,16 @@ class AgentApi:
 
         After a failure of either, a new watch delivers the result again, even if it is the same. A port may
         have become free, or the agent may have restarted with another default policy. It calls `refused`
-        if the servers refuse the token, but not during an outage.
+        if the servers refuse the token, but not during an outage, and not if a new token replaces it.
         """
         call = call.with_timeout(WATCH_TIMEOUT_S)
         backoff = Backoff(PAUSE_S, RETRY_S_MAX)
         while True:
+            client = self._client
             self._watches.add(limit := TimeLimit())
             try:
                 with limit:
-                    async with aclosing(self._client.watch(call, on_error=_end_watch)) as results:
+                    async with aclosing(client.watch(call, on_error=_end_watch)) as results:
                         async for result in results:
                             await changed(result)
                             backoff.reset()
@@ -86,7 +89,10 @@ class AgentApi:
                 if not limit.has_expired:
                     log.warning("cannot follow %s, trying again: %s", call.path, error)
                 if _is_refusal(error):
-                    refused()
+                    if self.renew_token:
+                        await self.renew_token()
+                    if self._client is client:
+                        refused()
             finally:
                 limit.close()
                 self._watches.remove(limit)

@@ -23,6 +23,9 @@ from proconsul.util.command_errors import CommandError
 CHECK_S = 10.0
 REFUSALS_MAX = 2
 """One refusal is not enough, because the token of a new sign-in may not have been replicated yet."""
+REPLICATION_S = 3.0
+"""How long a proxy with a refused token keeps its callers while the servers do not know her new one."""
+RETRY_S = 0.25
 
 
 class PersonSession:
@@ -38,6 +41,7 @@ class PersonSession:
         self._secret = secret
         self._read_secret = read_secret
         self._execute = execute
+        self._person = ""
 
     async def guard(
         self, work: Coroutine[Any, Any, None], renewed: Callable[[str], None] = lambda _: None
@@ -67,15 +71,24 @@ class PersonSession:
                 " Sign in again, or ask for a new token."
             ) from None
 
+    async def renew(self, renewed: Callable[[str], None]) -> None:
+        """Passes the secret of her later sign-in to `renewed`, without waiting for the next check.
+
+        It returns immediately if no other token is saved, and otherwise within `REPLICATION_S`.
+        """
+        with suppress(TimeoutError):
+            async with asyncio.timeout(REPLICATION_S):
+                while not await self._adopt_new_token(renewed):  # noqa: ASYNC110 - it polls the servers
+                    await asyncio.sleep(RETRY_S)
+
     async def _until_refused(self, renewed: Callable[[str], None]) -> str:
         """Returns the person whose tokens have ended, or "" if the token does not belong to a person."""
-        person = ""
         refusals = 0
         while refusals < REFUSALS_MAX:
-            if person:
-                await self._adopt_new_token(person, renewed)
+            await self._adopt_new_token(renewed)
             try:
-                if not (person := await self._owner(self._secret)):
+                self._person = await self._owner(self._secret)
+                if not self._person:
                     break
                 refusals = 0
             except AclNotFoundError:
@@ -83,14 +96,22 @@ class PersonSession:
             except CommandError:
                 pass
             await asyncio.sleep(CHECK_S if refusals < REFUSALS_MAX else 0)
-        return person
+        return self._person
 
-    async def _adopt_new_token(self, person: str, renewed: Callable[[str], None]) -> None:
-        with suppress(AclNotFoundError, CommandError):
+    async def _adopt_new_token(self, renewed: Callable[[str], None]) -> bool:
+        """Returns False if another token is saved that the servers do not know, or not yet."""
+        if not self._person:
+            return True
+        try:
             secret = self._read_secret()
-            if secret not in ("", self._secret) and await self._owner(secret) == person:
+            if secret not in ("", self._secret) and await self._owner(secret) == self._person:
                 self._secret = secret
                 renewed(secret)
+        except AclNotFoundError:
+            return False
+        except CommandError:
+            pass
+        return True
 
     async def _owner(self, secret: str) -> str:
         """Returns the person who has this token, or "". Raises `ApiError`."""

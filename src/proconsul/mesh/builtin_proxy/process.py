@@ -8,6 +8,7 @@ import logging
 import signal
 import time
 from collections.abc import Callable
+from functools import partial
 from urllib.parse import parse_qsl
 
 from proconsul.client import ApiCall, ApiError, AsyncClient, ConnectionSettings, calls
@@ -61,6 +62,7 @@ async def run(
         if pprof:
             await _serve_profiles(pprof)
         session = PersonSession(settings.token, read_secret, agent.execute_as)
+        agent.renew_token = partial(session.renew, agent.use_token)
         await session.guard(_serve(proxy, agent, scope, definition), agent.use_token)
 
 
