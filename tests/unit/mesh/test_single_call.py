@@ -204,6 +204,27 @@ async def test_the_query_of_a_branch_cannot_lead_elsewhere(mesh: Mesh) -> None:
 
 
 @pytest.mark.parametrize(
+    "listed",
+    [
+        pytest.param([], id="only the query's own token may read the service"),
+        pytest.param([NOBODY, NOBODY | {"Node": {"Meta": {"rack": "2"}}}], id="one is left out"),
+    ],
+)
+async def test_a_query_without_tags_or_metadata_is_always_called_through_gateways(
+    mesh: Mesh, listed: list[Any]
+) -> None:
+    callee = CalledService("near", "dc2", is_query=True)
+    result = {"Service": "ssh", "Datacenter": "dc2", "Nodes": [NOBODY]}
+    mesh.answers_as("dc2")
+    mesh.respond("health/connect/ssh", listed)
+    mesh.respond("query/near/execute", result)
+    assert "that the prepared query leaves out" in await mesh.call(callee)
+    mesh.respond("query/near/execute", result | {"IgnoresLabels": True})
+    assert await mesh.call(callee) == "hello"
+    assert any("labels=true" in target for _, target, _, _ in mesh.agent.requests)
+
+
+@pytest.mark.parametrize(
     ("mode", "federates", "takes_gateway"),
     [("", True, True), ("", False, False), ("local", False, True), ("none", True, False)],
 )

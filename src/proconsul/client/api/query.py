@@ -180,6 +180,7 @@ class QueryOperations(ApiGroup[ClientT]):
         near: str | None = None,
         limit: int | None = None,
         connect: bool = False,
+        labels: bool = False,
         dc: str | None = None,
         stale: bool = False,
         consistent: bool = False,
@@ -196,6 +197,7 @@ class QueryOperations(ApiGroup[ClientT]):
             near: Sorts by the estimated round trip from this node. `_agent` is the agent's own
             limit: The most instances to return
             connect: `true` returns proxies and native instances
+            labels: Adds `IgnoresLabels` if the query names no tag and no metadata
         """
         return ApiCall(
             "GET",
@@ -204,6 +206,7 @@ class QueryOperations(ApiGroup[ClientT]):
                 "near": near or None,
                 "limit": limit,
                 "connect": connect or None,
+                "labels": labels or None,
                 "dc": dc or None,
                 "stale": flag(stale),
                 "consistent": flag(consistent),

@@ -50,6 +50,7 @@ class PreparedQueryResult(Model):
     datacenter: str = json_field("Datacenter")
     peer_name: str = json_field("PeerName")
     failovers: int = json_field("Failovers")
+    ignores_labels: bool = json_field("IgnoresLabels")
 
 
 class QueryDNSOptions(Model):

@@ -95,6 +95,7 @@ async def execute(api: HttpApi, req: ApiRequest) -> Response:
             "Datacenter": out.datacenter,
             **({"PeerName": out.peer_name} if out.peer_name else {}),
             "Failovers": out.failovers,
+            **({"IgnoresLabels": True} if out.ignores_labels and req.has("labels") else {}),
             **meta_view(out, consistency_of(request)),
         }
         return api.json(req, body, api.meta(out, request))

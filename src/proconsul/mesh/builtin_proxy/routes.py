@@ -114,7 +114,9 @@ class RouteLookup:
 
     async def of_query(self, callee: CalledService) -> DialRoute:
         """Returns the route to the result of a prepared query. Raises `CommandError`."""
-        call = calls.query.execute(callee.name, connect=True, dc=callee.datacenter, stale=True)
+        call = calls.query.execute(
+            callee.name, connect=True, labels=True, dc=callee.datacenter, stale=True
+        )
         result = await self._agent.execute(call)
         if any(entry.service.peer_name for entry in result.nodes):
             raise CommandError("the query has failed over to a peer, which only Envoy can call")
@@ -127,6 +129,8 @@ class RouteLookup:
         through_gateways = await self._through_gateways(route, callee.gateway_mode)
         if through_gateways is None:
             return route
+        if result.ignores_labels:
+            return through_gateways
         # `connect dial` starts for each connection, and would load all config entries.
         from proconsul.mesh.builtin_proxy.query_gateways import check_selection
 

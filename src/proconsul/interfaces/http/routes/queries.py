@@ -103,6 +103,9 @@ OPERATIONS = (
             NEAR,
             QueryParameter("limit", Uint64, "The most instances to return"),
             QueryParameter("connect", bool, "`true` returns proxies and native instances"),
+            QueryParameter(
+                "labels", bool, "Adds `IgnoresLabels` if the query names no tag and no metadata"
+            ),
         ],
         returns=PreparedQueryResult,
         statuses=[NOT_FOUND],

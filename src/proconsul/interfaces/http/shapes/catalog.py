@@ -20,6 +20,7 @@ class PreparedQueryResult(ResultMeta, kw_only=True, frozen=True):
     datacenter: str
     peer_name: str = ""
     failovers: int
+    ignores_labels: bool = False
 
 
 class PreparedQueryExplanation(ResultMeta, kw_only=True, frozen=True):
