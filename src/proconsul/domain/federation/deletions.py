@@ -95,8 +95,8 @@ def is_handed_over(roles: Roles, primary: str, epoch: int) -> bool:
     return any(not row.forced for row in ends)
 
 
-def allows_something(source: Intention) -> bool:
-    """Returns True if some request of this source passes."""
+def has_allow_action(source: Intention) -> bool:
+    """Returns True if a source or one of its permissions says `allow`. The default policy does not count."""
     return any(row.action == "allow" for row in source.permissions or (source,))
 
 

@@ -130,7 +130,7 @@ def _page_ids() -> Iterator[str]:
 
 
 def _allowing(sources: Iterable[Intention]) -> dict[d.AccessKey, Intention]:
-    return {d.AccessKey.of(row): row for row in sources if d.allows_something(row)}
+    return {d.AccessKey.of(row): row for row in sources if d.has_allow_action(row)}
 
 
 def _content(source: Intention) -> object:

@@ -102,7 +102,7 @@ def _find(store: Store, key: d.AccessKey) -> t.ACLToken | Intention | None:
         return None if token is None or token.local else token
     sources = store.intentions.to(key.destination).all
     return next(
-        (row for row in sources if d.AccessKey.of(row) == key and d.allows_something(row)), None
+        (row for row in sources if d.AccessKey.of(row) == key and d.has_allow_action(row)), None
     )
 
 
@@ -231,7 +231,7 @@ class Deletions:
         return self._context.config.acl.allows_calls_by_default or any(
             go_lower(row.source_name) in (key.source, WILDCARD) or key.source == WILDCARD
             for row in others
-            if d.allows_something(row) and d.AccessKey.of(row) != key
+            if d.has_allow_action(row) and d.AccessKey.of(row) != key
         )
 
     async def inherited_keys(self, request: d.InheritedKeysRequest, call: Call) -> list[str]:
