@@ -108,6 +108,13 @@ def compare(files: Versions, stored: Versions, ownership: Ownership, *, prunes: 
     return comparison
 
 
+def kept(key: EntryKey, stored: Versions, ownership: Ownership) -> PlannedChange:
+    """Returns the change that leaves an entry and its claim as they are."""
+    claim = ownership.recorded.get(key)
+    entry = stored.get(key)
+    return PlannedChange(key[0], claim.name if claim else key[1], entry, entry, claim)
+
+
 def part_of_directory(
     stored: EntryVersion | None, file: EntryVersion | None, seen: EntryClaim | None
 ) -> EntryVersion | None:

@@ -6,11 +6,14 @@ change the entry again:
 
     the change came from    this checkout has it if
     a commit                that is an ancestor of HEAD, and had the directory at the same path
-    uncommitted files       the same holds for their commit, and this is the same working tree
-    anywhere                git lacks the history back to it, and has only newer commits
+    uncommitted files       the same holds for their commit, and this is the same working tree (*)
+    anywhere                git lacks the history back to it, and has only newer commits (*)
     anywhere                a newer commit has the same version of the entry, as after a squash or a rebase
     anywhere                `.directory` lists its revision, which it gets only outside of git
-    anywhere                it has neither git nor revisions, but the same place or only newer files
+    anywhere                it has neither git nor revisions, but the same place or only newer files (*)
+
+(*) Not if the file is as it was before an uncommitted change, as after `git stash`. In a clone of depth 1, a
+revert looks the same. So a change counts as committed once `apply` has seen it in a commit.
 
 For example, Ada removes `vendor` from `db.hcl`, commits and applies. Bob has not pulled, so his `db.hcl`
 differs from the primary's entry. Ada's commit is no ancestor of his HEAD, and he gets a conflict. If he pulls
@@ -23,9 +26,10 @@ import os
 import socket
 import time
 import uuid
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import replace
+from functools import cached_property
 from hashlib import sha256
 
 from proconsul.domain.mesh.config_entries.directories import ChangedEntry, Checkout, EntryClaim
@@ -38,6 +42,7 @@ from proconsul.gitops.directory import (
     is_entry_file,
     parse_entry,
 )
+from proconsul.gitops.documents import Versions
 from proconsul.gitops.git import FileChange, Repository
 from proconsul.gitops.git_files import Commit
 from proconsul.gitops.ownership import Ownership
@@ -58,7 +63,7 @@ class WorkingCopy:
         self._repository = Repository.around(directory.root)
         self._worktree = _short_hash(f"{socket.gethostname()}:{os.path.realpath(directory.root)}")
         self._folder = _short_hash(self._repository.folder) if self._repository else ""
-        self._digests: dict[str, dict[EntryKey, str]] = {}
+        self._blobs: dict[str, Versions] = {}
         """The entry in each blob that has been read, if it has a valid one."""
 
     @property
@@ -90,13 +95,14 @@ class WorkingCopy:
         repository = self._repository
         if checkout.revision in self._directory.manifest.revisions:
             return []
+        unedited = [entry for entry in entries if self._is_unedited(entry)]
         if repository is None:
-            return [] if self._is_unpacked_after(checkout) else entries
+            return unedited if self._is_unpacked_after(checkout) else entries
         if checkout.folder == self._folder and repository.contains(checkout.commit):
-            is_elsewhere = checkout.worktree != self._worktree
-            entries = [entry for entry in entries if entry.is_uncommitted and is_elsewhere]
+            is_here = checkout.worktree == self._worktree
+            entries = unedited if is_here else [entry for entry in entries if entry.is_uncommitted]
         elif repository.is_cut_after(checkout.time):
-            return []
+            entries = unedited
         commits = (
             repository.changes_after(Commit(checkout.commit, checkout.time)) if entries else ()
         )
@@ -106,6 +112,14 @@ class WorkingCopy:
             if not entries:
                 break
         return entries
+
+    def _is_unedited(self, entry: ChangedEntry) -> bool:
+        """Returns True if the file is as it was before an uncommitted change."""
+        return entry.is_uncommitted and entry.committed_digest == self._file_digest(_key(entry))
+
+    def _file_digest(self, key: EntryKey) -> str:
+        version = self._directory.versions.get(key)
+        return version.whole_digest if version else _GONE
 
     def _is_unpacked_after(self, checkout: Checkout) -> bool:
         """Decides for a directory that keeps no revisions, because it is read-only or a job's artifact."""
@@ -123,16 +137,16 @@ class WorkingCopy:
         files = [file for file in files if is_entry_file(file.path)]
         made = {key: _GONE for file in files for key in self._read(repository, file.old)}
         for file in files:
-            made |= self._read(repository, file.new)
+            made |= {key: row.digest for key, row in self._read(repository, file.new).items()}
         return made
 
-    def _read(self, repository: Repository, blob: str) -> dict[EntryKey, str]:
-        if blob and blob not in self._digests:
-            self._digests[blob] = {}
+    def _read(self, repository: Repository, blob: str) -> Versions:
+        if blob and blob not in self._blobs:
+            self._blobs[blob] = {}
             with suppress(*ENTRY_ERRORS):  # Nobody has applied an invalid file.
                 version = parse_entry(repository.read(blob))
-                self._digests[blob] = {version.key: version.digest}
-        return self._digests.get(blob, {})
+                self._blobs[blob] = {version.key: version}
+        return self._blobs.get(blob, {})
 
     def _is_recorded(self, key: EntryKey, digests: Mapping[EntryKey, str]) -> bool:
         """Returns True if `digests` has the version that was last applied. Secret keys do not count."""
@@ -146,51 +160,79 @@ class WorkingCopy:
         source = "a copy outside of git"
         if checkout.commit:
             source = f"the commit {checkout.commit[:_SHOWN_CHARS]}"
+        remedy = "pull it"
+        if not self.is_in_git:
+            remedy += f", or copy the files with their {MANIFEST}"
+        elif entry.is_uncommitted:
+            remedy += " once it is committed, or `git stash pop` it; if it was dropped, add -force"
+        elif checkout.commit:
+            remedy += "; if that commit was amended or dropped, add -force"
         if entry.is_uncommitted:
             source = f"files that were edited after {source}"
-        remedy = (
-            "pull it" if self.is_in_git else f"pull it, or copy the files with their {MANIFEST}"
-        )
         return f"was {verb} from {source}, and this checkout lacks that change ({remedy})"
+
+    def newly_committed(self) -> list[EntryKey]:
+        """Returns the entries that were applied from uncommitted files, and that HEAD now has as applied."""
+        ownership = self._ownership
+        keys: list[EntryKey] = []
+        for checkout in ownership.record.checkouts if self.is_in_git else ():
+            entries = [
+                entry
+                for entry in checkout.entries
+                if entry.is_uncommitted
+                and _key(entry) not in ownership.foreign
+                and self._has_as_recorded(_key(entry))
+                and _key(entry) not in self._uncommitted
+            ]
+            lacking = set(self._lacking(checkout, entries)) if entries else set()
+            keys += (_key(entry) for entry in entries if entry not in lacking)
+        return keys
+
+    def _has_as_recorded(self, key: EntryKey) -> bool:
+        version = self._directory.versions.get(key)
+        return self._is_recorded(key, {key: version.digest if version else _GONE})
 
     def checkout(self, changes: Mapping[EntryKey, PlannedChange]) -> Checkout:
         """Returns what the servers should record about these changes."""
         recorded = self._ownership.recorded
-        changed = {
-            key: change
-            for key, change in changes.items()
-            if change.changes_entry or _digest(change.claim) != _digest(recorded.get(key))
-        }
-        uncommitted = self._uncommitted(changed)
+        uncommitted = self._uncommitted
+        committed = set(self.newly_committed())
+        entries = [
+            ChangedEntry(row.kind, row.name, key in uncommitted, uncommitted.get(key, _GONE))
+            for key, row in changes.items()
+            if row.changes_entry
+            or _digest(row.claim) != _digest(recorded.get(key))
+            or key in committed
+        ]
         head = self._repository.head if self._repository else Commit("", int(time.time()))
-        entries = (
-            ChangedEntry(row.kind, row.name, key in uncommitted) for key, row in changed.items()
-        )
         revision = uuid.uuid4().hex[-_ID_CHARS:]
-        return Checkout(revision, head.id, head.time, self._folder, self._worktree, list(entries))
+        return Checkout(revision, head.id, head.time, self._folder, self._worktree, entries)
 
-    def _uncommitted(self, keys: Iterable[EntryKey]) -> set[EntryKey]:
-        """A directory of which git has no entry counts as generated from the commit."""
+    @cached_property
+    def _uncommitted(self) -> dict[EntryKey, str]:
+        """The digests in HEAD of the entries that differ from it.
+
+        A directory of which git has no entry counts as generated from the commit.
+        """
         repository = self._repository
-        if repository is None or not any(map(is_entry_file, repository.committed_files())):
-            return set()
-        root = self._directory.root
-        paths = self._directory.paths
-        edited = {root / path for path in repository.uncommitted_files() if is_entry_file(path)}
-        has_deletion = not edited <= set(paths.values())
-        return {key for key in keys if (paths[key] in edited if key in paths else has_deletion)}
+        tracked = set(filter(is_entry_file, repository.committed_files() if repository else ()))
+        if repository is None or not tracked:
+            return {}
+        edited = repository.uncommitted_files()
+        paths = {self._directory.root / path for path in edited}
+        digests = {key: _GONE for key, path in self._directory.paths.items() if path in paths}
+        for path in edited & tracked:
+            versions = self._read(repository, f"HEAD:./{path}")
+            digests |= {key: version.whole_digest for key, version in versions.items()}
+        return {key: digest for key, digest in digests.items() if digest != self._file_digest(key)}
 
     def revisions(self) -> tuple[str, ...]:
         """Returns the recorded checkouts that `.directory` lists, or whose changes are all in the files."""
-        files = {key: version.digest for key, version in self._directory.versions.items()}
         return tuple(
             checkout.revision
             for checkout in self._ownership.record.checkouts
             if checkout.revision in self._directory.manifest.revisions
-            or all(
-                self._is_recorded(key, {key: files.get(key, _GONE)})
-                for key in map(_key, checkout.entries)
-            )
+            or all(map(self._has_as_recorded, map(_key, checkout.entries)))
         )
 
 

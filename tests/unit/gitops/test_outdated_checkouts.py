@@ -168,6 +168,81 @@ async def test_a_change_that_was_applied_before_its_commit_is_protected(desk: De
     await bob.pull(ada.commit()).allow("db", "web", "mail").allow("api", "mail").commit().apply()
 
 
+async def test_a_newer_clone_of_depth_1_does_not_undo_an_uncommitted_change(desk: Desk) -> None:
+    ada = await founded(desk)
+    bob = ada.clone("bob")
+    await ada.allow("db", "web", "typo").apply()
+    await ada.allow("db", "web").apply()
+    await bob.allow("mail", "web").commit().clone("early", "--depth=1").refused()
+    bob.pull(ada.commit()).allow("db", "web", "mail").commit()
+    await bob.clone("late", "--depth=1").apply()
+
+
+async def test_a_stash_does_not_undo_what_was_applied(desk: Desk) -> None:
+    ada = await founded(desk)
+    await ada.allow("db", "web").allow("api").allow("mail", "web").apply()
+    ada.git("stash", "-q", "--include-untracked")
+    assert (await ada.refused()).count("`git stash pop`") == 3
+    ada.git("stash", "pop", "-q")
+    await ada.allow("db", "mail").commit().apply()
+    assert ada.allowed() == {"db": {"mail"}, "mail": {"web"}}
+
+
+@pytest.mark.ci
+@pytest.mark.parametrize("flags", [(), ("--depth=1",)])
+@pytest.mark.parametrize("has_more", [False, True])
+async def test_a_change_that_was_committed_after_its_apply_is_reverted_without_a_flag(
+    desk: Desk, flags: tuple[str, ...], *, has_more: bool
+) -> None:
+    ada = await founded(desk)
+    await ada.allow("db", "web").allow("api").allow("mail", "web").apply()
+    commit = ada.commit().git("rev-parse", "HEAD")
+    if has_more:
+        ada.allow("cache", "web").commit()
+    await ada.clone("merged", *flags).apply()
+    ada.git("revert", "--no-edit", commit)
+    await ada.clone("reverted", *flags).apply()
+    assert ada.allowed()["db"] == {"vendor", "web"}
+    assert ada.allowed().keys() - {"cache"} == {"api", "db"}
+
+
+@pytest.mark.ci
+async def test_an_apply_succeeds_even_if_it_cannot_record_the_later_commit(desk: Desk) -> None:
+    ada = await founded(desk)
+    await ada.allow("db", "web").apply()
+    ada.commit()
+    desk.primary.before_write = lose_response
+    assert "Cannot record this commit" in (await desk.run("apply")).output
+    desk.primary.before_write = lambda: None
+    await ada.apply()
+    revision = record(desk).revision
+    await ada.apply()
+    assert record(desk).revision == revision
+
+
+@pytest.mark.ci
+async def test_an_older_commit_with_the_same_version_does_not_end_the_protection(
+    desk: Desk,
+) -> None:
+    ada = await founded(desk)
+    older = ada.clone("older")
+    await ada.allow("api", "vendor", "web").commit().apply()
+    bob = ada.clone("bob")
+    await ada.allow("api", "web").apply()
+    await older.apply()
+    await bob.refused()
+
+
+@pytest.mark.ci
+async def test_the_conflict_after_an_amended_commit_names_the_way_out(desk: Desk) -> None:
+    ada = await founded(desk)
+    await ada.allow("db", "typo").commit().apply()
+    ada.allow("db", "web").git("commit", "-qa", "--amend", "--no-edit")
+    assert "if that commit was amended or dropped, add -force" in await ada.refused()
+    await ada.apply("-force")
+    await ada.allow("db", "mail").commit().apply()
+
+
 @pytest.mark.ci
 @pytest.mark.parametrize("flags", [(), ("--depth=3",)])
 async def test_a_squashed_branch_counts_as_merged(desk: Desk, flags: tuple[str, ...]) -> None:

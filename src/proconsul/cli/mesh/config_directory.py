@@ -194,6 +194,7 @@ def apply(parsed: Parsed) -> int:
         raise CommandError(
             "Nothing was changed, because others kept changing the entries: try again"
         )
+    _record_commit(parsed, sides)
     shown = _shown(comparison)
     for change in shown:
         _announce(change)
@@ -323,6 +324,28 @@ def _commit(parsed: Parsed, sides: _Sides, comparison: Comparison) -> bool:
     for warning in result.warnings:
         err(f"Warning: {printable(warning)}")
     return result.applied
+
+
+def _record_commit(parsed: Parsed, earlier: _Sides) -> None:
+    """Records that changes which were applied before their commit now have one.
+
+    It has its own transaction and may fail, because the token need not be allowed to write those entries.
+    """
+    from proconsul.gitops.changes import compare, kept
+    from proconsul.gitops.planner import commit
+
+    try:
+        if not earlier.files.newly_committed():
+            return
+        client, directory, state, ownership, files = _read(parsed)
+        # The transaction would end the claims of an export that differs.
+        if compare(directory.versions, state.stored, ownership, prunes=False).changes:
+            return
+        changes = {key: kept(key, state.stored, ownership) for key in files.newly_committed()}
+        if changes and state.records and state.records.stores_checkouts:
+            commit(client, ownership, changes, files.checkout(changes))
+    except CommandError as error:
+        err(printable(f"Note: Cannot record this commit, so its revert may need -force: {error}"))
 
 
 def _ways_out(sides: _Sides, conflicting: dict[EntryKey, PlannedChange]) -> Iterator[str]:

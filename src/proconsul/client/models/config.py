@@ -111,6 +111,7 @@ class ChangedEntry(Model):
     kind: str = json_field("Kind")
     name: str = json_field("Name")
     is_uncommitted: bool = json_field("IsUncommitted")
+    committed_digest: str = json_field("CommittedDigest")
 
 
 class Checkout(Model):

@@ -49,6 +49,8 @@ class ChangedEntry(GoStruct, frozen=True, omit_defaults=True):
     name: str = ""
     is_uncommitted: bool = False
     """True if the change was only in the working tree, so that the commit does not have it."""
+    committed_digest: str = ""
+    """For such a change, the digest of the version in the commit, or "" if that lacks the entry."""
 
 
 class Checkout(GoStruct, frozen=True, omit_defaults=True):

@@ -134,8 +134,9 @@ class EntryTransaction(SelfMarshalled, frozen=True, gc=False):
             seen.add(change.key)
         checkout = self.checkout or Checkout()
         names = (checkout.revision, checkout.commit, checkout.folder, checkout.worktree)
-        if not all(DIRECTORY_ID.fullmatch(name) for name in names if name):
-            yield "each ID in Checkout must have the same form as Directory"
+        digests = (entry.committed_digest for entry in checkout.entries)
+        if not all(DIRECTORY_ID.fullmatch(name) for name in (*names, *digests) if name):
+            yield "each ID and digest in Checkout must have the same form as Directory"
         keys = [(entry.kind, go_lower(entry.name)) for entry in checkout.entries]
         is_text = all(_is_utf8(entry.name) for entry in checkout.entries)
         if len(seen.intersection(keys)) != len(keys) or not is_text:
