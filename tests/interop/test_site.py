@@ -40,7 +40,7 @@ def test_the_search_has_no_design_record(site: Path) -> None:
     sections = json.loads((site / "search/search_index.json").read_text())["docs"]
     assert sections
     assert [row["location"] for row in sections if row["location"].startswith("adr/")] == []
-    assert "(superseded)" in (site / "adr/index.html").read_text()
+    assert "(partly superseded)" in (site / "adr/index.html").read_text()
 
 
 @pytest.mark.peer
