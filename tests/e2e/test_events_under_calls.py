@@ -17,7 +17,7 @@ pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.timeout(900), pyt
 LAYOUT = Layout(NEAR, relay=True)
 SAMPLE = (
     "widen_intention",
-    "deny_another",
+    "name_another",
     "add_failover",
     "failing_url",
     "only_agent",

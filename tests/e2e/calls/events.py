@@ -142,15 +142,16 @@ def _widen_intention(trial: Trial) -> None:
         trial.linger()
 
 
-def _deny_another(trial: Trial) -> None:
+def _name_another(trial: Trial) -> None:
+    """Denying it instead would close all connections once, since `*` may have admitted it on any of them."""
     everybody = [{"Name": "*", "Action": "allow"}, {"Name": "*", "Peer": PEER, "Action": "allow"}]
     _write_intentions(trial.deployment, ALL_SERVICES, everybody)
     trial.linger()
     with trial.calls():
-        denied = {"Name": "intruder", "Action": "deny"}
-        _write_intentions(trial.deployment, ALL_SERVICES, [*everybody, denied])
+        named = {"Name": "newcomer", "Action": "allow"}
+        _write_intentions(trial.deployment, ALL_SERVICES, [*everybody, named])
         trial.linger()
-    # The next event must not open connections under the wildcard, since no denial would end them.
+    # Removing the wildcard closes the connections that it has admitted, which must not hit the next event.
     trial.deployment.restore_entries()
     trial.linger()
 
@@ -295,7 +296,7 @@ _ALL = [
         "An intention allows another path during requests of 10 s",
         _widen_intention,
     ),
-    Event("deny_another", "All callers are allowed, and then another one is denied", _deny_another),
+    Event("name_another", "All callers are allowed, and then another one is named", _name_another),
     Event(
         "revoke_web",
         "One caller is denied",
