@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import codecs
 import json
 import os
 from collections.abc import Iterator
@@ -164,8 +165,8 @@ def _read_manifest(path: Path) -> Manifest | None:
     if not os.path.lexists(path):
         return None
     with file_errors("Cannot read the ID of the directory", str(path)):
-        text = regular_file.read(path).decode("utf-8-sig", "replace").encode()
-    with suppress(msgspec.DecodeError):
+        text = regular_file.read(path).removeprefix(codecs.BOM_UTF8)
+    with suppress(msgspec.DecodeError, UnicodeDecodeError):
         try:
             file_format.version_of(text, MANIFEST_VERSION)
         except file_format.NewerFormatError as error:
