@@ -32,5 +32,6 @@ def file_errors(prefix: str, path: object) -> Iterator[None]:
 
 
 def os_reason(error: OSError) -> str:
-    """Returns the system's message in lower case, as Go prints it."""
-    return (error.strerror or str(error)).lower()
+    """Returns the system's message with a small first letter, as Go prints it."""
+    reason = error.strerror or str(error)
+    return reason[:1].lower() + reason[1:]
