@@ -15,6 +15,7 @@ from proconsul.domain.mesh.config_entries import kinds
 from proconsul.domain.mesh.config_entries.directories import Checkout
 from proconsul.domain.mesh.config_entries.keys import EntryKey
 from proconsul.domain.mesh.config_entries.transaction import KEEP
+from proconsul.domain.mesh.intentions.added_names import hidden_in_entry
 from proconsul.domain.requirements import unsupported_fields_in
 from proconsul.gitops.changes import PlannedChange
 from proconsul.gitops.directory import EntryDirectory
@@ -40,7 +41,7 @@ def validate(directory: EntryDirectory, state: PrimaryState, changes: Changes) -
         (key, reason)
         for key, version in wanted.items()
         if version and not version.lacks_secrets
-        for reason in list(_own_problems(version))[:1]
+        for reason in list(_own_problems(version, changes[key].stored))[:1]
     ]
     if not (problems or state.filtered_kinds):
         stored = {key: version.entry for key, version in state.stored.items()}
@@ -54,11 +55,13 @@ def validate(directory: EntryDirectory, state: PrimaryState, changes: Changes) -
         raise CommandError("\n".join([head, *lines]))
 
 
-def _own_problems(version: EntryVersion) -> Iterator[str]:
+def _own_problems(version: EntryVersion, stored: EntryVersion | None) -> Iterator[str]:
     for path in unsupported_fields_in(version.entry):
         yield f"proconsul does not have the field {path}: remove it"
     if excess := excess_in_entry(version.entry):
         yield excess.reason
+    if hidden := hidden_in_entry(version.entry, stored.entry if stored else None):
+        yield hidden.reason
     yield from version.entry.problems()
 
 

@@ -30,6 +30,7 @@ from proconsul.domain.mesh.discovery_chain.graph import (
 )
 from proconsul.domain.mesh.discovery_chain.types import ChainEntries
 from proconsul.domain.mesh.gateways import services_behind
+from proconsul.domain.mesh.intentions.added_names import hidden_in_entry
 from proconsul.domain.requirements import unsupported_fields_in
 from proconsul.mesh.config_entries.acme import require_one_account
 from proconsul.mesh.config_entries.denials import write_denied
@@ -86,6 +87,11 @@ def require_known_fields(entry: c.ConfigEntry, dropped: Iterable[str] = ()) -> N
     for path in (*dropped, *unsupported_fields_in(entry)):
         reason = unsupported.explain_path(path) or "remove it"
         raise RequestError(f"proconsul does not have the field {path[:200]}: {reason}")
+
+
+def require_visible_names(store: Store, entry: c.ConfigEntry) -> None:
+    """Raises `RequestError` if the entry adds an intention whose name has hidden characters."""
+    refuse(hidden_in_entry(entry, store.config_entries.find(entry.kind, entry.name)))
 
 
 def require_for_entries(store: Store, service: str, allows: Callable[[str], bool]) -> None:

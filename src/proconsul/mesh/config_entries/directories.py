@@ -131,6 +131,7 @@ class Directories:
             self._authorize(change, authorizer)  # before the work of parsing patterns and keys
             if (entry := change.entry) is not None:
                 admission.require_known_fields(entry)
+                admission.require_visible_names(context.store, entry)
                 await validate_entry(entry)
                 await check_extension_support(context, entry)
                 require_datacenter_support(context, entry)

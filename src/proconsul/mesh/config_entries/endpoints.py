@@ -31,6 +31,7 @@ from proconsul.mesh.config_entries.admission import (
     require_known_fields,
     require_listener_support,
     require_spellings,
+    require_visible_names,
     require_write,
 )
 from proconsul.mesh.config_entries.bootstrap import bootstrap_config_entries
@@ -83,6 +84,7 @@ class ConfigEntries:
         if isinstance(entry, _COSTLY_TO_VALIDATE):
             # This precedes the work of parsing patterns, filters and keys.
             require_write(context.store, entry, call.authorizer)
+            require_visible_names(context.store, entry)
         await validate_entry(entry)
         require_write(context.store, entry, call.authorizer)
         await check_extensions(context, entry)

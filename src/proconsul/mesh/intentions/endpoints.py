@@ -26,6 +26,7 @@ from proconsul.domain.mesh import requests as m
 from proconsul.domain.mesh.caller_sites import CallerSite
 from proconsul.domain.mesh.config_entries.kinds import ServiceIntentionsConfigEntry
 from proconsul.domain.mesh.intentions import types as ixn
+from proconsul.domain.mesh.intentions.added_names import hidden_in_intention
 from proconsul.domain.mesh.intentions.entries import (
     has_later_matchers,
     source_id,
@@ -139,6 +140,7 @@ class Intentions:
             ixn.validate(new)
         if old:
             _refuse_other_destination(old, new)
+        refuse(hidden_in_intention(new, old))
         if intentions.is_migrated or new.permissions or intentions.entry(new.destination_name):
             return await self._write_source(old, new)
         if old:
