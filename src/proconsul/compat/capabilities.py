@@ -131,6 +131,8 @@ class Capability(Flag):
     """Stores from which commit a directory has changed each config entry."""
     PERSON_EXPIRY = 1 << 65
     """Closes the connections of a person's identities when her last token expires (ADR 97)."""
+    DESTINATION_SITES = 1 << 66
+    """Stores and enforces intentions that name the called datacenter, or a group."""
 
     @property
     def names(self) -> list[str]:

@@ -96,6 +96,8 @@ class DCSpecificRequest(QueryOptions, frozen=True, gc=False):
     With False, the response also has the sources in cluster peers."""
     with_datacenters: bool | UnsetType = UNSET
     """Asks `Intention.List` for the sources that name a datacenter. Others get `without_datacenters`."""
+    with_destinations: bool | UnsetType = UNSET
+    """Asks `Intention.List` for the intentions that have a scope. Others get `without_scopes`."""
     kinds: list[str] | UnsetType | None = UNSET
     """`ConfigEntry.ListAll` of Consul 1.9 and later returns newer kinds only if they are named here."""
     peer_name: str | UnsetType = UNSET

@@ -79,6 +79,9 @@ class IntentionOperations(ApiGroup[ClientT]):
         destination_partition: str | None = None,
         jwt: models.IntentionJWTRequirement | None = None,
         source_datacenter: str | None = None,
+        destination_datacenter: str | None = None,
+        destination_group: str | None = None,
+        covered_datacenters: Sequence[str] | None = None,
         body: models.Intention | Mapping[str, Any] | None = None,
     ) -> ApiCall[models.WrittenID]:
         """Creates an intention with an ID, as older clients do.
@@ -117,6 +120,9 @@ class IntentionOperations(ApiGroup[ClientT]):
                     "DestinationPartition": destination_partition,
                     "JWT": jwt,
                     "SourceDatacenter": source_datacenter,
+                    "DestinationDatacenter": destination_datacenter,
+                    "DestinationGroup": destination_group,
+                    "CoveredDatacenters": covered_datacenters,
                 },
             ),
             returns="WrittenID",
@@ -153,6 +159,9 @@ class IntentionOperations(ApiGroup[ClientT]):
         destination_partition: str | None = None,
         jwt: models.IntentionJWTRequirement | None = None,
         source_datacenter: str | None = None,
+        destination_datacenter: str | None = None,
+        destination_group: str | None = None,
+        covered_datacenters: Sequence[str] | None = None,
         body: models.Intention | Mapping[str, Any] | None = None,
     ) -> ApiCall[bool]:
         """Creates or replaces the intention between two services.
@@ -198,6 +207,9 @@ class IntentionOperations(ApiGroup[ClientT]):
                     "DestinationPartition": destination_partition,
                     "JWT": jwt,
                     "SourceDatacenter": source_datacenter,
+                    "DestinationDatacenter": destination_datacenter,
+                    "DestinationGroup": destination_group,
+                    "CoveredDatacenters": covered_datacenters,
                 },
             ),
             returns="bool",
@@ -399,6 +411,9 @@ class IntentionOperations(ApiGroup[ClientT]):
         destination_partition: str | None = None,
         jwt: models.IntentionJWTRequirement | None = None,
         source_datacenter: str | None = None,
+        destination_datacenter: str | None = None,
+        destination_group: str | None = None,
+        covered_datacenters: Sequence[str] | None = None,
         body: models.Intention | Mapping[str, Any] | None = None,
     ) -> ApiCall[models.WrittenID]:
         """Replaces an intention by its ID.
@@ -440,6 +455,9 @@ class IntentionOperations(ApiGroup[ClientT]):
                     "DestinationPartition": destination_partition,
                     "JWT": jwt,
                     "SourceDatacenter": source_datacenter,
+                    "DestinationDatacenter": destination_datacenter,
+                    "DestinationGroup": destination_group,
+                    "CoveredDatacenters": covered_datacenters,
                 },
             ),
             returns="WrittenID",

@@ -983,6 +983,8 @@ class SourceIntention(Model):
     peer: str = json_field("Peer")
     sameness_group: str = json_field("SamenessGroup")
     datacenter: str | None = json_field("Datacenter")
+    destination_datacenter: str | None = json_field("DestinationDatacenter")
+    destination_group: str | None = json_field("DestinationGroup")
 
 
 class StatusCondition(Model):

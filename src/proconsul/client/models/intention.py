@@ -38,6 +38,9 @@ class Intention(Model):
     destination_partition: str = json_field("DestinationPartition")
     jwt: models.IntentionJWTRequirement | None = json_field("JWT")
     source_datacenter: str = json_field("SourceDatacenter")
+    destination_datacenter: str = json_field("DestinationDatacenter")
+    destination_group: str = json_field("DestinationGroup")
+    covered_datacenters: list[str] = json_field("CoveredDatacenters")
 
 
 class IntentionCheckResult(Model):

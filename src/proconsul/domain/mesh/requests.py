@@ -105,6 +105,9 @@ class IntentionQueryRequest(QueryOptions, frozen=True, gc=False):
     """Also returns the sources in cluster peers, which Consul 1.8 would take for local services."""
     with_datacenters: bool | UnsetType = UNSET
     """Returns the sources that name a datacenter. Other callers get `without_datacenters`."""
+    with_destinations: bool | UnsetType = UNSET
+    """Returns the intentions for all called datacenters, with their scopes. Other callers get those that
+    the answering datacenter enforces, as ordinary ones."""
 
 
 class DiscoveryChainRequest(QueryOptions, frozen=True, gc=False):

@@ -14,9 +14,11 @@ from proconsul.domain.acl.types import ACLRole, ACLToken
 from proconsul.domain.catalog.types import NodeService, RegisterRequest
 from proconsul.domain.errors import DomainError
 from proconsul.domain.kv.txn import TxnRequest
+from proconsul.domain.mesh.called_sites import as_ordinary, enforced_in, with_coverage
 from proconsul.domain.mesh.config_entries import kinds as c
 from proconsul.domain.mesh.config_entries.datacenter_group import USE_FAILOVER, not_a_datacenter
 from proconsul.domain.mesh.config_entries.keys import entry_key
+from proconsul.domain.mesh.intentions.types import Intention
 from proconsul.domain.mesh.requests import DiscoveryChainRequest
 from proconsul.domain.queries.types import PreparedQueryRequest
 
@@ -53,10 +55,30 @@ class GroupNames:
 
     def find(self, name: str) -> c.DatacenterGroupConfigEntry | None:
         """Returns the group that has exactly this name, unless a datacenter has it too."""
+        entry = self.entry(name)
+        return None if entry is None or name in self.datacenters() else entry
+
+    def entry(self, name: str) -> c.DatacenterGroupConfigEntry | None:
+        """Returns the entry that has exactly this name. Intentions use it even if a datacenter has it too."""
         entry = self._context.store.config_entries.find(c.DATACENTER_GROUP, name)
-        if not isinstance(entry, c.DatacenterGroupConfigEntry) or entry.name != name:
-            return None
-        return None if name in self.datacenters() else entry
+        is_group = isinstance(entry, c.DatacenterGroupConfigEntry)
+        return entry if is_group and entry.name == name else None
+
+    def covered(self, intentions: list[Intention]) -> list[Intention]:
+        """Returns the intentions with the datacenters that their scopes cover now."""
+        if not any(row.is_scoped for row in intentions):
+            return intentions
+        roles = self._context.membership.roles
+        sites = {name: roles.is_branch(name) for name in (*self.datacenters(), *roles.branches)}
+        return with_coverage(intentions, self.entry, sites)
+
+    def enforced_here(self, intentions: list[Intention]) -> list[Intention]:
+        """Returns the ordinary intentions that decide the calls to this datacenter."""
+        if not any(row.is_scoped for row in intentions):
+            return intentions
+        here = self._context.datacenter
+        rows = with_coverage(intentions, self.entry, {here: self._context.is_branch})
+        return list(map(as_ordinary, enforced_in(rows, here)))
 
     def stored(self) -> list[c.DatacenterGroupConfigEntry]:
         """Returns all entries, including those whose name a datacenter has taken."""

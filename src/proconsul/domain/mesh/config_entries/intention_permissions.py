@@ -20,6 +20,8 @@ DENY = "deny"
 SOURCE_CONSUL = "consul"
 SOURCE_DATACENTER = "datacenter"
 """The type of a source with a `Datacenter`. It shows when a reader without that field has dropped it."""
+SOURCE_DESTINATION = "destination"
+"""The type of a source with a `DestinationDatacenter` or a `DestinationGroup`, for the same reason."""
 
 
 class IntentionHTTPHeaderPermission(GoStruct, frozen=True, gc=False):
@@ -128,6 +130,14 @@ def provider_names(
 def precedence_of(source: tuple[str, str], destination: tuple[str, str]) -> int:
     """Returns 1 to 9. Each side is (namespace, name). An exact destination outranks an exact source."""
     return 1 + 3 * _exact(*destination) + _exact(*source)
+
+
+def source_type(given: str, datacenter: str, *, is_scoped: bool) -> str:
+    """Returns the type to store for a source. It never widens one that a reader has dropped a field of."""
+    kind = given or SOURCE_CONSUL
+    if is_scoped and kind in (SOURCE_CONSUL, SOURCE_DATACENTER if datacenter else SOURCE_CONSUL):
+        return SOURCE_DESTINATION
+    return SOURCE_DATACENTER if datacenter and kind == SOURCE_CONSUL else kind
 
 
 def shuts_out(datacenter: str, name: str, *, denies_everything: bool) -> bool:

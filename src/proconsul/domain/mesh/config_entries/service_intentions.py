@@ -29,6 +29,7 @@ from proconsul.domain.mesh.config_entries.intention_permissions import (
     DENY,
     SOURCE_CONSUL,
     SOURCE_DATACENTER,
+    SOURCE_DESTINATION,
     IntentionHTTPHeaderPermission,
     IntentionJWTRequirement,
     IntentionPermission,
@@ -36,6 +37,7 @@ from proconsul.domain.mesh.config_entries.intention_permissions import (
     precedence_of,
     provider_names,
     shuts_out,
+    source_type,
 )
 from proconsul.domain.mesh.config_entries.match_checks import (
     MATCHED_HEADER,
@@ -45,6 +47,7 @@ from proconsul.domain.mesh.config_entries.match_checks import (
     regex_problems,
     string_problems,
 )
+from proconsul.domain.mesh.destination_names import Scope, is_site_name, scope_of
 from proconsul.domain.mesh.source_names import ALL_BRANCHES, is_source_datacenter, with_datacenter
 from proconsul.util.gocase import go_lower
 from proconsul.util.goquote import go_quote as quote
@@ -80,11 +83,13 @@ class SourceIntention(GoStruct, frozen=True, gc=False):
     peer: str = ""
     sameness_group: str = ""
     datacenter: Annotated[Later[str], Capability.BRANCHES] = UNSET
+    destination_datacenter: Annotated[Later[str], Capability.DESTINATION_SITES] = UNSET
+    destination_group: Annotated[Later[str], Capability.DESTINATION_SITES] = UNSET
 
     @property
     def is_local(self) -> bool:
-        """False if it names a datacenter, a cluster peer, a sameness group or a partition."""
-        place = self.datacenter or self.peer or self.sameness_group
+        """False if it has a scope, or names a datacenter, a peer, a sameness group or a partition."""
+        place = self.datacenter or self.peer or self.sameness_group or scope_of(self)
         return not (place or _unless_default(self.partition))
 
     def without_id(self) -> SourceIntention:
@@ -121,6 +126,15 @@ class ServiceIntentionsConfigEntry(ConfigEntry, frozen=True, gc=False):
         """True if a source has rules for single HTTP requests."""
         return any(source.permissions for source in self.sources or ())
 
+    @property
+    def has_scopes(self) -> bool:
+        """True if a source is only for some called datacenters."""
+        return any(map(scope_of, self.sources or ()))
+
+    def named_groups(self) -> set[str]:
+        """Returns the groups of datacenters that are the scope of a source."""
+        return {source.destination_group or "" for source in self.sources or ()} - {""}
+
     @override
     def normalize(self) -> Self:
         return self.with_sources(source.without_id() for source in self.sources or ())
@@ -137,7 +151,9 @@ class ServiceIntentionsConfigEntry(ConfigEntry, frozen=True, gc=False):
 
     @override
     def named_datacenters(self) -> Iterator[str]:
-        return (source.datacenter for source in self.sources or () if source.datacenter)
+        for source in self.sources or ():
+            names = (source.datacenter, source.destination_datacenter)
+            yield from (name for name in names if name)
 
     @override
     def problems(self) -> Iterator[str]:
@@ -145,15 +161,21 @@ class ServiceIntentionsConfigEntry(ConfigEntry, frozen=True, gc=False):
         yield from jwt_problems("JWT", self.jwt)
         if not self.sources:
             yield "At least one source is required"
-        seen: set[tuple[str, str]] = set()
+        seen: set[tuple[str, str, Scope]] = set()
+        spellings: dict[tuple[str, str], str] = {}
         for at, source in enumerate(self.sources or ()):
             where = f"Sources[{at}]"
             yield from _source_problems(where, source)
             name = with_datacenter(source.datacenter or "", source.name)
-            if (key := (go_lower(source.peer), go_lower(name))) in seen:
+            caller = (go_lower(source.peer), go_lower(name))
+            scope = scope_of(source)
+            if (*caller, scope) in seen:
                 peer = f"peer({quote(source.peer)}) " if source.peer else ""
-                yield f"{where} defines {peer}{quote(name)} more than once"
-            seen.add(key)
+                place = f" for {scope}" if scope else ""
+                yield f"{where} defines {peer}{quote(name)}{place} more than once"
+            elif (spelling := spellings.setdefault(caller, name)) != name:
+                yield f"{where} spells {quote(spelling)} as {quote(name)}: use one spelling"
+            seen.add((*caller, scope))
             if source.permissions and self.name == WILDCARD:
                 yield f"{where}.Permissions cannot be specified on intentions with wildcarded destinations"
             for number, permission in enumerate(source.permissions or ()):
@@ -177,21 +199,24 @@ def _unless_default(name: str) -> str:
     return "" if name == DEFAULT_NAMESPACE else name
 
 
-def _rank(source: SourceIntention) -> tuple[int, tuple[int, bool]]:
-    return -source.precedence, breadth_of(source.datacenter or "", source.name)
+def _rank(source: SourceIntention) -> tuple[int, tuple[int, bool], int]:
+    breadth = breadth_of(source.datacenter or "", source.name)
+    return -source.precedence, breadth, scope_of(source).breadth
 
 
 def _normal_source(source: SourceIntention, destination: str) -> SourceIntention:
     namespace = DEFAULT_NAMESPACE
     datacenter = go_lower(source.datacenter or "")
     is_raised = shuts_out(datacenter, source.name, denies_everything=source.action == DENY)
-    kind = source.type or SOURCE_CONSUL
+    scope = scope_of(source)
     return replace(
         source,
         permissions=list(map(_normal_permission, source.permissions or ())) or None,
         precedence=precedence_of((namespace, source.name), (namespace, destination)) + is_raised,
-        type=SOURCE_DATACENTER if datacenter and kind == SOURCE_CONSUL else kind,
+        type=source_type(source.type, datacenter, is_scoped=bool(scope)),
         datacenter=datacenter or UNSET,
+        destination_datacenter=go_lower(scope.datacenter) or UNSET,
+        destination_group=go_lower(scope.group) or UNSET,
         namespace=_unless_default(source.namespace),
         partition=_unless_default(source.partition),
     )
@@ -244,7 +269,8 @@ def _source_problems(where: str, source: SourceIntention) -> Iterator[str]:
         yield f"{where} cannot have both a Peer and a Datacenter"
     if source.type == SOURCE_DATACENTER and not source.datacenter:
         yield f"{where}.Datacenter is required for its Type: an older client or agent may have dropped it"
-    if source.type not in (SOURCE_CONSUL, SOURCE_DATACENTER):
+    yield from _scope_problems(where, source)
+    if source.type not in (SOURCE_CONSUL, SOURCE_DATACENTER, SOURCE_DESTINATION):
         yield f"{where}.Type must be set to 'consul'"
     if len(source.description.encode("utf-8", "surrogateescape")) > STRING_BYTES_MAX:
         yield f"{where}.Description exceeds maximum length {STRING_BYTES_MAX}"
@@ -252,6 +278,21 @@ def _source_problems(where: str, source: SourceIntention) -> Iterator[str]:
         yield f"{where}.Action must be omitted if Permissions are specified"
     if not source.permissions and source.action not in (ALLOW, DENY):
         yield f"{where}.Action must be set to 'allow' or 'deny'"
+
+
+def _scope_problems(where: str, source: SourceIntention) -> Iterator[str]:
+    scope = scope_of(source)
+    if scope.datacenter and scope.group:
+        yield f"{where} cannot have both a DestinationDatacenter and a DestinationGroup"
+    if scope.datacenter and not is_site_name(scope.datacenter):
+        yield f"{where}.DestinationDatacenter must name one datacenter: for several, use a group"
+    if scope.group and not is_site_name(scope.group):
+        yield f"{where}.DestinationGroup must be the name of a datacenter-group"
+    if source.type == SOURCE_DESTINATION and not scope:
+        yield (
+            f"{where} needs a DestinationDatacenter or a DestinationGroup for its Type:"
+            " an older client or agent may have dropped it"
+        )
 
 
 def _permission_problems(where: str, permission: IntentionPermission) -> Iterator[str]:

@@ -13,6 +13,7 @@ from msgspec import UNSET
 from msgspec.structs import replace
 
 from proconsul.domain.base import bytes_of, is_nil
+from proconsul.domain.mesh.called_sites import entry_without_scopes, without_scopes
 from proconsul.domain.mesh.config_entries.intention_permissions import (
     EVERY_REQUEST,
     IntentionJWTRequirement,
@@ -20,6 +21,7 @@ from proconsul.domain.mesh.config_entries.intention_permissions import (
     provider_names,
 )
 from proconsul.domain.mesh.config_entries.kinds import ServiceIntentionsConfigEntry, SourceIntention
+from proconsul.domain.mesh.destination_names import scope_of
 from proconsul.domain.mesh.intentions import types as ixn
 from proconsul.domain.mesh.intentions.types import Intention
 from proconsul.domain.mesh.source_names import ALL_BRANCHES
@@ -38,7 +40,7 @@ def intention_of(entry: ServiceIntentionsConfigEntry, source: SourceIntention) -
     intention = Intention(
         # Without an ID, a write by ID cannot mistake it for the local source of that name.
         id=""
-        if source.peer or source.datacenter
+        if source.peer or source.datacenter or scope_of(source)
         else source.legacy_id or source_id(source.name, entry.name),
         description=source.description,
         source_name=source.name,
@@ -53,6 +55,8 @@ def intention_of(entry: ServiceIntentionsConfigEntry, source: SourceIntention) -
         source_type=source.type,
         source_peer=source.peer or UNSET,
         source_datacenter=source.datacenter or UNSET,
+        destination_datacenter=source.destination_datacenter or UNSET,
+        destination_group=source.destination_group or UNSET,
         source_sameness_group=source.sameness_group or UNSET,
         source_partition=source.partition or UNSET,
         destination_partition=entry.partition or UNSET,
@@ -89,6 +93,9 @@ def source_of(intention: Intention) -> SourceIntention:
         permissions=intention.permissions or None,
         type=intention.source_type,
         description=intention.description,
+        datacenter=intention.source_datacenter,
+        destination_datacenter=intention.destination_datacenter,
+        destination_group=intention.destination_group,
         legacy_meta=intention.meta,
         legacy_id=intention.id,
         raw_legacy_create_time=intention.raw_created_at,
@@ -108,10 +115,12 @@ def merged(rows: Iterable[Intention], sources: list[Intention]) -> list[Intentio
         for row in rows
     )
     sources = [source for source in sources if not source.names_partition]
-    hidden = {
-        source.sides for source in sources if not (source.source_peer or source.source_datacenter)
-    }
+    hidden = {source.sides for source in sources if not (source.source_peer or _names_site(source))}
     return [*(row for row in rows if not row.is_foreign and row.sides not in hidden), *sources]
+
+
+def _names_site(intention: Intention) -> bool:
+    return bool(intention.source_datacenter) or intention.is_scoped
 
 
 def as_rows(
@@ -177,9 +186,7 @@ def _with_rows(
     entry: ServiceIntentionsConfigEntry, rows: list[Intention]
 ) -> ServiceIntentionsConfigEntry:
     """Adds rows that are sorted by precedence, except for those that decide no call."""
-    hidden = {
-        row.sides for row in intentions_of(entry) if not (row.is_foreign or row.source_datacenter)
-    }
+    hidden = {row.sides for row in intentions_of(entry) if not (row.is_foreign or _names_site(row))}
     local = {source.name: source for source in entry.sources or () if source.is_local}
     for row in rows:
         if row.destination_name != entry.name:
@@ -207,8 +214,13 @@ def without_datacenters(
     """Returns intentions that allow no further call, for a reader that lacks `SourceDatacenter`.
 
     An allowance for a datacenter is left out, and a restriction denies its service everywhere. Those for
-    `branches` are left out too, since such a reader trusts no branch's root.
+    `branches` are left out too, since such a reader trusts no branch's root. It lacks scopes as well.
     """
+    if any(row.is_scoped for row in intentions):  # Consul 1.8 needs an ID for each denial.
+        intentions = [
+            row if row.id or row.is_foreign or row.source_datacenter else _denial_everywhere(row)
+            for row in without_scopes(intentions)
+        ]
     if not any(row.source_datacenter for row in intentions):
         return intentions
     restrictions = [row for row in intentions if _restricts_member(row, branches)]
@@ -239,6 +251,7 @@ def _denial_everywhere(intention: Intention) -> Intention:
 
 def entry_without_datacenters(entry: ServiceIntentionsConfigEntry) -> ServiceIntentionsConfigEntry:
     """Returns an entry whose sources, if any remain, name no datacenter and allow no further call."""
+    entry = entry_without_scopes(entry)
     if not any(source.datacenter for source in entry.sources or ()):
         return entry
     intentions = intentions_of(entry)

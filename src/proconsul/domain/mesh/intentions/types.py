@@ -32,6 +32,7 @@ from proconsul.domain.mesh.config_entries.kinds import (
     ServiceIntentionsConfigEntry,
     SourceIntention,
 )
+from proconsul.domain.mesh.destination_names import Scope, scope_of
 from proconsul.domain.mesh.requests import IntentionMatchEntry
 from proconsul.domain.options import QueryMeta, WriteRequest
 from proconsul.util.gocase import go_lower
@@ -64,6 +65,9 @@ LATER_FIELDS = (
     "destination_partition",
     "jwt",
     "source_datacenter",
+    "destination_datacenter",
+    "destination_group",
+    "covered_datacenters",
 )
 """Fields that narrow an intention, and that Consul 1.8 lacks. Only config entries can set them."""
 _LOWER = str.maketrans(string.ascii_uppercase, string.ascii_lowercase)
@@ -110,6 +114,22 @@ class Intention(GoStruct, frozen=True, gc=False):
         str | UnsetType, Tag.OMIT_EMPTY | Tag.NO_FILTER, Capability.BRANCHES
     ] = UNSET
     """One datacenter, or `ALL_BRANCHES`. Readers must apply it with `CallerSite`."""
+    destination_datacenter: Annotated[
+        str | UnsetType, Tag.OMIT_EMPTY | Tag.NO_FILTER, Capability.DESTINATION_SITES
+    ] = UNSET
+    destination_group: Annotated[
+        str | UnsetType, Tag.OMIT_EMPTY | Tag.NO_FILTER, Capability.DESTINATION_SITES
+    ] = UNSET
+    """With one of these two, the intention has a scope. Readers must apply it with `enforced_in`."""
+    covered_datacenters: Annotated[
+        tuple[str, ...] | UnsetType, Tag.OMIT_EMPTY | Tag.NO_FILTER, Capability.DESTINATION_SITES
+    ] = UNSET
+    """The datacenters that the scope has now. Only responses have this field."""
+
+    @property
+    def is_scoped(self) -> bool:
+        """True if it is only for the services of one datacenter, or of a group."""
+        return bool(self.destination_datacenter or self.destination_group)
 
     @property
     def is_foreign(self) -> bool:
@@ -127,7 +147,8 @@ class Intention(GoStruct, frozen=True, gc=False):
         """The field that cannot be evaluated here, or "". With one, the intention denies its source."""
         if self.source_sameness_group:
             return "SamenessGroup"
-        known = intention_permissions.SOURCE_DATACENTER if self.source_datacenter else SOURCE_CONSUL
+        datacenter = self.source_datacenter or ""
+        known = intention_permissions.source_type("", datacenter, is_scoped=self.is_scoped)
         return "" if self.source_type in ("", known) else "SourceType"
 
     @property
@@ -258,6 +279,11 @@ def without_later_fields(intention: Intention) -> Intention:
         name = "SourcePeer" if intention.source_peer else "SourceDatacenter"
         raise InvalidIntentionError(
             f"{name} field is not supported on this endpoint. Use config entries instead"
+        )
+    if intention.is_scoped or intention.source_type == intention_permissions.SOURCE_DESTINATION:
+        raise InvalidIntentionError(
+            "DestinationDatacenter and DestinationGroup are not supported on this endpoint."
+            " Use config entries instead"
         )
     if intention.is_foreign or intention.source_sameness_group or intention.jwt:
         raise InvalidIntentionError(
@@ -398,8 +424,9 @@ class Ranked:
         return [self.all[place] for place in sorted(places)]
 
 
-def rank(intention: Intention) -> tuple[int, tuple[int, bool], str, str, str, str, str]:
+def rank(intention: Intention) -> tuple[int, tuple[int, bool], str, str, str, str, str, int, Scope]:
     """Returns the key by which intentions are sorted. The lowest one decides."""
+    scope = scope_of(intention)
     return (
         -intention.precedence,
         intention_permissions.breadth_of(intention.source_datacenter or "", intention.source_name),
@@ -408,6 +435,8 @@ def rank(intention: Intention) -> tuple[int, tuple[int, bool], str, str, str, st
         intention.source_name,
         intention.destination_namespace,
         intention.destination_name,
+        scope.breadth,
+        scope,
     )
 
 
