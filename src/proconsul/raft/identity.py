@@ -12,7 +12,7 @@ from collections.abc import Callable
 from msgspec import Struct
 
 from proconsul.util.errors import ProconsulError
-from proconsul.wire.raft import AppendEntriesRequest, Configuration, RaftRequest
+from proconsul.wire.raft import AppendEntriesRequest, Configuration, RaftRequest, Suffrage
 
 
 class WrongServerError(ProconsulError):
@@ -32,15 +32,18 @@ class RaftIdentity(Struct, frozen=True):
             raise WrongServerError("the request is from this server itself")
 
     def check_responder(self, expected_id: str, responder_id: bytes) -> None:
-        """Raises `WrongServerError` if this server or another member has responded for `expected_id`.
+        """Raises `WrongServerError` if another server has responded for `expected_id`.
 
-        Older servers send no ID. A new server with the address of a lost one is accepted in its place, as in
-        hashicorp/raft, because the quorum may need it to change the configuration.
+        Older servers send no ID. A new server at a member's address would vote beside that member if it
+        returned elsewhere, and two quorums need not overlap then. So it stands in only for one of two voters:
+        the other needs it to change the configuration, and belongs to every quorum.
         """
         found = responder_id.decode("utf-8", "replace")
         if found in ("", expected_id):
             return
-        if responder_id == self.server_id or any(
-            peer.id == found for peer in self.members().servers
-        ):
+        servers = self.members().servers
+        is_new = responder_id != self.server_id and all(peer.id != found for peer in servers)
+        voters = sum(peer.suffrage == Suffrage.VOTER for peer in servers)
+        is_listed_by_address = any(peer.id == peer.address == expected_id for peer in servers)
+        if not (is_new and (voters == 2 or is_listed_by_address)):
             raise WrongServerError(f"server {found} responds at the address of {expected_id}")

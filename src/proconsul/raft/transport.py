@@ -104,8 +104,8 @@ class Transport:
         except WrongServerError as error:
             if self._warnings.should_log(expected_id, asyncio.get_running_loop().time()):
                 log.warning(
-                    "%s, which is unreachable until gossip reports its new address. If this lasts, "
-                    "start that server and check its retry_join", error,
+                    "%s, which is unreachable until gossip reports its new address or it is replaced. "
+                    "If this lasts, start that server and check its retry_join", error,
                 )  # fmt: skip
             raise
 

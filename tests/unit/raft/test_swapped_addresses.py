@@ -26,12 +26,13 @@ from tests.unit.raft.raft_support import FAST, Recorder, soon
 pytestmark = pytest.mark.virtual_time
 
 NAMES = "abcde"
+NEW = "new"
 PEERS = tuple(RaftPeer(Suffrage.VOTER, name, f"{name}:1") for name in NAMES)
 ELECTIONS_S = 15.0
 
 
 class _Cluster:
-    """Five voters. `routes` says which of them a connection for each one reaches."""
+    """Five voters and a new server. `routes` says which of them a connection for each one reaches."""
 
     def __init__(self, scope: TaskScope) -> None:
         self._scope = scope
@@ -43,7 +44,7 @@ class _Cluster:
                 NodeConfig(name, f"{name}:1", FAST), Recorder(), Transport(partial(self._open, name)),
                 MemoryStore(), MemorySnapshotStore(), on_leadership=self.leadership.append, seed=seed,
             )
-            for seed, name in enumerate(NAMES)
+            for seed, name in enumerate((*NAMES, NEW))
         }  # fmt: skip
 
     async def _open(
@@ -78,8 +79,8 @@ async def cluster() -> AsyncIterator[_Cluster]:
         for node in made.nodes.values():
             await node.start()
             stack.push_async_callback(node.aclose)
-        for node in made.nodes.values():
-            await node.bootstrap(PEERS)
+        for name in NAMES:
+            await made.nodes[name].bootstrap(PEERS)
         yield made
 
 
@@ -136,6 +137,26 @@ async def test_no_snapshot_goes_to_the_wrong_server(
     install.assert_not_called()
 
 
-@pytest.mark.parametrize("responder_id", [b"b", b"", b"new"], ids=["itself", "no ID", "no member"])
-def test_other_responses_count_for_the_member_that_was_called(responder_id: bytes) -> None:
-    RaftIdentity(b"a", b"a:1", lambda: Configuration(PEERS)).check_responder("b", responder_id)
+async def test_a_new_server_does_not_vote_beside_the_member_whose_address_it_has(
+    cluster: _Cluster,
+) -> None:
+    """The other three are a quorum, so a write that only this side knew would be lost."""
+    leader, follower, moved, *_ = await cluster.elect()
+    cluster.reroute((leader, follower, moved), (leader, follower, NEW))
+    with pytest.raises(RaftError):
+        await cluster.nodes[leader].apply(b"write", soon())
+
+
+@pytest.mark.parametrize(
+    ("servers", "responder_id"),
+    [
+        pytest.param(PEERS, b"b", id="itself"),
+        pytest.param(PEERS, b"", id="no ID"),
+        pytest.param(PEERS[:2], b"new", id="the successor of one of two"),
+        pytest.param((*PEERS[2:], RaftPeer(Suffrage.VOTER, "b", "b")), b"new", id="protocol 2"),
+    ],
+)
+def test_other_responses_count_for_the_member_that_was_called(
+    servers: tuple[RaftPeer, ...], responder_id: bytes
+) -> None:
+    RaftIdentity(b"a", b"a:1", lambda: Configuration(servers)).check_responder("b", responder_id)
