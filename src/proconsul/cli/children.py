@@ -24,6 +24,7 @@ def start(
     shell: bool,
     environment: Mapping[str, str],
     stdin: int | None = subprocess.DEVNULL,
+    process_group: int | None = None,
 ) -> subprocess.Popen[bytes]:
     """Starts a child. With `shell`, the words are joined for the shell in `SHELL`, or /bin/sh.
 
@@ -31,7 +32,9 @@ def start(
     """
     command = [os.environ.get("SHELL") or "/bin/sh", "-c", " ".join(args)] if shell else list(args)
     try:
-        return subprocess.Popen(command, stdin=stdin, env={**os.environ, **environment})
+        return subprocess.Popen(
+            command, stdin=stdin, env={**os.environ, **environment}, process_group=process_group
+        )
     except OSError as error:
         if isinstance(error, FileNotFoundError) and "/" not in command[0]:
             raise CommandError(

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import signal
-import subprocess
 import threading
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack, closing
 from types import FrameType
 
-from proconsul.cli.children import exit_problem, start
+from proconsul.cli.children import exit_problem
 from proconsul.cli.command import API_FLAGS, command, connect, err, node_name, out
+from proconsul.cli.kv.job import KILL_GRACE_S, Job
 from proconsul.cli.startup_retry import WAIT_FLAG, startup_retry
 from proconsul.client import Client, LockLostError, LockTimeoutError
 from proconsul.client.recipes.lock_layouts import delete_if_unused, layout_below
@@ -25,7 +25,6 @@ from proconsul.config.goflags import (
 from proconsul.util.command_errors import CommandError, error_prefix
 from proconsul.util.goduration import parse_duration
 
-KILL_GRACE_S = 5.0
 RETRIES = 3
 REQUEST_S = 15.0
 CHILD_FAILED = 2
@@ -37,8 +36,9 @@ class _Runner:
     def __init__(self, parsed: Parsed) -> None:
         self._parsed = parsed
         self._happened = threading.Event()
-        self._shut_down = self._lost = False
-        self._child: subprocess.Popen[bytes] | None = None
+        self._shut_down = False
+        self._job: Job | None = None
+        self._is_acquiring = True
 
     def say(self, text: str) -> None:
         """Prints text only with -verbose."""
@@ -46,16 +46,12 @@ class _Runner:
             out(text)
 
     def signalled(self, number: int, _frame: FrameType | None) -> None:
-        """Handles a signal, and forwards it to the child."""
+        """Handles a signal, and forwards it to the job."""
         self._shut_down = True
-        if self._child is None:
+        if self._is_acquiring:
             raise KeyboardInterrupt
-        if self._child.poll() is None:
-            self._child.send_signal(number)
-        self._happened.set()
-
-    def _lose(self) -> None:
-        self._lost = True
+        if self._job:
+            self._job.send(number)
         self._happened.set()
 
     def run(self, client: Client, prefix: str, name: str) -> int:
@@ -69,13 +65,13 @@ class _Runner:
             session_name=name,
             node_checks=["serfHealth"],
             monitor_retries=parsed["monitor-retry"],
-            on_lost=self._lose,
+            on_lost=self._happened.set,
         )
         self.say("Attempting lock acquisition")
-        status = 0
-        with suppress(LockLostError), ExitStack() as held:
+        with ExitStack() as held:
             try:
                 held.enter_context(lock)
+                self._is_acquiring = False
             except (KeyboardInterrupt, LockTimeoutError):
                 raise CommandError(
                     "Shutdown triggered or timeout during lock acquisition"
@@ -94,42 +90,41 @@ class _Runner:
         if parsed["pass-stdin"]:
             self.say("Stdin passed to handler process")
         try:
-            child = self._child = start(
+            job = self._job = Job(
                 parsed.args[1:],
                 shell=parsed["shell"],
-                environment={"CONSUL_LOCK_HELD": "true"},
-                stdin=None if parsed["pass-stdin"] else subprocess.DEVNULL,
+                has_stdin=parsed["pass-stdin"],
+                on_exit=self._happened.set,
             )
         except CommandError as error:
             err(str(error))
             self.say("Child terminated, releasing lock")
             return CHILD_FAILED
-        threading.Thread(target=self._wait_for, args=(child,), daemon=True).start()
-        self._happened.wait()
-        if self._shut_down or (self._lost and child.poll() is None):
-            self.say(f"{'Shutdown triggered' if self._shut_down else 'Lock lost'}, killing child")
-            self._kill(child)
-            return 0
+        with closing(job):
+            self._happened.wait()
+            self._job = None
+            child = job.process
+            if self._shut_down or child.returncode is None:
+                self.say(
+                    f"{'Shutdown triggered' if self._shut_down else 'Lock lost'}, killing child"
+                )
+                self._kill(job)
+                return 0
+            if child.returncode < 0:  # It has not finished, and its own children may still work.
+                self._kill(job)
         if problem := exit_problem(child):
             err(f"Error running handler: {problem}")
         self.say("Child terminated, releasing lock")
         return CHILD_FAILED if child.returncode else 0
 
-    def _wait_for(self, child: subprocess.Popen[bytes]) -> None:
-        child.wait()
-        self._happened.set()
-
-    def _kill(self, child: subprocess.Popen[bytes]) -> None:
-        self.say(f"Terminating child pid {child.pid}")
-        child.terminate()
-        try:
-            child.wait(KILL_GRACE_S)
+    def _kill(self, job: Job) -> None:
+        self.say(f"Terminating child pid {job.process.pid}")
+        if job.terminate():
             self.say("Child terminated")
-        except subprocess.TimeoutExpired:
-            self.say("Child did not exit after grace period of 5s")
-            self.say(f"Killing child pid {child.pid}")
-            child.kill()
-            child.wait()
+        else:
+            self.say(f"Child did not exit after grace period of {KILL_GRACE_S}s")
+            self.say(f"Killing child pid {job.process.pid}")
+            job.send(signal.SIGKILL)
 
 
 @command(
@@ -159,9 +154,12 @@ class _Runner:
     usage="[options] prefix child...",
 )
 def run(parsed: Parsed) -> int:
-    """Takes a lock, runs a command, and releases the lock. If the lock is lost, the
-    command is stopped by SIGTERM, and later by SIGKILL. The lock is stored in keys
+    """Takes a lock, runs a command, and releases the lock. The lock is stored in keys
     below the prefix, which the token must be allowed to write.
+
+    If the lock is lost, or this program is signalled or killed, the command's process
+    group gets SIGTERM, and SIGKILL 5 s later. A lost lock gives status 1. What a
+    finished command leaves running stays. Ctrl-Z does not suspend the command.
 
     $ proconsul lock backup/lock ./backup.sh
 
@@ -189,6 +187,10 @@ def run(parsed: Parsed) -> int:
         runner.say(f"Setting up lock at path: {prefix.rstrip('/')}/.lock")
     else:
         runner.say(f"Setting up semaphore (limit {parsed['n']}) at prefix: {prefix}")
-    for number in (signal.SIGINT, signal.SIGTERM):
-        signal.signal(number, runner.signalled)
-    return runner.run(client.using(timeout_s=REQUEST_S), prefix, name)
+    for number in (signal.SIGINT, signal.SIGTERM, signal.SIGQUIT, signal.SIGHUP):
+        if number != signal.SIGHUP or signal.getsignal(number) != signal.SIG_IGN:  # as by nohup
+            signal.signal(number, runner.signalled)
+    try:
+        return runner.run(client.using(timeout_s=REQUEST_S), prefix, name)
+    except LockLostError as error:
+        raise CommandError(f"The command may not have finished, because {error}") from None
