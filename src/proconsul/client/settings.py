@@ -40,6 +40,12 @@ class ConnectionSettings(NamedTuple):
     """The only local user who may get the token. Anybody can listen at the port while the agent is down."""
     keep_alive: bool = False
     """True if connections are reused. `read_settings` turns it on."""
+    socket_tls: bool = False
+    """True if a Unix socket carries TLS, which its address cannot say. CONSUL_HTTP_SSL sets it."""
+
+    @property
+    def uses_tls(self) -> bool:
+        return self.socket_tls if self.scheme == "unix" else self.scheme == "https"
 
     def for_requests(self, changes: RequestSettings) -> ConnectionSettings:
         """Returns a copy with changes that need no other connection."""
@@ -122,6 +128,7 @@ def read_settings(address: str | None = None, **given: Unpack[Overrides]) -> Con
         namespace=given.get("namespace") or _variable("CONSUL_NAMESPACE"),
         timeout_s=given.get("timeout_s", TIMEOUT_S),
         keep_alive=given.get("keep_alive", True),
+        socket_tls=scheme == "unix" and bool(parse_bool(_variable("CONSUL_HTTP_SSL"))),
     )
 
 

@@ -91,6 +91,30 @@ def test_requests_share_a_connection_also_on_a_unix_socket(
 
 
 @both
+def test_consul_http_ssl_also_holds_for_a_unix_socket(
+    flavour: str, tmp_path_factory: pytest.TempPathFactory, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("CONSUL_HTTP_SSL", "true")
+    path = str(tmp_path_factory.mktemp("s") / "s")
+
+    def first_bytes() -> bytes:
+        with listener.accept()[0] as connection:
+            return connection.recv(2)
+
+    with (
+        socket.create_server(path, family=socket.AF_UNIX) as listener,
+        ThreadPoolExecutor() as pool,
+    ):
+        received = pool.submit(first_bytes)
+        with (
+            open_client(flavour, f"unix://{path}") as client,
+            pytest.raises(ApiError, match="https://"),
+        ):
+            client.execute(READ)
+        assert received.result() == b"\x16\x03"  # a handshake of TLS
+
+
+@both
 def test_a_write_is_never_repeated(flavour: str) -> None:
     with serving(TRUE, CLOSE) as server, open_client(flavour, server.url) as client:
         client.kv.put("a", "1")

@@ -34,7 +34,7 @@ class _Connection(httpcore.AsyncNetworkStream):
         peer = request.proxy or request.url
         request.check_listener()
         context = None
-        if settings.scheme == "https":
+        if settings.uses_tls:
             context = await asyncio.to_thread(tls_context, settings)
         async with asyncio.timeout(request.timeout_s):
             if settings.scheme == "unix":

@@ -35,7 +35,7 @@ class PreparedCall:
         self.settings = settings
         target = _target(call, settings)
         is_unix = settings.scheme == "unix"
-        self._shown_url = f"{'http' if is_unix else settings.scheme}://{settings.address}{target}"
+        self._shown_url = f"{'https' if settings.uses_tls else 'http'}://{settings.address}{target}"
         try:
             self.url = parse_url(f"http://localhost{target}" if is_unix else self._shown_url)
             self.proxy = proxy_for(self.url, os.environ)

@@ -25,7 +25,7 @@ class _Connection:
         settings = request.settings
         connection = self._http
         request.check_listener()
-        context = tls_context(settings) if settings.scheme == "https" else None
+        context = tls_context(settings) if settings.uses_tls else None
         if request.tunnel_headers is not None:
             connection.set_tunnel(request.url.host, request.url.port, request.tunnel_headers)
         if settings.scheme == "unix":

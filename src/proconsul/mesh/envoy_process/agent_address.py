@@ -39,7 +39,7 @@ def find_grpc_address(
 
 def _port_has_tls(options: GrpcOptions, client: Client, port: int) -> bool:
     """HTTPS alone does not imply TLS for gRPC, except with an agent of Consul 1.8."""
-    if client.settings.scheme != "https" or not options.may_ask_about_tls:
+    if not client.settings.uses_tls or not options.may_ask_about_tls:
         return False
     try:
         ports = _ports(client)
@@ -52,7 +52,7 @@ def _socket_has_tls(options: GrpcOptions, client: Client) -> bool:
     """Nomad forwards its socket to the TLS port if it uses HTTPS itself, unless it is given a port."""
     if options.ca_file or options.ca_path:
         return True
-    if client.settings.scheme != "https":
+    if not client.settings.uses_tls:
         return False
     try:
         return not options.may_ask_about_tls or next(iter(_ports(client)), "") != "http://"
