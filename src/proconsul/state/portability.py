@@ -48,7 +48,7 @@ from proconsul.domain.requirements import (
 )
 from proconsul.domain.system_metadata import KEY_PREFIX
 from proconsul.state import peerings
-from proconsul.state.restore import load, row_type_of, split_records
+from proconsul.state.restore import load, row_type_of, split_supplied
 from proconsul.state.table import METADATA, TABLES
 from proconsul.state.tables import GUARDED_COMMANDS, Tables
 from proconsul.util import unsupported
@@ -86,7 +86,7 @@ def examine(
     dropped: list[tuple[str, str]] = []
 
     def without_keys() -> Iterator[bytes]:
-        for records in split_records(chunks):
+        for records in split_supplied(chunks):
             for record in records:
                 if on_key and record[0] == MessageType.KVS:
                     on_key(decode_large(record[1:], DirEntry).key)

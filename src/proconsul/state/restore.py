@@ -7,6 +7,7 @@ no more than a second or two, so keys have a faster path than other rows.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
+from functools import partial
 from itertools import islice
 from typing import Any
 
@@ -58,10 +59,13 @@ from proconsul.state.tables import (
 from proconsul.state.transaction import Transaction
 from proconsul.util.errors import NewerDataError, WireError
 from proconsul.util.gocase import go_lower
-from proconsul.wire.msgpack_depth import cut_deep_values
+from proconsul.util.nesting import VALUES_MAX
+from proconsul.wire.msgpack_depth import cut_deep_values, limit_values
 
 _BATCH_RECORDS = 1024
 """The records of one transaction. This bounds its undo log."""
+ROW_VALUES_MAX = 8 * VALUES_MAX
+"""The limit for a row in a user's snapshot. Rows exceed one request only by growing, as intentions do."""
 
 
 def load(chunks: Iterable[bytes]) -> tuple[Tables, ChunkAssembler]:
@@ -109,11 +113,21 @@ def _load(batches: Iterator[list[bytes]]) -> tuple[Tables, ChunkAssembler]:
     return tables, chunker
 
 
-def split_records(chunks: Iterable[bytes]) -> Iterator[list[bytes]]:
+def split_supplied(chunks: Iterable[bytes]) -> Iterator[list[bytes]]:
+    """Does the same as `split_records` for a user's file, in which a few bytes may expand to a huge row.
+
+    A server's own snapshots and its leader's have no limit, since it must load whatever was committed.
+    """
+    return split_records(chunks, partial(limit_values, values_max=ROW_VALUES_MAX))
+
+
+def split_records(
+    chunks: Iterable[bytes], check: Callable[[bytes], None] | None = None
+) -> Iterator[list[bytes]]:
     """Yields the header alone, and then groups of records, each a type byte and a value.
 
     A type byte is also a msgpack number, so a snapshot is a sequence of values that one pass can split.
-    A group may be empty.
+    A group may be empty. `check` sees each record before anything decodes it.
     """
     unpacker = msgpack.Unpacker(max_buffer_size=0)
     skip = unpacker.skip
@@ -140,17 +154,24 @@ def split_records(chunks: Iterable[bytes]) -> Iterator[list[bytes]]:
                 if begun:
                     record = b"".join((*begun, record))
                     begun = []
+                if check:
+                    check(record)
                 records.append(record)
                 if is_header or len(records) == _BATCH_RECORDS:
                     yield records
                     records = []
         except msgpack.OutOfData:
             begun.append(chunk[start:])
+            if check and len(begun).bit_count() == 1:  # each time that their number has doubled
+                check(b"".join(begun))
         except msgpack.StackError:
             if not record_offset:
                 raise WireError("the header is nested too deeply") from None
             yield records
-            rest = cut_deep_values(b"".join((*begun, chunk[start:], *chunks)))
+            rest = b"".join((*begun, chunk[start:], *chunks))
+            if check:
+                check(rest)
+            rest = cut_deep_values(rest)
             yield from islice(split_records((encode(SnapshotHeader()), rest)), 1, None)
             return
         except (ValueError, TypeError, OverflowError, RecursionError) as error:

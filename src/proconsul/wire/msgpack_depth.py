@@ -6,6 +6,9 @@ decoders and encoders fail at about 1,000 levels. Our own leaders accept only a 
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from contextlib import suppress
+
 import msgpack
 
 from proconsul.util.errors import WireError
@@ -18,7 +21,8 @@ LEVELS_MAX = 200
 _UNPACKER_LEVELS = 1024
 """At this depth, the C extension raises `StackError`."""
 _LISTS = bytes((*range(0x90, 0xA0), 0xDC, 0xDD))
-_CONTAINERS = _LISTS + bytes((*range(0x80, 0x90), 0xDE, 0xDF))
+_MAPS = bytes((*range(0x80, 0x90), 0xDE, 0xDF))
+_CONTAINERS = _LISTS + _MAPS
 _REPLACEMENT = msgpack.packb("(nested too deeply)")
 
 
@@ -56,6 +60,27 @@ def cut_deep_values(data: bytes) -> bytes:
         raise WireError(f"malformed msgpack: {error}") from error
 
 
+def limit_values(data: bytes, values_max: int) -> None:
+    """Raises `WireError` if a value of a sequence announces more than `values_max` values inside it.
+
+    They count as in `count_values`. Nothing is decoded, and the last value may be unfinished.
+    """
+    if len(data) * MAP_VALUES_MIN <= values_max:
+        return
+    values = unread = 0
+    with suppress(msgpack.OutOfData, ValueError):  # decoding reports these
+        for head, items in _heads(data):
+            if not unread:
+                values = 0
+                unread = 1
+            unread += items - 1
+            values += max(items // 2, MAP_VALUES_MIN) if head[0] in _MAPS else items
+            if values > values_max:
+                break
+    if values > values_max:
+        raise WireError(f"a row has more than {values_max} values, which is the limit")
+
+
 def is_shallow(data: bytes, levels: int = REQUEST_LEVELS_MAX) -> bool:
     """Returns True if at most `levels` bytes look like the start of a list or map."""
     return len(data) - len(data.translate(None, _CONTAINERS)) <= levels
@@ -76,27 +101,32 @@ def _is_too_deep(data: bytes, levels: int) -> bool:
 
 
 def _cut(data: bytes) -> bytes:
-    unpacker = msgpack.Unpacker(max_buffer_size=len(data))
-    unpacker.feed(data)
     kept = bytearray()
     unread: list[int] = []  # the number of unread items in each open container
-    while (start := unpacker.tell()) < len(data):
-        items = 0
-        if data[start] in _LISTS:
-            items = unpacker.read_array_header()
-        elif data[start] in _CONTAINERS:
-            items = 2 * unpacker.read_map_header()
-        else:
-            unpacker.skip()
+    for head, items in _heads(data):
         if len(unread) <= LEVELS_MAX:
-            kept += (
-                _REPLACEMENT
-                if items and len(unread) == LEVELS_MAX
-                else data[start : unpacker.tell()]
-            )
+            kept += _REPLACEMENT if items and len(unread) == LEVELS_MAX else head
         if unread:
             unread[-1] -= 1
         unread.append(items)
         while unread and not unread[-1]:
             unread.pop()
+    if unread:
+        raise ValueError("truncated")
     return bytes(kept)
+
+
+def _heads(data: bytes) -> Iterator[tuple[memoryview, int]]:
+    """Yields each plain value with 0, and each container's header with the number of its keys and values."""
+    unpacker = msgpack.Unpacker(max_buffer_size=len(data))
+    unpacker.feed(data)
+    view = memoryview(data)
+    while (start := unpacker.tell()) < len(data):
+        items = 0
+        if data[start] in _LISTS:
+            items = unpacker.read_array_header()
+        elif data[start] in _MAPS:
+            items = 2 * unpacker.read_map_header()
+        else:
+            unpacker.skip()
+        yield view[start : unpacker.tell()], items

@@ -29,6 +29,7 @@ from proconsul.runtime.atomic_file import sync_directory
 from proconsul.server.standing import disk
 from proconsul.state.errors import StateError
 from proconsul.state.fsm import Fsm
+from proconsul.state.restore import split_supplied
 from proconsul.state.table import AUTH_METHODS, QUERIES, TOKENS
 from proconsul.util.address import Address, parse_host_port
 from proconsul.util.command_errors import CommandError
@@ -43,7 +44,7 @@ class SavedState:
     def __init__(self, archive: BinaryIO) -> None:
         self._fsm = Fsm()
         self._meta, chunks = stream_state(archive)
-        self._fsm.restore(chunks)
+        self._fsm.restore(map(b"".join, split_supplied(chunks)))
         self.store = self._fsm.store
         if (ca := self.store.metadata.get(AGENT_CA).value) is None:
             raise CommandError(

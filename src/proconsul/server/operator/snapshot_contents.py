@@ -19,7 +19,7 @@ from proconsul.domain.log.messages import MessageType
 from proconsul.domain.mesh.config_entries.messages import open_request
 from proconsul.raft.snapshot_archive import ArchiveError, stream_state
 from proconsul.state.errors import FsmError
-from proconsul.state.restore import split_records
+from proconsul.state.restore import split_supplied
 from proconsul.util.command_errors import error_prefix, file_errors
 from proconsul.util.errors import WireError
 from proconsul.util.naming import go_name
@@ -66,7 +66,7 @@ def read_contents(file: BinaryIO, path: Path) -> Iterator[SnapshotContents]:
         else:
             archived, chunks = stream_state(file)
             meta = json.loads(archived.to_json())
-    records = chain.from_iterable(split_records(chunks))
+    records = chain.from_iterable(split_supplied(chunks))
     with error_prefix("Error extracting snapshot data", ArchiveError, FsmError, WireError):
         yield SnapshotContents(meta, islice(records, 1, None))
 
