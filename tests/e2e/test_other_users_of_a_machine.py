@@ -64,6 +64,8 @@ def test_the_firewall_keeps_login_users_from_upstreams_and_from_the_agents_place
         assert (
             callers(machine, PORT) == callers(machine, NAME) == {"root", "daemon", "admin", "app"}
         )
+        assert callers(machine, "127.0.0.1:3000") == {"root", "daemon", "admin", "app"}
+        assert callers(machine, "127.0.0.1:8080") == {"root", "daemon"}
         machine.types(f"systemd-run --wait -p DynamicUser=yes curl -sf {PORT}")
         assert "only root, admin, app and system" in until_seen(
             machine, "proconsul status", "^[^!]*$"

@@ -1,4 +1,4 @@
-"""`services firewall`: restores the rules for local users, and says who may call each service's upstreams."""
+"""`services firewall`: restores the rules for local users, and says who may call each service."""
 
 from __future__ import annotations
 
@@ -13,8 +13,8 @@ from proconsul.util.command_errors import UsageError
 
 @command(JSON_FLAG, usage="[options]")
 def restore(parsed: Parsed) -> None:
-    """Restores the rules of iptables that keep other local users from the upstreams of
-    added services, and from posing as the stopped agent. It lists who may call. The
+    """Restores the rules of iptables that keep other local users from the ports of
+    added services and their upstreams, and from posing as the stopped agent. It lists who may call. The
     units of the agent and of each sidecar run it when they start. Run it as root,
     after you have reloaded your own firewall.
 
@@ -33,5 +33,5 @@ def restore(parsed: Parsed) -> None:
         {"ID": name, "Everybody": row.is_everybody, "Users": row.names}
         for name, row in allowed.items()
     ]
-    lines = [f"{name}: {row.describe()} may call its upstreams" for name, row in allowed.items()]
+    lines = [f"{name}: {row.describe()} may call it" for name, row in allowed.items()]
     out_result(parsed, rows, "\n".join(lines) or "No service was added to this machine")

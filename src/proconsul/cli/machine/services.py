@@ -68,7 +68,7 @@ _INSTANCE_FLAGS = {
     ),
     strings_flag(
         "allow-user",
-        "A login user who may call the upstreams, besides the user of sudo and that of the application."
+        "A login user who may call it and its upstreams, besides the users of sudo and of the application."
         " * allows all. May be repeated. Default: the present ones.",
     ),
     uint_flag(

@@ -1,8 +1,9 @@
-"""Decides which local users may call the upstreams of an added service, and so use its identity.
+"""Decides which local users may call an added service: its upstreams, and the application's own port.
 
-The firewall refuses the login users and `nobody`, except for those in the instance's file of callers. That
-has one user on each line. Without the file, every user may call. System users, units with `DynamicUser`
-and containers are never refused: only root can start them, and a container's packets have no local user.
+The first would use the service's identity, and the second would bypass its intentions. The firewall refuses
+the login users and `nobody`, except for those in the instance's file of callers. Without that file, every
+user may call. System users, units with `DynamicUser` and containers are never refused: only root can start
+them, and a container's packets have no local user.
 """
 
 from __future__ import annotations
@@ -12,7 +13,8 @@ from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from ipaddress import ip_address
 from pathlib import Path
-from typing import NamedTuple
+
+import msgspec
 
 from proconsul.domain.mesh.local_listeners import NAMES_NETWORK
 from proconsul.host import system as host
@@ -23,29 +25,45 @@ from proconsul.host.services.definition import LOOPBACK, Definition
 from proconsul.host.services.hosts_file import locked
 from proconsul.net.local_addresses import can_bind
 from proconsul.runtime import atomic_file
-from proconsul.runtime.listeners import users_at
-from proconsul.util.command_errors import UsageError
+from proconsul.runtime.listeners import listeners, users_at
+from proconsul.util.address import Address
+from proconsul.util.command_errors import UsageError, error_prefix
 
 CHAIN = FilterChain("PROCONSUL_UPSTREAMS", ("-p tcp -m tcp --tcp-flags SYN SYN",))
 EVERYBODY = "*"
 
 
-class AllowedUsers(NamedTuple):
+class AllowedUsers(msgspec.Struct, frozen=True, omit_defaults=True):
     """The users who may call besides the system's own."""
 
     names: tuple[str, ...] = ()
     is_everybody: bool = False
+    is_port_public: bool = False
+    """True if the application listened on all addresses, as `sshd` does. No rule protects it then."""
 
     @property
     def text(self) -> str:
         """The content of the file."""
-        return "".join(f"{name}\n" for name in self.names)
+        return msgspec.json.encode(self).decode() + "\n"
 
     def describe(self) -> str:
         """Returns the subject of "may call"."""
         if self.is_everybody:
             return "every local user"
         return "only " + ", ".join(["root", *self.names]) + " and system services"
+
+    def targets(self, service: Definition) -> str:
+        """Returns the object of "may call", or "" if an instance has nothing to guard."""
+        port = [f"its port {service.port}"] if self.application_addresses(service) else []
+        return " and ".join([*port, *(["its upstreams"] if service.upstream_addresses else [])])
+
+    def application_addresses(self, service: Definition) -> list[Address]:
+        """Returns the addresses at which only this machine reaches the application."""
+        if self.is_port_public or not (address := _local_address(service)):
+            return []
+        if address == LOOPBACK and can_bind("::1"):  # "localhost" means both.
+            return [(LOOPBACK, service.port), ("::1", service.port)]
+        return [(address, service.port)] if ip_address(address).is_loopback else []
 
     def refuses(self, user: int) -> bool:
         is_login = user in users.login_users() and user not in users.DYNAMIC_USERS
@@ -59,11 +77,14 @@ def path_of(folder: Path, service_id: str) -> Path:
 
 
 def read(folder: Path, service_id: str) -> AllowedUsers:
-    """Returns who may call the upstreams of an instance."""
+    """Returns who may call an instance. Raises `CommandError` if its file is damaged."""
     path = path_of(folder, service_id)
-    return AllowedUsers(
-        tuple(filter(None, host.read(path).splitlines())), is_everybody=not path.exists()
-    )
+    if not path.exists():
+        return AllowedUsers(is_everybody=True)
+    with error_prefix(
+        f"{path} is damaged. Repeat services add with -allow-user", msgspec.DecodeError
+    ):
+        return msgspec.json.decode(host.read(path), type=AllowedUsers)
 
 
 def store(folder: Path, service_id: str, allowed: AllowedUsers) -> None:
@@ -92,21 +113,30 @@ def choose(folder: Path, service: Definition, named: Sequence[str]) -> AllowedUs
     present = [] if named else [read(folder, instance) for instance in sources]
     if EVERYBODY in named or any(row.is_everybody for row in present):
         return AllowedUsers(is_everybody=True)
+    sockets = [row.address.is_unspecified for row in listeners(service.port)]
     names = {*named, *(name for row in present for name in row.names)}
     found = {users.id_of(name) for name in (*names, os.environ.get("SUDO_UID", ""))}
     ids = {user for user in found if user is not None} | application_users(service)
-    return AllowedUsers(tuple(sorted(map(users.name_of, filter(AllowedUsers().refuses, ids)))))
+    return AllowedUsers(
+        tuple(sorted(map(users.name_of, filter(AllowedUsers().refuses, ids)))),
+        is_port_public=any(sockets or (row.is_port_public for row in present)),
+    )
 
 
 def application_users(service: Definition) -> set[int]:
     """Returns the users who listen at the application's port on this machine."""
+    address = _local_address(service)
+    return users_at((address, service.port)) if address else set()
+
+
+def _local_address(service: Definition) -> str:
+    """Returns the application's IP address, or "" unless it listens on this machine."""
     address = LOOPBACK if service.address == "localhost" else service.address
-    is_local = service.port and not service.external and can_bind(address)
-    return users_at((address, service.port)) if is_local else set()
+    return address if service.port and not service.external and can_bind(address) else ""
 
 
 def rules_for(service: Definition, allowed: AllowedUsers) -> list[FilterRule]:
-    """Returns the rules for all addresses of an instance's upstreams.
+    """Returns the rules for an instance's application, and for all addresses of its upstreams.
 
     Under systemd, no login user can take the place of its stopped sidecar either.
     """
@@ -123,6 +153,8 @@ def rules_for(service: Definition, allowed: AllowedUsers) -> list[FilterRule]:
         for row in (users.login_users(), users.only(users.NOBODY))
     ]
     rules: list[FilterRule] = []
+    for address in allowed.application_addresses(service):
+        rules += chains.rules_at(address, "d", matches)
     for address in service.upstream_addresses:
         rules += chains.rules_at(address, "d", matches)
         if host.runs_systemd():
@@ -152,4 +184,6 @@ def enforce(folder: Path, planned: Iterable[Definition] = ()) -> None:
     with locked(folder / "tokens"):
         services = [*definition.read_all(folder), *planned]
         rules = (rule for row in services for rule in rules_for(row, read(folder, row.id)))
-        chains.install(CHAIN, list(dict.fromkeys([*rules, *name_rules(services)])))
+        # Several services may share an application, and the users of each may call it.
+        ordered = sorted(rules, key=lambda rule: not rule.text.endswith("RETURN"))
+        chains.install(CHAIN, list(dict.fromkeys([*ordered, *name_rules(services)])))

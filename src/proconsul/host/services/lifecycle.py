@@ -107,7 +107,7 @@ def add(
         allowed = _allowed_users(machine, merged, users)
         try:
             callers.store(machine.folder, service.id, allowed)
-            _guard_upstreams(machine, merged, allowed, report)
+            _guard_ports(machine, merged, allowed, report)
             external.write_copies(_tls_copies(machine, service, request), _file_mode(machine))
             _install(machine, service, settings, report, may_grant=request.may_grant)
         finally:
@@ -168,23 +168,23 @@ def _allowed_users(machine: Installed, service: Definition, named: Sequence[str]
     return AllowedUsers(is_everybody=True)
 
 
-def _guard_upstreams(
+def _guard_ports(
     machine: Installed, service: Definition, allowed: AllowedUsers, report: Progress
 ) -> None:
     """Installs the rules before the sidecar listens. Without a firewall, the service is still added."""
-    if allowed.is_everybody or not service.upstream_addresses:
+    if allowed.is_everybody or not (targets := allowed.targets(service)):
         return
     try:
         callers.enforce(machine.folder, [service])
     except (CommandError, OSError) as error:
         reason = os_reason(error) if isinstance(error, OSError) else str(error).splitlines()[0]
         report(
-            f"==> Warning: every local user can call the upstreams of {service.id}, because iptables"
+            f"==> Warning: {service.id}: every local user can call {targets}, because iptables"
             f" does not work: {reason}. Install it, and run `proconsul services firewall`"
         )
     else:
         report(
-            f"==> On this machine, {allowed.describe()} may call the upstreams of {service.id}."
+            f"==> {service.id}: on this machine, {allowed.describe()} may call {targets}."
             " -allow-user names others"
         )
 

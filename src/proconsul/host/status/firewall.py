@@ -1,4 +1,4 @@
-"""Observes the rules that keep local users from the ports of the agent and of upstreams, and shows them."""
+"""Observes the rules that keep local users from the ports of the agent and of services, and shows them."""
 
 from __future__ import annotations
 
@@ -23,15 +23,21 @@ from proconsul.util.command_errors import CommandError
 def observe_firewall(machine: Installed, services: Sequence[Definition]) -> ObservedFirewall:
     """Returns the state of the rules. With `-dir` there are none, so iptables is not run."""
     rules = agent_ports.rules_for(machine.config.addresses) if machine.has_units else []
+    observed = (
+        _callers(machine, row)
+        for row in services
+        if machine.directory is None or row.upstream_addresses
+    )
     return ObservedFirewall(
         guards_agent=_are_in_force(agent_ports.CHAIN, rules),
-        callers=[_callers(machine, row) for row in services if row.upstream_addresses],
+        callers=[row for row in observed if row.allowed.targets(row.service)],
     )
 
 
 def _callers(machine: Installed, service: Definition) -> ObservedCallers:
     allowed = callers.read(machine.folder, service.id)
-    refused = sorted(filter(allowed.refuses, callers.application_users(service)))
+    calling = callers.application_users(service) if service.upstream_addresses else set()
+    refused = sorted(filter(allowed.refuses, calling))
     return ObservedCallers(
         service,
         allowed,
@@ -48,7 +54,7 @@ def _are_in_force(chain: FilterChain, rules: Sequence[FilterRule]) -> bool | Uno
 
 
 def firewall_rows(machine: LocalMachine, firewall: ObservedFirewall) -> Iterator[StatusRow]:
-    """Yields who may call each service's upstreams. A machine without a firewall stays green."""
+    """Yields who may call each service. A machine without a firewall stays green."""
     if firewall.guards_agent is not True:
         state = (
             f"a local user could pose as the stopped agent, because {_why(firewall.guards_agent)}"
@@ -57,9 +63,10 @@ def firewall_rows(machine: LocalMachine, firewall: ObservedFirewall) -> Iterator
     for row in firewall.callers:
         service = row.service
         subject = f"Users of {service.id}"
-        state = f"{row.allowed.describe()} may call its upstreams"
+        targets = row.allowed.targets(service)
+        state = f"{row.allowed.describe()} may call {targets}"
         if row.is_enforced is not True:
-            state = f"every local user can call its upstreams, because {_why(row.is_enforced)}"
+            state = f"every local user can call {targets}, because {_why(row.is_enforced)}"
             finding = machine.found(causes.RULE_MISSING, state, service.name)
             yield StatusRow(subject, state, finding, isinstance(row.is_enforced, Unobserved))
         elif row.refused_application:

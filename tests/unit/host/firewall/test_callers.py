@@ -1,4 +1,4 @@
-"""Who may call the upstreams of an added service. No test here runs iptables."""
+"""Who may call an added service and its upstreams. No test here runs iptables."""
 
 from __future__ import annotations
 
@@ -106,6 +106,29 @@ def test_every_address_of_an_upstream_gets_a_rule(tmp_path: Path, iptables: Mock
         assert f"{place} -p tcp -m tcp --dport {port} {refusal}" in scripts[f"{program}-restore"]
 
 
+@pytest.mark.parametrize(("listening", "is_guarded"), [("127.0.0.1", True), ("0.0.0.0", False)])
+def test_the_applications_own_port_gets_a_rule_unless_the_whole_network_reaches_it(
+    tmp_path: Path, listening: str, is_guarded: bool
+) -> None:
+    with socket.create_server((listening, 0)) as application:
+        api = replace(WEB, port=application.getsockname()[1], upstreams=())
+        add(tmp_path, api)
+    rules = callers.rules_for(api, add(tmp_path, api))  # The application is stopped meanwhile.
+    refusal = f"-d 127.0.0.1/32 -p tcp -m tcp --dport {api.port} {chains.SYN} -m owner --uid-owner 1000-60000"
+    assert any(rule.text.startswith(f"{refusal} -j REJECT") for rule in rules) == is_guarded
+    assert not callers.rules_for(replace(api, address="192.0.2.2"), AllowedUsers())
+
+
+def test_the_users_of_each_service_may_call_an_application_that_they_share(
+    tmp_path: Path, iptables: Mock
+) -> None:
+    add(tmp_path, replace(WEB, port=1, upstreams=()), ADA)
+    add(tmp_path, replace(WEB, port=1, upstreams=(), name="www", id="www"), BOB)
+    callers.enforce(tmp_path)
+    script = iptables.call_args.kwargs["stdin"]
+    assert max(script.index(ADA), script.index(BOB)) < script.index("REJECT")
+
+
 def test_the_other_ports_of_a_name_are_refused_after_the_users_are_checked(
     tmp_path: Path, iptables: Mock
 ) -> None:
@@ -153,7 +176,9 @@ def test_the_command_restores_the_rules_and_lists_the_users(
 
 
 def status_of(folder: Path) -> StatusRow:
-    observed = observe_firewall(Mock(folder=folder, has_units=False), definition.read_all(folder))
+    observed = observe_firewall(
+        Mock(folder=folder, directory=None, has_units=False), definition.read_all(folder)
+    )
     machine = LocalMachine(datacenter="dc1", node="n", address="", roles=(), folder=folder)
     [row] = firewall_rows(machine, observed)
     return row
@@ -171,7 +196,8 @@ def test_the_status_names_the_callers_only_while_the_rules_are_there(
 
     iptables.return_value += f"\n-A OUTPUT {callers.CHAIN.jumps[0]}"
     assert (
-        status_of(tmp_path).state == f"only root, {ADA} and system services may call its upstreams"
+        status_of(tmp_path).state
+        == f"only root, {ADA} and system services may call its port 1 and its upstreams"
     )
     monkeypatch.setattr(callers, "users_at", lambda _: {int(BOB)})
     assert status_of(tmp_path).is_problem

@@ -74,7 +74,7 @@ RULE_MISSING = Cause(
     "firewall-rule-missing",
     Component.MACHINE,
     Severity.WARNING,
-    "The firewall does not keep other local users from the ports of upstreams or of the agent.",
+    "The firewall does not keep other local users from the ports of services, upstreams or the agent.",
     _run("proconsul", "services", "firewall") + provided(NO_HELP, investigate("install iptables")),
 )
 USER_REFUSED = Cause(
