@@ -18,6 +18,7 @@ from proconsul.domain.mesh.config_entries import kinds as c
 from proconsul.domain.mesh.config_entries.messages import ConfigEntryRequest
 from proconsul.domain.mesh.config_entries.service_defaults import protocol_of
 from proconsul.domain.mesh.discovery_chain.graph import HTTP_PROTOCOLS
+from proconsul.domain.mesh.intentions.types import MATCH_DESTINATION, MATCH_SOURCE
 from proconsul.mesh.config_entries.jwt_providers import require_providers, require_unused
 from proconsul.runtime.workers import compute
 from proconsul.server.context import ServerContext
@@ -82,6 +83,16 @@ def require_datacenter_support(context: ServerContext, entry: c.ConfigEntry) -> 
     if any(source.datacenter for source in sources or ()):
         consequence = "cannot enforce intentions that name a datacenter"
         refuse(context.replicas.refusal_in_federation(Capability.BRANCHES, consequence))
+
+
+def nameable_sides(context: ServerContext) -> tuple[str, ...]:
+    """Returns the sides of a new intention that can name one of several datacenters."""
+    older = context.replicas.datacenters_without
+    if len(context.groups.datacenters()) == 1 or older(Capability.BRANCHES):
+        return ()
+    # The primary resolves destinations for a branch.
+    is_enforced = context.membership.roles.branches.issuperset(older(Capability.DESTINATION_SITES))
+    return (MATCH_SOURCE, MATCH_DESTINATION) if is_enforced else (MATCH_SOURCE,)
 
 
 def check_fit(store: Store, entry: c.ConfigEntry) -> None:

@@ -33,6 +33,7 @@ from proconsul.domain.mesh.intentions.entries import (
     without_datacenters,
 )
 from proconsul.mesh.config_entries.destinations import change_source, delete_row, exclusively
+from proconsul.mesh.config_entries.intentions import nameable_sides
 from proconsul.mesh.config_entries.jwt_providers import claim_forwarding, providers_for
 from proconsul.rpc import methods
 from proconsul.rpc.filters import load_filter
@@ -286,6 +287,8 @@ class Intentions:
                 response = replace(response, removed_datacenters=removed)
                 if request.with_datacenters and roles.branches:
                     response = replace(response, branches=tuple(sorted(roles.branches)))
+            if request.with_destinations:
+                response = replace(response, nameable_sides=nameable_sides(self._context))
             if request.with_peers:
                 peers_index, peerings, of_peerings = store.peerings.all()
                 index = max(index, peers_index)

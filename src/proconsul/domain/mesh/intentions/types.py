@@ -241,6 +241,9 @@ class IndexedIntentionMatches(QueryMeta, frozen=True, gc=False):
     """Their services are denied regardless of the intentions. Consul does not have this field."""
     branches: tuple[str, ...] | UnsetType = UNSET
     """With `with_datacenters`: the datacenters that are branches. Consul does not have this field."""
+    nameable_sides: tuple[str, ...] | UnsetType = UNSET
+    """With `with_destinations`: the sides, `source` and `destination`, that a new intention can limit to
+    one of several datacenters. Consul does not have this field."""
     has_peers: bool | UnsetType = UNSET
     """With `with_peers`: whether this datacenter has a peering. Consul does not have this field."""
     jwt_providers: list[JWTProviderConfigEntry] | UnsetType = UNSET
