@@ -112,7 +112,7 @@ FIELDS: dict[type, str] = {
     connect.CASignRequest: "",
     connect.IssuedCert: "serial_number service_uri agent_uri",
     connect.SignedResponse: "*issued_cert",
-    DialReport: "service claimed_target=target",
+    DialReport: "service claimed_target=target claimed_outcome=outcome",
     AutoConfigRequest: "node",
     InitialRequest: "node",
     invitations.InviteRequest: (

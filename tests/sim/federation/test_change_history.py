@@ -9,6 +9,7 @@ import pytest
 
 from proconsul.domain.acl.people import description_of
 from proconsul.domain.acl.types import TOKEN_ANONYMOUS_ID
+from proconsul.domain.diagnosis.call_outcomes import CallOutcome
 from tests.sim.federation.layouts import (
     client_in_secondary,
     only_primary,
@@ -161,6 +162,53 @@ def test_certificates_calls_and_refusals_are_recorded_only_for_people(
     assert refusal["Summary"].startswith(
         "was refused ConfigEntry.Apply: op=upsert kind=service-intentions"
     )
+
+
+@starts_from(only_primary)
+def test_a_call_has_its_outcome_and_is_found_by_its_person(federation: Federation) -> None:
+    s1 = federation["s1"]
+    ada, bob = (s1.run(f"people add -role dial {name}").split()[0] for name in ("ada", "bob"))
+    leaf = "/v1/agent/connect/ca/leaf"
+    for outcome in CallOutcome:
+        s1.get(f"{leaf}/people?target=plc.f1&outcome={outcome}", ada)
+    assert s1.http("GET", f"{leaf}/admin?target=plc.f1&outcome=connected", token=ada).status == 403
+    assert s1.http("GET", f"{leaf}/people?target=plc.f1&outcome=won", token=ada).status == 400
+    s1.get(f"{leaf}/people?target=till.f1&outcome=connected", bob)
+    report = s1.get(f"{HISTORY}?person=Ada")
+    assert ({row["Person"] for row in report["Changes"]}, report["Sites"]) == ({"ada"}, [])
+    calls = [row for row in report["Changes"] if row["Action"] == "Federation.ReportDial"]
+    assert [(row["Outcome"], row["Summary"].partition(" [")[0]) for row in calls] == [
+        ("success", 'connected to "plc.f1" as people'),
+        ("denied", 'was refused a call to "plc.f1" as people'),
+        ("failure", 'could not reach "plc.f1" as people'),
+        ("success", 'forwarded a port to "plc.f1" as people'),
+        ("denied", 'was refused a call to "plc.f1" as admin'),
+    ]
+    printed = s1.run("federation history -person bob")
+    assert 'bob connected to "till.f1"' in printed
+    assert "ada" not in printed.split()
+    assert "shows nothing of bo." in s1.run("federation history -person bo")
+    for query in "person=the+servers", "person=ada&site=dc2":
+        assert s1.http("GET", f"{HISTORY}?{query}").status == 400
+
+
+@starts_from(client_in_secondary)
+def test_routine_lines_are_hidden_but_no_first_certificate_and_no_expiry(
+    federation: Federation,
+) -> None:
+    s1 = federation["s1"]
+    ada = s1.run("people add -role dial -expires 1m ada").split()[0]
+    for _ in range(3):
+        s1.get("/v1/agent/connect/ca/leaf/people?renew", ada)
+        federation.sleep(15)
+    federation.sleep(30)
+    short, whole = s1.run("federation history"), s1.run("federation history -all")
+    assert [text.count("op=add-signer") for text in (short, whole)] == [0, 1]
+    assert short.count("got a certificate") == 1 < whole.count("got a certificate")
+    assert "op=remove-person person=ada" in short
+    routine = [row for row in changes(s1) if row["IsRoutine"]]
+    assert f"Routine changes are hidden ({len(routine)})" in short
+    assert "Routine" not in whole
 
 
 @starts_from(client_in_secondary)

@@ -6,7 +6,7 @@ from collections.abc import Iterator, Mapping, Sequence
 
 from proconsul.cli.command import CLIENT_FLAGS, JSON_FLAG, command, connect, out_result
 from proconsul.cli.reports import decode_report
-from proconsul.config.goflags import Parsed, string_flag
+from proconsul.config.goflags import Parsed, bool_flag, string_flag
 from proconsul.domain.diagnosis import history as h
 from proconsul.util.clock import parse_rfc3339
 from proconsul.util.command_errors import UsageError, error_prefix
@@ -21,6 +21,8 @@ NAMES_MAX = 5
     string_flag(
         "service", "Shows only this service, and the faults of its sites' servers and links."
     ),
+    string_flag("person", "Shows only what this person did. Give her name as `people list` does."),
+    bool_flag("all", "Also shows routine lines: the servers' upkeep, and renewed certificates."),
     string_flag("since", "The beginning, as a duration before now or a time in RFC 3339.", "24h"),
     string_flag("until", "The end, in the same form. The default is now."),
     JSON_FLAG,
@@ -31,11 +33,12 @@ def show(parsed: Parsed) -> int:
     """Prints when the findings of each site began and ended, including the outages of services,
     and when nobody observed a site. The primary has the history of all sites, and every other
     site has its own. It also prints who has changed intentions, config entries, ACLs and the
-    membership in this datacenter, who has signed in, and who got certificates, unless
+    membership in this datacenter, who has signed in, and who has called what, unless
     you name another site.
     Times are in UTC. The exit status is 0 whatever the history contains.
 
     $ proconsul federation history
+    $ proconsul federation history -person ada -since 720h
     $ proconsul federation history -service till -since 168h shop2
     $ proconsul federation history -since 2027-01-03T22:00:00Z -until 2027-01-04T06:00:00Z
     """
@@ -47,13 +50,16 @@ def show(parsed: Parsed) -> int:
             service=parsed["service"] or None,
             since=parsed["since"] or None,
             until=parsed["until"] or None,
+            person=parsed["person"] or None,
+            hide_routine=not parsed["all"],
         )
         report = decode_report(response.raw, h.HistoryReport)
-    out_result(parsed, response.raw, "\n".join(map(printable, _lines(report))))
+    lines = _lines(report, parsed["person"])
+    out_result(parsed, response.raw, "\n".join(map(printable, lines)))
     return 0
 
 
-def _lines(report: h.HistoryReport) -> Iterator[str]:
+def _lines(report: h.HistoryReport, person: str = "") -> Iterator[str]:
     """Yields the report. Sites with equal lines share a paragraph, as after a restart of the hub.
 
     Each new site begins with an unknown time of a different length, which would prevent that. So if several
@@ -76,8 +82,11 @@ def _lines(report: h.HistoryReport) -> Iterator[str]:
     if quiet:
         time = "all the time" if late.keys().isdisjoint(quiet) else "for the rest of the time"
         yield from ("", f"Observed {time}, with nothing to show: {some_names(quiet, NAMES_MAX)}.")
+    if person and not report.changes:
+        yield ""
+        yield f"{report.datacenter} shows nothing of {person}. `proconsul people list` has the whole names."
     yield from _changes(report)
-    if report.datacenter != report.primary_datacenter:
+    if report.datacenter != report.primary_datacenter and not person:
         yield from ("", f"The primary {report.primary_datacenter} has the history of all sites.")
 
 
@@ -95,6 +104,8 @@ def _changes(report: h.HistoryReport) -> Iterator[str]:
     for change in report.changes:
         yield f"  {_moment(change.time)}  {change.author} {change.summary}"
         yield from (f"      {line}" for line in change.difference)
+    if hidden := report.routine_changes_hidden:
+        yield from ("", f"Routine changes are hidden ({hidden}). -all shows them.")
     if until := report.changes_dropped_until:
         yield from ("", f"Some changes until {_moment(until)} are no longer kept.")
     if report.changes_need_acl_read:

@@ -662,6 +662,7 @@ class AgentOperations(ApiGroup[ClientT]):
         *,
         renew: bool = False,
         target: str | None = None,
+        outcome: str | None = None,
         dc: str | None = None,
         cached: bool = False,
     ) -> ApiCall[models.IssuedCert]:
@@ -674,7 +675,8 @@ class AgentOperations(ApiGroup[ClientT]):
 
         Args:
             renew: Replaces the agent's cached certificate first
-            target: What a person is about to call, for the history
+            target: What a person calls, for the history
+            outcome: With `target`: `connected`, `refused`, `failed` or `forwarding`
         """
         return ApiCall(
             "GET",
@@ -682,6 +684,7 @@ class AgentOperations(ApiGroup[ClientT]):
             query={
                 "renew": renew or None,
                 "target": target or None,
+                "outcome": outcome or None,
                 "dc": dc or None,
                 "cached": flag(cached),
             },

@@ -574,6 +574,8 @@ class FederationOperations(ApiGroup[ClientT]):
         since: str | None = None,
         until: str | None = None,
         kind: str | None = None,
+        person: str | None = None,
+        hide_routine: bool = False,
     ) -> ApiCall[models.HistoryReport]:
         """Lists when the findings of each site began and ended, and who did what.
 
@@ -587,6 +589,8 @@ class FederationOperations(ApiGroup[ClientT]):
             since: A duration before now, or a time in RFC 3339
             until: The end of the period, in the same form
             kind: Lists only the primary's changes to objects of this kind
+            person: Lists only what this person did, and no findings
+            hide_routine: Leaves out the changes with `IsRoutine`
         """
         return ApiCall(
             "GET",
@@ -597,6 +601,8 @@ class FederationOperations(ApiGroup[ClientT]):
                 "since": since or None,
                 "until": until or None,
                 "kind": kind or None,
+                "person": person or None,
+                "hide-routine": hide_routine or None,
             },
             returns="HistoryReport",
         )

@@ -78,6 +78,8 @@ class ChangeEntry(Model):
     name: str = json_field("Name")
     summary: str = json_field("Summary")
     difference: list[str] = json_field("Difference")
+    person: str = json_field("Person")
+    is_routine: bool = json_field("IsRoutine")
 
 
 class ChangedLink(Model):
@@ -367,6 +369,7 @@ class HistoryReport(Model):
     changes: list[models.ChangeEntry] = json_field("Changes")
     changes_dropped_until: str = json_field("ChangesDroppedUntil")
     changes_need_acl_read: bool = json_field("ChangesNeedAclRead")
+    routine_changes_hidden: int = json_field("RoutineChangesHidden")
 
 
 class Impact(Model):

@@ -66,7 +66,7 @@ class RecordedChange(GoStruct, frozen=True):
     action: str
     """The name of the RPC, as in the audit log, or `SIGN_IN` or `COMMIT`."""
     outcome: str = "success"
-    """`success`, `denied`, or `unknown` if the write may have taken effect."""
+    """`success`, `denied`, `failure`, or `unknown` if the write may have taken effect."""
     kind: str = ""
     name: str = ""
     """With `kind`, the object. It decides who may read the entry."""
@@ -74,6 +74,10 @@ class RecordedChange(GoStruct, frozen=True):
     """True if `name` is not the object's own, so that no ACL rule for it can be evaluated."""
     details: str = ""
     difference: tuple[str, ...] = ()
+    call: str = ""
+    """The `CallOutcome` of a person's call, if her client has reported one."""
+    is_upkeep: bool = False
+    """True if the servers have made a change that neither gives access nor takes it away."""
 
 
 class ChangePool(GoStruct, frozen=True):
@@ -99,6 +103,10 @@ class ChangeEntry(ReportRecord, frozen=True):
     summary: str
     """The predicate of a sentence about the author."""
     difference: tuple[str, ...]
+    person: str = ""
+    """The author, if she is a person."""
+    is_routine: bool = False
+    """True for the servers' upkeep, and for the renewal of a certificate."""
 
 
 def merge_pool(first: ChangePool, *others: ChangePool) -> ChangePool:

@@ -134,6 +134,8 @@ class DialReport(WriteRequest, frozen=True):
     datacenter: str = ""
     service: str = ""
     target: str = ""
+    outcome: str = ""
+    """A `CallOutcome`, or "" if the client has reported none."""
 
 
 class HistoryEntry(ReportRecord, frozen=True):
@@ -189,6 +191,20 @@ class HistoryReport(ReportRecord, frozen=True):
     """If set, some changes of the period up to this time are no longer kept."""
     changes_need_acl_read: bool = False
     """True if the token lacks `acl:read`. It does not reveal whether any entry was left out."""
+    routine_changes_hidden: int = 0
+    """How many routine changes were left out on request."""
+
+    def selected(self, person: str, *, hides_routine: bool) -> HistoryReport:
+        """Returns the report with fewer changes. That of a person has only hers, and no findings."""
+        # Every other author is a phrase with spaces, which no person's name has.
+        rows = [row for row in self.changes if person in ("", row.author)]
+        shown = tuple(row for row in rows if not (hides_routine and row.is_routine))
+        return replace(
+            self,
+            sites=() if person else self.sites,
+            changes=shown,
+            routine_changes_hidden=len(rows) - len(shown),
+        )
 
 
 def merge(first: SiteHistory, *others: SiteHistory) -> SiteHistory:

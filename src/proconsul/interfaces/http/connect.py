@@ -16,8 +16,9 @@ from msgspec.structs import replace
 from proconsul.domain.api.json_decode import decode_struct
 from proconsul.domain.base import GoStruct
 from proconsul.domain.codec.json_view import json_view
+from proconsul.domain.diagnosis.call_outcomes import CallOutcome
 from proconsul.domain.diagnosis.history import DialReport
-from proconsul.domain.errors import ProviderStateError, UnknownMethodError
+from proconsul.domain.errors import PermissionDeniedError, ProviderStateError, UnknownMethodError
 from proconsul.domain.golang.parse import parse_json
 from proconsul.domain.mesh.ca import types as ca
 from proconsul.domain.mesh.ca.anchors import MeshAnchors
@@ -74,18 +75,31 @@ async def leaf(api: HttpApi, req: ApiRequest) -> Response:
         raise bad_request("A certificate needs a service name that is valid UTF-8")
     options = query_options(req, api.config)
     renew = req.has("renew") and req.first("renew") != "false"
-    found = await api.agent.connect.leaf(
-        req.rest, options["datacenter"], options.get("token", ""), *_waiting(options), renew=renew
-    )
-    if target := req.first("target")[:TARGET_CHARS_MAX]:
-        report = DialReport(token=options.get("token", ""), service=req.rest, target=target)
-        with suppress(ProconsulError, TimeoutError):  # The call must work without the history.
-            async with asyncio.timeout(REPORT_S):
-                await api.agent.rpc(methods.FEDERATION_REPORT_DIAL, report)
+    token = options.get("token", "")
+    outcome = req.first("outcome")
+    if outcome not in ("", *CallOutcome):
+        raise bad_request(f"outcome must be one of {', '.join(CallOutcome)}")
+    try:
+        found = await api.agent.connect.leaf(
+            req.rest, options["datacenter"], token, *_waiting(options), renew=renew
+        )
+    except PermissionDeniedError:
+        await _report_call(api, req, token, CallOutcome.REFUSED.value)
+        raise
+    await _report_call(api, req, token, outcome)
     cert = found.cert
     head = _cached(hit=found.hit, age_s=found.age_s)
     head += b"X-Consul-Index: %d\r\n" % cert.modify_index
     return api.json(req, json_view(cert), head)
+
+
+async def _report_call(api: HttpApi, req: ApiRequest, token: str, outcome: str) -> None:
+    """Passes the call on to the history, if the request names a target."""
+    if target := req.first("target")[:TARGET_CHARS_MAX]:
+        report = DialReport(token=token, service=req.rest, target=target, outcome=outcome)
+        with suppress(ProconsulError, TimeoutError):  # The call must work without the history.
+            async with asyncio.timeout(REPORT_S):
+                await api.agent.rpc(methods.FEDERATION_REPORT_DIAL, report)
 
 
 async def authorize(api: HttpApi, req: ApiRequest) -> Response:

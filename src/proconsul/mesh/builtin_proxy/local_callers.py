@@ -35,6 +35,11 @@ class LocalCallers:
             with suppress(KeyError, ValueError):
                 self._own_users.add(int(os.environ["SUDO_UID"]))
 
+    @property
+    def is_personal(self) -> bool:
+        """True unless the token is known not to be a person's."""
+        return self._is_personal is not False
+
     async def read_token(self) -> None:
         """Asks the agent whose token this is, unless that is known."""
         if self._is_personal is not None:
@@ -55,7 +60,7 @@ class LocalCallers:
         Another machine or a container gets here only if the person has chosen such an address to listen at.
         """
         await self.read_token()
-        if self._is_personal is False:
+        if not self.is_personal:
             return True
         try:
             users = await asyncio.to_thread(connecting_users, source, port)

@@ -31,14 +31,14 @@ class Outbound:
     ) -> None:
         self._name = config.name
         is_query = config.kind == PREPARED_QUERY
-        callee = CalledService(
+        self.callee = CalledService(
             config.name,
             config.datacenter,
             is_query,
             config.gateway_mode,
             is_pinned=config.is_pinned,
         )
-        self._dialer = MeshDialer(callee, config.connect_timeout_s, agent, certificates)
+        self._dialer = MeshDialer(self.callee, config.connect_timeout_s, agent, certificates)
         labels = (("src", source), ("dst_type", config.kind), ("dst", config.name))
         self._relay = TcpRelay(metrics, "upstream", labels)
 

@@ -11,8 +11,10 @@ from typing import TypeVar
 from proconsul.client import ApiCall, ApiError, calls
 from proconsul.client.call import required
 from proconsul.client.models import AgentService, MeshConfigEntry
+from proconsul.domain.diagnosis.call_outcomes import CallOutcome
 from proconsul.domain.errors import UnknownKindError
 from proconsul.mesh.builtin_proxy.agent_api import AgentApi
+from proconsul.mesh.builtin_proxy.call_reports import report_call
 from proconsul.mesh.builtin_proxy.certificates import Certificates
 from proconsul.mesh.builtin_proxy.config import ProxyConfig, UpstreamListener, from_registration
 from proconsul.mesh.builtin_proxy.inbound import InboundListener
@@ -130,6 +132,7 @@ class Proxy:
         for address in self._servers.keys() - self._handlers.keys():
             await self._servers.pop(address).aclose()
         problems = []
+        opened = []
         for address in sorted(self._handlers.keys() - self._servers.keys()):
             server = tcp_server.TcpServer(partial(self._serve, address), name="proxy")
             try:
@@ -138,7 +141,13 @@ class Proxy:
                 problems.append(f"cannot listen on {host_port(address)}: {error}")
             else:
                 self._servers[address] = server
+                opened.append(address)
                 log.info("Starting listener: bind_addr=%s", host_port(address))
+        for upstream, outbound in self._outbound.items():
+            if upstream.bind in opened and self._callers.is_personal:
+                await report_call(
+                    self._agent, config.service, outbound.callee, CallOutcome.FORWARDING
+                )
         if problems:
             raise CommandError("; ".join(problems))
 

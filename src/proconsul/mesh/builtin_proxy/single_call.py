@@ -13,8 +13,10 @@ from contextlib import suppress
 from typing import TypeVar
 
 from proconsul.client import ApiCall, ApiError, Client, ConnectionSettings, calls
+from proconsul.domain.diagnosis.call_outcomes import CallOutcome
 from proconsul.domain.federation.remedies import command_word
 from proconsul.mesh.builtin_proxy import stdio
+from proconsul.mesh.builtin_proxy.call_reports import report_call
 from proconsul.mesh.builtin_proxy.certificates import Certificates
 from proconsul.mesh.builtin_proxy.dialer import DialError, MeshDialer
 from proconsul.mesh.builtin_proxy.http_mismatch import (
@@ -65,6 +67,10 @@ class SingleCall:
         read_secret: Callable[[], str] = str,
     ) -> None:
         """`warn` gets a message about a call that goes on. `read_secret` is that of `PersonSession`."""
+        self.output_ended: Callable[[], None] = lambda: None
+        """It runs once the service has closed its side, and all its data is written."""
+        self._outcome = CallOutcome.FAILED
+        self._has_outcome = asyncio.Event()
         self._warn = warn
         self._opening = CallerOpening()
         self._source = source
@@ -76,7 +82,31 @@ class SingleCall:
 
     async def run(self, callee: CalledService, timeout_s: float) -> None:
         """Returns when both directions have ended. Raises `CommandError` with the cause and a remedy."""
-        await self._load_certificates(callee)
+
+        async def report() -> None:
+            await self._has_outcome.wait()
+            await report_call(self._agent, self._source, callee, self._outcome)
+
+        failure = None
+        async with TaskScope("call") as scope:
+            reporting = scope.spawn("report", report())
+            try:
+                await self._call(callee, timeout_s)
+            except (CommandError, BrokenPipeError) as error:
+                failure = error
+            self._has_outcome.set()
+            await reporting
+        if failure:
+            raise failure
+
+    def _settle(self, outcome: CallOutcome) -> None:
+        """Only the first outcome counts, because a call has one line in the history."""
+        if not self._has_outcome.is_set():
+            self._outcome = outcome
+            self._has_outcome.set()
+
+    async def _call(self, callee: CalledService, timeout_s: float) -> None:
+        await self._load_certificates()
         dialer = MeshDialer(callee, timeout_s, self._agent, self._certificates)
         try:
             with error_prefix(f"Cannot look up {callee.name}", ApiError):
@@ -94,16 +124,16 @@ class SingleCall:
         finally:
             stream.abort()
 
-    async def _load_certificates(self, callee: CalledService) -> None:
+    async def _load_certificates(self) -> None:
         certificates = self._certificates
         execute = self._agent.execute
-        target = f"{callee.name}.{callee.datacenter}".removesuffix(".")
         try:
-            leaf = await execute(calls.agent.leaf_certificate(self._source, target=target))
+            leaf = await execute(calls.agent.leaf_certificate(self._source))
             await certificates.take_leaf(leaf)
         except ApiError as error:
             message = f"Cannot get a certificate for {self._source}: {error}"
             if error.status == 403:
+                self._settle(CallOutcome.REFUSED)
                 message += (
                     "\nIf you have no valid token, get one, for example with `proconsul login -type=oidc`."
                     f"\nThe token needs service:write on {self._source}, or a person's role that dials as it:"
@@ -136,7 +166,9 @@ class SingleCall:
             sending = scope.spawn("input", send())
             try:
                 first = await self._first_bytes(stream, route)
+                self._settle(CallOutcome.CONNECTED)
                 await stdio.write_output(first, stream, self._output)
+                self.output_ended()
             except (CommandError, StreamError):
                 if sending.done() and isinstance(error := sending.result(), OSError):
                     raise error from None
@@ -163,6 +195,7 @@ class SingleCall:
         with suppress(TimeoutError):
             async with asyncio.timeout(SILENCE_S):
                 return await stream.read()
+        self._settle(CallOutcome.CONNECTED)  # A refusal would have arrived by now.
 
         async def explain() -> None:
             if not self._opening.is_http and (mismatch := await self._mismatch(route)):
@@ -211,6 +244,7 @@ class SingleCall:
     async def _cause(self, route: DialRoute, *, has_answered: bool) -> str | None:
         """Returns a diagnosis from the intentions and the catalog. They may give none."""
         if has_answered and (denial := await self._denial(route)):
+            self._settle(CallOutcome.REFUSED)
             return denial
         is_suspect = has_answered and self._opening.is_other_protocol
         if is_suspect and (mismatch := await self._mismatch(route)):

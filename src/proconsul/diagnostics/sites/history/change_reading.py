@@ -7,8 +7,10 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
+from proconsul.diagnostics.sites.history.routine import with_routine
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.diagnosis import changes as c
+from proconsul.domain.diagnosis.call_outcomes import CallOutcome
 from proconsul.domain.mesh.config_entries.kinds import ENTRY_TYPES, JWT_PROVIDER
 from proconsul.rpc import methods as m
 from proconsul.rpc.methods.streams import SNAPSHOT_RESTORE
@@ -25,6 +27,12 @@ _PREDICATES = {
     m.PEOPLE_REMOVE.name: "removed a person",
     m.MACHINES_REVOKE.name: "revoked a machine",
     m.MACHINES_GRANT.name: "changed the services of a machine",
+}
+_OF_CALLS: dict[str, str] = {
+    CallOutcome.CONNECTED: "connected to",
+    CallOutcome.REFUSED: "was refused a call to",
+    CallOutcome.FAILED: "could not reach",
+    CallOutcome.FORWARDING: "forwarded a port to",
 }
 _OF_OTHER_OUTCOMES = {
     "denied": "was refused {}",
@@ -74,8 +82,10 @@ def change_entries(
             difference=()
             if row.action == SNAPSHOT_RESTORE.name and not authorizer.acl_write()
             else row.difference,
+            person=row.author.person,
+            is_routine=is_routine,
         )
-        for row in sorted(readable, key=lambda row: row.at_ns)
+        for row, is_routine in with_routine(sorted(readable, key=lambda row: row.at_ns))
     )
 
 
@@ -88,10 +98,11 @@ def _author(author: c.ChangeAuthor, authorizer: Authorizer) -> str:
 
 
 def _summary(row: c.RecordedChange) -> str:
+    if row.action == m.FEDERATION_REPORT_DIAL.name:
+        verb = _OF_CALLS.get(row.call, "dialled")
+        return f'{verb} "{row.details}" as {row.name} [the client\'s own word]'
     if row.outcome != "success":
         predicate = _OF_OTHER_OUTCOMES.get(row.outcome, "called {}").format(row.action)
-    elif row.action == m.FEDERATION_REPORT_DIAL.name:
-        return f'dialled "{row.details}" as {row.name} [the client\'s own word]'
     elif row.kind == c.IDENTITY:
         predicate = f"got a certificate for {row.name}"
     elif row.kind:

@@ -14,9 +14,12 @@ from msgspec.structs import replace
 from proconsul.audit import objects, outcomes
 from proconsul.audit.differences import difference, phrase
 from proconsul.audit.redaction import Redactor
+from proconsul.diagnostics.sites.history.routine import is_upkeep
 from proconsul.domain.acl.people import person_of
 from proconsul.domain.acl.types import ACLToken
 from proconsul.domain.diagnosis import changes as c
+from proconsul.domain.diagnosis.call_outcomes import CallOutcome
+from proconsul.domain.diagnosis.history import DialReport
 from proconsul.rpc import methods as m
 from proconsul.server.writes.change_queue import PendingChange, RowVersions
 from proconsul.util.printable import printable
@@ -26,6 +29,10 @@ log = logging.getLogger("proconsul.federation")
 LINES_MAX = 40
 DIFFERENCE_CHARS_MAX = 3000
 CONCURRENT = "another write was in flight, and the difference may include it"
+_OF_CALLS: dict[str, outcomes.Outcome] = {
+    CallOutcome.REFUSED: outcomes.DENIED,
+    CallOutcome.FAILED: outcomes.FAILURE,
+}
 
 
 def drafts(changes: Iterable[PendingChange]) -> list[tuple[c.RecordedChange, str]]:
@@ -45,6 +52,9 @@ def draft(change: PendingChange) -> list[c.RecordedChange]:
     entry = c.RecordedChange(
         change.at_ns, 0, change.pool, _author(change), change.action, outcome.name
     )
+    if change.method is m.FEDERATION_REPORT_DIAL:
+        return [_of_call(entry, change.request)]
+    entry = replace(entry, is_upkeep=is_upkeep(change))
     entries = []
     is_described = outcome.name == "failure"
     if change.rows is not None and outcome is outcomes.SUCCESS:
@@ -55,6 +65,18 @@ def draft(change: PendingChange) -> list[c.RecordedChange]:
         lines = (*change.difference, *(f"+ {phrase(row)}" for row in change.membership))
         entries.append(replace(entry, kind=kind, name=name, details=details, difference=lines))
     return entries
+
+
+def _of_call(entry: c.RecordedChange, report: DialReport) -> c.RecordedChange:
+    call = report.outcome if report.outcome in tuple(CallOutcome) else ""
+    return replace(
+        entry,
+        outcome=_OF_CALLS.get(call, outcomes.SUCCESS).name,
+        kind=c.IDENTITY,
+        name=report.service,
+        details=report.target,
+        call=call,
+    )
 
 
 def _outcome(change: PendingChange) -> outcomes.Outcome:
@@ -110,8 +132,6 @@ def _object(change: PendingChange) -> tuple[str, str, str]:
     if change.error is None:
         fields |= objects.of_response(method, change.request, change.response)
     del fields["rpc"], fields["datacenter"]
-    if method is m.FEDERATION_REPORT_DIAL:
-        return c.IDENTITY, change.request.service, change.request.target
     if method is m.CONNECT_CA_SIGN and change.error is None:
         return c.IDENTITY, change.response.service, phrase(fields)
     return "", "", phrase(fields)

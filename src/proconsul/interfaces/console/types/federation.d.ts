@@ -85,6 +85,7 @@ export interface SiteEntries {
 export interface ChangeEntry {
   Time: string;
   Author: string;
+  Person: string;
   Outcome: string;
   Summary: string;
   Difference: string[];
@@ -99,6 +100,7 @@ export interface History {
   Changes: ChangeEntry[];
   ChangesDroppedUntil: string;
   ChangesNeedAclRead: boolean;
+  RoutineChangesHidden: number;
 }
 
 export interface Hop extends Finding {

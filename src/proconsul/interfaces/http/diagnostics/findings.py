@@ -5,6 +5,7 @@ from __future__ import annotations
 import time
 
 from proconsul.diagnostics.sites.exposition import expose_findings
+from proconsul.domain.acl.people import NAME
 from proconsul.domain.diagnosis.history import HistoryRequest
 from proconsul.domain.diagnosis.site_report import FindingsRequest
 from proconsul.domain.error_decoder import GroupNameError, is_error
@@ -13,6 +14,7 @@ from proconsul.domain.mesh.config_entries.datacenter_group import NAME_A_MEMBER
 from proconsul.interfaces.http.api import HttpApi
 from proconsul.interfaces.http.errors import refused
 from proconsul.interfaces.http.json_body import report_as_rows
+from proconsul.interfaces.http.options import is_set
 from proconsul.interfaces.http.query import ApiRequest
 from proconsul.net.http import Response
 from proconsul.rpc import methods
@@ -56,6 +58,11 @@ async def history(api: HttpApi, req: ApiRequest) -> Response:
             ) from None
     if 0 < moments["until"] <= moments["since"]:  # An empty period would look observed and healthy.
         raise refused("since must be earlier than until")
+    person = req.first("person").lower()
+    if person and not NAME.fullmatch(person):
+        raise refused("person must be a name, as `proconsul people list` shows it")
+    if person and req.first("site").lower() not in ("", api.config.datacenter):
+        raise refused("each datacenter records what people do there, so ask an agent of that site")
     request = HistoryRequest(
         token=api.token(req),
         site=req.first("site").lower(),
@@ -73,6 +80,7 @@ async def history(api: HttpApi, req: ApiRequest) -> Response:
         ) from None
     except UnknownMethodError:
         raise refused("a server runs Consul, which keeps no history of findings") from None
+    report = report.selected(person, hides_routine=is_set(req, "hide-routine"))
     return api.json(req, report_as_rows(report))
 
 

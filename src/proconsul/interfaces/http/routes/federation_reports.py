@@ -231,6 +231,8 @@ OPERATIONS = (
             QueryParameter("since", str, "A duration before now, or a time in RFC 3339"),
             QueryParameter("until", str, "The end of the period, in the same form"),
             QueryParameter("kind", str, "Lists only the primary's changes to objects of this kind"),
+            QueryParameter("person", str, "Lists only what this person did, and no findings"),
+            QueryParameter("hide-routine", bool, "Leaves out the changes with `IsRoutine`"),
         ],
         returns=HistoryReport,
     ),

@@ -113,7 +113,10 @@ OPERATIONS = (
         supports=Supports.DC | Supports.BLOCKING | Supports.CACHED,
         parameters=[
             QueryParameter("renew", bool, "Replaces the agent's cached certificate first"),
-            QueryParameter("target", str, "What a person is about to call, for the history"),
+            QueryParameter("target", str, "What a person calls, for the history"),
+            QueryParameter(
+                "outcome", str, "With `target`: `connected`, `refused`, `failed` or `forwarding`"
+            ),
         ],
         returns=IssuedCert,
     ),

@@ -4,7 +4,7 @@ import { count, duration } from "../lib/format.js";
 import { html } from "../lib/html.js";
 import { poll } from "../lib/live.js";
 import { parameter } from "../lib/route.js";
-import { sitePicker, switcher } from "../parts/controls.js";
+import { picker, sitePicker, switcher } from "../parts/controls.js";
 import { status, toneOf } from "../parts/icons.js";
 import { card, heading } from "../parts/layout.js";
 import { OPERATOR_READ } from "../parts/reads.js";
@@ -28,7 +28,8 @@ const STATES = ["leader", "trust-bundle"];
 
 export function findingHistory() {
   const since = RANGES[parameter("last")] ?? "24h";
-  const feed = poll("internal/federation/history", { since }, { everyMs: EVERY_MS });
+  const query = parameter("routine") ? { since } : { since, "hide-routine": "true" };
+  const feed = poll("internal/federation/history", query, { everyMs: EVERY_MS });
   /** @type {[string, string][]} */
   const ranges = Object.keys(RANGES).map((name) => [name, name]);
   const names = feed.value?.Sites.map((/** @type {SiteEntries} */ site) => site.Name) ?? [];
@@ -71,8 +72,11 @@ function overview(history) {
  * Each line of a difference is a row, because the rows of a long table have only one line.
  * @param {History} history
  */
-function changes({ Datacenter, Changes, ChangesDroppedUntil, ChangesNeedAclRead }) {
-  const rows = Changes.toReversed().flatMap((/** @type {ChangeEntry} */ change) => [
+function changes({ Datacenter, Changes, ChangesDroppedUntil, ChangesNeedAclRead, RoutineChangesHidden }) {
+  const person = parameter("person");
+  const people = [...new Set([person, ...Changes.map(({ Person }) => Person)])].filter(Boolean).sort();
+  const shown = Changes.filter(({ Person }) => !person || Person === person);
+  const rows = shown.toReversed().flatMap((/** @type {ChangeEntry} */ change) => [
     { time: moment(Date.parse(change.Time)), author: change.Author, text: change.Summary },
     ...change.Difference.map((text) => ({ time: "", author: "", text })),
   ]);
@@ -91,8 +95,15 @@ function changes({ Datacenter, Changes, ChangesDroppedUntil, ChangesNeedAclRead 
   );
   const dropped = ChangesDroppedUntil && `. Some until ${moment(Date.parse(ChangesDroppedUntil))} are no longer kept`;
   const hidden = ChangesNeedAclRead ? ". Sign-ins, calls and ACLs need acl:read" : "";
-  const total = html`<span class="muted">${count(Changes.length, "change")}${dropped}${hidden}</span>`;
-  return card(`Who did what in ${Datacenter}`, list, total);
+  const routine = RoutineChangesHidden && !person ? `, and ${count(RoutineChangesHidden, "routine one")} hidden` : "";
+  return card(`Who did what in ${Datacenter}`, list, [
+    html`<span class="muted">${count(shown.length, "change")}${routine}${dropped}${hidden}</span>`,
+    picker("Person", "person", [["", "Everybody"], ...people]),
+    switcher("Changes", "routine", [
+      ["", "Without routine"],
+      ["shown", "All"],
+    ]),
+  ]);
 }
 
 /**
