@@ -99,6 +99,12 @@ class SingleCall:
         if failure:
             raise failure
 
+    async def foresee_denial(self, callee: CalledService) -> str | None:
+        """Returns why the intentions would deny a call, without making it. Raises `CommandError`."""
+        await self._load_certificates()
+        datacenter = callee.datacenter or self._certificates.datacenter
+        return await self._denial(DialRoute(callee.name, datacenter, ()))
+
     def _settle(self, outcome: CallOutcome) -> None:
         """Only the first outcome counts, because a call has one line in the history."""
         if not self._has_outcome.is_set():

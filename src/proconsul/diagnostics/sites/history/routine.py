@@ -14,7 +14,7 @@ from proconsul.server.writes.change_queue import PendingChange
 
 _ACTIONS_OF_SERVERS = c.COMMIT, m.AGENT_CA_SIGN_INTERMEDIATE.name
 _UPKEEP = frozenset({"add-signer", "join", "prune", "set-branch-roots"})
-"""These operations of the membership record follow from an enrolment or a revocation, which has its own entry."""
+"""These changes of the membership follow from an enrolment or a revocation, which has its own entry."""
 RENEWAL_NS = 3600 * 10**9
 """A person's certificate lasts no longer, so a later one begins a new session."""
 
