@@ -70,6 +70,7 @@ nav:
   - How-to guides:
       - Operate:
           - Everyday operation: how-to/operating.md
+          - Monitor and alert: how-to/monitoring.md
           - Look after a machine: how-to/changing-machines.md
           - Installation options: how-to/install-options.md
           - Set it up by hand: how-to/manual-setup.md

@@ -1,4 +1,4 @@
-"""tutorials/shops.md under real systemd, with three shops behind NAT, OpenSSH, Ansible and Prometheus.
+"""tutorials/shops.md under real systemd, with three shops behind NAT, OpenSSH, Ansible and alerts.
 
 The test never types at a shop. A box gets its script before it boots, and a unit stands in for cloud-init.
 """
@@ -32,7 +32,7 @@ __all__ = ["packages"]
 pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.nightly, pytest.mark.timeout(2400)]
 
 PAGE = "tutorials/shops.md"
-STEPS = steps_of(PAGE)
+STEPS = steps_of(PAGE) | steps_of("how-to/monitoring.md")
 SHOPS = ("shop1", "shop2", "shop3")
 ALERT_S = 420.0
 _INSTALL = "DEBIAN_FRONTEND=noninteractive apt-get install -y /mnt/*.deb"
@@ -40,6 +40,19 @@ _RECORD = """
 echo 10.9.0.1 hub.example.com >> /etc/hosts
 echo 10.9.0.5 hub2.example.com >> /etc/hosts
 echo 10.9.0.6 hub3.example.com >> /etc/hosts"""
+_CHAT = """
+cat > chat.py <<'EOF'
+import http.server, json
+class Chat(http.server.BaseHTTPRequestHandler):
+    def do_POST(self):
+        print(json.loads(self.rfile.read(int(self.headers["Content-Length"])))["title"], flush=True)
+        self.send_response(200)
+        self.end_headers()
+http.server.HTTPServer(("127.0.0.1", 9099), Chat).serve_forever()
+EOF
+systemd-run -p StandardOutput=append:/run/chat python3 $PWD/chat.py
+until (: < /dev/tcp/127.0.0.1/9099); do sleep 0.2; done
+URL=json://127.0.0.1:9099"""
 _FIRST_BOOT = """
 rm /etc/ssh/ssh_host_*
 mkdir /etc/systemd/system/ssh.service.d
@@ -73,6 +86,7 @@ class Retailer(ExitStack):
         self._boxes: dict[str, tuple[Machine, ExitStack]] = {}
         self._routers: dict[str, Machine] = {}
         self._sent = 0
+        self._titles: list[str] = []
         self.untyped = set(STEPS)
 
     def start(self) -> None:
@@ -146,6 +160,12 @@ class Retailer(ExitStack):
         state = f"ssh -n -o BatchMode=yes {shop} systemctl is-active first-boot"
         until_seen(self.hub, f"sleep 3; {state}", "inactive$", SLOW_S * 2)
 
+    def wait_for_message(self, title: str) -> None:
+        """Waits until the chat has exactly one more message, which has this title."""
+        self._titles.append(title)
+        expected = re.escape(";".join(self._titles))
+        until_seen(self.hub, "sleep 3; paste -sd';' /run/chat", f"^{expected}$", ALERT_S)
+
     def wait_for_alerts(self, *wanted: tuple[str, str, str]) -> None:
         """Waits until exactly these fire, each with its name, site and service."""
         self.untyped.discard("alerts")
@@ -208,14 +228,19 @@ def _share_a_price(retailer: Retailer) -> None:
 
 
 def _alert_on_a_dead_till(retailer: Retailer) -> None:
+    retailer.hub.types(_CHAT)
+    assert "receiver 1 (json): delivered" in retailer.types("receivers")
+    retailer.wait_for_message("Test of alerts")
     retailer.types("prometheus")
     sites_up = "curl -s localhost:9090/api/v1/query --data-urlencode 'query=sum(proconsul_site_up)'"
     until_seen(retailer.hub, f"sleep 2; {sites_up}", '"4"', SLOW_S)
     retailer.wait_for_alerts()
     retailer.types("stop")
     retailer.wait_for_alerts(("ConsulServiceDown", "shop1", "till"))
+    retailer.wait_for_message("Problem: in shop1, till is down")
     retailer.until("diagnose", "till")
     retailer.types("repair")
+    retailer.wait_for_message("Ended: in shop1, till is down")
     retailer.wait_for_alerts()
 
 
@@ -224,6 +249,7 @@ def _replace_a_box(retailer: Retailer) -> None:
     retailer.pull_plug("shop2")
     hub.types("proconsul kv put prices/milk 125")
     retailer.wait_for_alerts(("ConsulSiteSilent", "shop2", ""))
+    retailer.wait_for_message("Problem: shop2 does not report")
     assert "shop2 does not respond" in hub.tries("ssh -n shop2 true")[0]
     assert "till" in retailer.types("replace")
     retailer.send_box("shop2")
@@ -233,6 +259,7 @@ def _replace_a_box(retailer: Retailer) -> None:
     until_seen(hub, STEPS["call"].replace("shop1", "shop2"), "200 OK", SLOW_S)
     until_seen(hub, STEPS["price"].replace("shop3", "shop2"), "^125$", SLOW_S)
     retailer.wait_for_alerts()
+    until_seen(hub, "sleep 3; cat /run/chat", "Ended: shop2 does not report", ALERT_S)
     until_seen(hub, "sleep 2; proconsul federation status && echo fine", "fine$", SLOW_S)
 
 
@@ -242,6 +269,7 @@ def _make_the_hub_redundant(retailer: Retailer) -> None:
     (invitation,) = re.findall(r"proconsul1_\S+", retailer.types("invite_hubs"))
     retailer.join_further_hubs(invitation)
     until_seen(hub, f"sleep 2; {STEPS['what_if'].strip()} && echo fine", "fine$", SLOW_S)
+    until_seen(hub, "sleep 2; proconsul federation status", "hub3 has no receivers", SLOW_S)
     for step in ("what_if", "drill"):
         retailer.types(step)
     until_seen(hub, "sleep 2; proconsul federation status && echo fine", "fine$", SLOW_S)

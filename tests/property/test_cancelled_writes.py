@@ -264,6 +264,10 @@ def people(server: Machine, name: str) -> None:
     call(server, "People.Remove", name=name)
 
 
+def alerts(server: Machine, _name: str) -> None:
+    send(server, "PUT", "operator/federation/test-alerts")
+
+
 def leadership(server: Machine, _name: str) -> None:
     federation = server.federation
     if len(federation.servers("dc1")) == 1:
@@ -310,7 +314,7 @@ def add_other_cluster(federation: Federation) -> None:
 STEPS = (
     expiring_sessions, sessions, data, acls, bootstrap, mesh, agent, operator, raft_peers, peering,
     introductions, lost_tokens, promotion, agent_ca, mesh_ca, machines, federation_settings, leadership,
-    confinement, people,
+    confinement, people, alerts,
 )  # fmt: skip
 
 

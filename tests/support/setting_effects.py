@@ -33,7 +33,7 @@ _SAMPLES: dict[str, list[Any]] = {
         "enforcing",
         "10.1.0.0/16",
     ],
-    "list of strings": [["10.0.0.7"], ["+a"], ["/a"], [PUBLIC_KEY]],
+    "list of strings": [["10.0.0.7"], ["+a"], ["/a"], [PUBLIC_KEY], ["json://a"]],
     "map of strings": [{"a": "b"}],
     "map of durations": [{"a": "7s"}],
     "map": [{"a": "b"}],

@@ -119,7 +119,7 @@ def subsystems(
             snapshots=state.scheduled_snapshots,
             undecided=partial(undecided, context),
         ),
-        site_findings(
+        *site_findings(
             SiteParts(
                 context=context,
                 network=network,

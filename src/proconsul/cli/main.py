@@ -101,6 +101,7 @@ COMMANDS: dict[str, tuple[str, str]] = {
         ".federation.status:show",
         "Shows all datacenters, and what to do about problems",
     ),
+    "federation test-alerts": (".federation.alerts:try_receivers", "Sends a test alert"),
     "federation what-if": (".federation.what_if:predict", "Predicts the effects of a loss"),
     "event": (".agent.event:run", "Fire a new event"),
     "force-leave": (

@@ -5,6 +5,7 @@ from pathlib import Path
 from typing import Annotated, Any
 
 from proconsul.settings.acl import AclSettings
+from proconsul.settings.alerts import AlertSettings
 from proconsul.settings.declare import Setting, SettingGroup, derived
 from proconsul.settings.dns import Dns
 from proconsul.settings.enrolment import AgentCaSection, AutoConfigSection, AutoEncryptSection
@@ -158,6 +159,7 @@ class AgentConfig(SettingGroup, frozen=True):
     log: Logging = Logging()
     audit: AuditSection = AuditSection()
     telemetry: Telemetry = Telemetry()
+    alerts: AlertSettings = AlertSettings()
     enable_debug: Annotated[bool, Setting(dev=True, reloadable=True)] = False
     """Serves profiles at `/debug/pprof/` without ACLs. With ACLs, they are always available to
     `operator:read`."""

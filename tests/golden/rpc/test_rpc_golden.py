@@ -50,6 +50,7 @@ ELSEWHERE = {
     "Federation.Findings",
     "Federation.Status",
     "Federation.ReportDial",
+    "Federation.TestAlerts",
     "Status.History",
     "Federation.FindingHistory",
     "Status.StateDigest",

@@ -29,8 +29,10 @@ def test_joining_addresses_loads_no_providers() -> None:
 
 
 @pytest.mark.nightly
-def test_a_server_starts_without_the_acme_library() -> None:
+def test_a_server_starts_without_the_libraries_for_acme_and_alerts() -> None:
     code = "import sys, proconsul.app.server; print(*sys.modules)"
     loaded = subprocess.check_output([sys.executable, "-c", code], text=True).split()
-    assert "proconsul.mesh.edge.acme.routine" in loaded
-    assert {"acme", "josepy", "requests"}.isdisjoint(loaded)
+    assert {"proconsul.mesh.edge.acme.routine", "proconsul.diagnostics.alerts.endpoints"} <= {
+        *loaded
+    }
+    assert {"acme", "apprise", "josepy", "requests"}.isdisjoint(loaded)

@@ -30,6 +30,7 @@ UNPROTECTED = {
     # A successor would miss nothing of these.
     "ACL.ReplicationStatus", "Coordinate.Update", "Federation.CatchUp", "Internal.EventFire",
     "Federation.ReportDial", "Internal.KeyringOperation", "Internal.ReplicationProblems",
+    "Federation.TestAlerts",
 }  # fmt: skip
 
 

@@ -206,6 +206,21 @@ class FederationOperations(ApiGroup[ClientT]):
         )
 
     @operation
+    def test_alerts(self, *, dc: str | None = None) -> ApiCall[models.AlertTestReport]:
+        """Has the leader send a test message to each receiver of alerts, and one heartbeat.
+
+        `Receivers` says for each whether it was `Delivered`, or has an `Error`.
+
+        Permissions: operator:write.
+        """
+        return ApiCall(
+            "PUT",
+            "/v1/operator/federation/test-alerts",
+            query={"dc": dc or None},
+            returns="AlertTestReport",
+        )
+
+    @operation
     def relays(self) -> ApiCall[models.RelayTopology]:
         """Returns the `Relays` and `Spokes` as this datacenter knows them.
 

@@ -40,6 +40,7 @@ _MODULES = {
     "AgentServiceHealth": "agent",
     "AgentTokenUpdate": "agent",
     "AgentVersion": "agent",
+    "AlertTestReport": "federation",
     "ArrivalReport": "federation",
     "AutopilotConfig": "operator",
     "AutopilotHealth": "operator",
@@ -268,6 +269,7 @@ _MODULES = {
     "RaftProgress": "federation",
     "RaftServer": "operator",
     "RankedRow": "federation",
+    "ReceiverResult": "federation",
     "Reference": "federation",
     "RegisterRequest": "catalog",
     "RegisteredGateway": "federation",
@@ -417,6 +419,7 @@ __all__ = [
     "AgentServiceHealth",
     "AgentTokenUpdate",
     "AgentVersion",
+    "AlertTestReport",
     "ArrivalReport",
     "AutopilotConfig",
     "AutopilotHealth",
@@ -645,6 +648,7 @@ __all__ = [
     "RaftProgress",
     "RaftServer",
     "RankedRow",
+    "ReceiverResult",
     "Reference",
     "RegisterRequest",
     "RegisteredGateway",
@@ -962,6 +966,7 @@ if TYPE_CHECKING:
     )
     from proconsul.client.models.event import CustomEvent
     from proconsul.client.models.federation import (
+        AlertTestReport,
         ArrivalReport,
         AutopilotRow,
         CallsReport,
@@ -1020,6 +1025,7 @@ if TYPE_CHECKING:
         Quorum,
         RaftProgress,
         RankedRow,
+        ReceiverResult,
         Reference,
         RegisteredGateway,
         RelaysChange,

@@ -11,6 +11,15 @@ if TYPE_CHECKING:
     from proconsul.client import models
 
 
+class AlertTestReport(Model):
+    """An object of `federation.test_alerts`."""
+
+    datacenter: str = json_field("Datacenter")
+    node: str = json_field("Node")
+    primary_datacenter: str = json_field("PrimaryDatacenter")
+    receivers: list[models.ReceiverResult] = json_field("Receivers")
+
+
 class ArrivalReport(Model):
     """An object of `federation.arrival` and other operations."""
 
@@ -716,6 +725,14 @@ class RankedRow(Model):
     steps: list[models.Step] = json_field("Steps")
     suspects: list[str] = json_field("Suspects")
     fault: str = json_field("Fault")
+
+
+class ReceiverResult(Model):
+    """An object of `federation.test_alerts`."""
+
+    name: str = json_field("Name")
+    delivered: bool = json_field("Delivered")
+    error: str = json_field("Error")
 
 
 class Reference(Model):

@@ -1,7 +1,7 @@
 """Keeps the copy of a file from bringing back a credential that the present file has withdrawn.
 
-Credentials are tokens, keys, passwords and HTTP headers. The default policies are treated like them, because
-`allow` grants access as a token does. The copy supplies all other settings:
+Credentials are tokens, keys, passwords, HTTP headers and the URLs for alerts. The default policies are
+treated like them, because `allow` grants access as a token does. The copy supplies all other settings:
 
     the present file     its credentials
     can be parsed        are used, and none of the copy's
@@ -21,7 +21,7 @@ from proconsul.config.decode import Tree
 
 _CREDENTIAL = re.compile(
     r"secret|password|(tokens?|invitation|private_?key|access_key_id|pub_keys|headers?|_policy)$"
-    r"|^encrypt(_to)?$",
+    r"|^(encrypt(_to)?|urls|heartbeat_url)$",
     re.IGNORECASE,
 )
 _COMMENT = re.compile(r'("(?:[^"\\\n]|\\.)*+")|(?:#|//)[^\n]*|/\*.*?(?:\*/|\Z)', re.DOTALL)

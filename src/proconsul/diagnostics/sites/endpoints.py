@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from typing import TYPE_CHECKING
 
+from proconsul.diagnostics.alerts.endpoints import alerts
 from proconsul.diagnostics.sites.parts import SiteParts
 from proconsul.domain.diagnosis.history import (
     DialReport,
@@ -26,6 +27,7 @@ from proconsul.server.subsystem import Subsystem
 from proconsul.util.defaults import ANONYMOUS_SECRET
 
 if TYPE_CHECKING:
+    from proconsul.diagnostics.alerts.problems import Sites
     from proconsul.diagnostics.sites.collector import SiteCollector
     from proconsul.diagnostics.sites.history.keeper import HistoryKeeper
 
@@ -33,8 +35,8 @@ START_S = 15.0
 """The history begins so long after a server's start, which would otherwise be recorded as faults."""
 
 
-def site_findings(parts: SiteParts) -> Subsystem:
-    """Returns the endpoints, and the loops that follow the sites and keep their history."""
+def site_findings(parts: SiteParts) -> list[Subsystem]:
+    """Returns the subsystem that follows the sites and keeps their history, and that of the alerts."""
     created: asyncio.Future[SiteCollector] = asyncio.get_running_loop().create_future()
     keepers: list[HistoryKeeper] = []
 
@@ -93,7 +95,10 @@ def site_findings(parts: SiteParts) -> Subsystem:
     async def follow() -> None:
         await (await asyncio.shield(created)).watch.run()
 
-    return Subsystem(
+    async def look() -> Sites:
+        return await (await collector()).current(all_sites=True)
+
+    findings = Subsystem(
         [
             Endpoint(methods.STATUS_FINDINGS, Cost.EVERYBODY, of_own_site, needs_token=False),
             Endpoint(methods.FEDERATION_FINDINGS, Cost.EVERYBODY, of_all_sites),
@@ -103,3 +108,4 @@ def site_findings(parts: SiteParts) -> Subsystem:
         ],
         loops={"site-findings": follow, "finding-history": keep_history, "changes": keep_changes},
     )
+    return [findings, alerts(parts.context, look)]

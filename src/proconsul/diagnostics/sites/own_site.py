@@ -22,7 +22,7 @@ from proconsul.domain.base import decode, encode
 from proconsul.domain.catalog.nearest import RANKING
 from proconsul.domain.catalog.types import API_GATEWAY
 from proconsul.domain.diagnosis.catalog import cause_in_site, cause_named, received_finding
-from proconsul.domain.diagnosis.causes import health, routes
+from proconsul.domain.diagnosis.causes import alerts, health, routes
 from proconsul.domain.diagnosis.findings import Finding, FindingRow
 from proconsul.domain.diagnosis.site_report import (
     BRANCH_LIMITS,
@@ -89,6 +89,8 @@ class OwnSite:
         """The versions of the data from which `_summary` was made."""
         self._health = SingleFlight.of_task("site-health", self._inspect, context.spawn, 0.0)
         self._inspected_leader: object = None
+        self._sends_alerts: dict[str, bool] = {}
+        """What each other server has last said about its settings."""
         self._site_upkeep = SingleFlight.of_task(
             "site-upkeep", self._upkeep_of_servers, context.spawn, 0.0
         )
@@ -101,7 +103,8 @@ class OwnSite:
         config = self._context.config
         if request.only_server:
             found = await (self._upkeep() if request.only_services else self._of_this_server())
-            return SiteReport(findings=tuple(map(FindingRow.of, found)))
+            rows = tuple(map(FindingRow.of, found))
+            return SiteReport(findings=rows, sends_alerts=config.alerts.is_enabled)
         if config.acl.enabled and not config.verifies_calling_servers:
             raise PermissionDeniedError("its servers do not set verify_server_hostname")
         return await self.report(request)
@@ -226,6 +229,7 @@ class OwnSite:
             self._of_this_server(), run_concurrently("servers", calls)
         )
         found: list[Finding] = [*own, *(finding for theirs in others for finding in theirs)]
+        found += self._servers_without_alerts()
         if parts.routes.leader() is None:
             found.append(routes.NO_LEADER.found(datacenter=self._context.datacenter))
         distinct = {(row.cause, row.node, row.reason): row for row in found}
@@ -247,8 +251,27 @@ class OwnSite:
 
         nodes = self._context.config.identity.node_name, *self._other_servers()
         results = await run_concurrently("servers", map(of_server, nodes))
+        results.append(self._servers_without_alerts())
         rows = (FindingRow.of(finding) for found in results for finding in found)
         return tuple(row for row in rows if cause_named(row.cause).is_upkeep)
+
+    def _servers_without_alerts(self) -> list[Finding]:
+        """Any voter of the primary may come to lead, so all of them need the settings if one has them."""
+        config = self._context.config
+        voters = {peer.node for peer in self._parts.views.peers().servers or () if peer.voter}
+        sends = self._sends_alerts | {config.identity.node_name: config.alerts.is_enabled}
+        sends = {node: sends[node] for node in sorted(voters & sends.keys())}
+        if not (config.identity.is_primary and any(sends.values())):
+            return []
+        return [
+            alerts.UNCONFIGURED.found(
+                f"the server {node} has no receivers, so it sends no alerts while it leads",
+                datacenter=self._context.datacenter,
+                node=node,
+            )
+            for node, has_receivers in sends.items()
+            if not has_receivers
+        ]
 
     def _other_servers(self) -> list[str]:
         nodes = {peer.node for peer in self._parts.views.peers().servers or ()}
@@ -268,8 +291,9 @@ class OwnSite:
                 response = await self._parts.routes.send(
                     server.destination, methods.STATUS_FINDINGS.name, body, self._clock() + SERVER_S
                 )
-                rows = decode(response, SiteReport).findings
-                return [received(row, row.datacenter or here) for row in rows]
+                report = decode(response, SiteReport)
+                self._sends_alerts[node] = report.sends_alerts is True
+                return [received(row, row.datacenter or here) for row in report.findings]
             except (ProconsulError, TimeoutError) as error:
                 reason += f": {str(error) or 'timeout'}"
         return [routes.SERVER_UNREACHABLE.found(reason, datacenter=here, node=node)]

@@ -15,6 +15,7 @@ from proconsul.domain.acl.authorizer import EVERYTHING
 from proconsul.domain.catalog import types as catalog
 from proconsul.domain.diagnosis.site_report import CallPath, DownService, FailedPart, SiteReport
 from proconsul.domain.mesh.config_entries.kinds import WILDCARD
+from proconsul.mesh.envoy.external_target import ExternalTarget
 from proconsul.util.gocase import go_lower
 
 _ENTRANCES = catalog.API_GATEWAY, catalog.INGRESS_GATEWAY
@@ -62,9 +63,20 @@ def _down_services(facts: DatacenterFacts) -> Iterator[DownService]:
             continue
         instances = [[row, sidecars.get((row.node.node, row.service.id), row)] for row in rows]
         if all(any(part.is_critical for part in parts) for parts in instances):
-            failures = ((_failed_part(parts), parts[0].node.node) for parts in instances)
-            part, node = min(failures, key=lambda pair: (pair[0] == FailedPart.MAINTENANCE, pair))
-            yield DownService(rows[0].service.service, node, part, len(rows))
+            failures = (
+                (_failed_part(parts), parts[0].node.node, _device_address(parts[1].service))
+                for parts in instances
+            )
+            part, node, address = min(
+                failures, key=lambda row: (row[0] == FailedPart.MAINTENANCE, row)
+            )
+            yield DownService(rows[0].service.service, node, part, len(rows), address)
+
+
+def _device_address(sidecar: catalog.NodeService) -> str:
+    """Returns "" unless the sidecar stands for a service outside the mesh."""
+    target = ExternalTarget.from_config(sidecar.proxy.config, sidecar.proxy.local_service_port)
+    return target.address if target else ""
 
 
 def _failed_part(parts: InstanceList) -> FailedPart:

@@ -7,6 +7,7 @@ from types import ModuleType
 
 from proconsul.domain.diagnosis.causes import (
     access,
+    alerts,
     callers,
     calls,
     certificates,
@@ -51,6 +52,7 @@ AREAS = (
     certificates,
     snapshots,
     maintenance,
+    alerts,
     access,
     peering,
     machine,

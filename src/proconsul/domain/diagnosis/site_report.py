@@ -67,6 +67,8 @@ class DownService(GoStruct, frozen=True):
     part: str
     """A `FailedPart`, or a value of a later release."""
     instances: int = 1
+    address: str = ""
+    """The HOST:PORT of a device, which runs no agent. It is empty for other services."""
 
 
 class CallPath(GoStruct, frozen=True):
@@ -111,6 +113,8 @@ class SiteReport(GoStruct, frozen=True):
     leader: str | UnsetType = UNSET
     """The node of its leader, for the history. It is empty if none is known, and a site that leaves it
     out of its report is too old."""
+    sends_alerts: bool | UnsetType = UNSET
+    """In the response to `only_server`, True if that server has the settings for alerts."""
 
     def bounded(self, limits: ReportLimits) -> SiteReport:
         """Returns the report within the limits. If a list is cut, a finding says so."""

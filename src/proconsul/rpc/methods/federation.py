@@ -9,6 +9,7 @@ from proconsul.domain.acl.rules import READ, PolicyRules
 from proconsul.domain.catalog import types as c
 from proconsul.domain.diagnosis import history as fh
 from proconsul.domain.diagnosis import site_report as sr
+from proconsul.domain.diagnosis.alert_test import AlertTestReport, AlertTestRequest
 from proconsul.domain.federation import deletions as d
 from proconsul.domain.federation import history as h
 from proconsul.domain.federation import promotion as p
@@ -69,6 +70,8 @@ FEDERATION_FINDING_HISTORY = Method("Federation.FindingHistory",
     capability=Capability.SITE_FINDINGS, is_synchronous=False)
 FEDERATION_REPORT_DIAL = write("Federation.ReportDial", fh.DialReport, bool, Routing.HERE,
     owner=Owner.DATACENTER, capability=Capability.SITE_FINDINGS, is_protected=False)
+FEDERATION_TEST_ALERTS = write("Federation.TestAlerts", AlertTestRequest, AlertTestReport,
+    owner=Owner.DATACENTER, is_protected=False)
 # Not a read, because only the leader replicates. A stale response would be wrong.
 INTERNAL_REPLICATION_PROBLEMS = write("Internal.ReplicationProblems", o.DCSpecificRequest, dict[str, str],
     owner=Owner.DATACENTER, is_routine=True, is_protected=False)

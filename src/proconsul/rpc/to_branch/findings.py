@@ -46,6 +46,7 @@ def checked_site_report(report: SiteReport, branch: str) -> SiteReport:
             plain_name(row.node),
             plain_name(row.part),
             min(row.instances, INSTANCES_MAX),
+            plain_name(row.address),
         )
         for row in report.down
     )

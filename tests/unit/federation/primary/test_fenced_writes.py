@@ -34,7 +34,7 @@ NOT_SHARED = {
     "ACL.AuthMethodSet", "Federation.DiscardConflicts", "AgentCA.Renew",
     "Machines.Declare", "Machines.Revoke", "Machines.Withdraw", "Peering",
     "AgentCA.SignIntermediate", "AgentCA.Readmit", "Enrolment.GossipKeys",
-    "Federation.ReportDial",
+    "Federation.ReportDial", "Federation.TestAlerts",
     # Each datacenter publishes its state again.
     "FederationState.Apply",
     # The handover itself needs these.

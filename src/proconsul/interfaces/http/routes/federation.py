@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from proconsul.domain.diagnosis.alert_test import AlertTestReport
 from proconsul.domain.enrolment.invitations import CreatedInvitation, InvitationSummary
 from proconsul.domain.federation.arrival import KINDS, ArrivalReport
 from proconsul.domain.federation.confinement import Confinement
@@ -168,6 +169,20 @@ OPERATIONS = (
         needs=["operator:write"],
         supports=Supports.DC,
         returns=FollowPrimaryResult,
+    ),
+    ApiOperation(
+        id="federation.test_alerts",
+        route="PUT /v1/operator/federation/test-alerts",
+        handler=Deferred("proconsul.interfaces.http.diagnostics.alerts", "try_receivers"),
+        cost=Cost.EVERYBODY,
+        description=(
+            "Has the leader send a test message to each [receiver of alerts](../how-to/monitoring.md), "
+            "and one heartbeat. `Receivers` says for each whether it was `Delivered`, or has an `Error`."
+        ),
+        needs=["operator:write"],
+        supports=Supports.DC,
+        returns=AlertTestReport,
+        statuses=[REFUSED],
     ),
     ApiOperation(
         id="federation.relays",

@@ -65,7 +65,7 @@ OPERATIONS = (
         cost=Cost.EVERYBODY,
         description=(
             "Serves the findings of all sites to Prometheus. "
-            "[Its guide](../how-to/operating.md#monitor-it) lists the metrics."
+            "[Its guide](../how-to/monitoring.md#use-prometheus) lists the metrics."
         ),
         needs=["operator:read"],
         acl_note="It names only the services that the token may read.",

@@ -1,0 +1,1 @@
+"""Tells people about the critical findings of all sites, without Prometheus."""

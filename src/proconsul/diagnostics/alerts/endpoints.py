@@ -1,0 +1,59 @@
+"""The routine and the endpoint of alerts. Their code and Apprise are loaded only if there are receivers."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from typing import TYPE_CHECKING
+
+from proconsul.domain.diagnosis.alert_test import AlertTestReport, AlertTestRequest, ReceiverResult
+from proconsul.rpc import methods
+from proconsul.rpc.table import Call, Cost, Endpoint
+from proconsul.runtime.workers import load
+from proconsul.server.context import ServerContext
+from proconsul.server.subsystem import Subsystem
+
+if TYPE_CHECKING:
+    from proconsul.diagnostics.alerts.notifier import Notifier
+    from proconsul.diagnostics.alerts.problems import Sites
+
+SETTINGS_S = 5.0
+"""How often a leader without receivers checks whether a reload has added some."""
+_NOTIFIER = "proconsul.diagnostics.alerts.notifier"
+
+
+def alerts(context: ServerContext, look: Callable[[], Awaitable[Sites]]) -> Subsystem:
+    """`look` follows all sites, and returns their present findings."""
+    running: list[Notifier] = []
+
+    async def notify() -> None:
+        while True:
+            while not context.config.alerts.is_enabled:  # noqa: ASYNC110 - a reload has no signal
+                await asyncio.sleep(SETTINGS_S)
+            await load(_NOTIFIER)
+            from proconsul.diagnostics.alerts.notifier import Notifier
+
+            running.append(notifier := Notifier(context, look))
+            try:
+                await notifier.run()
+            finally:
+                running.remove(notifier)
+
+    async def test(_request: AlertTestRequest, call: Call) -> AlertTestReport:
+        call.authorizer.require("operator:write")
+        results: tuple[ReceiverResult, ...] = ()
+        if context.config.alerts.is_enabled:
+            await load(_NOTIFIER)
+            from proconsul.diagnostics.alerts.notifier import try_receivers
+
+            results = await try_receivers(context)
+        identity = context.config.identity
+        return AlertTestReport(
+            identity.datacenter, identity.node_name, identity.primary_datacenter, results
+        )
+
+    return Subsystem(
+        [Endpoint(methods.FEDERATION_TEST_ALERTS, Cost.EVERYBODY, test)],
+        primary_routines={"alerts": notify},
+        findings=lambda: [finding for notifier in running for finding in notifier.findings()],
+    )

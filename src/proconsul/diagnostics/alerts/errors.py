@@ -1,0 +1,13 @@
+"""The failures of a receiver. Their messages never contain a part of its URL."""
+
+from __future__ import annotations
+
+from proconsul.util.errors import ProconsulError
+
+
+class DeliveryError(ProconsulError):
+    """A receiver has not accepted a message, or is not known to have."""
+
+
+class InvalidReceiverError(DeliveryError):
+    """The URL of a receiver can never work."""

@@ -1,0 +1,102 @@
+"""Selects the findings that deserve a message, and gives each a lasting identity. There is no I/O here.
+
+A problem is a root cause that is critical, or the outage of a device. Its key survives a better diagnosis:
+a dead shop is one problem, although its cause changes from a timeout to `site-silent`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import NamedTuple, TypeAlias
+
+from msgspec.structs import replace
+
+from proconsul.domain.diagnosis.causes import health, services
+from proconsul.domain.diagnosis.findings import Finding, Severity, declared_in
+from proconsul.domain.diagnosis.ordering import ranked_by_site
+from proconsul.domain.diagnosis.site_report import SiteReport
+from proconsul.util.gocase import go_lower
+
+Sites: TypeAlias = Mapping[str, tuple[Sequence[Finding], SiteReport | None]]
+"""The findings of each site, and its report unless it sends none."""
+
+_OUTAGES = declared_in(vars(services))
+
+
+class ProblemKey(NamedTuple):
+    """The identity of a problem. With only a `site`, it means that the site does not report."""
+
+    site: str
+    kind: str = ""
+    """The word "service", a fault such as `gateway/dc1`, or the code of a cause."""
+    name: str = ""
+    """The service, the machine or the peer."""
+
+
+class Observation(NamedTuple):
+    """What one look at all sites shows."""
+
+    problems: Mapping[ProblemKey, Finding]
+    lingering: frozenset[ProblemKey] = frozenset()
+    """These need no message now, but have not ended: another problem explains them, or calls fail over."""
+    unseen: frozenset[str] = frozenset()
+    """The sites whose reports are missing or incomplete, so that only their return can be observed."""
+    is_blind: bool = False
+    """True if our own site does not report, or if no other one does although some should."""
+
+    def may_last(self, key: ProblemKey) -> bool:
+        """Returns True if a problem that is not among `problems` cannot be said to have ended."""
+        return key in self.lingering or (bool(key.kind) and key.site in self.unseen)
+
+
+def observe(sites: Sites, here: str) -> Observation:
+    """Returns the problems that the server in the datacenter `here` sees."""
+    found = {name: _with_urgent_devices(*site) for name, site in sites.items()}
+    absent = {name for name, (_, report) in sites.items() if report is None}
+    problems: dict[ProblemKey, Finding] = {}
+    lingering = {ProblemKey(name) for name in absent}
+    lost = set()
+    for name, rows in ranked_by_site(found).items():
+        for finding, root in rows:
+            key = ProblemKey(name) if name in absent else _key(name, finding)
+            is_critical = finding.severity is Severity.CRITICAL
+            if is_critical and root is None:
+                problems.setdefault(key, finding)
+            elif is_critical or finding.cause in _OUTAGES:
+                lingering.add(key)
+            if is_critical and name in absent:
+                lost.add(name)
+    unseen = frozenset(name for name, site in sites.items() if _is_incomplete(*site))
+    is_blind = here in absent or (bool(lost) and sites.keys() - absent == {here})
+    return Observation(problems, frozenset(lingering), unseen, is_blind)
+
+
+def _with_urgent_devices(findings: Sequence[Finding], report: SiteReport | None) -> list[Finding]:
+    """A device without known callers is only a warning, but no agent there could report its death."""
+    devices = {row.name for row in report.down if row.address} if report else ()
+    return [
+        replace(row, severity=Severity.CRITICAL)
+        if row.cause in _OUTAGES and row.service in devices
+        else row
+        for row in findings
+    ]
+
+
+def _key(site: str, finding: Finding) -> ProblemKey:
+    if finding.cause in _OUTAGES:
+        return ProblemKey(site, "service", go_lower(finding.service))
+    if finding.fault:
+        return ProblemKey(site, finding.fault)
+    return ProblemKey(site, finding.cause.code, finding.peer or finding.node)
+
+
+def _is_incomplete(findings: Sequence[Finding], report: SiteReport | None) -> bool:
+    """Only a leader makes most findings. An inspection may also fail, and a long report is cut."""
+    if report is None or report.leader == "":
+        return True
+    return any(
+        row.cause in (health.UNCHECKED, health.BRANCH_REPORTS)
+        and row.severity is Severity.UNKNOWN
+        and not (row.node or row.peer)
+        for row in findings
+    )

@@ -1,0 +1,140 @@
+"""Writes the messages, so that no receiver finds a mention, a link or markup in them. There is no I/O here.
+
+Declaring a message as plain text is not enough. Apprise then escapes Markdown for Teams, but passes Slack's
+`<!channel>` and Discord's `@everyone` on. Chats and mail programs also turn any host name into a link.
+Sites choose their names and reasons, so `inert` allows only known characters, for all receivers alike.
+"""
+
+from __future__ import annotations
+
+import re
+from collections import Counter
+from collections.abc import Iterator
+from enum import StrEnum
+from typing import NamedTuple
+
+from proconsul.diagnostics.alerts.decision import Difference, Problems
+from proconsul.diagnostics.alerts.problems import ProblemKey
+from proconsul.domain.diagnosis.findings import Finding, sentence
+
+BODY_CHARS_MAX = 1500
+"""Discord refuses more than 2,000 characters, including the title and the last paragraphs."""
+DETAILED_MAX = 3
+"""With more news than this, a message only names the problems."""
+LABEL_CHARS_MAX = 100
+CLAUSE_CHARS_MAX = 300
+
+_UNSAFE = re.compile(
+    r"""[^\w .,;:!?'"()/=+%-]"""
+    r"|(?<![^\W_])_|_(?![^\W_])"  # An underscore emphasises, except within a word.
+    r"|(?<!\d):(?=\S)|:(?=[^\s\d])"  # A colon begins a scheme or an emoji, except between digits.
+    r"|(?<!\w)/"  # Telegram links a word such as /start.
+)
+_LOOKALIKES = dict(zip("<>[]`*:/", "\u2039\u203a()'\u2217\u2236\u2215", strict=True)) | {
+    "@": "(at)"
+}
+_DOT_OF_HOST = re.compile(
+    r"(?<=\S)\.(?=[^\W\d])|(?<=\.\d)\.(?=\d)|(?<=\.\d\d)\.(?=\d)|(?<=\.\d{3})\.(?=\d)"
+)
+
+
+class Tone(StrEnum):
+    """The values are Apprise's types of notification, which choose a colour."""
+
+    FAILURE = "failure"
+    SUCCESS = "success"
+    INFO = "info"
+
+
+class Message(NamedTuple):
+    title: str
+    body: str
+    tone: Tone
+
+
+def inert(string: str) -> str:
+    """Returns one line that stays text. A host is written as in reports on malware: `example[.]com`."""
+    plain = _UNSAFE.sub(lambda found: _LOOKALIKES.get(found[0], "?"), string)
+    return _DOT_OF_HOST.sub("[.]", plain)
+
+
+def trial_message(datacenter: str, node: str) -> Message:
+    """Returns the message of `federation test-alerts`."""
+    body = f"This is a test from the server {node} in {datacenter}. Alerts can reach you."
+    return Message("Test of alerts", inert(body), Tone.INFO)
+
+
+def message_of(news: Difference) -> Message:
+    """Returns one message of limited length. Paragraphs are separate, since Teams joins single lines."""
+    is_detailed = len(news.begun) + len(news.ended) <= DETAILED_MAX
+    entries = [
+        *(
+            f"Problem: {_label(key, row)}" + (_details(row) if is_detailed else "")
+            for key, row in _by_turns(news.begun)
+        ),
+        *(f"Ended: {_label(key, row)}" for key, row in _by_turns(news.ended)),
+    ]
+    paragraphs = list(_fitting(entries))
+    if news.still_open:
+        paragraphs.append(f"Still open: {_counted(news.still_open, 'earlier problem')}.")
+    if news.begun:
+        site, *others = {key.site for key in news.begun}
+        command = "proconsul federation status" + ("" if others else f" {site}")
+        paragraphs.append(f"For details, run: {inert(command)}")
+    title = _title(news) if len(entries) > 1 else entries[0].partition("\n")[0]
+    return Message(title, "\n\n".join(paragraphs), Tone.FAILURE if news.begun else Tone.SUCCESS)
+
+
+def _title(news: Difference) -> str:
+    begun = [_counted(len(news.begun), "new problem")] if news.begun else []
+    ended = [_counted(len(news.ended), "problem") + " ended"] if news.ended else []
+    return ", ".join(begun + ended)
+
+
+def _counted(count: int, noun: str) -> str:
+    return f"{count} {noun}{'' if count == 1 else 's'}"
+
+
+def _label(key: ProblemKey, finding: Finding) -> str:
+    """The site comes first, so that a long name cannot push it out."""
+    if not key.kind:
+        return _shortened(f"{key.site} does not report", LABEL_CHARS_MAX)
+    if key.kind == "service":
+        return _shortened(f"in {key.site}, {finding.service} is down", LABEL_CHARS_MAX)
+    place = f" of {finding.peer}" if finding.peer else finding.node and f" on {finding.node}"
+    return _shortened(f"in {key.site}, {finding.cause.code}{place}", LABEL_CHARS_MAX)
+
+
+def _details(finding: Finding) -> str:
+    """Leaves out a remedy that is too long, or whose commands `inert` would change and so falsify."""
+    details = f"\n\nWhy: {_shortened(finding.reason, CLAUSE_CHARS_MAX)}"
+    advice = inert(sentence(finding.advice))
+    commands = finding.advice.split("`")[1::2]
+    if 0 < len(advice) <= CLAUSE_CHARS_MAX and all(inert(line) == line for line in commands):
+        details += f"\n\nWhat to do: {advice}"
+    return details
+
+
+def _shortened(string: str, chars_max: int) -> str:
+    result = inert(string)
+    return result if len(result) <= chars_max else result[: chars_max - 1] + "\u2026"
+
+
+def _by_turns(problems: Problems) -> list[tuple[ProblemKey, Finding]]:
+    """Returns one problem of each site before a second one, so that no site crowds out the others."""
+    counts = Counter[str]()
+    turns = {}
+    for key in sorted(problems):
+        counts[key.site] += 1
+        turns[key] = counts[key.site]
+    return [(key, problems[key]) for key in sorted(turns, key=turns.__getitem__)]
+
+
+def _fitting(entries: list[str]) -> Iterator[str]:
+    chars = 0
+    for position, entry in enumerate(entries):
+        chars += len(entry) + 2
+        if chars > BODY_CHARS_MAX:
+            yield f"And {len(entries) - position} more."
+            return
+        yield entry

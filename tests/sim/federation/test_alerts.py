@@ -1,0 +1,227 @@
+"""Alerts from the primary's leader, by the real Apprise, to a receiver on loopback."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+from functools import partial
+from unittest import mock
+
+import pytest
+
+from proconsul.diagnostics.alerts import transport
+from tests.sim.federation.layouts import only_primary, starts_from
+from tests.sim.federation.test_site_findings import scraped, token_with
+from tests.support.alert_receiver import AlertReceiver, alert_receiver
+from tests.support.simulation.federation import Federation
+from tests.support.simulation.machine import Machine
+from tests.support.simulation.many_sites import add_hub, add_sites
+
+SECRET = "s3cretS3cret"
+
+
+@contextmanager
+def receiving() -> Iterator[AlertReceiver]:
+    """A simulated process may use no real socket, but a real thread may."""
+
+    def outside(call: Callable[..., None], *args: object) -> None:
+        with ThreadPoolExecutor(1) as thread:
+            thread.submit(call, *args).result()
+
+    with (
+        mock.patch.object(transport, "send", partial(outside, transport.send)),
+        mock.patch.object(transport, "beat", partial(outside, transport.beat)),
+        alert_receiver() as receiver,
+    ):
+        yield receiver
+
+
+def configure(server: Machine, receiver: AlertReceiver, *more: str) -> None:
+    urls = [f"json://{receiver.address}/{path}" for path in ("chat", *more)]
+    settings = {"urls": urls, "heartbeat_url": f"http://{receiver.address}/beat"}
+    (server.config / "alerts.json").write_text(json.dumps({"alerts": settings}))
+    server.run("reload")
+
+
+def news(federation: Federation, receiver: AlertReceiver, seconds: float) -> list[str]:
+    known = len(receiver.titles())
+    federation.sleep(seconds)
+    return receiver.titles()[known:]
+
+
+def set_device(server: Machine, status: str) -> None:
+    """Registers what `services add plc -external 10.0.0.5:502` does, on a machine without an agent."""
+    node = {"Node": "line", "Address": "10.0.0.1"}
+    check = {"Name": "plc", "ServiceID": "plc", "Status": status}
+    proxy = {
+        "DestinationServiceName": "plc",
+        "DestinationServiceID": "plc",
+        "LocalServicePort": 502,
+        "Config": {"external_host": "10.0.0.5"},
+    }
+    sidecar = {"Service": "plc-sidecar-proxy", "Kind": "connect-proxy", "Port": 1, "Proxy": proxy}
+    server.put("/v1/catalog/register", node | {"Service": {"Service": "plc"}, "Check": check})
+    server.put("/v1/catalog/register", node | {"Service": sidecar})
+
+
+def switch(federation: Federation, name: str, *, on: bool) -> None:
+    for machine in federation.of(name):
+        (machine.power_on if on else machine.power_off)()
+
+
+def shops_and_ship(federation: Federation) -> None:
+    only_primary(federation)
+    federation.add_outbound_only("dc2", "-branch", t1="server,gateway")
+    federation.add_outbound_only("dc3", "-branch -often-offline", u1="server,gateway")
+    federation.add_datacenter("dc4", v1="server,gateway")
+
+
+@starts_from(only_primary)
+def test_the_test_needs_operator_write_and_shows_no_url(federation: Federation) -> None:
+    s1 = federation["s1"]
+    assert "set alerts.urls" in s1.try_run("federation test-alerts").output
+    with receiving() as receiver:
+        receiver.statuses[f"/{SECRET}"] = 404
+        configure(s1, receiver, SECRET)
+        reader = token_with(s1, "reader", 'operator = "read"')
+        assert "Permission denied" in s1.try_run("federation test-alerts", token=reader).output
+        assert receiver.titles() == []
+        result = s1.try_run("federation test-alerts")
+        assert result.status == 1
+        assert result.output.splitlines()[1:] == [
+            "  receiver 1 (json): delivered",
+            "  receiver 2 (json): FAILED, it responded with the status 404",
+            "  the heartbeat: delivered",
+        ]
+        assert receiver.titles() == ["Test of alerts"]
+        assert SECRET not in json.dumps(s1.get("/v1/agent/self"))
+        receiver.statuses.clear()
+        s1.run("federation test-alerts")
+
+
+@pytest.mark.ci
+@starts_from(shops_and_ship)
+def test_a_device_a_shop_and_the_hubs_gateway_each_give_one_message_and_one_recovery(
+    federation: Federation,
+) -> None:
+    s1 = federation["s1"]
+    with receiving() as receiver:
+        configure(s1, receiver)
+        set_device(federation["t1"], "critical")
+        assert news(federation, receiver, 50) == []
+        assert news(federation, receiver, 50) == ["Problem: in dc2, plc is down"]
+        set_device(federation["t1"], "passing")
+        assert news(federation, receiver, 90) == ["Ended: in dc2, plc is down"]
+        assert receiver.count("/beat") == 4
+
+        switch(federation, "dc2", on=False)
+        switch(federation, "dc3", on=False)
+        assert news(federation, receiver, 200) == ["Problem: dc2 does not report"]
+        switch(federation, "dc2", on=True)
+        assert news(federation, receiver, 160) == ["Ended: dc2 does not report"]
+
+        s1.stop("gateway")
+        (problem,) = news(federation, receiver, 200)
+        assert problem.startswith("Problem: in dc1, ")
+        s1.start("gateway")
+        (ended,) = news(federation, receiver, 200)
+        assert ended.startswith("Ended: in dc1, ")
+
+
+@pytest.mark.nightly
+@starts_from(shops_and_ship)
+def test_a_failing_receiver_is_a_finding_and_later_gets_only_the_difference(
+    federation: Federation,
+) -> None:
+    s1 = federation["s1"]
+    with receiving() as receiver:
+        receiver.statuses[f"/{SECRET}"] = 500
+        configure(s1, receiver, SECRET)
+        set_device(federation["t1"], "critical")
+        assert news(federation, receiver, 100) == ["Problem: in dc2, plc is down"]
+        set_device(federation["t1"], "passing")
+        assert news(federation, receiver, 420) == [
+            "Ended: in dc2, plc is down",
+            "Problem: in dc1, alert-receiver-fails on s1",
+        ]
+        output = s1.status().output
+        assert "cannot deliver to receiver 2 (json): it responded with the status 500" in output
+        assert SECRET not in output + json.dumps([body for _, body in receiver.accepted])
+        receiver.statuses.clear()
+        assert news(federation, receiver, 420) == ["Ended: in dc1, alert-receiver-fails on s1"]
+        assert not [title for title in receiver.titles(f"/{SECRET}") if "plc" in title]
+        assert scraped(s1) == set()
+
+        receiver.statuses = {"/chat": 500, f"/{SECRET}": 500}
+        set_device(federation["t1"], "critical")
+        federation.sleep(420)
+        beats = receiver.count("/beat")
+        federation.sleep(130)
+        assert receiver.count("/beat") == beats
+
+
+@pytest.mark.nightly
+@starts_from(shops_and_ship)
+def test_after_a_promotion_only_the_new_primary_alerts(federation: Federation) -> None:
+    with receiving() as receiver:
+        configure(federation["s1"], receiver, "old")
+        configure(federation["v1"], receiver, "new")
+        federation.set_relays("dc1", "dc4")
+        set_device(federation["t1"], "critical")
+        assert news(federation, receiver, 100) == ["Problem: in dc2, plc is down"]
+        assert "only once it is the primary" in federation["v1"].run("federation test-alerts")
+        federation.promote("dc4")
+        assert news(federation, receiver, 150) == ["Problem: in dc2, plc is down"]
+        set_device(federation["t1"], "passing")
+        assert news(federation, receiver, 100) == ["Ended: in dc2, plc is down"]
+        assert (receiver.count("/old"), receiver.count("/new")) == (1, 3)
+
+
+@pytest.mark.nightly
+def test_a_new_leader_repeats_the_open_problems_and_a_server_without_receivers_is_a_finding(
+    federation: Federation,
+) -> None:
+    add_hub(federation, servers=3)
+    *configured, last = federation.servers("dc1")
+    with receiving() as receiver:
+        for server in configured:
+            configure(server, receiver)
+        federation.until(lambda: f"dc1 alerts-unconfigured warning {last.name}" in scraped(last))
+        assert f"the server {last.name} has no receivers" in last.status().output
+        configure(last, receiver)
+        federation.until(lambda: "alerts" not in str(scraped(last)))
+        set_device(last, "critical")
+        assert news(federation, receiver, 100) == ["Problem: in dc1, plc is down"]
+        last.run("operator raft transfer-leader")
+        assert news(federation, receiver, 150) == ["Problem: in dc1, plc is down"]
+
+        leader = federation.leader("dc1")
+        for server in federation.servers("dc1"):
+            if server is not leader:
+                server.power_off()
+        federation.sleep(20)
+        heard = len(receiver.accepted)
+        federation.sleep(150)
+        assert len(receiver.accepted) == heard
+
+
+@pytest.mark.nightly
+@pytest.mark.timeout(3600)
+def test_a_hundred_healthy_sites_send_nothing_and_their_lost_gateway_one_message(
+    federation: Federation,
+) -> None:
+    names = [f"dc{number}" for number in range(2, 102)]
+    add_hub(federation)
+    add_sites(federation, names, branches=names[10:])
+    hub = federation.server()
+    with receiving() as receiver:
+        configure(hub, receiver)
+        assert news(federation, receiver, 180) == []
+        assert receiver.count("/beat") == 3
+        hub.stop("gateway")
+        assert len(news(federation, receiver, 150)) == 1
+        hub.start("gateway")
+        (ended,) = news(federation, receiver, 150)
+        assert ended.startswith("Ended: in dc1, ")
