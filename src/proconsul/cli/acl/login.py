@@ -25,6 +25,7 @@ from proconsul.domain.errors import AclNotFoundError
 from proconsul.util.command_errors import CommandError, UsageError, error_prefix, file_errors
 
 _CALLBACK_FLAG = "oidc-callback-listen-addr"
+CALLBACK_ADDRESS = "localhost:8550"
 
 
 @command(
@@ -34,7 +35,7 @@ _CALLBACK_FLAG = "oidc-callback-listen-addr"
     string_flag("type", "The type of the auth method. It is needed only for oidc"),
     string_flag("bearer-token-file", "The file with the JWT, or - for standard input"),
     string_flag("token-sink-file", "The file that gets the SecretID. It is optional for oidc"),
-    string_flag(_CALLBACK_FLAG, "Where the provider sends the browser back to", "localhost:8550"),
+    string_flag(_CALLBACK_FLAG, "Where the provider sends the browser back to", CALLBACK_ADDRESS),
     strings_flag("meta", "A note in the token's description, as key=value. May be repeated"),
     bool_flag("aws-auto-bearer-token", "Not supported"),
     *NAMESPACED_FLAGS,
@@ -81,22 +82,26 @@ def _log_in(parsed: Parsed, client: Client) -> models.ACLToken:
 
 
 def _sign_in(parsed: Parsed, client: Client) -> models.ACLToken:
-    import secrets
-
-    from proconsul.cli.acl.browser import Redirects
-
     if unused := parsed.given.keys() & {"bearer-token-file", "meta", "datacenter"}:
         raise UsageError(f"-{min(unused)} cannot be used with -type=oidc")
     host, _, port = parsed[_CALLBACK_FLAG].rpartition(":")
     if not (host and port.isdecimal() and 0 < int(port) < 1 << 16):
         raise UsageError(f"-{_CALLBACK_FLAG} must be HOST:PORT")
-    method = parsed["method"]
+    return sign_in(client, parsed["method"], f"{host}:{port}", (host, int(port)))
+
+
+def sign_in(client: Client, method: str, callback: str, listen: tuple[str, int]) -> models.ACLToken:
+    """Returns her token. The provider sends her browser to `callback`, which leads to `listen`."""
+    import secrets
+
+    from proconsul.cli.acl.browser import Redirects
+
     nonce = secrets.token_urlsafe()
-    back = f"http://{host}:{port}/oidc/callback"
+    back = f"http://{callback}/oidc/callback"
     with error_prefix("Error signing in"):
         begun = client.acl.oidc_auth_url(auth_method=method, redirect_uri=back, client_nonce=nonce)
         redirects = Redirects(begun.auth_url)
-        code = redirects.await_code(host, int(port))
+        code = redirects.await_code(*listen)
         return client.acl.oidc_callback(
             auth_method=method, state=redirects.state, code=code, client_nonce=nonce
         )

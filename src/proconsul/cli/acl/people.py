@@ -10,6 +10,7 @@ from difflib import get_close_matches
 from functools import partial
 
 from proconsul.cli import arrival
+from proconsul.cli.acl import ssh_accounts
 from proconsul.cli.acl.viewer import lifetime_ns
 from proconsul.cli.command import (
     CLIENT_FLAGS,
@@ -23,10 +24,16 @@ from proconsul.cli.command import (
 )
 from proconsul.cli.reports import decode_report, only_argument, table
 from proconsul.client import ApiError, Client
-from proconsul.client.models import ACLLink
+from proconsul.client.models import ACLLink, ACLToken
 from proconsul.config.goflags import Parsed, bool_flag, string_flag, strings_flag
 from proconsul.domain.acl.people import NAME, description_of
-from proconsul.domain.acl.ready_roles import READY_ROLES, ROLE_PREFIX, ReadyRole, dialling_role
+from proconsul.domain.acl.ready_roles import (
+    READ_ROLE,
+    READY_ROLES,
+    ROLE_PREFIX,
+    ReadyRole,
+    dialling_role,
+)
 from proconsul.domain.acl.types import IDENTITY_NAME, POLICY_MANAGEMENT_ID
 from proconsul.domain.mesh.ca.people import (
     CONFIRMATION_S,
@@ -45,13 +52,16 @@ _IDENTITY_FLAG = strings_flag(
 
 
 @command(
-    string_flag("role", "One of read, dial and admin. Default: read, or dial with -identity."),
+    string_flag(
+        "role", "One of read, dial and admin. Default: read, or dial with -identity or -ssh-key."
+    ),
     _IDENTITY_FLAG,
     string_flag(
         "expires",
         "The token's lifetime, such as 8h or 30d, or its last day as YYYY-MM-DD. Default: 90d.",
         "90d",
     ),
+    *ssh_accounts.SSH_FLAGS,
     arrival.WAIT_FLAG,
     JSON_FLAG,
     *CLIENT_FLAGS,
@@ -64,27 +74,46 @@ def add(parsed: Parsed) -> int:
     role away. When her last token expires, she is removed, and the open connections of the
     identities as which she has dialled are closed. It needs acl = "write".
 
+    With -ssh-key, her laptop needs only OpenSSH, and the command prints what she runs there.
+    Repeat it to renew her access, or to change her keys.
+
     $ proconsul people add ada
     $ proconsul people add -role dial -identity support grace@example.com
+    $ proconsul people add -identity contractor -expires 30d -ssh-key carl.pub carl
     """
     name = _name(parsed)
-    roles = _chosen_roles(parsed)
+    has_account = ssh_accounts.wants_account(parsed)
+    roles = _chosen_roles(parsed, "dial" if has_account else "read")
+    if has_account and roles[0].name == READ_ROLE:
+        raise UsageError("-ssh-key needs a role that can dial")
     expires_ns = lifetime_ns(parsed["expires"])
     client = connect(parsed)
     with error_prefix(f"Error adding {name}"):
         links = [_ensure_role(client, role) for role in roles]
-        token = client.acl.create_token(
-            description=description_of(name), roles=links, expiration_ttl=expires_ns
-        )
-    out_result(parsed, token.raw, token.secret_id)
-    err(f"==> {name} has the role {' and '.join(role.name for role in roles)}.")
-    err("==> She can sign in to the console with this token, or set CONSUL_HTTP_TOKEN to it.")
+
+        def create() -> ACLToken:
+            return client.acl.create_token(
+                description=description_of(name), roles=links, expiration_ttl=expires_ns
+            )
+
+        if has_account:
+            ssh_accounts.open_account(parsed, client, name, expires_ns, lambda: create().secret_id)
+        else:
+            token = create()
+            out_result(parsed, token.raw, token.secret_id)
+    role_names = " and ".join(role.name for role in roles)
+    if parsed["sign-in"]:
+        err(f"==> A binding rule of {parsed['sign-in']} must give her the role {role_names}.")
+    else:
+        err(f"==> {name} has the role {role_names}.")
+    if not has_account:
+        err("==> She can sign in to the console with this token, or set CONSUL_HTTP_TOKEN to it.")
     end = datetime.fromtimestamp(time.time() + expires_ns / 1e9).astimezone()
     err(
         f"==> It lasts until {end:%Y-%m-%d %H:%M %Z}. To end her access earlier, run"
         f" `proconsul people remove {name}`."
     )
-    if colleagues := _sharing_identity(client, name, roles):
+    if not parsed["sign-in"] and (colleagues := _sharing_identity(client, name, roles)):
         err(
             f"==> She shares an identity with {', '.join(colleagues)}. When her last token expires, their"
             " open connections are closed once, too. `-identity NAME` gives her one of her own."
@@ -94,7 +123,7 @@ def add(parsed: Parsed) -> int:
 
 def _sharing_identity(client: Client, name: str, roles: list[ReadyRole]) -> list[str]:
     """Returns the other people who have one of her roles that dial, or have dialled as its identity."""
-    dialling = {role.name for role in roles} - {f"{ROLE_PREFIX}read"}
+    dialling = {role.name for role in roles} - {READ_ROLE}
     return [
         person.name
         for person in (_listed_people(client) if dialling else ())
@@ -166,8 +195,8 @@ def _cells(person: PersonSummary) -> list[str]:
 def remove(parsed: Parsed) -> int:
     """Deletes a person's tokens, and makes proxies refuse her certificates. It closes the open
     connections of every identity for which she has had a certificate, also those of her
-    colleagues. If a full member is away, it closes those of all identities. It needs
-    acl = "write", and the primary must be reachable.
+    colleagues. If a full member is away, it closes those of all identities. It also closes her
+    SSH account on this machine. It needs acl = "write", and the primary must be reachable.
 
     $ proconsul people remove ada
     """
@@ -182,9 +211,10 @@ def remove(parsed: Parsed) -> int:
             out(_describe_connections(decode_report(document, PersonRemovalReport).person, keeps))
         if not parsed["dry-run"]:
             document = send().raw
-    lines = _outcome(
-        client, decode_report(document, PersonRemovalReport), is_done=not parsed["dry-run"]
-    )
+    report = decode_report(document, PersonRemovalReport)
+    lines = list(_outcome(client, report, is_done=not parsed["dry-run"]))
+    if not parsed["dry-run"]:
+        lines += ssh_accounts.close_account(name)
     text = "\n".join(map(printable, lines))
     return arrival.conclude(
         parsed, client, None if parsed["dry-run"] else arrival.REMOVED_PEOPLE, document, text
@@ -254,13 +284,13 @@ def _dialling_roles(parsed: Parsed) -> list[ReadyRole]:
     return list(map(dialling_role, identities))
 
 
-def _chosen_roles(parsed: Parsed) -> list[ReadyRole]:
+def _chosen_roles(parsed: Parsed, default: str) -> list[ReadyRole]:
     word = parsed["role"].removeprefix(ROLE_PREFIX)
     if dialling := _dialling_roles(parsed):
         if word not in ("", "dial"):
             raise UsageError("-identity applies only to the role dial")
         return dialling
-    if chosen := [role for role in READY_ROLES if role.name == ROLE_PREFIX + (word or "read")]:
+    if chosen := [role for role in READY_ROLES if role.name == ROLE_PREFIX + (word or default)]:
         return chosen
     raise UsageError("-role must be read, dial or admin")
 
