@@ -18,6 +18,7 @@ from tests.support.alert_receiver import AlertReceiver, alert_receiver
 from tests.support.simulation.federation import Federation
 from tests.support.simulation.machine import Machine
 from tests.support.simulation.many_sites import add_hub, add_sites
+from tests.support.simulation.years import HOUR_S, skip, switch
 
 SECRET = "s3cretS3cret"
 
@@ -64,11 +65,6 @@ def set_device(server: Machine, status: str) -> None:
     sidecar = {"Service": "plc-sidecar-proxy", "Kind": "connect-proxy", "Port": 1, "Proxy": proxy}
     server.put("/v1/catalog/register", node | {"Service": {"Service": "plc"}, "Check": check})
     server.put("/v1/catalog/register", node | {"Service": sidecar})
-
-
-def switch(federation: Federation, name: str, *, on: bool) -> None:
-    for machine in federation.of(name):
-        (machine.power_on if on else machine.power_off)()
 
 
 def shops_and_ship(federation: Federation) -> None:
@@ -225,3 +221,19 @@ def test_a_hundred_healthy_sites_send_nothing_and_their_lost_gateway_one_message
         hub.start("gateway")
         (ended,) = news(federation, receiver, 150)
         assert ended.startswith("Ended: in dc1, ")
+
+
+@pytest.mark.nightly
+@starts_from(shops_and_ship)
+def test_four_healthy_days_with_a_site_that_is_away_at_night_send_nothing(
+    federation: Federation,
+) -> None:
+    """Most of the time is skipped. Each visit is longer than a problem needs, and leaves are renewed."""
+    with receiving() as receiver:
+        configure(federation["s1"], receiver)
+        for visit in range(8):
+            switch(federation, "dc3", on=bool(visit % 2))
+            federation.sleep(100)
+            skip(federation, 12 * HOUR_S, 100)
+        assert receiver.titles() == []
+        assert receiver.count("/beat") >= 24

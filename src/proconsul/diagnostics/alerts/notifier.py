@@ -6,11 +6,12 @@ import asyncio
 import math
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import suppress
+from functools import partial
 
 from proconsul.diagnostics.alerts.decision import AlertState, Problems, advance, difference
 from proconsul.diagnostics.alerts.errors import DeliveryError
 from proconsul.diagnostics.alerts.problems import Sites, observe
-from proconsul.diagnostics.alerts.receivers import Receiver, heartbeat_of, receivers_of
+from proconsul.diagnostics.alerts.receivers import ReceiverClient, heartbeat_of, receivers_of
 from proconsul.diagnostics.alerts.wording import message_of, trial_message
 from proconsul.domain.diagnosis.alert_test import ReceiverResult
 from proconsul.domain.diagnosis.causes import alerts
@@ -38,8 +39,8 @@ class Notifier:
         self._clock = asyncio.get_running_loop().time
         self._state = AlertState(self._clock())
         self._observed_at = -math.inf
-        self._receivers: dict[str, Receiver] = {}
-        self._heartbeat: Receiver | None = None
+        self._receivers: dict[str, ReceiverClient] = {}
+        self._heartbeat: ReceiverClient | None = None
         self._delivered: dict[str, Problems] = {}
         """The open problems that each URL has last accepted. They outlast a change of the settings."""
 
@@ -51,11 +52,11 @@ class Notifier:
             self._delivered = {url: self._delivered.get(url, {}) for url in self._receivers}
             async with TaskScope("alerts") as scope:
                 for url, receiver in self._receivers.items():
-                    _ = scope.spawn(receiver.name, self._deliver(url, receiver))
+                    _ = scope.supervise(receiver.name, partial(self._deliver, url, receiver))
                 if self._heartbeat:
-                    _ = scope.spawn("heartbeat", self._beat(self._heartbeat))
-                while self._context.config.alerts == settings:
-                    await self._observe()
+                    _ = scope.supervise("heartbeat", partial(self._beat, self._heartbeat))
+                _ = scope.supervise("observe", self._observe)
+                while self._context.config.alerts == settings:  # noqa: ASYNC110 - a reload has no signal
                     await asyncio.sleep(LOOK_S)
 
     def findings(self) -> Iterator[Finding]:
@@ -70,13 +71,16 @@ class Notifier:
                 )
 
     async def _observe(self) -> None:
-        seen = await compute(observe, await self._look(), self._context.datacenter)
-        if self._context.is_leader:  # It may have been isolated, and have found all sites silent.
-            self._state = advance(self._state, seen, self._clock())
-            if not seen.is_blind:
-                self._observed_at = self._clock()
+        while True:
+            seen = await compute(observe, await self._look(), self._context.datacenter)
+            # It may have been isolated, and have found all sites silent.
+            if self._context.is_leader:
+                self._state = advance(self._state, seen, self._clock())
+                if not seen.is_blind:
+                    self._observed_at = self._clock()
+            await asyncio.sleep(LOOK_S)
 
-    async def _deliver(self, url: str, receiver: Receiver) -> None:
+    async def _deliver(self, url: str, receiver: ReceiverClient) -> None:
         with suppress(
             DeliveryError
         ):  # An invalid URL is a finding before the first alert needs it.
@@ -96,7 +100,7 @@ class Notifier:
                 retries.reset()
                 await asyncio.sleep(PAUSE_S)
 
-    async def _beat(self, heartbeat: Receiver) -> None:
+    async def _beat(self, heartbeat: ReceiverClient) -> None:
         """The heartbeat also stops if all receivers fail, because nothing else could report that."""
         while True:
             began_at = self._clock()
@@ -114,7 +118,7 @@ async def try_receivers(context: ServerContext) -> tuple[ReceiverResult, ...]:
     settings = context.config.alerts
     message = trial_message(context.datacenter, context.config.identity.node_name)
 
-    async def result_of(receiver: Receiver, attempt: Awaitable[None]) -> ReceiverResult:
+    async def result_of(receiver: ReceiverClient, attempt: Awaitable[None]) -> ReceiverResult:
         try:
             await attempt
         except DeliveryError as error:

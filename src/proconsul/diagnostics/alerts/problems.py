@@ -33,7 +33,7 @@ class ProblemKey(NamedTuple):
     """The service, the machine or the peer."""
 
 
-class Observation(NamedTuple):
+class ObservedProblems(NamedTuple):
     """What one look at all sites shows."""
 
     problems: Mapping[ProblemKey, Finding]
@@ -49,7 +49,7 @@ class Observation(NamedTuple):
         return key in self.lingering or (bool(key.kind) and key.site in self.unseen)
 
 
-def observe(sites: Sites, here: str) -> Observation:
+def observe(sites: Sites, here: str) -> ObservedProblems:
     """Returns the problems that the server in the datacenter `here` sees."""
     found = {name: _with_urgent_devices(*site) for name, site in sites.items()}
     absent = {name for name, (_, report) in sites.items() if report is None}
@@ -68,7 +68,7 @@ def observe(sites: Sites, here: str) -> Observation:
                 lost.add(name)
     unseen = frozenset(name for name, site in sites.items() if _is_incomplete(*site))
     is_blind = here in absent or (bool(lost) and sites.keys() - absent == {here})
-    return Observation(problems, frozenset(lingering), unseen, is_blind)
+    return ObservedProblems(problems, frozenset(lingering), unseen, is_blind)
 
 
 def _with_urgent_devices(findings: Sequence[Finding], report: SiteReport | None) -> list[Finding]:

@@ -8,7 +8,7 @@ from collections.abc import Callable
 
 from proconsul.diagnostics.alerts import transport
 from proconsul.diagnostics.alerts.errors import DeliveryError, InvalidReceiverError
-from proconsul.diagnostics.alerts.wording import Message
+from proconsul.diagnostics.alerts.wording import AlertMessage
 from proconsul.runtime.clients import PoolFullError
 from proconsul.runtime.workers import WorkerPool
 from proconsul.settings.alerts import AlertSettings
@@ -20,7 +20,7 @@ FAILING_S = 300.0
 """A receiver that has failed for this long is a finding."""
 
 
-class Receiver:
+class ReceiverClient:
     """Makes one attempt at a time. The attempts raise `DeliveryError`, and are logged by `name`."""
 
     def __init__(self, name: str, url: str) -> None:
@@ -41,7 +41,7 @@ class Receiver:
     async def check(self) -> None:
         await self._attempt(lambda: transport.check(self._url))
 
-    async def send(self, message: Message) -> None:
+    async def send(self, message: AlertMessage) -> None:
         await self._attempt(lambda: transport.send(self._url, message))
         log.info("sent an alert: receiver=%r title=%r", self.name, message.title)
 
@@ -64,13 +64,15 @@ class Receiver:
         self._error = None
 
 
-def receivers_of(settings: AlertSettings) -> dict[str, Receiver]:
+def receivers_of(settings: AlertSettings) -> dict[str, ReceiverClient]:
     """Returns the receivers of messages by their URLs. A name is, for example, `receiver 2 (slack)`."""
     return {
-        url: Receiver(f"receiver {number} ({url.partition(':')[0]})", url)
+        url: ReceiverClient(f"receiver {number} ({url.partition(':')[0]})", url)
         for number, url in enumerate(settings.urls, 1)
     }
 
 
-def heartbeat_of(settings: AlertSettings) -> Receiver | None:
-    return Receiver("the heartbeat", settings.heartbeat_url) if settings.heartbeat_url else None
+def heartbeat_of(settings: AlertSettings) -> ReceiverClient | None:
+    return (
+        ReceiverClient("the heartbeat", settings.heartbeat_url) if settings.heartbeat_url else None
+    )

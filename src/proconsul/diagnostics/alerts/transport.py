@@ -21,7 +21,7 @@ import requests
 from typing_extensions import override
 
 from proconsul.diagnostics.alerts.errors import DeliveryError, InvalidReceiverError
-from proconsul.diagnostics.alerts.wording import Message
+from proconsul.diagnostics.alerts.wording import AlertMessage
 
 HEARTBEAT_TIMEOUT_S = 10.0
 _REFUSED = "it did not accept the message"
@@ -64,7 +64,7 @@ def check(url: str) -> None:
         _service(url)
 
 
-def send(url: str, message: Message) -> None:
+def send(url: str, message: AlertMessage) -> None:
     """Returns when the receiver has accepted the message. Raises `DeliveryError`."""
     with _silenced() as reason:
         is_sent = _service(url).notify(

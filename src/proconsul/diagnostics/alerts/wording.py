@@ -13,7 +13,7 @@ from collections.abc import Iterator
 from enum import StrEnum
 from typing import NamedTuple
 
-from proconsul.diagnostics.alerts.decision import Difference, Problems
+from proconsul.diagnostics.alerts.decision import AlertDifference, Problems
 from proconsul.diagnostics.alerts.problems import ProblemKey
 from proconsul.domain.diagnosis.findings import Finding, sentence
 
@@ -46,7 +46,7 @@ class Tone(StrEnum):
     INFO = "info"
 
 
-class Message(NamedTuple):
+class AlertMessage(NamedTuple):
     title: str
     body: str
     tone: Tone
@@ -58,13 +58,13 @@ def inert(string: str) -> str:
     return _DOT_OF_HOST.sub("[.]", plain)
 
 
-def trial_message(datacenter: str, node: str) -> Message:
+def trial_message(datacenter: str, node: str) -> AlertMessage:
     """Returns the message of `federation test-alerts`."""
     body = f"This is a test from the server {node} in {datacenter}. Alerts can reach you."
-    return Message("Test of alerts", inert(body), Tone.INFO)
+    return AlertMessage("Test of alerts", inert(body), Tone.INFO)
 
 
-def message_of(news: Difference) -> Message:
+def message_of(news: AlertDifference) -> AlertMessage:
     """Returns one message of limited length. Paragraphs are separate, since Teams joins single lines."""
     is_detailed = len(news.begun) + len(news.ended) <= DETAILED_MAX
     entries = [
@@ -82,10 +82,12 @@ def message_of(news: Difference) -> Message:
         command = "proconsul federation status" + ("" if others else f" {site}")
         paragraphs.append(f"For details, run: {inert(command)}")
     title = _title(news) if len(entries) > 1 else entries[0].partition("\n")[0]
-    return Message(title, "\n\n".join(paragraphs), Tone.FAILURE if news.begun else Tone.SUCCESS)
+    return AlertMessage(
+        title, "\n\n".join(paragraphs), Tone.FAILURE if news.begun else Tone.SUCCESS
+    )
 
 
-def _title(news: Difference) -> str:
+def _title(news: AlertDifference) -> str:
     begun = [_counted(len(news.begun), "new problem")] if news.begun else []
     ended = [_counted(len(news.ended), "problem") + " ended"] if news.ended else []
     return ", ".join(begun + ended)

@@ -52,7 +52,7 @@ def test_a_problem_is_sent_after_a_minute_and_its_end_after_another() -> None:
     assert chat.during(60, shop=dead("plc")) == []
     assert chat.during(5, shop=dead("plc")) == [DOWN]
     assert chat.during(7200, shop=dead("plc")) == []
-    assert chat.during(60) == []
+    assert chat.during(55) == []
     assert chat.during(5) == [UP]
     assert chat.during(3700) == []
     assert chat.state.tracked == {}
@@ -86,6 +86,24 @@ def test_slow_flapping_stays_open_after_three_messages() -> None:
     assert titles == [DOWN, UP, DOWN]
     assert chat.during(4000) == [UP]
     assert chat.during(65, shop=dead("plc")) + chat.during(65) == [DOWN, UP]
+
+
+def test_problems_that_are_noticed_within_twenty_seconds_share_a_message() -> None:
+    chat = Chat()
+    names = ["a", "b", "c", "d"]
+    for count in range(1, 5):
+        chat.during(5, shop=dead(*names[:count]))
+    assert chat.during(100, shop=dead(*names)) == ["4 new problems"]
+    for count in range(1, 5):
+        chat.during(5, shop=dead(*names[count:]))
+    assert chat.during(100) == ["4 problems ended"]
+
+
+def test_a_stream_of_new_problems_delays_another_site_by_at_most_twenty_seconds() -> None:
+    chat = Chat()
+    for count in range(1, 18):
+        chat.during(5, other=silent(), shop=dead(*map(str, range(count))))
+    assert "other" in {key.site for key in chat.state.open}
 
 
 def test_a_better_diagnosis_of_a_dead_site_is_no_new_problem() -> None:

@@ -21,10 +21,10 @@ import requests
 from proconsul.config.debug_config import debug_config
 from proconsul.config.load import load_config
 from proconsul.diagnostics.alerts import receivers, transport
-from proconsul.diagnostics.alerts.decision import Difference
+from proconsul.diagnostics.alerts.decision import AlertDifference
 from proconsul.diagnostics.alerts.errors import DeliveryError, InvalidReceiverError
 from proconsul.diagnostics.alerts.problems import ProblemKey
-from proconsul.diagnostics.alerts.wording import Message, inert, message_of
+from proconsul.diagnostics.alerts.wording import AlertMessage, inert, message_of
 from proconsul.domain.diagnosis.causes import services
 from proconsul.domain.federation.remedies import investigate
 from proconsul.util.errors import ConfigError
@@ -47,8 +47,8 @@ def about(*names: str, site: str = "shop") -> dict[ProblemKey, Any]:
     }
 
 
-def hostile_message() -> Message:
-    return message_of(Difference(about(" ".join(HOSTILE)), {}, 0))
+def hostile_message() -> AlertMessage:
+    return message_of(AlertDifference(about(" ".join(HOSTILE)), {}, 0))
 
 
 @pytest.fixture
@@ -59,7 +59,7 @@ def receiver() -> Iterator[AlertReceiver]:
 
 @pytest.mark.parametrize("name", HOSTILE)
 def test_a_hostile_name_stays_text(name: str) -> None:
-    title, body, _ = message_of(Difference(about(name), about(f"x {name}"), 0))
+    title, body, _ = message_of(AlertDifference(about(name), about(f"x {name}"), 0))
     assert name not in title + body
     assert not re.search(r"[<>@*`~|#&\\\r]|://|\w\.[a-z]|\]\(", title + body)
 
@@ -76,7 +76,7 @@ def test_an_address_stays_readable() -> None:
 
 
 def test_a_message_says_why_and_what_to_do() -> None:
-    assert message_of(Difference(about("till"), {}, 2)).body.split("\n\n") == [
+    assert message_of(AlertDifference(about("till"), {}, 2)).body.split("\n\n") == [
         "Problem: in shop, till is down",
         "Why: the check of till fails",
         "What to do: Start or repair till on till in shop.",
@@ -87,12 +87,12 @@ def test_a_message_says_why_and_what_to_do() -> None:
 
 def test_a_command_is_never_shown_changed() -> None:
     finding = services.DOWN.found(remedy=investigate("run `proconsul join hub.example.com`"))
-    assert "join" not in message_of(Difference({ProblemKey("shop"): finding}, {}, 0)).body
+    assert "join" not in message_of(AlertDifference({ProblemKey("shop"): finding}, {}, 0)).body
 
 
 def test_many_problems_fit_into_one_message_that_names_each_site() -> None:
     problems = about(*(f"{n}{'x.y' * 99}" for n in range(200)), site="a") | about("till", site="z")
-    title, body, _ = message_of(Difference(problems, {}, 0))
+    title, body, _ = message_of(AlertDifference(problems, {}, 0))
     assert title == "201 new problems"
     assert "in z, till is down" in body
     assert f"And {201 - body.count('Problem:')} more." in body
@@ -193,7 +193,7 @@ async def test_a_receiver_that_hangs_fails_without_piling_up_threads(
 
     monkeypatch.setattr(transport, "beat", hang)
     monkeypatch.setattr(receivers, "ATTEMPT_S", 0.02)
-    stuck = receivers.Receiver("stuck", "url")
+    stuck = receivers.ReceiverClient("stuck", "url")
     for _ in range(4):
         with pytest.raises(DeliveryError, match="in time"):
             await stuck.beat()
@@ -203,7 +203,7 @@ async def test_a_receiver_that_hangs_fails_without_piling_up_threads(
 
 @pytest.mark.ci
 async def test_an_invalid_url_is_a_lasting_error_from_the_start() -> None:
-    invalid = receivers.Receiver("invalid", "slack://short")
+    invalid = receivers.ReceiverClient("invalid", "slack://short")
     with pytest.raises(InvalidReceiverError):
         await invalid.check()
     assert invalid.lasting_error
