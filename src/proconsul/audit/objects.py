@@ -34,6 +34,7 @@ from proconsul.domain.kv.session import SessionRequest, SessionSpecificRequest
 from proconsul.domain.kv.types import KVSRequest
 from proconsul.domain.mesh.ca import people
 from proconsul.domain.mesh.ca import types as connect
+from proconsul.domain.mesh.config_entries.datacenter_group import DatacenterGroupConfigEntry
 from proconsul.domain.mesh.config_entries.messages import ConfigEntryRequest
 from proconsul.domain.mesh.config_entries.service_intentions import SourceIntention
 from proconsul.domain.mesh.config_entries.transaction import EntryTransaction, TransactionChange
@@ -80,9 +81,11 @@ FIELDS: dict[type, str] = {
     ConfigEntryRequest: "op kind=entry.KIND entry.name entry.sources",
     EntryTransaction: "directory changes",
     TransactionChange: "op kind name entry.sources",
-    SourceIntention: "name peer datacenter action",
+    DatacenterGroupConfigEntry: "datacenters all_branches",
+    SourceIntention: "name peer datacenter destination_datacenter destination_group action",
     IntentionRequest: "op *intention",
-    Intention: "id source=source_name destination=destination_name action",
+    Intention: "id source=source_name source_datacenter destination=destination_name destination_datacenter"
+    " destination_group action",
     acl.ACLBootstrapRequest: "",
     acl.ACLRequest: "op acl.name acl.type",
     acl.ACLTokenSetRequest: "create *acl_token",

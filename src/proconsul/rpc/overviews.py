@@ -14,6 +14,7 @@ from msgspec.structs import replace
 
 from proconsul.domain.catalog import types as c
 from proconsul.domain.mesh import requests as mesh
+from proconsul.domain.mesh.called_sites import enforced_in
 from proconsul.domain.mesh.caller_sites import CallerSite
 from proconsul.domain.mesh.config_entries.api_gateway import (
     APIGatewayConfigEntry,
@@ -67,10 +68,12 @@ async def intentions_behind(
     call: RpcCaller, gateway: str, options: dict[str, Any]
 ) -> IndexedIntentions:
     """Returns the intentions for the services behind a gateway. `options` are those of a query."""
-    out = await call(methods.INTENTION_LIST, DCSpecificRequest(with_datacenters=True, **options))
+    request = DCSpecificRequest(with_datacenters=True, with_destinations=True, **options)
+    out = await call(methods.INTENTION_LIST, request)
+    enforced = enforced_in(out.intentions or (), request.datacenter)
     behind = await _behind(call, gateway, options | {"min_query_index": 0})
     wanted = behind and behind | {WILDCARD}
-    rows = filter_rows(out.intentions or (), lambda row: row.destination_name in wanted)
+    rows = filter_rows(enforced, lambda row: row.destination_name in wanted)
     return replace(out, intentions=await run_steps(rows))
 
 

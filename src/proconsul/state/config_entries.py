@@ -351,6 +351,15 @@ class ConfigEntryQueries:
         """Does the same as `get` without an index and a watch, which cost more than the lookup."""
         return find(self._tables(), kind, name)
 
+    def group(self, name: str) -> c.DatacenterGroupConfigEntry | None:
+        """Returns the `datacenter-group` with exactly this name, even if a datacenter has it too."""
+        entry = self.find(c.DATACENTER_GROUP, name)
+        return (
+            entry
+            if isinstance(entry, c.DatacenterGroupConfigEntry) and entry.name == name
+            else None
+        )
+
     def read(self, compute: Callable[[Find], T], kind: str = "") -> QueryResult[T]:
         """Returns `compute(find)`, with a watch for only the names that it has looked up.
 

@@ -19,6 +19,7 @@ from proconsul.domain.log.messages import MessageType
 from proconsul.domain.mesh.config_entries import kinds as c
 from proconsul.domain.mesh.config_entries.keys import entry_key
 from proconsul.domain.mesh.config_entries.messages import open_request, snapshot_record
+from proconsul.domain.mesh.destination_names import scope_of
 from proconsul.domain.mesh.intentions.entries import (
     as_entries,
     for_consul,
@@ -112,7 +113,7 @@ def adapt_records(
 ) -> list[Iterator[tuple[MessageType, bytes]]]:
     """Returns the records of a snapshot. If Consul would misread the intentions, it gets substitutes."""
     if not _looks_migrated(tables) and not any(
-        source.datacenter or has_later_matchers(source.permissions or ())
+        source.datacenter or scope_of(source) or has_later_matchers(source.permissions or ())
         for entry in tables.intention_entries()
         for source in entry.sources or ()
     ):

@@ -9,7 +9,6 @@ from msgspec.structs import replace
 
 from proconsul.domain.codec.decoding import decode_large
 from proconsul.domain.codec.unknown_fields import Unknown, decode_whole
-from proconsul.domain.mesh.caller_sites import admits_branch
 from proconsul.domain.mesh.config_entries.keys import entry_key
 from proconsul.domain.mesh.config_entries.kinds import (
     DELETE,
@@ -19,7 +18,12 @@ from proconsul.domain.mesh.config_entries.kinds import (
 )
 from proconsul.domain.mesh.config_entries.messages import ConfigEntryRequest
 from proconsul.domain.mesh.intentions import types as ixn
-from proconsul.domain.mesh.intentions.entries import intention_of, intentions_of, merged
+from proconsul.domain.mesh.intentions.entries import (
+    has_sites_of,
+    intention_of,
+    intentions_of,
+    merged,
+)
 from proconsul.domain.mesh.intentions.mutation import mutated
 from proconsul.domain.mesh.intentions.types import Intention, Ranked
 from proconsul.domain.mesh.requests import IntentionMatchEntry, IntentionQueryExact
@@ -37,7 +41,7 @@ from proconsul.state.tables import (
 from proconsul.state.transaction import Transaction
 from proconsul.state.watch import QueryResult, Watch, WatchRegistry
 from proconsul.util.gocase import go_lower
-from proconsul.util.steps import Steps, run_to_completion
+from proconsul.util.steps import Steps
 
 T = TypeVar("T")
 
@@ -117,7 +121,7 @@ class Stored(NamedTuple):
 
 
 class IntentionQueries:
-    """Reads of intentions."""
+    """Reads of intentions. They include those for other called sites, which `GroupNames` can resolve."""
 
     __slots__ = ("_ranked", "_ranked_version", "_tables", "_watches")
 
@@ -165,12 +169,6 @@ class IntentionQueries:
             keys += ((INTENTIONS_TO, name) for name in destinations())
         return self._result(sorted(rows, key=ixn.rank), (*keys, (METADATA.index, ixn.FORMAT_KEY)))
 
-    def admits_branch(self, branch: str, service: str) -> QueryResult[bool]:
-        """Returns whether some service of a branch may call a service outside that branch."""
-        entry = IntentionMatchEntry(ixn.DEFAULT_NAMESPACE, service)
-        index, intentions, watch = run_to_completion(self.matching(ixn.MATCH_DESTINATION, entry))
-        return QueryResult(index, admits_branch(intentions, branch), watch)
-
     def to(self, destination: str) -> Ranked:
         """Returns the intentions for all spellings of a name in lower case, without those for `*`."""
         t = self._tables()
@@ -213,14 +211,16 @@ class IntentionQueries:
         return cast("ServiceIntentionsConfigEntry | None", entry)
 
     def row_between(self, pair: Intention) -> Intention | None:
-        """Returns the row with the same sides as `pair`, even if an entry hides it."""
+        """Returns the row with the same sides as `pair`, even if an entry hides it. No row names a site."""
+        if pair.names_site:
+            return None
         return INTENTIONS.named(self._tables(), INTENTIONS.name(pair))
 
     def source_between(self, pair: Intention) -> Intention | None:
-        """Returns the source of an entry with the same sides as `pair`."""
+        """Returns the source of an entry with the same sides and sites as `pair`."""
         entry = self.entry(pair.destination_name) or ServiceIntentionsConfigEntry()
         for source in entry.sources or ():
-            if source.is_local and go_lower(source.name) == go_lower(pair.source_name):
+            if has_sites_of(source, pair) and go_lower(source.name) == go_lower(pair.source_name):
                 intention = intention_of(entry, source)
                 return intention if intention.sides == pair.sides else None
         return None
@@ -241,7 +241,7 @@ class IntentionQueries:
             for row in ranked.matching(ixn.MATCH_DESTINATION, to)
             if (row.source_name, row.destination_name) == (names.source_name, to.name)
             and (row.source_peer or "") == names.source_peer
-            and not row.source_datacenter
+            and not row.names_site
         )
         return QueryResult(index, next(found, None), watch)
 

@@ -72,8 +72,8 @@ def test_a_branch_contributes_only_if_it_is_named_and_only_the_listed_services(
     define(federation)
     register(federation["u1"], "db", "n7")
     assert places(s1.get(WEB)) == ["dc1/n1", "dc2/n1"]
-    refusal = s1.http("PUT", "/v1/config", group_entry(Datacenters=["*", "dc3"]))
-    assert b"the branch dc3 would contribute nothing" in refusal.body
+    s1.put("/v1/config", group_entry(Datacenters=["*", "dc3"]))
+    assert places(s1.get(WEB)) == ["dc1/n1", "dc2/n1"]
     s1.put("/v1/config", group_entry(Datacenters=["*", "dc3"], BranchServices=["web"]))
     assert places(s1.get(WEB)) == ["dc1/n1", "dc2/n1", "dc3/n1"]
     assert s1.get("/v1/health/service/db?dc=eu") == []

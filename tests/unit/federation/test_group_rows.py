@@ -84,7 +84,6 @@ def test_a_branch_learns_nothing_about_the_other_branches_of_a_group() -> None:
         ({"name": "_eu", "datacenters": ["*"]}, "would not resolve in DNS"),
         ({}, "no members"),
         ({"datacenters": ["dc*"]}, "neither the name of a datacenter"),
-        ({"all_branches": True}, "would contribute nothing"),
         ({"datacenters": ["*"], "branch_services": ["web"]}, "needs branches"),
         ({"all_branches": True, "branch_services": ["*"]}, "whole names"),
     ],

@@ -167,7 +167,9 @@ class StateParts:
         context = consensus.context
         raft = consensus.raft
         readiness = consensus.readiness
-        self.publisher = EventPublisher(context.store, cluster.acl, readiness.has_caught_up)
+        self.publisher = EventPublisher(
+            context.store, cluster.acl, readiness.has_caught_up, context.datacenter
+        )
         restorer = Restorer(
             context,
             raft=raft,

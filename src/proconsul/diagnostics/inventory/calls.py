@@ -8,6 +8,7 @@ from proconsul.diagnostics.inventory.routes import CallRoute, Routes, source_of
 from proconsul.diagnostics.inventory.situation import Loss, Place, Situation
 from proconsul.domain.base import GoStruct
 from proconsul.domain.diagnosis.findings import FindingRow
+from proconsul.domain.mesh.destination_names import scope_of, with_scope
 from proconsul.domain.mesh.source_names import with_datacenter
 from proconsul.util.gocase import go_lower
 
@@ -90,7 +91,8 @@ def _targets(
         shown = None
         if rule:
             caller = with_datacenter(rule.source_datacenter or "", rule.source_name)
-            shown = DecidingIntention(rule.id, caller, rule.destination_name)
+            called = with_scope(scope_of(rule), rule.destination_name)
+            shown = DecidingIntention(rule.id, caller, called)
         return CallTarget(
             place.service,
             place.subset,

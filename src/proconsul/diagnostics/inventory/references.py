@@ -11,9 +11,9 @@ from proconsul.domain.base import GoStruct
 from proconsul.domain.catalog.types import CONNECT_PROXY, CheckServiceNode
 from proconsul.domain.diagnosis.findings import FindingRow
 from proconsul.domain.federation.removal import Removal
+from proconsul.domain.mesh.called_sites import name_of
 from proconsul.domain.mesh.config_entries.kinds import ENTRY_TYPES, SERVICE_INTENTIONS, ConfigEntry
 from proconsul.domain.mesh.requests import ConfigEntryQuery
-from proconsul.domain.mesh.source_names import with_datacenter
 from proconsul.domain.options import DCSpecificRequest, ServiceDumpRequest
 from proconsul.rpc import methods
 
@@ -90,17 +90,19 @@ async def _in_intentions(client: InventoryClient, datacenter: str, target: str) 
     """Returns the intentions that a successor would inherit. A branch's copy is not trusted."""
     if datacenter in client.branches:
         return []
-    request = DCSpecificRequest(datacenter=datacenter, with_datacenters=True)
+    request = DCSpecificRequest(
+        datacenter=datacenter, with_datacenters=True, with_destinations=True
+    )
     if not (listed := await client.optional("intentions", methods.INTENTION_LIST, request)):
         return []
     return [
-        Reference(
-            "intention",
-            f"{with_datacenter(target, row.source_name)} => {row.destination_name}",
-            "Source",
-        )
+        Reference("intention", name_of(row), side)
         for row in listed.intentions or ()
-        if row.source_datacenter == target
+        for side, name in (
+            ("Source", row.source_datacenter),
+            ("Destination", row.destination_datacenter),
+        )
+        if name == target
     ]
 
 

@@ -1,8 +1,9 @@
 """Decides which config entries and intentions a branch gets, and which of their fields.
 
-Any service may run in a branch, so it gets the protocols, routes and intentions of all. It does not get the
-fields in which operators keep credentials, unless the entry's `Meta` names it. A kind or a field that is not
-listed here is withheld. The result changes only with the entries, so it needs no index of its own.
+Any service may run in a branch, so it gets the protocols, routes and intentions of all. Intentions for a
+called datacenter or group arrive as ordinary ones if they apply there, and otherwise not at all. It does not
+get the fields in which operators keep credentials, unless the entry's `Meta` names it. A kind or a field that
+is not listed here is withheld. The result changes only with the entries, so it needs no index of its own.
 """
 
 from __future__ import annotations
@@ -16,6 +17,7 @@ from msgspec.structs import asdict, replace
 
 from proconsul.domain.enrolment.grants import MANAGED_BY
 from proconsul.domain.enrolment.namesakes import Choices
+from proconsul.domain.mesh.called_sites import FindGroup, entry_enforced_in
 from proconsul.domain.mesh.config_entries import kinds as c
 from proconsul.domain.mesh.config_entries.disconnects import disconnects_for_branch
 from proconsul.domain.mesh.config_entries.extensions.scope import placeholders
@@ -58,8 +60,15 @@ _TEXT_SETTINGS = {
 """What is kept of the free-form `Config` of `proxy-defaults`, besides numbers and switches."""
 
 
+def _no_group(_name: str) -> None:
+    return None
+
+
 def entry_for(
-    entry: c.ConfigEntry, branch: str, branches: Set[str] = frozenset()
+    entry: c.ConfigEntry,
+    branch: str,
+    branches: Set[str] = frozenset(),
+    find_group: FindGroup = _no_group,
 ) -> c.ConfigEntry | None:
     """Returns the branch's copy of an entry, or None if it gets none. `branches` names all branches.
 
@@ -68,6 +77,10 @@ def entry_for(
     if isinstance(entry, c.DatacenterGroupConfigEntry):
         is_shared = shared_with(entry) & {branch, c.WILDCARD}
         return entry if is_shared else entry.for_branch(branch, branches)
+    if isinstance(entry, c.ServiceIntentionsConfigEntry) and entry.has_scopes:
+        entry = entry_enforced_in(entry, find_group, branch, is_branch=True)
+        if not entry.sources:
+            return None
     copy = _disclosed(entry, branch)
     if copy and entry.KIND == c.MESH:
         requests = disconnects_for_branch(entry.meta, branches - {branch})
@@ -75,10 +88,17 @@ def entry_for(
     return copy
 
 
-def distinguished(entry: c.ConfigEntry, branches: Set[str]) -> Set[str]:
+def distinguished(
+    entry: c.ConfigEntry, branches: Set[str], find_group: FindGroup = _no_group
+) -> Set[str]:
     """Returns the branches that may get their own copy from `entry_for`. All others get the same one."""
     names_sites = entry.KIND in (c.MESH, c.SHARED_KEYS, c.DATACENTER_GROUP)
-    return branches if names_sites else shared_with(entry) & branches
+    named = shared_with(entry)
+    if isinstance(entry, c.ServiceIntentionsConfigEntry):
+        named.update(source.destination_datacenter or "" for source in entry.sources or ())
+        for group in filter(None, map(find_group, entry.named_groups())):
+            named.update(group.named_datacenters())
+    return branches if names_sites else named & branches
 
 
 def _disclosed(entry: c.ConfigEntry, branch: str) -> c.ConfigEntry | None:

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable
 
+from msgspec.structs import replace
+
 from proconsul.domain.branch_config.entries import (
     SHARED_WITH,
     WITHHELD,
@@ -13,6 +15,7 @@ from proconsul.domain.branch_config.entries import (
 )
 from proconsul.domain.enrolment.namesakes import listing
 from proconsul.domain.mesh.config_entries import kinds as c
+from proconsul.domain.mesh.intentions.rivals import ordinary_source
 
 _EFFECTS = {
     c.SERVICE_INTENTIONS: "Inside branches, the sources that need a JWT or a header's value are denied.",
@@ -73,6 +76,9 @@ def _withheld_fields(entry: c.ConfigEntry, branch: str) -> str | None:
     """Returns the names of the fields that differ in the branch, or None if it gets no copy."""
     if entry.KIND in (*c.LOCAL_KINDS, c.SHARED_KEYS, c.DATACENTER_GROUP):
         return ""
+    if isinstance(entry, c.ServiceIntentionsConfigEntry):  # Any source may apply in some branch.
+        sources = entry.sources or ()
+        entry = replace(entry, sources=list(map(ordinary_source, sources)))
     copy = entry_for(entry, branch)
     return (copy.meta or {}).get(WITHHELD, "") if copy else None
 

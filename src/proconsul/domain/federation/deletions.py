@@ -6,10 +6,17 @@ into a conflict.
 
 from __future__ import annotations
 
+from typing import Annotated
+
+from msgspec import UNSET
+
+from proconsul.compat.capabilities import Capability
 from proconsul.domain.acl.types import ACLToken
 from proconsul.domain.base import GoStruct, Int64, Uint64
 from proconsul.domain.federation.roles import Roles
-from proconsul.domain.mesh.intentions.types import Intention
+from proconsul.domain.fields import Later
+from proconsul.domain.mesh.config_entries.kinds import DatacenterGroupConfigEntry
+from proconsul.domain.mesh.intentions.types import WILDCARD, Intention
 from proconsul.domain.options import QueryOptions, WriteRequest
 from proconsul.domain.system_metadata import Record
 from proconsul.util.gocase import go_lower
@@ -21,13 +28,23 @@ PROMOTIONS_MAX = 16
 
 
 class AccessKey(GoStruct, frozen=True, gc=False):
-    """Names a global token, or else one source of a destination's intentions. Names are in lower case."""
+    """Names a global token, or one source of a destination's intentions. Names are in lower case.
+
+    With neither, it names the member `destination_datacenter` of the group `destination_group`.
+    """
 
     accessor_id: str = ""
     destination: str = ""
     source: str = ""
     peer: str = ""
     datacenter: str = ""
+    destination_datacenter: Annotated[Later[str], Capability.DESTINATION_SITES] = UNSET
+    destination_group: Annotated[Later[str], Capability.DESTINATION_SITES] = UNSET
+
+    @property
+    def is_member(self) -> bool:
+        """True if it names a member of a group."""
+        return not (self.accessor_id or self.destination)
 
     @staticmethod
     def of(row: ACLToken | Intention) -> AccessKey:
@@ -38,6 +55,8 @@ class AccessKey(GoStruct, frozen=True, gc=False):
             source=go_lower(row.source_name),
             peer=row.source_peer or "",
             datacenter=row.source_datacenter or "",
+            destination_datacenter=row.destination_datacenter or UNSET,
+            destination_group=row.destination_group or UNSET,
         )
 
 
@@ -46,7 +65,7 @@ class AccessChange(GoStruct, frozen=True, gc=False):
 
     key: AccessKey = AccessKey()
     is_deletion: bool = False
-    """True if a token or an allowing source is gone. A denial in the place of the source counts too."""
+    """True if a token, a member or an allowing source is gone. A denial in the source's place counts too."""
     created_ns: Int64 = 0
     """When the deleted row was created, or 0 if it does not say."""
     epoch: Uint64 = 0
@@ -93,6 +112,14 @@ def is_handed_over(roles: Roles, primary: str, epoch: int) -> bool:
     """Returns True if a planned promotion has ended a primary's epoch, so that no write was lost."""
     ends = (row for row in roles.history if (row.previous, row.epoch) == (primary, epoch + 1))
     return any(not row.forced for row in ends)
+
+
+def members_of(group: DatacenterGroupConfigEntry | None) -> set[AccessKey]:
+    """Returns the keys of the datacenters that a group has by name."""
+    if group is None:
+        return set()
+    names = set(group.named_datacenters()) - {WILDCARD}
+    return {AccessKey(destination_datacenter=name, destination_group=group.name) for name in names}
 
 
 def has_allow_action(source: Intention) -> bool:

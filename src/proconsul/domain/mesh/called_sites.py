@@ -1,36 +1,19 @@
 """Selects the intentions that one called datacenter enforces. `caller_sites` does that for the callers.
 
-An intention may have a *scope*: one datacenter, or a group. Intentions are *rivals* if they differ only in
-their scope, so that they name the same caller and the same service. Of the rivals that cover a datacenter,
-the first in this table decides there, and the others are left out:
-
-    1. the one for this datacenter
-    2. one for a group: a denial, or else those with permissions, or else an allowance
-    3. the one for all datacenters
-
-If several groups have permissions, a request that one of their permissions denies is denied.
-
-What remains has no rivals, and so is a set of ordinary intentions. Proxies, `authorize` and branches get
-that set, and need not know about scopes. Consul has nothing like this.
+An intention may have a *scope*: one datacenter, or a group. Of those that cover a datacenter and differ only
+in their scope, one decides there (`intentions.rivals`). What remains is a set of ordinary intentions.
+Proxies, `authorize` and branches get that set, and need not know about scopes. Consul has nothing like this.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import cache
-from typing import TypeAlias, TypeVar
+from typing import TypeAlias
 
 from msgspec import UNSET
 from msgspec.structs import replace
 
-from proconsul.domain.mesh.config_entries.intention_permissions import (
-    ALLOW,
-    DENY,
-    EVERY_REQUEST,
-    SOURCE_CONSUL,
-    SOURCE_DATACENTER,
-    SOURCE_DESTINATION,
-)
 from proconsul.domain.mesh.config_entries.kinds import (
     WILDCARD,
     DatacenterGroupConfigEntry,
@@ -39,11 +22,19 @@ from proconsul.domain.mesh.config_entries.kinds import (
 )
 from proconsul.domain.mesh.destination_names import scope_of, with_scope
 from proconsul.domain.mesh.intentions import types as ixn
+from proconsul.domain.mesh.intentions.rivals import (
+    allows_all,
+    as_denial,
+    as_ordinary,
+    key_of_intention,
+    key_of_source,
+    ordinary_source,
+    without_rivals,
+)
 from proconsul.domain.mesh.intentions.types import Intention
 from proconsul.domain.mesh.source_names import with_datacenter
 from proconsul.util.listing import some_names
 
-Rule = TypeVar("Rule", Intention, SourceIntention)
 FindGroup: TypeAlias = Callable[[str], DatacenterGroupConfigEntry | None]
 """Returns the entry of a group, even if a datacenter has taken its name."""
 
@@ -80,9 +71,9 @@ def with_coverage(
             return replace(row, covered_datacenters=(row.destination_datacenter,))
         if not row.destination_group:
             return row
-        if (names := members(row.destination_group)) is not None or _allows_all(row):
+        if (names := members(row.destination_group)) is not None or allows_all(row):
             return replace(row, covered_datacenters=names or UNSET)
-        return replace(_denial(row), covered_datacenters=tuple(sorted(sites)))
+        return replace(as_denial(row), covered_datacenters=tuple(sorted(sites)))
 
     return list(map(covered, intentions))
 
@@ -98,20 +89,7 @@ def enforced_in(intentions: Iterable[Intention], datacenter: str) -> list[Intent
     covering = (
         row for row in rows if not row.is_scoped or datacenter in (row.covered_datacenters or ())
     )
-    return sorted(_without_rivals(covering, _key_of_intention), key=ixn.rank)
-
-
-def as_ordinary(intention: Intention) -> Intention:
-    """Returns a result of `enforced_in` without its scope, for a reader in that datacenter."""
-    if not intention.is_scoped:
-        return intention
-    return replace(
-        intention,
-        source_type=_ordinary_type(intention.source_type, intention.source_datacenter or ""),
-        destination_datacenter=UNSET,
-        destination_group=UNSET,
-        covered_datacenters=UNSET,
-    )
+    return sorted(without_rivals(covering, key_of_intention), key=ixn.rank)
 
 
 def entry_enforced_in(
@@ -127,32 +105,12 @@ def entry_enforced_in(
                 if (source.destination_datacenter or datacenter) == datacenter:
                     yield source
             elif (group := find_group(source.destination_group)) is None:
-                if not _allows_all(source):
-                    yield _denial(source)
+                if not allows_all(source):
+                    yield as_denial(source)
             elif group.includes(datacenter, is_branch=is_branch):
                 yield source
 
-    return entry.with_sources(map(_ordinary_source, _without_rivals(covering(), _key_of_source)))
-
-
-def without_scopes(intentions: list[Intention]) -> list[Intention]:
-    """Returns ordinary intentions that allow no further call anywhere, for a reader in an unknown site.
-
-    An allowance with a scope is left out, and a restriction denies its caller in all datacenters.
-    """
-    if not any(row.is_scoped for row in intentions):
-        return intentions
-    rows = map(as_ordinary, _strictest(intentions, _key_of_intention))
-    return sorted(rows, key=ixn.rank)
-
-
-def entry_without_scopes(entry: ServiceIntentionsConfigEntry) -> ServiceIntentionsConfigEntry:
-    """Returns the entry as `without_scopes` returns its intentions. It may have no sources."""
-    if not entry.has_scopes:
-        return entry
-    return entry.with_sources(
-        map(_ordinary_source, _strictest(entry.sources or (), _key_of_source))
-    )
+    return entry.with_sources(map(ordinary_source, without_rivals(covering(), key_of_source)))
 
 
 def group_effects(before: Sequence[Intention], after: Sequence[Intention]) -> list[str]:
@@ -160,15 +118,28 @@ def group_effects(before: Sequence[Intention], after: Sequence[Intention]) -> li
 
     Both arguments are all intentions with their `covered_datacenters`.
     """
-    changes = {(_name_of(row), site) for row in before for site in row.covered_datacenters or ()}
-    changes ^= {(_name_of(row), site) for row in after for site in row.covered_datacenters or ()}
+    services = {row.destination_name for row in (*before, *after) if row.destination_group}
+    before = [row for row in before if row.destination_name in services]
+    after = [row for row in after if row.destination_name in services]
+    changes = {
+        (name_of(row), site)
+        for row in before
+        if row.destination_group
+        for site in row.covered_datacenters or ()
+    }
+    changes ^= {
+        (name_of(row), site)
+        for row in after
+        if row.destination_group
+        for site in row.covered_datacenters or ()
+    }
     sites_by_effect: dict[tuple[str, str], list[str]] = {}
     for site in sorted({site for _, site in changes}):
-        old = {_key_of_intention(row): row for row in enforced_in(before, site)}
-        new = {_key_of_intention(row): row for row in enforced_in(after, site)}
+        old = {key_of_intention(row): row for row in enforced_in(before, site)}
+        new = {key_of_intention(row): row for row in enforced_in(after, site)}
         for key, row in (old | new).items():
             if verb := _effect(old.get(key), new.get(key)):
-                sites_by_effect.setdefault((verb, _name_of(as_ordinary(row))), []).append(site)
+                sites_by_effect.setdefault((verb, name_of(as_ordinary(row))), []).append(site)
     return [
         f"This {verb} {call} in {some_names(sites)}."
         for (verb, call), sites in sorted(sites_by_effect.items())
@@ -183,86 +154,11 @@ def _effect(old: Intention | None, new: Intention | None) -> str | None:
         return "lifts the denial of" if old and old.denies_everything else "no longer allows"
     if new.denies_everything:
         return "denies"
-    return "allows" if _allows_all(new) else "allows some requests of"
+    return "allows" if allows_all(new) else "allows some requests of"
 
 
-def _name_of(row: Intention) -> str:
+def name_of(row: Intention) -> str:
+    """Returns both sides of an intention as commands spell them."""
     peer = f"peer:{row.source_peer}/" if row.source_peer else ""
     source = with_datacenter(row.source_datacenter or "", row.source_name)
     return f"{peer}{source} => {with_scope(scope_of(row), row.destination_name)}"
-
-
-def _key_of_intention(row: Intention) -> Hashable:
-    """Returns what rivals share. They spell their names alike, since an entry is refused otherwise."""
-    return (
-        (row.source_peer or "").lower(), row.source_datacenter, row.source_sameness_group,
-        row.source_partition, row.source_namespace, row.source_name,
-        row.destination_namespace, row.destination_name,
-    )  # fmt: skip
-
-
-def _key_of_source(source: SourceIntention) -> Hashable:
-    return (
-        source.peer.lower(), source.datacenter, source.sameness_group,
-        source.partition, source.namespace, source.name,
-    )  # fmt: skip
-
-
-def _without_rivals(covering: Iterable[Rule], key: Callable[[Rule], Hashable]) -> Iterator[Rule]:
-    """Yields the rule that decides among each set of rivals, by the table of this module."""
-    rivals: dict[Hashable, list[Rule]] = {}
-    for rule in covering:
-        rivals.setdefault(key(rule), []).append(rule)
-    for rules in rivals.values():
-        narrowest = min(scope_of(rule).breadth for rule in rules)
-        tied = [rule for rule in rules if scope_of(rule).breadth == narrowest]
-        tied.sort(key=scope_of)
-        restricting = [rule for rule in tied if not _allows_all(rule)]
-        denials = [rule for rule in restricting if not rule.permissions]
-        if denials or len(restricting) < 2:
-            yield (denials or restricting or tied)[0]
-        else:
-            permissions = [each for rule in restricting for each in rule.permissions or ()]
-            permissions.sort(key=lambda permission: permission.action == ALLOW)
-            yield replace(restricting[0], permissions=permissions)
-
-
-def _strictest(rules: Iterable[Rule], key: Callable[[Rule], Hashable]) -> list[Rule]:
-    """Returns for each set of rivals a denial if one with a scope restricts, or else the one without."""
-    found: dict[Hashable, Rule] = {}
-    for rule in rules:
-        if not scope_of(rule):
-            found.setdefault(key(rule), rule)
-        elif not _allows_all(rule):
-            found[key(rule)] = _denial(rule)
-    return list(found.values())
-
-
-def _allows_all(rule: Intention | SourceIntention) -> bool:
-    """An entry's JWT turns `allow` into `EVERY_REQUEST`, for all rivals alike."""
-    if isinstance(rule, Intention) and rule.jwt and rule.permissions == [EVERY_REQUEST]:
-        return True
-    return rule.action == ALLOW and not rule.permissions
-
-
-def _denial(rule: Rule) -> Rule:
-    if isinstance(rule, Intention):
-        return ixn.with_hash(ixn.completed(replace(rule, action=DENY, permissions=UNSET)))
-    return replace(rule, action=DENY, permissions=None)
-
-
-def _ordinary_source(source: SourceIntention) -> SourceIntention:
-    if not scope_of(source):
-        return source
-    return replace(
-        source,
-        type=_ordinary_type(source.type, source.datacenter or ""),
-        destination_datacenter=UNSET,
-        destination_group=UNSET,
-    )
-
-
-def _ordinary_type(kind: str, source_datacenter: str) -> str:
-    if kind != SOURCE_DESTINATION:
-        return kind
-    return SOURCE_DATACENTER if source_datacenter else SOURCE_CONSUL

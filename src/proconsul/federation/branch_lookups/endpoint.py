@@ -8,14 +8,16 @@ from proconsul.acl.filtering import AclFilter
 from proconsul.domain.catalog import types as c
 from proconsul.domain.catalog.branch_view import BranchLookupRequest, instance_for_branch
 from proconsul.domain.errors import PermissionDeniedError
+from proconsul.domain.mesh.caller_sites import admits_branch
+from proconsul.domain.mesh.intentions.types import DEFAULT_NAMESPACE, MATCH_DESTINATION
+from proconsul.domain.mesh.requests import IntentionMatchEntry
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.server.context import ServerContext
 from proconsul.server.reads import Scanner
 from proconsul.server.subsystem import Subsystem
-from proconsul.state.store import Store
 from proconsul.state.watch import QueryResult
-from proconsul.util.steps import Steps, map_rows
+from proconsul.util.steps import Steps, map_rows, run_to_completion
 
 
 def branch_lookups(context: ServerContext) -> Subsystem:
@@ -25,7 +27,7 @@ def branch_lookups(context: ServerContext) -> Subsystem:
     async def look_up(request: BranchLookupRequest, call: Call) -> c.IndexedCheckServiceNodes:
         if not call.branch:
             raise PermissionDeniedError("this call needs the certificate of a branch's server")
-        query = partial(_instances, context.store, call.branch, request)
+        query = partial(_instances, context, call.branch, request)
         # The branch takes the place of the method in the key of shared results.
         return await scanner.scan(call.branch, request, call, query, until_changed=True)
 
@@ -33,12 +35,16 @@ def branch_lookups(context: ServerContext) -> Subsystem:
 
 
 def _instances(
-    store: Store, branch: str, request: BranchLookupRequest, _acl: AclFilter
+    context: ServerContext, branch: str, request: BranchLookupRequest, _acl: AclFilter
 ) -> Steps[QueryResult[c.IndexedCheckServiceNodes]]:
     """Returns the visible instances. A hidden service looks absent, with the index of its intentions."""
+    store = context.store
     if request.service:
-        admission = store.intentions.admits_branch(branch, request.service)
-        if not admission.value:
+        entry = IntentionMatchEntry(DEFAULT_NAMESPACE, request.service)
+        admission = context.groups.resolve(
+            run_to_completion(store.intentions.matching(MATCH_DESTINATION, entry))
+        )
+        if not admits_branch(admission.value, branch):
             nothing = c.IndexedCheckServiceNodes(nodes=[])
             return QueryResult(max(admission.index, 1), nothing, admission.watch)
         index, rows, watch = yield from store.catalog.check_service_nodes(

@@ -8,6 +8,7 @@ from proconsul.domain.diagnosis.causes.replication import GROUP_MEMBER_UNUSED, G
 from proconsul.domain.diagnosis.findings import Finding, PlainCause
 from proconsul.domain.mesh.config_entries.kinds import WILDCARD, DatacenterGroupConfigEntry
 from proconsul.server.context import ServerContext
+from proconsul.server.sites.groups import naming_group
 from proconsul.server.subsystem import Subsystem
 from proconsul.util.listing import some_names
 
@@ -30,7 +31,7 @@ def _mistakes(
 ) -> Iterator[tuple[PlainCause, str]]:
     groups = context.groups
     if entry.name in groups.datacenters():
-        reason = f"{entry.name} is both a datacenter and a group, so the group is not used"
+        reason = f"{entry.name} is both a datacenter and a group, so only intentions use the group"
         yield GROUP_NAME_TAKEN, reason
         return
     named = set(entry.named_datacenters()) - {WILDCARD}
@@ -40,6 +41,9 @@ def _mistakes(
         reason = f"names {some_names(unknown)}, but no such datacenter is a member or invited"
         yield GROUP_MEMBER_UNUSED, f"the group {entry.name} {reason}"
     branches = sorted(filter(context.membership.roles.is_branch, named & groups.datacenters()))
-    if branches and not entry.branch_services:
-        reason = f"gets nothing from {some_names(branches)}, because a branch needs BranchServices"
+    is_in_intentions = naming_group(entry.name, context.store.tables.intention_entries())
+    if branches and not (entry.branch_services or is_in_intentions):
+        reason = (
+            f"gets nothing from {some_names(branches)}: it has no BranchServices, and no intention"
+        )
         yield GROUP_MEMBER_UNUSED, f"the group {entry.name} {reason}"

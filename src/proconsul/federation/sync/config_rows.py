@@ -47,6 +47,7 @@ from proconsul.domain.system_metadata import SystemMetadataEntry
 from proconsul.federation.sync.branch_rows import BranchValues, branch_values
 from proconsul.federation.sync.source import EncodedRow, mirror_changes
 from proconsul.server.context import ServerContext
+from proconsul.server.sites.groups import naming_group
 from proconsul.state.keys import uuid_key
 from proconsul.state.table import INTENTIONS
 from proconsul.state.tables import CONFIG_ENTRIES, INTENTIONS_TO, Tables
@@ -191,6 +192,12 @@ class ConfigReader:
         keys = {entry_key(row.KIND, row.name) for pair in changes for row in pair if row}
         if has_other_views:
             keys.update(self._entries)
+        elif (
+            self._branches
+        ):  # A group's intentions change in the same version of each branch's view.
+            for group in [name for kind, name in keys if kind == c.DATACENTER_GROUP]:
+                services = naming_group(group, self._entries.values())
+                keys.update(entry_key(c.SERVICE_INTENTIONS, name) for name in services)
         if has_other_views or (self._branches and any(key[0] in _WITH_CLAIMS for key in keys)):
             entries = [row for key, row in self._entries.items() if key[0] in _WITH_CLAIMS]
             keys.update(self._placeholders)
@@ -227,10 +234,14 @@ class ConfigReader:
             copies = BranchValues(encode_entry(placeholder), {})
         elif self._branches and entry is not None:
             copies = branch_values(
-                lambda branch: encode_entry(entry_for(entry, branch, self._branches)),
-                distinguished(entry, self._branches),
+                lambda branch: encode_entry(entry_for(entry, branch, self._branches, self._group)),
+                distinguished(entry, self._branches, self._group),
             )
         return EncodedRow(*_place_of(key), encode_entry(whole), copies, restriction_needs(entry))
+
+    def _group(self, name: str) -> c.DatacenterGroupConfigEntry | None:
+        entry = self._entries.get(entry_key(c.DATACENTER_GROUP, name))
+        return entry if isinstance(entry, c.DatacenterGroupConfigEntry) else None
 
     def _note_unsupported(self, key: EntryKey, name: str, problems: list[str]) -> None:
         self.unsupported.pop(key, None)

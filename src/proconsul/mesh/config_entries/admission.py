@@ -16,6 +16,7 @@ from proconsul.compat.capabilities import Capability
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.acl.raw_envoy import authorize_raw_settings
 from proconsul.domain.catalog.bounds import REPEATED_BYTES_MAX, size_of, too_long
+from proconsul.domain.errors import MissingPermissionError, PermissionDeniedError
 from proconsul.domain.mesh.config_entries import kinds as c
 from proconsul.domain.mesh.config_entries.gateway_policy import (
     GATEWAY_POLICY,
@@ -39,6 +40,7 @@ from proconsul.mesh.config_entries.intentions import require_kind
 from proconsul.server.context import ServerContext
 from proconsul.server.kv.shares import check_prefix
 from proconsul.server.reads import RequestError, refuse
+from proconsul.server.sites.groups import naming_group
 from proconsul.state.config_graph import affected_chains, permissive_problem
 from proconsul.state.store import Store
 from proconsul.util import unsupported
@@ -69,6 +71,20 @@ def require_write(store: Store, entry: c.ConfigEntry, authorizer: Authorizer) ->
     approved = stored.raw_envoy_settings() if stored else ()
     authorize_raw_settings(authorizer, entry.raw_envoy_settings(), approved)
     authorize_extensions(store, entry, authorizer)
+    if isinstance(entry, c.DatacenterGroupConfigEntry) and not entry.has_members_of(stored):
+        _require_intentions_of(store, go_lower(entry.name), authorizer)
+
+
+def _require_intentions_of(store: Store, group: str, authorizer: Authorizer) -> None:
+    """Other members open or close the services whose intentions name the group."""
+    for service in naming_group(group, store.tables.intention_entries()):
+        if not authorizer.intention_read(service):
+            raise PermissionDeniedError(
+                f"a change of the members of {group} needs intention:write on every service whose"
+                " intentions name that group"
+            )
+        if not authorizer.intention_write(service):
+            raise MissingPermissionError("intention:write", service)
 
 
 def require_spellings(store: Store, entry: c.ConfigEntry, authorizer: Authorizer) -> None:

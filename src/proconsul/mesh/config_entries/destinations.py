@@ -19,12 +19,14 @@ from proconsul.domain.catalog.bounds import excess_in_entry
 from proconsul.domain.kv.txn import TxnOp, TxnRequest
 from proconsul.domain.log.messages import MessageType
 from proconsul.domain.mesh.config_entries import kinds as c
+from proconsul.domain.mesh.config_entries.keys import entry_key
 from proconsul.domain.mesh.config_entries.messages import ConfigEntryRequest
 from proconsul.domain.mesh.intentions import types as ixn
-from proconsul.domain.mesh.intentions.entries import source_of
+from proconsul.domain.mesh.intentions.entries import has_sites_of, source_of
 from proconsul.mesh.config_entries.intentions import (
     check_fit,
     commit_entry,
+    require_datacenter_support,
     require_kind,
     validate_entry,
 )
@@ -123,6 +125,7 @@ async def change_source(
         alone = c.ServiceIntentionsConfigEntry(name=name, namespace=new.destination_namespace)
         refuse(excess_in_entry(replace(alone, sources=added)))
         await validate_entry(alone.with_sources(added))
+        require_datacenter_support(context, alone.with_sources(added))
     entry = whole_policy(context, name)
     if entry.name != name:
         raise RequestError(f"spell the destination {go_quote(entry.name)}, as its entry does")
@@ -131,21 +134,38 @@ async def change_source(
     def is_replaced(source: c.SourceIntention) -> bool:
         if new is not None:
             is_namesake = go_lower(source.name) == go_lower(new.source_name)
-            return source.is_local and (source.name == old.source_name or is_namesake)
+            return has_sites_of(source, old) and (source.name == old.source_name or is_namesake)
         if is_row:
             return source.legacy_id == old.id
-        return source.is_local and source.name == old.source_name
+        return has_sites_of(source, old) and source.name == old.source_name
 
     before = entry.sources or []
     at = next((at for at, source in enumerate(before) if is_replaced(source)), len(before))
     rest = (source for source in before[at:] if not is_replaced(source))
     entry = entry.with_sources([*before[:at], *added, *rest])
+    if old.names_site:
+        entry = with_kept_ids(context, entry)
     if new is not None:
+        _require_one_spelling(entry, new)
         refuse(excess_in_entry(entry))
         check_fit(context.store, entry)
         require_kind(context, c.SERVICE_INTENTIONS)
     op = c.UPSERT if entry.sources else c.DELETE
-    await replace_policy(context, ConfigEntryRequest(op, context.datacenter, entry))
+    written = replace(entry, sources=added)
+    async with context.groups.changing([written]):
+        context.groups.check_entries({entry_key(entry.KIND, name): written})
+        await replace_policy(context, ConfigEntryRequest(op, context.datacenter, entry))
+
+
+def _require_one_spelling(entry: c.ServiceIntentionsConfigEntry, new: ixn.Intention) -> None:
+    """Raises `RequestError` if the same caller has a source for other sites in another case of letters."""
+    caller = (new.source_datacenter or "", go_lower(new.source_name))
+    for source in entry.sources or ():
+        is_same = (source.datacenter or "", go_lower(source.name)) == caller
+        if is_same and not source.is_foreign and source.name != new.source_name:
+            raise RequestError(
+                f"spell the source {go_quote(source.name)}, as its other intention does"
+            )
 
 
 async def delete_row(context: ServerContext, row: ixn.Intention) -> None:

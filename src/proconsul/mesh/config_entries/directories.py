@@ -191,7 +191,8 @@ class Directories:
     async def _alone(self, request: EntryTransaction) -> AsyncIterator[None]:
         """Takes the locks of all single writes that read an entry before they replace it.
 
-        Those hold one lock each, and transactions wait for each other first, so there is no deadlock.
+        Those hold one lock each, and then that of groups. Transactions wait for each other first, so there
+        is no deadlock.
         """
         context = self._context
         async with context.exclusively(DIRECTORIES), AsyncExitStack() as locks:
@@ -199,6 +200,8 @@ class Directories:
             for change in request.changes:
                 if change.kind == c.SERVICE_INTENTIONS and change.op != KEEP:
                     await locks.enter_async_context(exclusively(context, change.name))
+            entries = (row.entry or make(row.kind, row.name) for row in request.changes)
+            await locks.enter_async_context(context.groups.changing(entries))
             await context.settled(MessageType.ENTRY_TRANSACTION, request)
             yield
 

@@ -98,7 +98,7 @@ class ConfigEntries:
             await context.consistent_read()  # a deposed leader must not confirm a write
             if self._is_stored(request):
                 return True
-        async with self._alone(entry):
+        async with self._alone(entry), context.groups.changing([entry]):
             await run_steps(check_chain_sizes(context.store, entry))
             if entry.kind in (ACME_CERTIFICATE, c.MESH):
                 await context.settled(MessageType.SERVICE_INTENTIONS, request)
@@ -185,7 +185,7 @@ class ConfigEntries:
             return await self._delete_kept(request, call)
         require_write(context.store, entry, call.authorizer)
         check_fit(context.store, make(entry.kind, entry.name))
-        async with self._alone(entry):
+        async with self._alone(entry), context.groups.changing([entry]):
             await run_steps(check_chain_sizes(context.store, entry, deleted=True))
             is_read_first = request.op == c.DELETE_CAS or entry.kind == c.MESH
             if is_read_first or may_lose_extensions(entry, call.authorizer):
@@ -195,6 +195,7 @@ class ConfigEntries:
             is_outdated = stored is None or stored.modify_index != entry.modify_index
             if request.op == c.DELETE_CAS and is_outdated:
                 return ce.ConfigEntryDeleteResponse(deleted=stored is None)  # as in Consul
+            context.groups.check_entries({entry_key(entry.kind, entry.name): None})
             if isinstance(stored, c.ConfigEntry) and (remainder := stored.remainder()):
                 await self._commit(replace(request, op=c.UPSERT, entry=remainder))
             else:

@@ -17,6 +17,7 @@ from proconsul.domain.log.messages import MessageType
 from proconsul.domain.mesh.config_entries import kinds as c
 from proconsul.domain.mesh.config_entries.messages import ConfigEntryRequest
 from proconsul.domain.mesh.config_entries.service_defaults import protocol_of
+from proconsul.domain.mesh.destination_names import scope_of
 from proconsul.domain.mesh.discovery_chain.graph import HTTP_PROTOCOLS
 from proconsul.domain.mesh.intentions.types import MATCH_DESTINATION, MATCH_SOURCE
 from proconsul.mesh.config_entries.jwt_providers import require_providers, require_unused
@@ -83,6 +84,9 @@ def require_datacenter_support(context: ServerContext, entry: c.ConfigEntry) -> 
     if any(source.datacenter for source in sources or ()):
         consequence = "cannot enforce intentions that name a datacenter"
         refuse(context.replicas.refusal_in_federation(Capability.BRANCHES, consequence))
+    if any(map(scope_of, sources or ())):  # Branches get ordinary intentions instead.
+        consequence = "cannot enforce intentions that name the called datacenter or group"
+        refuse(context.replicas.refusal_in_federation(Capability.DESTINATION_SITES, consequence))
 
 
 def nameable_sides(context: ServerContext) -> tuple[str, ...]:

@@ -24,7 +24,10 @@ from proconsul.domain.kv.session import id_problem
 from proconsul.domain.log.messages import MessageType
 from proconsul.domain.mesh import requests as m
 from proconsul.domain.mesh.caller_sites import CallerSite
-from proconsul.domain.mesh.config_entries.kinds import ServiceIntentionsConfigEntry
+from proconsul.domain.mesh.config_entries.kinds import (
+    DATACENTER_GROUP,
+    ServiceIntentionsConfigEntry,
+)
 from proconsul.domain.mesh.intentions import types as ixn
 from proconsul.domain.mesh.intentions.added_names import hidden_in_intention
 from proconsul.domain.mesh.intentions.entries import (
@@ -32,6 +35,7 @@ from proconsul.domain.mesh.intentions.entries import (
     source_id,
     without_datacenters,
 )
+from proconsul.domain.mesh.intentions.rivals import without_scopes
 from proconsul.mesh.config_entries.destinations import change_source, delete_row, exclusively
 from proconsul.mesh.config_entries.intentions import nameable_sides
 from proconsul.mesh.config_entries.jwt_providers import claim_forwarding, providers_for
@@ -59,15 +63,17 @@ class Intentions:
         self._scanner = Scanner(context)
 
     async def apply(self, request: ixn.IntentionRequest, call: Call) -> str:
-        intention = ixn.without_later_fields(request.intention or ixn.Intention())
+        given = request.intention or ixn.Intention()
+        is_by_name = request.op == ixn.UPSERT or (
+            request.op == ixn.DELETE and given.destination_name and not given.id
+        )
+        intention = ixn.with_only_sites(given) if is_by_name else ixn.without_later_fields(given)
         refuse(
             long_name(SourceName=intention.source_name, DestinationName=intention.destination_name)
         )
         if request.mutation:
             raise RequestError("Mutation field is internal only and must not be set via RPC")
-        if request.op == ixn.UPSERT or (
-            request.op == ixn.DELETE and intention.destination_name and not intention.id
-        ):
+        if is_by_name:
             await self._apply_by_name(request, ixn.completed(intention), call.authorizer)
             return ""
         return await self._apply_by_id(request, intention, call.authorizer)
@@ -142,7 +148,8 @@ class Intentions:
         if old:
             _refuse_other_destination(old, new)
         refuse(hidden_in_intention(new, old))
-        if intentions.is_migrated or new.permissions or intentions.entry(new.destination_name):
+        needs_entry = intentions.is_migrated or new.permissions or new.names_site
+        if needs_entry or intentions.entry(new.destination_name):
             return await self._write_source(old, new)
         if old:
             new.check_raw()
@@ -171,7 +178,7 @@ class Intentions:
         Consul's leader accepts writes by ID only while all sources of the entry have one.
         """
         now_ns = self._context.unix_ns()
-        if new.permissions:
+        if new.permissions or new.names_site:
             return replace(new, id="")
         entries = self._context.store.config_entries
         entry = entries.of_type(ServiceIntentionsConfigEntry, new.destination_name).value
@@ -209,6 +216,11 @@ class Intentions:
             index, found, watch = yield from self._context.store.intentions.all()
             # Consul 1.8 does not send `legacy`, and would take a peer's service for the local one.
             known = [row for row in found.all if request.legacy is not UNSET or not row.source_peer]
+            if request.with_destinations:
+                listed = QueryResult(index, known, watch)
+                index, known, watch = self._context.groups.resolve(listed, keeps_scopes=True)
+            elif request.with_datacenters:  # The reader may copy them to any datacenter.
+                known = without_scopes(known)
             if not request.with_datacenters:
                 known = without_datacenters(known, self._other_branches())
             shown = yield from acl.rows(
@@ -257,6 +269,7 @@ class Intentions:
         def query(acl: AclFilter) -> Steps[QueryResult[ixn.IndexedIntentionMatches]]:
             store = self._context.store
             index, _, watch = store.intentions.version()
+            groups_index = store.config_entries.get(DATACENTER_GROUP, "").index
             matches: list[list[ixn.Intention] | None] = []
             watches = []
             count = 0
@@ -265,7 +278,12 @@ class Intentions:
                     raise RequestError(
                         f"the names match more than {MATCHES_MAX} intentions: ask for fewer at once"
                     )
-                _, matching, of_name = yield from store.intentions.matching(match.type, entry)
+                stored = yield from store.intentions.matching(match.type, entry)
+                _, matching, of_name = self._context.groups.resolve(
+                    stored, keeps_scopes=bool(request.with_destinations)
+                )
+                if any(row.destination_group for row in stored.value):
+                    index = max(index, groups_index)
                 watches.append(of_name)
                 if not request.with_datacenters:
                     matching = without_datacenters(matching, self._other_branches())
@@ -317,7 +335,7 @@ class Intentions:
         entry = m.IntentionMatchEntry(query.destination_namespace or "default", to)
         matching = self._context.store.intentions.matching(ixn.MATCH_DESTINATION, entry)
         site = CallerSite(self._context.datacenter, self._context.is_branch)
-        rows = site.select((await run_steps(matching)).value)
+        rows = site.select(self._context.groups.enforced_here((await run_steps(matching)).value))
         if intention := ixn.deciding(rows, query.source_namespace, query.source_name):
             return ixn.IntentionQueryCheckResponse(intention.allows_everything)
         return ixn.IntentionQueryCheckResponse(self._context.config.acl.allows_calls_by_default)

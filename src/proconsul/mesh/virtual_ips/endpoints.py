@@ -120,6 +120,8 @@ class VirtualIPs:
         index, intentions, watch = yield from store.intentions.matching(
             ixn.MATCH_SOURCE, entry, only_verdicts=True
         )
+        # A call may fail over or be redirected, so it is enough that some datacenter allows it.
+        intentions = [row for row in intentions if not (row.is_scoped and row.denies_everything)]
         if any(row.source_datacenter for row in intentions):
             roles = store.metadata.get(ROLES)
             index = max(index, roles.index)

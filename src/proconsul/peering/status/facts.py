@@ -11,6 +11,7 @@ from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.base import ReportRecord
 from proconsul.domain.catalog.types import CONNECT_PROXY, CheckServiceNode, connect_target
 from proconsul.domain.diagnosis.findings import Finding
+from proconsul.domain.mesh.called_sites import enforced_in, with_coverage
 from proconsul.domain.mesh.config_entries import kinds
 from proconsul.domain.mesh.discovery_chain.types import ChainEntries
 from proconsul.domain.mesh.intentions.types import DEFAULT_NAMESPACE, MATCH_DESTINATION, Intention
@@ -233,14 +234,23 @@ class ServiceReader:
         for name in filter(may_read, sorted(targets)):
             entry = IntentionMatchEntry(DEFAULT_NAMESPACE, name)
             matching = yield from self._store.intentions.matching(MATCH_DESTINATION, entry)
-            if not self._admits_any(by_cluster(matching.value).get(go_lower(peer), ())):
+            if not self._admits_any(
+                by_cluster(self._enforced(matching.value)).get(go_lower(peer), ())
+            ):
                 found.without_intention.append(name)
-        intentions = by_cluster((yield from self._store.intentions.all()).value.all)
+        intentions = by_cluster(self._enforced((yield from self._store.intentions.all()).value.all))
         intended = {
             row.destination_name for row in intentions.get(go_lower(peer), ()) if self._grants(row)
         }
         unexported = intended - targets - {kinds.WILDCARD, *exports.names}
         found.unexported = sorted(filter(may_read, unexported))
+
+    def _enforced(self, intentions: list[Intention]) -> list[Intention]:
+        """A branch has only ordinary intentions, so this datacenter can count as a full member."""
+        here = self._datacenter
+        return enforced_in(
+            with_coverage(intentions, self._store.config_entries.group, {here: False}), here
+        )
 
     def _admits_any(self, intentions: Sequence[Intention]) -> bool:
         """Returns True if some service may call. The intentions must be sorted by precedence."""

@@ -133,7 +133,7 @@ PREPARED_QUERY = CacheType(
 INTENTION_MATCH = CacheType(
     "intention-match",
     methods.INTENTION_MATCH,
-    ("match", "with_peers", "with_datacenters"),
+    ("match", "with_peers", "with_datacenters", "with_destinations"),
     allow_stale=False,
     may_read=_may_read_intentions,
 )

@@ -33,6 +33,7 @@ from proconsul.domain.enrolment.namesakes import Choices
 from proconsul.domain.federation.token_ledger import TokenLedger
 from proconsul.domain.mesh.config_entries import kinds
 from proconsul.domain.mesh.config_entries.service_failover import ServiceFailoverConfigEntry
+from proconsul.domain.mesh.destination_names import scope_of, with_scope
 from proconsul.domain.mesh.intentions.entries import intentions_of, merged
 from proconsul.domain.mesh.intentions.types import Intention
 from proconsul.domain.mesh.source_names import with_datacenter
@@ -246,7 +247,7 @@ def _intentions(tables: Tables) -> Steps[dict[Hashable, Intention]]:
         sources += intentions_of(entry)
         yield
     rows = () if tables.intentions_migrated else INTENTIONS.rows(tables).values()
-    return {(_source(row), row.destination_name): row for row in merged(rows, sources)}
+    return {(_source(row), _destination(row)): row for row in merged(rows, sources)}
 
 
 def _source(intention: Intention) -> str:
@@ -255,11 +256,15 @@ def _source(intention: Intention) -> str:
     return with_datacenter(intention.source_datacenter or "", name)
 
 
+def _destination(intention: Intention) -> str:
+    return with_scope(scope_of(intention), intention.destination_name)
+
+
 def _intention(pair: _Pair) -> RestoreDifference:
     now: Intention | None = pair.now
     saved: Intention | None = pair.saved
     is_harmless = (now and now.allows_everything) or (saved and saved.denies_everything)
     row = pair.row
     action = "allow some requests" if row.permissions else row.action
-    name = f"{_source(row)} => {row.destination_name}"
+    name = f"{_source(row)} => {_destination(row)}"
     return pair.listed("intention", name, action, gives_access=not is_harmless)

@@ -1,4 +1,4 @@
-"""Decides whether a name stands for a group of datacenters, and where it must not be used (ADR 99).
+"""Decides whether a name stands for a group of datacenters, where it may be used, and what it covers.
 
 `federation.groups` serves the reads of a group.
 """
@@ -7,20 +7,25 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Iterable, Iterator, Mapping, Set
+from contextlib import AbstractAsyncContextManager, nullcontext
 from typing import TYPE_CHECKING, Any
 
 from proconsul.domain.acl import requests as acl
 from proconsul.domain.acl.types import ACLRole, ACLToken
 from proconsul.domain.catalog.types import NodeService, RegisterRequest
 from proconsul.domain.errors import DomainError
+from proconsul.domain.federation.roles import ROLES
 from proconsul.domain.kv.txn import TxnRequest
-from proconsul.domain.mesh.called_sites import as_ordinary, enforced_in, with_coverage
+from proconsul.domain.mesh.called_sites import enforced_in, with_coverage
 from proconsul.domain.mesh.config_entries import kinds as c
 from proconsul.domain.mesh.config_entries.datacenter_group import USE_FAILOVER, not_a_datacenter
 from proconsul.domain.mesh.config_entries.keys import entry_key
+from proconsul.domain.mesh.intentions.rivals import as_ordinary
 from proconsul.domain.mesh.intentions.types import Intention
 from proconsul.domain.mesh.requests import DiscoveryChainRequest
 from proconsul.domain.queries.types import PreparedQueryRequest
+from proconsul.state.watch import QueryResult
+from proconsul.util.listing import some_names
 
 if TYPE_CHECKING:
     from proconsul.server.context import ServerContext
@@ -30,7 +35,11 @@ ROSTER_S = 1.0
 
 
 class GroupNames:
-    """The groups of one server. If a group and a datacenter have one name, the datacenter wins."""
+    """The groups of one server.
+
+    If a datacenter takes the name of a group, reads go to the datacenter. Intentions for the group keep
+    applying to its members, and to no other datacenter.
+    """
 
     def __init__(self, context: ServerContext) -> None:
         self._context = context
@@ -55,30 +64,46 @@ class GroupNames:
 
     def find(self, name: str) -> c.DatacenterGroupConfigEntry | None:
         """Returns the group that has exactly this name, unless a datacenter has it too."""
-        entry = self.entry(name)
+        entry = self._context.store.config_entries.group(name)
         return None if entry is None or name in self.datacenters() else entry
-
-    def entry(self, name: str) -> c.DatacenterGroupConfigEntry | None:
-        """Returns the entry that has exactly this name. Intentions use it even if a datacenter has it too."""
-        entry = self._context.store.config_entries.find(c.DATACENTER_GROUP, name)
-        is_group = isinstance(entry, c.DatacenterGroupConfigEntry)
-        return entry if is_group and entry.name == name else None
 
     def covered(self, intentions: list[Intention]) -> list[Intention]:
         """Returns the intentions with the datacenters that their scopes cover now."""
         if not any(row.is_scoped for row in intentions):
             return intentions
         roles = self._context.membership.roles
-        sites = {name: roles.is_branch(name) for name in (*self.datacenters(), *roles.branches)}
-        return with_coverage(intentions, self.entry, sites)
+        joined = {*self._context.store.tables.federation_states, *roles.branches} - roles.removed
+        sites = {name: roles.is_branch(name) for name in joined | self.datacenters()}
+        return with_coverage(intentions, self._context.store.config_entries.group, sites)
 
     def enforced_here(self, intentions: list[Intention]) -> list[Intention]:
         """Returns the ordinary intentions that decide the calls to this datacenter."""
         if not any(row.is_scoped for row in intentions):
             return intentions
         here = self._context.datacenter
-        rows = with_coverage(intentions, self.entry, {here: self._context.is_branch})
+        find_group = self._context.store.config_entries.group
+        rows = with_coverage(intentions, find_group, {here: self._context.is_branch})
         return list(map(as_ordinary, enforced_in(rows, here)))
+
+    def resolve(
+        self, found: QueryResult[list[Intention]], *, keeps_scopes: bool = False
+    ) -> QueryResult[list[Intention]]:
+        """Returns `enforced_here` of a result, or `covered`, with a watch that includes the groups."""
+        index, intentions, watch = found
+        store = self._context.store
+        if names := {row.destination_group for row in intentions if row.destination_group}:
+            results: list[QueryResult[Any]] = [
+                store.config_entries.read(
+                    lambda find: [find(c.DATACENTER_GROUP, name) for name in names]
+                ),
+                store.metadata.get(ROLES),
+            ]
+            if keeps_scopes:  # A datacenter that joins becomes a member of `*`.
+                results.append(store.federation.all())
+            index = max(index, *(result.index for result in results))
+            watch = watch.merged(*(result.watch for result in results))
+        resolve = self.covered if keeps_scopes else self.enforced_here
+        return QueryResult(index, resolve(intentions), watch)
 
     def stored(self) -> list[c.DatacenterGroupConfigEntry]:
         """Returns all entries, including those whose name a datacenter has taken."""
@@ -92,33 +117,44 @@ class GroupNames:
                 if name and self.find(name):
                     raise not_a_datacenter(name, remedy)
 
+    def changing(self, entries: Iterable[c.ConfigEntry]) -> AbstractAsyncContextManager[None]:
+        """Returns the lock for a write of these entries, if one is a group or names one. Take it last."""
+        is_concerned = any(
+            entry.KIND == c.DATACENTER_GROUP or _groups_in(entry) for entry in entries
+        )
+        return self._context.exclusively(c.DATACENTER_GROUP) if is_concerned else nullcontext()
+
     def check_entries(self, changed: Mapping[tuple[str, str], c.ConfigEntry | None]) -> None:
         """Raises `DomainError` if a name would stand for both a group and a datacenter after these changes.
 
-        It also refuses a group that names a branch, but none of its services. The keys are those of
+        It also refuses an intention whose group would be missing. The keys are those of
         `entry_key`, and None deletes an entry.
         """
         stored = self._context.store.tables.config_entries
         for key, entry in changed.items():
+            if key[0] == c.DATACENTER_GROUP and entry is None:
+                _require_unnamed(key[1], {**stored, **changed}.values())
             if entry is None:
                 continue
+            for name in sorted(_groups_in(entry)):
+                group = entry_key(c.DATACENTER_GROUP, name)
+                if changed.get(group, stored.get(group)) is None:
+                    raise self._no_group(name, entry.name)
             for name in entry.named_datacenters():
                 group = entry_key(c.DATACENTER_GROUP, name)
                 if changed.get(group, stored.get(group)) and name not in self.datacenters():
                     raise DomainError(
                         f"{entry.kind}/{entry.name} names {name}, which is a group of datacenters."
-                        " A group grants nothing and routes nothing: name its members instead"
+                        " Name its members instead. Only the destination of an intention can be a"
+                        f" group, as group:{name}/SERVICE"
                     )
             if entry.KIND == c.DATACENTER_GROUP and key not in stored:
                 self._require_unused(entry.name, {**stored, **changed}.values())
-            if isinstance(entry, c.DatacenterGroupConfigEntry) and not entry.branch_services:
-                self._refuse_branches(entry.named_datacenters())
 
-    def _refuse_branches(self, members: Iterable[str]) -> None:
-        for name in filter(self._context.membership.roles.is_branch, members):
-            raise DomainError(
-                f"the branch {name} would contribute nothing: list its services in BranchServices"
-            )
+    def _no_group(self, name: str, service: str) -> DomainError:
+        if name in self.datacenters():
+            return DomainError(f"{name} is a datacenter, and no group: write dc:{name}/{service}")
+        return DomainError(f"there is no group {name}: write its {c.DATACENTER_GROUP} entry first")
 
     def _require_unused(self, name: str, entries: Iterable[c.ConfigEntry | None]) -> None:
         if name in self.datacenters():
@@ -134,6 +170,23 @@ class GroupNames:
                     f"{entry.kind}/{entry.name} uses {name} as a datacenter: choose another name"
                     " for the group, or change that entry"
                 )
+
+
+def naming_group(name: str, entries: Iterable[c.ConfigEntry | None]) -> list[str]:
+    """Returns the sorted names of the services that have an intention for this group."""
+    return sorted(entry.name for entry in entries if entry and name in _groups_in(entry))
+
+
+def _groups_in(entry: c.ConfigEntry) -> Set[str]:
+    return entry.named_groups() if isinstance(entry, c.ServiceIntentionsConfigEntry) else set()
+
+
+def _require_unnamed(name: str, entries: Iterable[c.ConfigEntry | None]) -> None:
+    if services := naming_group(name, entries):
+        raise DomainError(
+            f"the group {name} cannot be deleted, because intentions for {some_names(services)} name"
+            " it: delete those first. `proconsul intention list` shows them"
+        )
 
 
 def _of_upstreams(service: NodeService | None) -> Iterator[str]:

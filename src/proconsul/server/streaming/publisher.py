@@ -86,8 +86,9 @@ _Delta = tuple[Event, list[tuple[Any, Any]]]
 class _Feed:
     """The latest version of one subject, which all its subscribers share."""
 
-    def __init__(self, store: Store, subject: Subject) -> None:
+    def __init__(self, store: Store, subject: Subject, datacenter: str) -> None:
         self._store = store
+        self._datacenter = datacenter
         self.subject = subject
         self.subscriptions: dict[Subscription, None] = {}
         self._version: _Version | None = None
@@ -105,7 +106,9 @@ class _Feed:
         return self._version
 
     async def _query(self) -> None:
-        index, rows, watch = await run_steps(self.subject.query(self._store), internal=True)
+        index, rows, watch = await run_steps(
+            self.subject.query(self._store, self._datacenter), internal=True
+        )
         serial = self._version.serial + 1 if self._version else 0
         self._version = _Version(serial, rows, Event(index, True, [*rows.values()], []), watch)
         self._deltas = {}
@@ -244,9 +247,14 @@ class EventPublisher:
     """The subscriptions of one server. Writes cost nothing for subjects without subscribers."""
 
     def __init__(
-        self, store: Store, tokens: TokenResolver, has_caught_up: Callable[[], bool]
+        self,
+        store: Store,
+        tokens: TokenResolver,
+        has_caught_up: Callable[[], bool],
+        datacenter: str = "",
     ) -> None:
         self._store = store
+        self._datacenter = datacenter
         self._tokens = tokens
         self._has_caught_up = has_caught_up
         self._feeds: dict[Subject, _Feed] = {}
@@ -271,7 +279,7 @@ class EventPublisher:
             raise BusyError
         key = subject._replace(name=go_lower(subject.name), peer=go_lower(subject.peer))
         if (feed := self._feeds.get(key)) is None:
-            feed = self._feeds[key] = _Feed(self._store, key)
+            feed = self._feeds[key] = _Feed(self._store, key, self._datacenter)
         subscription = Subscription(
             publisher=self, feed=feed, subject=subject, token=token, authorizer=authorizer
         )

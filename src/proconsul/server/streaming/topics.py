@@ -12,7 +12,12 @@ from typing import Any, NamedTuple
 from proconsul.acl.filtering import readable_services, sees_service
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.consul_gateways import GATEWAY_ENTRIES, gateways_for_consul
-from proconsul.domain.mesh.config_entries.kinds import INLINE_CERTIFICATE, SERVICE_INTENTIONS
+from proconsul.domain.mesh.called_sites import entry_enforced_in
+from proconsul.domain.mesh.config_entries.kinds import (
+    INLINE_CERTIFICATE,
+    SERVICE_INTENTIONS,
+    DatacenterGroupConfigEntry,
+)
 from proconsul.domain.mesh.edge.readers import with_gateways
 from proconsul.state.store import Store
 from proconsul.state.watch import QueryResult
@@ -47,10 +52,11 @@ class Subject(NamedTuple):
     def is_health(self) -> bool:
         return self.topic in {Topic.HEALTH, Topic.CONNECT}
 
-    def query(self, store: Store) -> Steps[QueryResult[dict[Hashable, Any]]]:
+    def query(self, store: Store, datacenter: str = "") -> Steps[QueryResult[dict[Hashable, Any]]]:
         """Returns all rows by key, in the order of the ordinary query.
 
-        Keys keep the case of letters, so a row whose spelling changes is deleted and inserted.
+        Keys keep the case of letters, so a row whose spelling changes is deleted and inserted. With a
+        `datacenter`, which is a full member, intentions are the ordinary ones that it enforces.
         """
         rows: list[Any]
         if self.is_health:
@@ -72,6 +78,15 @@ class Subject(NamedTuple):
         stored = store.tables.config_entries.values()
         if self.kind == INLINE_CERTIFICATE:
             rows = with_gateways(rows, stored)
+        elif self.kind == SERVICE_INTENTIONS and datacenter and any(row.has_scopes for row in rows):
+            groups = store.config_entries.all_of_type(DatacenterGroupConfigEntry)
+            index = max(index, groups.index)
+            watch = watch.merged(groups.watch)
+            enforced = (
+                entry_enforced_in(row, store.config_entries.group, datacenter, is_branch=False)
+                for row in rows
+            )
+            rows = [row for row in enforced if row.sources]
         elif self.kind in GATEWAY_ENTRIES:  # only Consul's agents subscribe to config entries
             rows = gateways_for_consul(rows, stored, reads_files=False)
         return QueryResult(index, {row.name: row for row in rows}, watch)

@@ -1,4 +1,6 @@
-"""A primary's journal of the deleted tokens and allowing sources, for its return after a forced promotion.
+"""A primary's journal of the access that it took away, for its return after a forced promotion.
+
+It has the deleted tokens and allowing sources, and the members that left a group which intentions name.
 
 A row that a former primary lacks proves no deletion, since its disk may be older than the row. So the leader
 compares the rows before and after each command, and commits the deletions before it responds. A primary that
@@ -11,7 +13,7 @@ The journal keeps about `PAGES * PAGE_CHANGES` changes. `federation.primary.prom
 from __future__ import annotations
 
 import logging
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Set
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from proconsul.compat.capabilities import Capability
@@ -20,8 +22,10 @@ from proconsul.domain.base import decode, is_nil
 from proconsul.domain.catalog.validate import is_uuid
 from proconsul.domain.federation import deletions as d
 from proconsul.domain.log.messages import MessageType
-from proconsul.domain.mesh.config_entries.kinds import SERVICE_INTENTIONS
+from proconsul.domain.mesh.config_entries.kinds import DATACENTER_GROUP, SERVICE_INTENTIONS
+from proconsul.domain.mesh.destination_names import scope_of
 from proconsul.domain.mesh.intentions.types import Intention, IntentionRequest
+from proconsul.server.sites.groups import naming_group
 from proconsul.state.store import Store
 from proconsul.util.errors import ProconsulError
 from proconsul.util.gocase import go_lower
@@ -38,6 +42,7 @@ class RowsBefore(NamedTuple):
     tokens: list[ACLToken]
     sources: dict[str, list[Intention]]
     """By destination."""
+    members: Set[d.AccessKey] = frozenset()
 
 
 class AccessJournal:
@@ -57,9 +62,16 @@ class AccessJournal:
             tokens = [row for row in found if row and not (row.local or row.is_expired(now_ns))]
             return RowsBefore(tokens, {}) if tokens and self._has_successor() else None
         names = set(map(go_lower, _destinations(store, type_, request)))
-        if not (names and self._has_successor()):
+        members = {
+            member
+            for name in _entry_names(type_, request, DATACENTER_GROUP)
+            if naming_group(name, store.tables.intention_entries())
+            for member in d.members_of(store.config_entries.group(name))
+        }
+        if not ((names or members) and self._has_successor()):
             return None
-        return RowsBefore([], {name: store.intentions.to(name).all for name in sorted(names)})
+        sources = {name: store.intentions.to(name).all for name in sorted(names)}
+        return RowsBefore([], sources, members)
 
     def _has_successor(self) -> bool:
         """Returns True in a primary whose role another datacenter could take."""
@@ -97,6 +109,9 @@ class AccessJournal:
         for token in before.tokens:
             if context.store.acl.token_by_accessor(token.accessor_id).value is None:
                 yield d.AccessChange(d.AccessKey.of(token), True, d.created_ns(token), *term)
+        for key in sorted(before.members, key=scope_of):
+            if not is_covered(context.store, key, is_branch=context.membership.roles.is_branch):
+                yield d.AccessChange(key, True, 0, *term)
         for destination, rows in before.sources.items():
             old = _allowing(rows)
             new = _allowing(context.store.intentions.to(destination).all)
@@ -125,6 +140,15 @@ def pages(store: Store) -> list[d.JournalPage]:
     return sorted(filter(None, found), key=lambda page: page.number)
 
 
+def is_covered(store: Store, member: d.AccessKey, *, is_branch: Callable[[str], bool]) -> bool:
+    """Returns True if a group includes a datacenter, by its name or otherwise."""
+    scope = scope_of(member)
+    group = store.config_entries.group(scope.group)
+    return group is not None and group.includes(
+        scope.datacenter, is_branch=is_branch(scope.datacenter)
+    )
+
+
 def _page_ids() -> Iterator[str]:
     return map(str, range(d.PAGES))
 
@@ -137,15 +161,19 @@ def _content(source: Intention) -> object:
     return source.action, source.permissions or None, source.jwt, source.description
 
 
+def _entry_names(type_: MessageType, request: Any, kind: str) -> list[str]:
+    """Returns the names of the config entries of one kind that a command changes."""
+    if type_ in (MessageType.CONFIG_ENTRY, MessageType.SERVICE_INTENTIONS):
+        return [request.entry.name] if kind == request.entry.KIND else []
+    changes = request.changes if type_ is MessageType.ENTRY_TRANSACTION else ()
+    return [row.name for row in changes if row.kind == kind]
+
+
 def _destinations(store: Store, type_: MessageType, request: Any) -> Iterator[str]:
     """Yields the names of the services whose intentions a command changes."""
-    rows: Iterable[IntentionRequest] = ()
+    yield from _entry_names(type_, request, SERVICE_INTENTIONS)
+    rows: Iterable[IntentionRequest]
     match type_:
-        case MessageType.CONFIG_ENTRY | MessageType.SERVICE_INTENTIONS:
-            if request.entry.KIND == SERVICE_INTENTIONS:
-                yield request.entry.name
-        case MessageType.ENTRY_TRANSACTION:
-            yield from (row.name for row in request.changes if row.kind == SERVICE_INTENTIONS)
         case MessageType.INTENTION:
             rows = (request,)
         case MessageType.TXN:

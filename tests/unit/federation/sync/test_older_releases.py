@@ -145,6 +145,30 @@ async def test_a_branch_gets_a_field_only_while_all_its_servers_can_store_it() -
             )
 
 
+async def test_a_branch_of_the_oldest_release_gets_the_ordinary_intentions_of_its_groups() -> None:
+    async with federated() as pair:
+        primary = pair.primary
+        primary.replicas.refusal_in_federation = lambda *_: None
+        confine(primary, "shop1", "shop2")
+        shops = [Shop(primary, name, [RowKind.INTENTIONS]) for name in ("shop1", "shop2")]
+        await primary.write("datacenter-group", "eu", Datacenters=["shop1"])
+        tech = {"Name": "tech", "Action": "allow", "DestinationGroup": "eu"}
+        await primary.write(c.SERVICE_INTENTIONS, "ssh", Sources=[tech])
+
+        async def sources(shop: Shop) -> list[tuple[str, str, str]]:
+            rows = (await shop.receive(BASELINE.capabilities))[RowKind.INTENTIONS]
+            row = rows.get(row_key(RowKind.INTENTIONS, "ssh", ""))
+            copy = row and decode(bytes_of(row.raw_value), c.ServiceIntentionsConfigEntry)
+            return [(each.name, each.action, each.type) for each in copy.sources] if copy else []
+
+        allowed = [("tech", "allow", "consul")]
+        assert [await sources(shop) for shop in shops] == [allowed, []]
+        await primary.write("datacenter-group", "eu", Datacenters=["shop2"])
+        assert [await sources(shop) for shop in shops] == [[], allowed]
+        await primary.write("datacenter-group", "eu", AllBranches=True)
+        assert [await sources(shop) for shop in shops] == [allowed, allowed]
+
+
 async def test_a_full_member_that_lacks_a_capability_gets_changes_and_reports_its_position() -> (
     None
 ):

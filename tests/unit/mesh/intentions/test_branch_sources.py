@@ -126,7 +126,7 @@ def test_the_source_stays_beside_an_ordinary_intention_and_survives_a_snapshot()
     server.delete(created)
     restored = primary_beside(THIS_BUILD)
     restored.fsm.restore(server.fsm.snapshot())
-    assert restored.store.intentions.admits_branch("shop1", "db").value
+    assert admits_branch(restored.store.intentions.to("db").all, "shop1")
     assert not restored.listed()
 
 
@@ -170,11 +170,7 @@ async def test_a_check_by_http_agrees_with_the_model() -> None:
             assert json.loads(response.body) == {"Allowed": expected}, (rules, query)
 
 
-async def test_the_api_for_single_intentions_writes_no_datacenter() -> None:
-    api, _ = make()
-    for source in ("dc:shop1/till", "branches:till"):
-        path = f"/v1/connect/intentions/exact?destination=db&source={source}"
-        assert (await send_request(api, "DELETE", path)).status == 400
+def test_a_write_by_id_names_no_datacenter() -> None:
     with pytest.raises(DomainError, match="SourceDatacenter field is not supported"):
         ixn.without_later_fields(ixn.Intention(source_datacenter="shop1"))
 

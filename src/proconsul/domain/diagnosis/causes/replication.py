@@ -101,7 +101,7 @@ GROUP_MEMBER_UNUSED = PlainCause(
     Component.REPLICATION,
     Severity.WARNING,
     "A group names a datacenter that contributes nothing: it is neither a member nor invited, or it is"
-    " a branch and the group has no `BranchServices`.",
+    " a branch, and the group has no `BranchServices` and is in no intention.",
     investigate(
         "correct `Datacenters` or set `BranchServices` in the entry, which"
         " `proconsul config read -kind datacenter-group -name {name}` shows"

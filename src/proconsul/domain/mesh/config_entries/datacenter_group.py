@@ -1,4 +1,4 @@
-"""The config entry `datacenter-group`: one name for the catalogs of several datacenters (ADR 99).
+"""The config entry `datacenter-group`: one name for several datacenters, in reads and in intentions.
 
 Consul does not have this kind. `federation.groups` serves the reads.
 """
@@ -45,7 +45,7 @@ class DatacenterGroupConfigEntry(ConfigEntry, frozen=True, gc=False):
     branch_services: list[str] | None = None
 
     def includes(self, datacenter: str, *, is_branch: bool) -> bool:
-        """Returns True if the datacenter contributes rows.
+        """Returns True if the datacenter is a member.
 
         A branch can register any name, so `*` does not include it. Otherwise each new shop could add
         addresses to every service of the group.
@@ -54,6 +54,12 @@ class DatacenterGroupConfigEntry(ConfigEntry, frozen=True, gc=False):
         if is_branch:
             names.discard(WILDCARD)
         return is_chosen(datacenter, names, all_branches=self.all_branches, is_branch=is_branch)
+
+    def has_members_of(self, other: ConfigEntry | None) -> bool:
+        """Returns True if `other` is a group that chooses the same datacenters. Both are normalised."""
+        if not isinstance(other, DatacenterGroupConfigEntry):
+            return False
+        return (self.datacenters, self.all_branches) == (other.datacenters, other.all_branches)
 
     def for_branch(self, branch: str, branches: Set[str]) -> Self | None:
         """Returns a branch's copy, which does not say what the other `branches` contribute.
@@ -96,8 +102,6 @@ class DatacenterGroupConfigEntry(ConfigEntry, frozen=True, gc=False):
         if max(len(self.datacenters or ()), len(services)) > NAMES_MAX:
             yield f"Datacenters and BranchServices may each have at most {NAMES_MAX} names"
         yield from member_problems(self.datacenters)
-        if self.all_branches and not services:
-            yield "branches would contribute nothing: list their services in BranchServices"
         if services and not (self.all_branches or set(self.datacenters or ()) - {WILDCARD}):
             yield 'BranchServices needs branches, and "*" includes none: name some, or set AllBranches'
         if any(not 0 < len(name) <= SERVICE_CHARS_MAX or WILDCARD in name for name in services):

@@ -88,9 +88,13 @@ class SourceIntention(GoStruct, frozen=True, gc=False):
 
     @property
     def is_local(self) -> bool:
-        """False if it has a scope, or names a datacenter, a peer, a sameness group or a partition."""
-        place = self.datacenter or self.peer or self.sameness_group or scope_of(self)
-        return not (place or _unless_default(self.partition))
+        """False if it is foreign, has a scope, or names the caller's datacenter."""
+        return not (self.is_foreign or self.datacenter or scope_of(self))
+
+    @property
+    def is_foreign(self) -> bool:
+        """True if it names a cluster peer, a sameness group or a partition."""
+        return bool(self.peer or self.sameness_group or _unless_default(self.partition))
 
     def without_id(self) -> SourceIntention:
         """Returns the source without its legacy ID and times."""

@@ -13,7 +13,6 @@ from msgspec import UNSET
 from msgspec.structs import replace
 
 from proconsul.domain.base import bytes_of, is_nil
-from proconsul.domain.mesh.called_sites import entry_without_scopes, without_scopes
 from proconsul.domain.mesh.config_entries.intention_permissions import (
     EVERY_REQUEST,
     IntentionJWTRequirement,
@@ -23,6 +22,7 @@ from proconsul.domain.mesh.config_entries.intention_permissions import (
 from proconsul.domain.mesh.config_entries.kinds import ServiceIntentionsConfigEntry, SourceIntention
 from proconsul.domain.mesh.destination_names import scope_of
 from proconsul.domain.mesh.intentions import types as ixn
+from proconsul.domain.mesh.intentions.rivals import entry_without_scopes, without_scopes
 from proconsul.domain.mesh.intentions.types import Intention
 from proconsul.domain.mesh.source_names import ALL_BRANCHES
 from proconsul.util.gocase import go_lower
@@ -115,12 +115,17 @@ def merged(rows: Iterable[Intention], sources: list[Intention]) -> list[Intentio
         for row in rows
     )
     sources = [source for source in sources if not source.names_partition]
-    hidden = {source.sides for source in sources if not (source.source_peer or _names_site(source))}
+    hidden = {source.sides for source in sources if not (source.source_peer or source.names_site)}
     return [*(row for row in rows if not row.is_foreign and row.sides not in hidden), *sources]
 
 
-def _names_site(intention: Intention) -> bool:
-    return bool(intention.source_datacenter) or intention.is_scoped
+def has_sites_of(source: SourceIntention, intention: Intention) -> bool:
+    """Returns True if a source is in our own cluster, and names the same sites as an intention, or none."""
+    sites = (source.datacenter or "", scope_of(source))
+    return not source.is_foreign and sites == (
+        intention.source_datacenter or "",
+        scope_of(intention),
+    )
 
 
 def as_rows(
@@ -186,7 +191,7 @@ def _with_rows(
     entry: ServiceIntentionsConfigEntry, rows: list[Intention]
 ) -> ServiceIntentionsConfigEntry:
     """Adds rows that are sorted by precedence, except for those that decide no call."""
-    hidden = {row.sides for row in intentions_of(entry) if not (row.is_foreign or _names_site(row))}
+    hidden = {row.sides for row in intentions_of(entry) if not (row.is_foreign or row.names_site)}
     local = {source.name: source for source in entry.sources or () if source.is_local}
     for row in rows:
         if row.destination_name != entry.name:

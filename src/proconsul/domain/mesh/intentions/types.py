@@ -132,6 +132,11 @@ class Intention(GoStruct, frozen=True, gc=False):
         return bool(self.destination_datacenter or self.destination_group)
 
     @property
+    def names_site(self) -> bool:
+        """True if it has a scope, or names the caller's datacenter. It then has no ID."""
+        return self.is_scoped or bool(self.source_datacenter)
+
+    @property
     def is_foreign(self) -> bool:
         """True if a side is in a cluster peer or another partition, so that no local caller matches."""
         return bool(self.source_peer) or self.names_partition
@@ -276,6 +281,26 @@ class IntentionQueryCheckResponse(GoStruct, frozen=True, gc=False):
     allowed: bool = False
 
 
+def with_only_sites(intention: Intention) -> Intention:
+    """Returns `without_later_fields` for a write by names, which may name the sites on both sides."""
+    scope = scope_of(intention)
+    datacenter = intention.source_datacenter or ""
+    known = intention_permissions.source_type("", datacenter, is_scoped=bool(scope))
+    plain = replace(
+        intention,
+        source_type=SOURCE_CONSUL if intention.source_type == known else intention.source_type,
+        source_datacenter=UNSET,
+        destination_datacenter=UNSET,
+        destination_group=UNSET,
+    )
+    return replace(
+        without_later_fields(plain),
+        source_datacenter=go_lower(datacenter) or UNSET,
+        destination_datacenter=go_lower(scope.datacenter) or UNSET,
+        destination_group=go_lower(scope.group) or UNSET,
+    )
+
+
 def without_later_fields(intention: Intention) -> Intention:
     """Drops the empty `LATER_FIELDS` of a write. Raises `InvalidIntentionError` if one is set."""
     if intention.source_peer or intention.source_datacenter:
@@ -285,8 +310,8 @@ def without_later_fields(intention: Intention) -> Intention:
         )
     if intention.is_scoped or intention.source_type == intention_permissions.SOURCE_DESTINATION:
         raise InvalidIntentionError(
-            "DestinationDatacenter and DestinationGroup are not supported on this endpoint."
-            " Use config entries instead"
+            "an intention for a called datacenter or group has no ID, and needs that name: use"
+            " /v1/connect/intentions/exact with destination=dc:NAME/SERVICE or group:NAME/SERVICE"
         )
     if intention.is_foreign or intention.source_sameness_group or intention.jwt:
         raise InvalidIntentionError(

@@ -8,7 +8,9 @@ sends its deletions before it copies anything, and the first matching row decide
     is the last management token                                    it stays
     is the replication token of a server that responds              it stays
     is a source with conditions, and a broader rule would apply     it stays
-    is any other token or allowing source                           it is deleted
+    is a member of a group for which an intention restricts calls   it stays
+    is the last member of a group                                   it stays
+    is any other token, allowing source or member                   it is deleted
 
 A row that stays differs from the former primary's state, so `conflicts` saves it for the operator.
 """
@@ -19,6 +21,8 @@ import logging
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
 from itertools import groupby
+
+from msgspec.structs import replace
 
 from proconsul.domain.acl import types as t
 from proconsul.domain.acl.identities import linked_policies
@@ -31,20 +35,21 @@ from proconsul.domain.federation.token_ledger import token_hash
 from proconsul.domain.mesh.config_entries import kinds as c
 from proconsul.domain.mesh.config_entries.messages import ConfigEntryRequest
 from proconsul.domain.mesh.intentions.entries import intention_of
-from proconsul.domain.mesh.intentions.types import WILDCARD, Intention
+from proconsul.domain.mesh.intentions.types import ALLOW, WILDCARD, Intention
 from proconsul.mesh.config_entries.destinations import (
     delete_row,
     exclusively,
     replace_policy,
     whole_policy,
 )
+from proconsul.mesh.config_entries.intentions import commit_entry
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call
 from proconsul.runtime.scheduler import run_steps
 from proconsul.server.acl.batches import batches
 from proconsul.server.context import ServerContext
 from proconsul.server.reads import RequestError
-from proconsul.server.writes.access_journal import pages
+from proconsul.server.writes.access_journal import is_covered, pages
 from proconsul.state.store import Store
 from proconsul.state.table import ROLES
 from proconsul.util.gocase import go_lower
@@ -69,7 +74,7 @@ async def send(context: ServerContext, token: str, followed: Promotion) -> None:
         and change.epoch >= first_epoch
         and not d.is_handed_over(roles, context.datacenter, change.epoch)
         and change.generation == context.recovered_ms
-        and _find(store, change.key) is None
+        and not _exists(context, change.key)
     ]
     with suppress(UnknownMethodError, PermissionDeniedError):
         for batch in batches(deletions, lambda change: len(encode(change))):
@@ -93,6 +98,12 @@ def _end_of(store: Store, epoch: int) -> d.PromotionIndex | None:
         row for row in store.metadata.get(d.PROMOTION_INDEXES).value or () if row.epoch >= epoch
     ]
     return next((row for row in rows if row.epoch > epoch), rows[0] if rows else None)
+
+
+def _exists(context: ServerContext, key: d.AccessKey) -> bool:
+    if key.is_member:
+        return is_covered(context.store, key, is_branch=context.membership.roles.is_branch)
+    return _find(context.store, key) is not None
 
 
 def _find(store: Store, key: d.AccessKey) -> t.ACLToken | Intention | None:
@@ -147,13 +158,19 @@ class Deletions:
         context = self._context
         await context.consistent_read()
         changes = _Changes(context)
-        sources = (row for row in request.deletions if not row.key.accessor_id)
+        sources = (row for row in request.deletions if row.key.destination)
         by_destination = sorted(filter(changes.unchanged, sources), key=_destination)
         for destination, deletions in groupby(by_destination, _destination):
             async with context.shared_writes.admit(), exclusively(context, destination):
                 if not context.config.identity.is_primary:
                     raise RequestError("the primary has changed: try again")
                 await self._delete_sources(deletions)
+        members = [row for row in request.deletions if row.key.is_member]
+        for name in sorted({row.key.destination_group or "" for row in members}):
+            async with context.shared_writes.admit(), context.exclusively(c.DATACENTER_GROUP):
+                if not context.config.identity.is_primary:
+                    raise RequestError("the primary has changed: try again")
+                await self._remove_members(name, members)
         tokens = [
             row for row in request.deletions if row.key.accessor_id and changes.unchanged(row)
         ]
@@ -163,6 +180,30 @@ class Deletions:
                 if isinstance(row := changes.unchanged(deletion), t.ACLToken):
                     await self._delete_token(row, in_use, request.token)
         return True
+
+    async def _remove_members(self, name: str, deletions: Iterable[d.AccessChange]) -> None:
+        """Removes members from one group. The caller holds the lock of groups."""
+        store = self._context.store
+        if (group := store.config_entries.group(name)) is None:
+            return
+        present = d.members_of(group)
+        gone = {
+            row.key.destination_datacenter or ""
+            for row in deletions
+            if row.key in present
+            and (promotion := _end_of(store, row.epoch))
+            and group.modify_index <= promotion.index
+        }
+        sources = (row for entry in store.tables.intention_entries() for row in entry.sources or ())
+        restricts = any(row.destination_group == name and row.action != ALLOW for row in sources)
+        group = replace(group, datacenters=list(set(group.named_datacenters()) - gone)).normalize()
+        if gone and not restricts and not any(group.problems()):
+            await commit_entry(
+                self._context, ConfigEntryRequest(c.UPSERT, self._context.datacenter, group)
+            )
+            log.info(
+                "repeated a former primary's removal from the group %s: %s", name, sorted(gone)
+            )
 
     async def _delete_token(self, token: t.ACLToken, in_use: set[str], secret: str) -> None:
         if token_hash(token.secret_id) in in_use or await self._is_last_manager(token):

@@ -27,6 +27,7 @@ from proconsul.domain.mesh.intentions.entries import (
     without_conditions,
 )
 from proconsul.domain.mesh.intentions.mutation import written_over
+from proconsul.domain.mesh.intentions.rivals import entry_without_scopes
 from proconsul.domain.mesh.intentions.types import Intention
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.federation.sync.lists.entries import difference
@@ -135,6 +136,9 @@ class IntentionReplica:
             and context.store.tables.intention_entries()
         ):
             await migrate(context)
+        if not context.raft_servers().has(Capability.DESTINATION_SITES):
+            readable = map(entry_without_scopes, wanted.entries)
+            wanted = Stored(wanted.rows, [entry for entry in readable if entry.sources])
         if was_migrated := context.store.intentions.is_migrated:
             wanted = Stored([], list(as_entries(*wanted)))
         elif wanted.entries and not context.raft_servers().has(Capability.MIXED_INTENTIONS):

@@ -10,6 +10,7 @@ import pytest
 from proconsul.domain.acl import types as t
 from proconsul.domain.federation import deletions
 from proconsul.domain.mesh.config_entries.forms import from_map
+from proconsul.domain.mesh.destination_names import scope_of
 from proconsul.domain.mesh.intentions import types as ixn
 from proconsul.rpc import methods
 from proconsul.server.writes.access_journal import pages
@@ -97,6 +98,37 @@ async def test_deletions_are_repeated_unless_the_new_primary_has_changed_the_row
             (f"{edited.accessor_id} still wanted", "missing-here"),
             ("service-intentions/entry", "different"),
         }
+
+
+async def test_a_deletion_concerns_only_its_site_and_a_member_that_left_a_group_stays_out(
+    tmp_path: Path,
+) -> None:
+    async def write(raw: dict[str, Any]) -> None:
+        await fed.rpc("dc1", methods.CONFIG_ENTRY_APPLY, op="upsert", entry=from_map(raw))
+
+    async def write_all(members: list[str], sites: list[str]) -> None:
+        for name in ("opening", "closing"):
+            await write({"Kind": "datacenter-group", "Name": name, "Datacenters": members})
+        rows = [
+            {"Name": "web", "Action": "allow", "DestinationGroup": "opening"},
+            {"Name": "api", "Action": "deny", "DestinationGroup": "closing"},
+            *({"Name": "web", "Action": "allow", "DestinationDatacenter": site} for site in sites),
+        ]
+        await write({"Kind": "service-intentions", "Name": "db", "Sources": rows})
+
+    async with federation(tmp_path) as fed:
+        await write_all(["a", "b"], ["", "c", "d"])
+        await cut_off_primary(fed)
+        await write_all(["a"], ["", "d"])
+        await fed.promote("dc2", force=True)
+        await heal(fed)
+        store = fed.servers["dc2"].store
+        assert {str(scope_of(row)) for row in store.intentions.to("db").all} == {
+            "", "dc:d", "group:opening", "group:closing"
+        }  # fmt: skip
+        assert store.config_entries.group("opening").datacenters == ["a"]
+        assert store.config_entries.group("closing").datacenters == ["a", "b"]
+        assert ("datacenter-group/closing", "different") in fed.conflicts("dc1")
 
 
 async def test_a_source_with_permissions_stays_if_its_deletion_would_allow_more(

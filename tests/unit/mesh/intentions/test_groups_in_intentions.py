@@ -1,0 +1,93 @@
+"""A group that an intention names grants access, and is protected like that intention."""
+
+from __future__ import annotations
+
+import pytest
+
+from proconsul.domain.errors import DomainError, PermissionDeniedError
+from proconsul.domain.mesh.called_sites import group_effects
+from proconsul.domain.mesh.config_entries.forms import from_map
+from proconsul.domain.mesh.config_entries.keys import entry_key
+from proconsul.domain.options import DCSpecificRequest
+from proconsul.rpc import methods
+from tests.support.endpoint_support import authorizer_for
+from tests.unit.mesh.intentions.test_called_sites import (
+    IN_EU,
+    WEB,
+    enforced,
+    group,
+    listed,
+    primary,
+)
+from tests.unit.mesh.intentions.test_intention_entries import KIND, entry
+
+OPERATOR = 'operator = "write"\n'
+COVERED = DCSpecificRequest(with_datacenters=True, with_destinations=True)
+
+
+@pytest.mark.parametrize(
+    "changed", [group("shop1", "shop12"), group("shop1") | {"AllBranches": True}]
+)
+def test_other_members_need_the_permission_for_the_intentions(changed: dict[str, object]) -> None:
+    server = primary(group("shop1"), entry(IN_EU))
+    operator = authorizer_for(OPERATOR)
+    with pytest.raises(PermissionDeniedError, match="intention:write on every service") as refusal:
+        server.write(changed, "Apply", operator)
+    assert "db" not in str(refusal.value)
+    with pytest.raises(PermissionDeniedError, match="db"):
+        server.write(
+            changed, "Apply", authorizer_for(OPERATOR + 'service "db" { policy = "write" }')
+        )
+    assert not enforced(server, "shop12")
+    server.write(group("shop1") | {"BranchServices": ["other"]}, "Apply", operator)
+    server.write(group("shop12", name="us"), "Apply", operator)
+    owner = authorizer_for(OPERATOR + 'service "db" { policy = "read", intentions = "write" }')
+    server.write(changed, "Apply", owner)
+    assert enforced(server, "shop12")
+
+
+def test_branch_services_do_not_limit_intentions() -> None:
+    assert enforced(primary(group("shop1") | {"BranchServices": ["other"]}, entry(IN_EU)), "shop1")
+
+
+def test_a_group_is_deleted_only_after_its_intentions_or_with_them() -> None:
+    server = primary(group("shop1"), entry(IN_EU))
+    for name in ("eu", "EU"):
+        with pytest.raises(DomainError, match="intentions for db name it"):
+            server.write(group(name=name), "Delete")
+    key = entry_key("datacenter-group", "eu")
+    server.groups.check_entries({key: None, entry_key(KIND, "db"): None})
+    other = from_map(entry(IN_EU, Name="api")).normalize()
+    with pytest.raises(DomainError, match="intentions for api name it"):
+        server.groups.check_entries(
+            {key: None, entry_key(KIND, "db"): None, entry_key(KIND, "api"): other}
+        )
+    server.write(entry(WEB))
+    server.write(group(), "Delete")
+    assert not server.groups.stored()
+
+
+def test_a_datacenter_that_takes_the_name_of_a_group_inherits_nothing() -> None:
+    server = primary(group("shop1"), entry(IN_EU))
+    server.groups.other_datacenters = lambda: {"eu", "shop1"}
+    server.membership.learn(primary(branches=("eu",)).membership.current)
+    assert listed(server) == {"web => group:eu/db": ("shop1",)}
+    assert not enforced(server, "eu")
+    assert enforced(server, "shop1")
+
+
+def test_a_write_says_what_other_members_open_and_close() -> None:
+    denied = IN_EU | {"Name": "till", "Action": "deny"}
+    own = WEB | {"DestinationDatacenter": "dc2"}
+    server = primary(group("shop1"), entry(IN_EU, denied, own))
+    before = server.call(methods.INTENTION_LIST, COVERED)
+    server.write(group("shop12", "dc2"))
+    after = server.call(methods.INTENTION_LIST, COVERED)
+    effects = [
+        "This allows web => db in shop12.",
+        "This denies till => db in dc2, shop12.",
+        "This lifts the denial of till => db in shop1.",
+        "This no longer allows web => db in shop1.",
+    ]
+    assert group_effects(before.intentions, after.intentions) == effects
+    assert not group_effects(after.intentions, after.intentions)
