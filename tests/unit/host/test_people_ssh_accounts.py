@@ -12,7 +12,9 @@ import pytest
 from cryptography.hazmat.primitives import serialization as s
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
+from proconsul.cli import arrival
 from proconsul.cli.acl import login, ssh_command
+from proconsul.cli.command import out
 from proconsul.cli.main import main
 from proconsul.client.models import ACLToken
 from proconsul.domain.acl.ready_roles import dialling_role
@@ -51,7 +53,6 @@ class Hub:
             "acl/token": {"SecretID": "first-secret"},
             "acl/token/self": {"Description": "person carl"},
             "operator/people": {},
-            "operator/federation/arrival": {},
             "operator/people/remove": {},
         }.items():
             agent.responses[f"/v1/{path}"] = 200, body
@@ -99,6 +100,7 @@ def hub(
         monkeypatch.setattr(system, "run", found.run_program)
         monkeypatch.setattr(system, "check_port", lambda *_: None)
         monkeypatch.setattr(pwd, "getpwnam", found.user)
+        monkeypatch.setattr(arrival, "conclude", lambda *arguments: out(arguments[-1]))
         yield found
 
 
