@@ -161,9 +161,9 @@ class Retailer(ExitStack):
         until_seen(self.hub, f"sleep 3; {state}", "inactive$", SLOW_S * 2)
 
     def wait_for_message(self, title: str) -> None:
-        """Waits until the chat has exactly one more message, which has this title."""
+        """Waits until the chat has exactly one more message, whose title matches."""
         self._titles.append(title)
-        expected = re.escape(";".join(self._titles))
+        expected = ";".join(self._titles)
         until_seen(self.hub, "sleep 3; paste -sd';' /run/chat", f"^{expected}$", ALERT_S)
 
     def wait_for_alerts(self, *wanted: tuple[str, str, str]) -> None:
@@ -189,6 +189,7 @@ def test_three_shops_are_run_from_the_hub(retailer: Retailer) -> None:
     _deploy(retailer)
     _share_a_price(retailer)
     _alert_on_a_dead_till(retailer)
+    _alert_on_a_device_and_on_the_gateway(retailer)
     _replace_a_box(retailer)
     _make_the_hub_redundant(retailer)
     assert not retailer.untyped
@@ -242,6 +243,24 @@ def _alert_on_a_dead_till(retailer: Retailer) -> None:
     retailer.types("repair")
     retailer.wait_for_message("Ended: in shop1, till is down")
     retailer.wait_for_alerts()
+
+
+def _alert_on_a_device_and_on_the_gateway(retailer: Retailer) -> None:
+    """The tutorial has neither. Nobody calls the device, and the gateway cuts off all three shops."""
+    hub = retailer.hub
+    start = "ssh -n shop3 systemd-run -u device python3 -m http.server -b 127.0.0.2 5020"
+    hub.types(f"{start} && proconsul machines grant shop3/box plc", SLOW_S)
+    add = "ssh -n shop3 proconsul services add plc -external 127.0.0.2:5020"
+    until_seen(hub, f"sleep 2; {add} && echo fine", "fine$", SLOW_S)
+    hub.types("ssh -n shop3 systemctl stop device")
+    retailer.wait_for_message("Problem: in shop3, plc is down")
+    hub.types(start)
+    retailer.wait_for_message("Ended: in shop3, plc is down")
+    hub.types("systemctl stop proconsul-gateway", SLOW_S)
+    retailer.wait_for_message("Problem: in dc1, [^;]*")
+    hub.types("systemctl start proconsul-gateway", SLOW_S)
+    retailer.wait_for_message("Ended: in dc1, [^;]*")
+    print(hub.types("cat /run/chat"))
 
 
 def _replace_a_box(retailer: Retailer) -> None:

@@ -205,17 +205,21 @@ def test_a_new_leader_repeats_the_open_problems_and_a_server_without_receivers_i
 
 @pytest.mark.nightly
 @pytest.mark.timeout(3600)
-def test_a_hundred_healthy_sites_send_nothing_and_their_lost_gateway_one_message(
+def test_a_hundred_sites_send_nothing_in_a_day_and_their_lost_gateway_one_message(
     federation: Federation,
 ) -> None:
+    """Most of the day is skipped, because simulating all of it would take hours."""
     names = [f"dc{number}" for number in range(2, 102)]
     add_hub(federation)
     add_sites(federation, names, branches=names[10:])
     hub = federation.server()
     with receiving() as receiver:
         configure(hub, receiver)
-        assert news(federation, receiver, 180) == []
-        assert receiver.count("/beat") == 3
+        assert news(federation, receiver, 80) == []
+        for _ in range(4):
+            skip(federation, 6 * HOUR_S, 90)
+        assert receiver.titles() == []
+        assert receiver.count("/beat") >= 6
         hub.stop("gateway")
         assert len(news(federation, receiver, 150)) == 1
         hub.start("gateway")
