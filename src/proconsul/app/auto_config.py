@@ -23,7 +23,7 @@ from proconsul.rpc.client.insecure import InsecureCaller
 from proconsul.rpc.dialer import Destination
 from proconsul.rpc.methods import AUTO_CONFIG_INITIAL, AUTO_CONFIG_REQUEST
 from proconsul.rpc.server.enrolment import CALL_S
-from proconsul.runtime import atomic_file
+from proconsul.runtime import atomic_file, text_file
 from proconsul.runtime.backoff import remote_backoff
 from proconsul.settings.agent import AgentConfig
 from proconsul.util.address import Address, host_port
@@ -56,19 +56,17 @@ async def _request(config: AgentConfig, caller: InsecureCaller) -> ClientSetting
     clock = asyncio.get_running_loop().time
     for address in await server_addresses(config):
         try:
-            jwt = auto.intro_token or await asyncio.to_thread(
-                Path(auto.intro_token_file).read_text, "ascii"
-            )
+            jwt = auto.intro_token or await asyncio.to_thread(text_file.read, auto.intro_token_file)
             request = AutoConfigRequest(
                 datacenter=config.datacenter,
                 node=config.node_name,
                 node_id=config.node_id,
-                jwt=jwt,
+                jwt=jwt.strip(),
                 earlier_token=received_token(config.data_dir),
             )
             server = Destination(config.datacenter, "", address)
             return await _call(caller, server, request, clock() + CALL_S)
-        except (ProconsulError, OSError, UnicodeError) as error:
+        except (ProconsulError, OSError) as error:
             log.warning(
                 "auto_config failed: addr=%s error=%s", host_port(address), str(error) or "timeout"
             )

@@ -13,6 +13,7 @@ from contextvars import ContextVar
 from typing import TYPE_CHECKING, NamedTuple, TextIO
 
 from proconsul.config.goflags import Flag, Parsed, bool_flag, parse, string_flag
+from proconsul.runtime import text_file
 from proconsul.util.command_errors import CommandError, UsageError, error_prefix, file_errors
 from proconsul.util.printable import escape_controls
 
@@ -245,19 +246,24 @@ def load_data(argument: str, prefix: str = "Error! ") -> bytes:
     return argument.encode("utf-8", "surrogateescape")
 
 
-def load_file(path: str) -> str:
-    """Returns the text of a file, or of standard input for `-`. Raises CommandError."""
-    if path == "-":
-        return sys.stdin.read()
+def load_text(argument: str, prefix: str = "Error! ", *, lossy: bool = False) -> str:
+    """Returns the text of what `load_data` returns. `lossy` is for PEM. Raises CommandError."""
+    name = text_file.STANDARD_INPUT if argument == "-" else "the argument"
+    if argument.startswith("@"):
+        name = argument[1:]
+    with error_prefix(f"{prefix}Failed to read text", text_file.NotTextError):
+        return text_file.decode(load_data(argument, prefix), name, lossy=lossy)
+
+
+def load_file(path: str, *, lossy: bool = False) -> str:
+    """Returns the text of a file, or of standard input for `-`. `lossy` is for PEM. Raises CommandError."""
     if not path:
         raise CommandError(
             "Failed to load data: Failed to load data: must specify a file path or '-' for stdin"
         )
-    with (
-        file_errors("Failed to load data: Failed to read file", path),
-        open(path, encoding="utf-8", errors="surrogateescape") as file,
-    ):
-        return file.read()
+    name = text_file.STANDARD_INPUT if path == "-" else path
+    with file_errors("Failed to load data: Failed to read file", name):
+        return text_file.read_argument(path, lossy=lossy)
 
 
 FORMAT_FLAG = string_flag("format", "Output format {pretty|json}", "pretty")

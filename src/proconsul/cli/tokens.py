@@ -6,6 +6,7 @@ import os
 
 from proconsul.cli.saved_tokens import saved_token
 from proconsul.client import ApiError, Client, ConnectionSettings
+from proconsul.runtime import text_file
 from proconsul.util import socket_paths
 from proconsul.util.defaults import AGENT_USER, CONFIG_DIRECTORY, HTTP_PORT, MANAGEMENT_TOKEN_FILE
 
@@ -28,9 +29,8 @@ def with_root_token(
         # Another owner could link the file to any secret of root's, which the agent would then get.
         if os.stat(CONFIG_DIRECTORY).st_uid or os.lstat(os.path.dirname(path)).st_uid:
             return settings
-        with open(path, encoding="utf-8") as file:
-            guarded = settings._replace(token=file.read().strip(), listening_user=AGENT_USER)
-    except (OSError, ValueError):
+        guarded = settings._replace(token=text_file.read(path).strip(), listening_user=AGENT_USER)
+    except OSError:
         return settings
     return guarded if guarded.has_expected_listener() else settings
 

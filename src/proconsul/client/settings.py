@@ -4,11 +4,10 @@ from __future__ import annotations
 
 import os
 import socket
-import sys
-from contextlib import nullcontext
 from typing import NamedTuple, TypedDict, Unpack
 
 from proconsul.client.errors import SettingsError
+from proconsul.runtime import text_file
 from proconsul.util.defaults import HTTP_PORT
 from proconsul.util.gobool import parse_bool
 from proconsul.util.unsupported import PARTITIONS
@@ -164,11 +163,10 @@ def _read_token(given: Overrides) -> str:
         path = _variable("CONSUL_HTTP_TOKEN_FILE")
     if path:
         try:
-            with nullcontext(sys.stdin) if path == "-" else open(path, encoding="utf-8") as file:
-                text = file.read().strip()
+            text = text_file.read_argument(path).strip()
         except OSError as error:
             raise SettingsError(
-                f"Error connecting to Consul agent: Error loading token file: {error.strerror}"
+                f"Error connecting to Consul agent: Error loading token file {path}: {error.strerror}"
             ) from None
         if text:
             return text

@@ -1,14 +1,15 @@
 """Finds, reads and parses configuration files.
 
 In a directory, the *.hcl and *.json files are read in the order of their names, without subdirectories
-(`agent/config/builder.go`, sourcesFromPath).
+(`agent/config/builder.go`, sourcesFromPath). Only a file that is named itself may have capitals in its
+extension, since a file that a directory has always skipped must not take effect at an upgrade.
 """
 
 from __future__ import annotations
 
 import json
 import re
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from pathlib import Path
 from typing import Any
 
@@ -17,14 +18,21 @@ from msgspec import Struct
 from proconsul.config.decode import Tree, decode
 from proconsul.config.errors import SettingError
 from proconsul.config.schema import ROOT
+from proconsul.runtime import text_file
+from proconsul.util import json_text
+from proconsul.util.command_errors import os_reason
+from proconsul.util.goquote import go_quote
 from proconsul.wire.hcl import HclError, HclNode, Items, Literal, Token, TokenKind, Values, parse
 
-MAX_FILE_BYTES = 16 * 1024 * 1024
-"""No configuration is larger. A larger file is probably a device or a log."""
-
+MAX_FILE_BYTES = text_file.BYTES_MAX
+BYPRODUCTS = (".#", "._")
+"""So begin the names of Emacs's locks, and of the metadata that macOS puts beside a copied file."""
+_FORMATS = {".json": "json", ".hcl": "hcl"}
 
 _LAST_COMMA = re.compile(r'("(?:[^"\\]|\\.)*+")|,(?=\s*[}\]])')
 """Group 1 is a string, which must not be changed."""
+_HALF_CHARACTER = re.compile("[\ud800-\udc7f\udd00-\udfff]")
+"""The surrogates that nothing can encode. The others stand for single bytes."""
 
 
 class ConfigSource(Struct, frozen=True):
@@ -34,17 +42,30 @@ class ConfigSource(Struct, frozen=True):
     tree: Tree
 
 
+def _ignore(_key: str) -> None:
+    """Lets the last value of a repeated key count, as Consul does."""
+
+
 def parse_text(text: str, format_: str, name: str) -> ConfigSource:
     """Parses HCL or JSON. `name` is used in errors. Raises SettingError."""
     return ConfigSource(name, decode(parse_object(text, format_, name), ROOT, name))
 
 
-def parse_object(text: str, format_: str, name: str) -> dict[str, Any]:
-    """Parses HCL or JSON without checking the keys. Raises SettingError."""
+def parse_object(
+    text: str, format_: str, name: str, on_repeated: Callable[[str], None] = _ignore
+) -> dict[str, Any]:
+    """Parses HCL or JSON without checking the keys. Raises SettingError.
+
+    `on_repeated` gets each key that an object of JSON has twice.
+    """
     if not text.strip():
         return {}
     try:
-        raw = json.loads(text) if format_ == "json" else _parse_hcl(text)
+        raw = (
+            json_text.parse(text, on_repeated)
+            if format_ == "json"
+            else _parse_hcl(text, on_repeated)
+        )
     except (ValueError, RecursionError, HclError) as error:
         raise SettingError(
             f"failed to parse {name}: {error}", remedy=f"Correct the {format_.upper()} syntax"
@@ -54,14 +75,16 @@ def parse_object(text: str, format_: str, name: str) -> dict[str, Any]:
             f"failed to parse {name}: the top level must be an object",
             remedy="Enclose the settings in { ... }",
         )
+    if "\\" in text and (half := _HALF_CHARACTER.search(json.dumps(raw, ensure_ascii=False))):
+        raise SettingError(f"failed to parse {name}: the escape {half[0]!a} is not valid Unicode")
     return raw
 
 
-def _parse_hcl(text: str) -> object:
+def _parse_hcl(text: str, on_repeated: Callable[[str], None]) -> object:
     if text.lstrip().startswith("{"):
         # JSON. Consul's parser for HCL allows a comma at the end of a list there, unlike the one for .json
         # files
-        return json.loads(_LAST_COMMA.sub(lambda found: found[1] or " ", text))
+        return json_text.parse(_LAST_COMMA.sub(lambda found: found[1] or " ", text), on_repeated)
     return _object(parse(text, chars_max=MAX_FILE_BYTES))
 
 
@@ -122,7 +145,10 @@ def read_paths(paths: Iterable[str], format_: str, warnings: list[str]) -> list[
         except OSError as error:
             raise _unreadable(path, error) from None
         for file in files:
-            kind = format_ or {".json": "json", ".hcl": "hcl"}.get(file.suffix, "")
+            if file != path and file.name.startswith(BYPRODUCTS):
+                warnings.append(f"skipping file {file}, which an editor or macOS has left there")
+                continue
+            kind = format_ or _FORMATS.get(file.suffix.lower() if file == path else file.suffix, "")
             if not kind:
                 if not file.exists():
                     raise _unreadable(file, FileNotFoundError(2, "no such file or directory"))
@@ -136,32 +162,27 @@ def read_paths(paths: Iterable[str], format_: str, warnings: list[str]) -> list[
                     " be set"
                 )
                 continue
-            sources.append(parse_text(_read(file), kind, str(file)))
+            sources.append(_read(file, kind, warnings))
     return sources
 
 
-def _read(file: Path) -> str:
+def _read(file: Path, format_: str, warnings: list[str]) -> ConfigSource:
     try:
-        with file.open("rb") as stream:
-            data = stream.read(MAX_FILE_BYTES + 1)
+        text = text_file.read(file)
+    except text_file.NotTextError as error:
+        raise SettingError(f"failed to parse {error}") from None
     except OSError as error:
         raise _unreadable(file, error) from None
-    if len(data) > MAX_FILE_BYTES:
-        raise SettingError(
-            f"config: {file} is larger than {MAX_FILE_BYTES} bytes",
-            remedy="Name a configuration file",
-        )
-    try:
-        return data.decode("utf-8-sig")
-    except UnicodeDecodeError as error:
-        raise SettingError(
-            f"failed to parse {file}: {error}", remedy="Save the file as UTF-8"
-        ) from None
+
+    def warn(key: str) -> None:
+        warnings.append(f"{file} has {go_quote(key)} twice in one object, and only the last counts")
+
+    name = str(file)
+    return ConfigSource(name, decode(parse_object(text, format_, name, warn), ROOT, name))
 
 
 def _unreadable(path: Path, error: OSError) -> SettingError:
-    reason = (error.strerror or str(error)).lower()
     return SettingError(
-        f"config: Open failed on {path}. open {path}: {reason}",
+        f"config: Open failed on {path}. open {path}: {os_reason(error)}",
         remedy="Name a file or directory that the agent may read",
     )

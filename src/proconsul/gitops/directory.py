@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import codecs
 import json
 import os
 from collections.abc import Iterator
@@ -14,8 +13,9 @@ from urllib.parse import quote
 
 import msgspec
 
+from proconsul.config.entry_text import parse_entry_text
 from proconsul.config.errors import SettingError
-from proconsul.config.sources import MAX_FILE_BYTES, parse_object
+from proconsul.config.sources import MAX_FILE_BYTES
 from proconsul.domain.base import GoStruct, prepared
 from proconsul.domain.golang.weak_decode import WeakDecodeError
 from proconsul.domain.mesh.config_entries.directories import DIRECTORY_ID, EntryClaim
@@ -24,10 +24,10 @@ from proconsul.domain.mesh.config_entries.keys import EntryKey
 from proconsul.domain.mesh.config_entries.kinds import ENTRY_TYPES
 from proconsul.gitops.documents import EntryVersion, Versions
 from proconsul.gitops.identity import Origin, origin_of
+from proconsul.gitops.misnamed import is_misnamed
 from proconsul.gitops.primary import is_derived
-from proconsul.runtime import file_format, regular_file
+from proconsul.runtime import file_format, regular_file, text_file
 from proconsul.util.command_errors import CommandError, file_errors
-from proconsul.wire import hcl
 
 MANIFEST = ".directory"
 MANIFEST_VERSION = 1
@@ -73,6 +73,8 @@ class EntryDirectory:
     paths: dict[EntryKey, Path] = field(default_factory=dict)
     unread: list[Path] = field(default_factory=list)
     """The files in YAML, which their author may take for entries."""
+    misnamed: list[Path] = field(default_factory=list)
+    """The files that are skipped for their names, but were probably meant as entries."""
 
     @property
     def folder(self) -> str:
@@ -99,7 +101,10 @@ def load(root: Path, owner: str) -> EntryDirectory:
     for path in _files(root, ()):
         if path.suffix.lower() in (".yaml", ".yml"):
             directory.unread.append(path)
+            continue
         if path.suffix.lower() not in _SUFFIXES:
+            if is_misnamed(path):
+                directory.misnamed.append(path)
             continue
         try:
             version = _read_entry(path)
@@ -146,16 +151,10 @@ def is_entry_file(path: str) -> bool:
 
 def parse_entry(data: bytes) -> EntryVersion:
     """Returns the entry in a file's contents. Raises one of `ENTRY_ERRORS`."""
-    text = data.decode("utf-8-sig", "surrogateescape")
-    is_json = text.lstrip().startswith("{")
-    raw = parse_object(text, "json" if is_json else "hcl", "it")
-    if raw and not is_json:
-        # HCL would join the blocks of several entries, and so give the last one the others' sources.
-        keys = [
-            item.keys[0].value.lower() for item in hcl.parse(text, chars_max=MAX_FILE_BYTES).items
-        ]
-        if keys.count("kind") > 1 or keys.count("name") > 1:
-            raise ConfigEntryError("it has several entries: give each its own file")
+    try:
+        raw = parse_entry_text(text_file.decode(data, "it"), "it")
+    except text_file.NotTextError as error:
+        raise ConfigEntryError(error.strerror) from None
     raw.pop("Status", None)  # from `config read`
     return EntryVersion.of(raw)
 
@@ -165,8 +164,8 @@ def _read_manifest(path: Path) -> Manifest | None:
     if not os.path.lexists(path):
         return None
     with file_errors("Cannot read the ID of the directory", str(path)):
-        text = regular_file.read(path).removeprefix(codecs.BOM_UTF8)
-    with suppress(msgspec.DecodeError, UnicodeDecodeError):
+        text = text_file.decode(regular_file.read(path), path).encode()
+    with suppress(msgspec.DecodeError):
         try:
             file_format.version_of(text, MANIFEST_VERSION)
         except file_format.NewerFormatError as error:

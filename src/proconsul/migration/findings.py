@@ -13,7 +13,7 @@ from proconsul.compat.releases import CONSUL_1_9, THIS_BUILD, Support, consul_re
 from proconsul.config import support, unused
 from proconsul.config.load import load_config
 from proconsul.config.merge import merge
-from proconsul.config.sources import ConfigSource, read_paths
+from proconsul.config.sources import BYPRODUCTS, ConfigSource, read_paths
 from proconsul.domain.acl.raw_envoy import raw_settings_of
 from proconsul.domain.catalog.bounds import excess_in_service
 from proconsul.domain.catalog.types import MESH_GATEWAY, HealthCheck, NodeService
@@ -267,7 +267,10 @@ class Findings(Struct):
         for path in map(Path, paths):
             path.stat()
             for file in sorted(filter(Path.is_file, path.iterdir())) if path.is_dir() else [path]:
-                if file != path and file.suffix not in (".hcl", ".json"):
+                is_config = file.suffix in (".hcl", ".json") and not file.name.startswith(
+                    BYPRODUCTS
+                )
+                if file != path and not is_config:
                     continue
                 try:
                     sources += read_paths([str(file)], "", [])

@@ -29,6 +29,7 @@ from proconsul.domain.catalog.types import CRITICAL, PASSING, WARNING, NodeServi
 from proconsul.domain.mesh.virtual_ips import DEFAULT_NETWORK
 from proconsul.domain.requirements import unsupported_in_service
 from proconsul.migration.findings import Findings
+from proconsul.runtime import text_file
 from proconsul.runtime.scope import run_concurrently
 from proconsul.server.catalog.registration import prepared_service
 from proconsul.settings.agent import AgentConfig
@@ -74,7 +75,7 @@ def belongs_to(config: AgentConfig, agent: AgentSelf) -> bool:
     try:
         directory = Path(config.data_dir)
         list(directory.iterdir())
-        node_id = config.node_id or (directory / "node-id").read_text(encoding="utf-8").strip()
+        node_id = config.node_id or text_file.read(directory / "node-id").strip()
     except OSError:
         return False
     return node_id == agent.config.node_id

@@ -23,7 +23,7 @@ from contextlib import ExitStack, suppress
 from pathlib import Path
 
 from proconsul.net.host_names import require_matching_name
-from proconsul.runtime import portable
+from proconsul.runtime import portable, text_file
 from proconsul.util.errors import ConfigError
 
 _SYSTEM_FILES = (
@@ -226,7 +226,7 @@ def _encode(label: str, content: bytes) -> str:
 
 def _read(path: str | Path, setting: str) -> str:
     try:
-        return Path(path).read_text(encoding="utf-8", errors="replace")
+        return text_file.read(path, lossy=True).replace("\r", "\n")
     except (OSError, ValueError) as error:
         reason = getattr(error, "strerror", error)
         raise ConfigError(f"{setting}: cannot read {path}: {reason}") from error

@@ -7,6 +7,8 @@ import os
 import stat
 from pathlib import Path
 
+from proconsul.runtime import text_file
+
 BYTES_MAX = 64 << 20
 """The largest of these files is the membership record, with about 600 bytes for each machine."""
 
@@ -26,8 +28,8 @@ def read(path: Path, bytes_max: int = BYTES_MAX) -> bytes:
 
 
 def read_text(path: Path) -> str:
-    """Returns the content, in which bytes that are not UTF-8 are replaced. Raises like `read`."""
-    return read(path).decode(errors="replace")
+    """Returns the content, in which bytes that are not text are replaced. Raises like `read`."""
+    return text_file.decode(read(path), path, lossy=True)
 
 
 def _open_without_waiting(path: str, flags: int) -> int:

@@ -8,13 +8,15 @@ from __future__ import annotations
 
 import codecs
 import errno
-import io
 import os
+import re
 import sys
 
 BYTES_MAX = 16 << 20
 """No configuration or secret is larger. A larger file is probably a device or a log."""
 STANDARD_INPUT = "standard input"
+_WIDE = re.compile(r"\0.\0", re.DOTALL)
+"""UTF-32, and UTF-16 without a mark, decode without an error, but every second character is null."""
 
 
 class NotTextError(OSError):
@@ -23,7 +25,7 @@ class NotTextError(OSError):
     def __init__(self, name: object, line: int) -> None:
         super().__init__(errno.EILSEQ, f"line {line} is not UTF-8 text: save it as UTF-8", name)
 
-    def __str__(self) -> str:
+    def __str__(self) -> str:  # type: ignore[explicit-override]  # Its import would slow every command.
         return f"{self.filename}: {self.strerror}"
 
 
@@ -53,7 +55,9 @@ def decode(data: bytes, name: object, *, lossy: bool = False) -> str:
     `lossy` replaces bad bytes instead. It is for formats that ignore free text and otherwise are ASCII,
     such as PEM.
     """
-    is_utf16 = data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
+    # In a bundle that `cat` has joined, the first mark says nothing about the later blocks.
+    has_plain_pem = lossy and b"-----BEGIN " in data
+    is_utf16 = data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)) and not has_plain_pem
     encoding = "utf-16" if is_utf16 else "utf-8-sig"
     errors = "replace" if lossy else "strict"
     try:
@@ -61,7 +65,7 @@ def decode(data: bytes, name: object, *, lossy: bool = False) -> str:
     except UnicodeDecodeError as error:
         before = error.object[: error.start].decode(encoding, "replace")
         raise NotTextError(name, before.count("\n") + 1) from None
-    # UTF-32, and UTF-16 without a mark, decode without an error, but are full of null characters.
-    if not lossy and "\0" in text:
-        raise NotTextError(name, text.count("\n", 0, text.index("\0")) + 1)
-    return io.StringIO(text, newline=None).read()
+    if not lossy and (wide := _WIDE.search(text)):
+        raise NotTextError(name, text.count("\n", 0, wide.start()) + 1)
+    # Beside line feeds, a single carriage return is a part of a value or a comment.
+    return text.replace("\r\n" if "\n" in text else "\r", "\n")

@@ -7,6 +7,7 @@ from enum import Enum
 
 import msgspec
 
+from proconsul.util import typography
 from proconsul.util.errors import WireError
 
 
@@ -139,9 +140,9 @@ class HclScanner:
             if text.startswith("/*", start):
                 raise self._fail(len(text), "comment not terminated")
             raise self._fail(start, "expected '/' for comment")
-        raise self._fail(
-            start, "unexpected null character (0x00)" if first == "\0" else "illegal char"
-        )
+        if first == "\0":
+            raise self._fail(start, "unexpected null character (0x00)")
+        raise self._fail(start, f"illegal char{typography.hint(first)}")
 
     def _made(
         self, kind: TokenKind, end: int, start: int, at: str, value: str | None = None
@@ -162,7 +163,9 @@ class HclScanner:
         while True:
             char = text[offset : offset + 1]
             if not char or (char == "\n" and not braces):
-                raise self._fail(offset, "literal not terminated")
+                raise self._fail(
+                    offset, f"literal not terminated{typography.hint(text[start:offset])}"
+                )
             if char == '"' and not braces:
                 return self._made(TokenKind.STRING, offset + 1, start, at, "".join(parts))
             if char == "\\":

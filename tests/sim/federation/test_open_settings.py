@@ -11,6 +11,7 @@ import pytest
 
 from proconsul.acl.auth.jwt_validator import JwtValidator
 from proconsul.server.acl import auth_methods
+from proconsul.server.acl.system import AclSystem
 from tests.sim.federation.layouts import one_server, starts_from
 from tests.support.simulation.by_hand import configure
 from tests.support.simulation.federation import Federation
@@ -102,3 +103,22 @@ def test_discovery_without_audiences_is_refused_and_a_stored_method_is_reported(
         federation.until(lambda: _is_reported(s1, "jwt-any-audience"))
         s1.put("/v1/acl/auth-method", method | {"Config": config | {"BoundAudiences": ["consul"]}})
     federation.until(lambda: not _is_reported(s1, "jwt-any-audience"))
+
+
+@starts_from(one_server)
+def test_garbled_rules_are_refused_and_stored_ones_keep_working_with_a_finding(
+    federation: Federation,
+) -> None:
+    s1 = federation["s1"]
+    # Go's clients, and agents of 0.4.0, pass on this character for a byte of Windows-1252.
+    rules = 'key_prefix "" { policy = "read" } key_prefix "b\ufffdro/" { policy = "deny" }'
+    policy = {"Name": "office", "Rules": rules}
+    assert b"save the rules as UTF-8" in s1.http("PUT", "/v1/acl/policy", policy).body
+    with mock.patch.object(AclSystem, "check_rules", mock.AsyncMock()):
+        stored = s1.put("/v1/acl/policy", policy)
+    federation.until(lambda: _is_reported(s1, "garbled-rules"))
+    assert stored["ID"] in s1.try_run("federation status").output
+    path = f"/v1/acl/policy/{stored['ID']}"
+    assert s1.put(path, policy | {"Description": "new"})["Rules"] == rules
+    s1.put(path, policy | {"Rules": "# Zo\ufffd\n" + rules.replace("\ufffd", "ü")})
+    federation.until(lambda: not _is_reported(s1, "garbled-rules"))

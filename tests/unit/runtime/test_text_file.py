@@ -33,7 +33,7 @@ def test_byte_order_marks_and_line_ends_do_not_change_the_text(data: bytes) -> N
         (TEXT.encode("cp1252"), 2),
         (codecs.BOM_UTF8 + b"\n\n\xeb", 3),
         (TEXT.encode("utf-16")[:-1], 2),
-        (b"k\0=\0", 1),
+        ("a = 1".encode("utf-16-le"), 1),
         (TEXT.encode("utf-32"), 1),
     ],
 )
@@ -57,3 +57,12 @@ def test_a_command_reports_it_as_any_unreadable_file(tmp_path: Path) -> None:
 def test_an_endless_file_is_refused() -> None:
     with pytest.raises(OSError, match="larger than 100 bytes"):
         text_file.read("/dev/zero", 100)
+
+
+def test_a_carriage_return_within_a_line_stays() -> None:
+    assert text_file.decode(b"# on web\r today\r\na = 1\n", "a.hcl") == "# on web\r today\na = 1\n"
+
+
+def test_plain_pem_behind_text_in_utf_16_is_found() -> None:
+    data = "# CAs\n".encode("utf-16") + b"\n-----BEGIN CERTIFICATE-----\n"
+    assert "\n-----BEGIN CERTIFICATE-----\n" in text_file.decode(data, "ca.pem", lossy=True)

@@ -11,17 +11,19 @@ from proconsul.cli import arrival
 from proconsul.cli.acl import formats
 from proconsul.cli.acl import support as s
 from proconsul.cli.check_and_set import check_and_set
-from proconsul.cli.command import FORMAT_FLAG, NAMESPACED_FLAGS, command, connect
+from proconsul.cli.command import FORMAT_FLAG, NAMESPACED_FLAGS, command, connect, load_text
 from proconsul.client import ApiCall, Client, calls
 from proconsul.client.models import (
     ACLAuthMethod,
     ACLAuthMethodListStub,
 )
 from proconsul.config.goflags import Flag, Parsed, string_flag
+from proconsul.util import json_text
 from proconsul.util.command_errors import CommandError, error_prefix
 from proconsul.util.goduration import parse_duration_ns
 from proconsul.util.goquote import go_quote
 
+_Load = Callable[[str, str], str]
 _KUBERNETES = {
     "kubernetes-host": "Host",
     "kubernetes-ca-cert": "CACert",
@@ -116,20 +118,26 @@ def _stored(parsed: Parsed) -> ACLAuthMethod:
     return method
 
 
-def _config(parsed: Parsed, base: ACLAuthMethod, load: Callable[[str], str]) -> Any:
+def _load(flag: str, argument: str) -> str:
+    is_pem = flag == "kubernetes-ca-cert"
+    text = load_text(argument, "", lossy=is_pem)
+    return text if is_pem else text.strip()
+
+
+def _config(parsed: Parsed, base: ACLAuthMethod, load: _Load) -> Any:
     """Returns the configuration of -config, or else that of `base` with the changes of other flags."""
-    given = {key: load(parsed[flag]) for flag, key in _KUBERNETES.items() if parsed[flag]}
+    given = {key: load(flag, parsed[flag]) for flag, key in _KUBERNETES.items() if parsed[flag]}
     if parsed["config"]:
         if given:
             raise CommandError("Cannot use command line arguments with '-config' flags")
         with error_prefix("Error parsing JSON configuration file", ValueError):
-            return json.loads(load(parsed["config"]))
+            return json_text.parse(load("config", parsed["config"]))
     if base.type == "kubernetes" and not base.config:
         s.require_flags(parsed, *_KUBERNETES)
     return base.config | given
 
 
-def _fields(parsed: Parsed, base: ACLAuthMethod, load: Callable[[str], str]) -> dict[str, Any]:
+def _fields(parsed: Parsed, base: ACLAuthMethod, load: _Load) -> dict[str, Any]:
     """Returns the arguments of a write. `load` reads a value that may name a file or standard input."""
     return {
         "display_name": parsed.given.get("display-name"),
@@ -152,7 +160,7 @@ def create(parsed: Parsed) -> None:
     """
     s.require_flags(parsed, "type", "name")
     base = ACLAuthMethod(name=parsed["name"], type=parsed["type"])
-    call = calls.acl.create_auth_method(**_fields(parsed, base, s.data_source))
+    call = calls.acl.create_auth_method(**_fields(parsed, base, _load))
     _show(parsed, s.attempt(connect(parsed), call, "Failed to create new auth method"))
 
 
@@ -173,7 +181,7 @@ def update(parsed: Parsed) -> None:
     $ proconsul acl auth-method update -name ci -max-token-ttl 15m
     """
     failure = f"Error updating auth method {go_quote(_name(parsed))}"
-    load = cache(s.data_source)  # Standard input can be read only once.
+    load = cache(_load)  # Standard input can be read only once.
 
     def prepare() -> ApiCall[ACLAuthMethod]:
         old = _stored(parsed)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from proconsul.cli.acl import support as s
-from proconsul.cli.command import API_FLAGS, command, connect, load_data, out
+from proconsul.cli.command import API_FLAGS, command, connect, err, load_text, out
 from proconsul.client import Client, calls
 from proconsul.config.goflags import Parsed, bool_flag
 from proconsul.util.command_errors import CommandError, error_prefix
@@ -55,7 +55,11 @@ def set_agent_token(parsed: Parsed) -> None:
     if len(args) > 2:
         raise CommandError(f"Error! Too many arguments: expected 2 got {len(args)}")
     kind, given = args
-    token = load_data(given).decode("utf-8", "surrogateescape")
+    token = load_text(given).strip()
+    if given and not token:
+        raise CommandError(f'Error! {given} has no token. To remove the token, give "" instead')
+    if not token.isprintable():
+        raise CommandError("Error! The token has several lines, or an invisible character")
     if kind not in _KINDS:
         raise CommandError("Unknown token type")
     client = connect(parsed)
@@ -117,9 +121,11 @@ def translate(parsed: Parsed) -> None:
             if parsed.args
             else "Error! Missing TRANSLATE argument"
         )
-    data = load_data(parsed.args[0]).decode("utf-8", "surrogateescape")
+    data = load_text(parsed.args[0])
     if parsed["token-secret"] or parsed["token-accessor"]:
         client = connect(parsed)
         data = legacy_rules(client, data.strip(), is_secret=parsed["token-secret"])
+    if not data.strip():
+        err("There are no rules to translate")
     with error_prefix("Error translating rules"):
         out(translated(data))

@@ -8,7 +8,7 @@ from proconsul.cli import arrival
 from proconsul.cli.acl import formats
 from proconsul.cli.acl import support as s
 from proconsul.cli.check_and_set import check_and_set
-from proconsul.cli.command import FORMAT_FLAG, NAMESPACED_FLAGS, command, connect, err
+from proconsul.cli.command import FORMAT_FLAG, NAMESPACED_FLAGS, command, connect, err, load_text
 from proconsul.cli.mesh.primary import in_primary
 from proconsul.client import ApiCall, Client, calls
 from proconsul.client.call import required
@@ -101,14 +101,23 @@ def create(parsed: Parsed) -> int:
 
 def _rules(client: Client, parsed: Parsed) -> str:
     if not parsed["from-token"]:
-        return s.data_source(parsed["rules"])
+        return _given_rules(parsed)
     if parsed["rules"]:
         raise CommandError("Cannot specify both -rules and -from-token")
     from proconsul.cli.acl.misc import legacy_rules, translated
 
     with error_prefix("Invalid -from-token value"):
-        token = s.data_source(parsed["from-token"])
+        token = load_text(parsed["from-token"], "").strip()
     return translated(legacy_rules(client, token, is_secret=parsed["token-secret"]))
+
+
+def _given_rules(parsed: Parsed) -> str:
+    rules = load_text(parsed["rules"], "")
+    if parsed["rules"] and not rules.strip():
+        err(
+            f"Warning: {parsed['rules']} has no rules, so the policy neither allows nor denies anything"
+        )
+    return rules
 
 
 def _found(client: Client, parsed: Parsed) -> str:
@@ -148,7 +157,7 @@ def update(parsed: Parsed) -> int:
     primary = in_primary(client)
     policy_id = _found(primary, parsed)
     with error_prefix("Error loading data source"):
-        rules = s.data_source(parsed["rules"])
+        rules = _given_rules(parsed)
 
     def prepare() -> ApiCall[ACLPolicy]:
         old = ACLPolicy() if parsed["no-merge"] else _stored(primary, policy_id)

@@ -8,7 +8,7 @@ from contextlib import suppress
 from typing import Literal, TypeVar
 
 from proconsul.cli import arrival
-from proconsul.cli.command import load_data, out
+from proconsul.cli.command import out
 from proconsul.client import ApiCall, Client
 from proconsul.client.models import (
     ACLLink,
@@ -85,11 +85,6 @@ def require_flags(parsed: Parsed, *names: str) -> None:
     for name in names:
         if not parsed[name]:
             raise UsageError(f"Missing required '-{name}' flag")
-
-
-def data_source(argument: str) -> str:
-    """Returns the file of `@file`, standard input for `-`, or the text itself. Raises CommandError."""
-    return load_data(argument, prefix="").decode("utf-8", "surrogateescape")
 
 
 def _complete_id(prefix: str, noun: str, list_ids: Callable[[], list[str]]) -> str:

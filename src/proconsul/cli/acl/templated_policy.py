@@ -91,17 +91,23 @@ def _read_file(path: str) -> list[tuple[str, Any]]:
             raise malformed
         return items or [{}]
 
+    def refuse(key: str) -> None:
+        raise CommandError(f'{path} has "{key}" twice in one object: make its values a list')
+
     text = load_file(path)
     with error_prefix("Failed to read the templated policies", SettingError):
-        root = parse_object(text, "json" if text.lstrip().startswith("{") else "hcl", path)
+        root = parse_object(text, "hcl", path, refuse)
     if [key.lower().replace("_", "") for key in root] != ["templatedpolicy"]:
         raise malformed
-    return [
+    found = [
         (name, variables)
         for block in blocks(*root.values())
         for name, uses in block.items()
         for variables in blocks(uses)
     ]
+    if not found:
+        raise malformed
+    return found
 
 
 @command(*_SHOWN)

@@ -374,5 +374,7 @@ def bootstrap(parsed: Parsed) -> None:
     if len(parsed.args) > 1:
         raise CommandError(f"Too many arguments (expected 1, got {len(parsed.args)})")
     secret = load_file(parsed.args[0]).strip() if parsed.args else None
+    if secret == "":
+        raise CommandError(f"{parsed.args[0]} has no secret. For a random one, name no file")
     call = calls.acl.bootstrap(bootstrap_secret=secret)
     _show(parsed, s.attempt(connect(parsed), call, "Failed ACL bootstrapping"))

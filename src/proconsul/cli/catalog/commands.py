@@ -11,7 +11,7 @@ from proconsul.cli.command import (
     command,
     connect,
     err,
-    load_data,
+    load_text,
     out,
     pairs,
 )
@@ -80,7 +80,7 @@ def list_nodes(parsed: Parsed) -> None:
     _no_arguments(parsed)
     meta = _node_meta(parsed)
     near = parsed["near"]
-    expression = load_data(parsed["filter"]).decode() if parsed["filter"] else ""
+    expression = load_text(parsed["filter"])
     service = parsed["service"]
     nodes: list[models.Node] | list[models.ServiceNode]
     what = "nodes for service" if service else "nodes"

@@ -21,6 +21,10 @@ def _from_files(paths: Sequence[str]) -> list[ServiceDefinition]:
         loaded = load_config(["-dev", *flags])
     for warning in loaded.warnings:
         err(warning)
+    if not loaded.config.service_definitions:
+        err(f"Nothing to do: no service is defined in {', '.join(paths)}")
+    if loaded.config.check_definitions:
+        err("Warning: A check outside of a service's block is ignored: move it into the service")
     return [ServiceDefinition.from_raw(dict(body)) for body in loaded.config.service_definitions]
 
 

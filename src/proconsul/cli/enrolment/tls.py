@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 
 from proconsul.cli.command import command, out
 from proconsul.config.goflags import Parsed, bool_flag, int_flag, string_flag, strings_flag
+from proconsul.runtime import text_file
 from proconsul.util.command_errors import CommandError, error_prefix, file_errors
 
 if TYPE_CHECKING:
@@ -81,7 +82,7 @@ def _save(pair: KeyPair, certificate: Path, key: Path) -> None:
 
 def _read(path: str, what: str) -> bytes:
     with file_errors(f"Error reading {what}", path):
-        return Path(path).read_bytes()
+        return text_file.read(path, lossy=True).encode()
 
 
 @command(

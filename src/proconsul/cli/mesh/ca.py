@@ -9,6 +9,8 @@ from proconsul.cli.command import API_FLAGS, command, connect, out
 from proconsul.cli.mesh.primary import in_primary
 from proconsul.client import Client
 from proconsul.config.goflags import Parsed, bool_flag, duration_flag, string_flag
+from proconsul.runtime import text_file
+from proconsul.util import json_text
 from proconsul.util.command_errors import CommandError, error_prefix, file_errors
 from proconsul.util.goduration import format_duration
 from proconsul.util.validity import WARN_BEFORE
@@ -119,10 +121,10 @@ def _owner_of_root(client: Client) -> str:
 
 
 def _read(path: str) -> dict[str, Any]:
-    with file_errors("Error reading config file", path), open(path, "rb") as file:
-        text = file.read()
+    with file_errors("Error reading config file", path):
+        text = text_file.read(path)
     with error_prefix("Error parsing config file", ValueError):
-        found = json.loads(text)
+        found = json_text.parse(text)
     if not isinstance(found, dict):
         raise CommandError("Error parsing config file: it holds no JSON object")
     return found

@@ -235,6 +235,10 @@ def _read(parsed: Parsed, *, creates: bool = False) -> _Sides:
         )
     if names := list(map(str, directory.unread)):
         err(f"Warning: Entries must be in HCL or JSON, so these were not read: {some_names(names)}")
+    if names := list(map(str, directory.misnamed)):
+        err(
+            f"Warning: Names must end in .hcl or .json, so these were not read: {some_names(names)}"
+        )
     ownership = Ownership.of(directory, state.records or DirectoryRecords(), state.stored)
     _require_identity(parsed, directory, ownership)
     if "take-over" in parsed.given and parsed["take-over"]:
@@ -280,6 +284,12 @@ def _compare(parsed: Parsed, sides: _Sides) -> Comparison:
     directory = sides.directory
     comparison = compare(directory.versions, sides.state.stored, sides.ownership, prunes=prunes)
     comparison.changes |= sides.files.conflicts(comparison.changes)
+    if prunes and directory.misnamed and (pruned := _pruned(sides, comparison)):
+        raise CommandError(
+            f"Nothing was changed. -prune would delete the {printable(some_names(list(pruned.values())))},"
+            f" but {some_names(list(map(str, directory.misnamed)))} was not read: rename it to end in"
+            " .hcl or .json, or move it away"
+        )
     notes = {"only -prune deletes them": comparison.unpruned}
     if prunes and not directory.manifest.complete:
         notes["do not belong to the directory"] = comparison.unowned

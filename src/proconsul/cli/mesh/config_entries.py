@@ -52,7 +52,7 @@ def write(parsed: Parsed) -> int:
         raise CommandError(
             "Must provide exactly one positional argument to specify the config entry to write"
         )
-    entry = _decode(load_file(parsed.args[0]))
+    entry = _load(parsed.args[0])
     from proconsul.cli.mesh.protocols import changes_by_write
     from proconsul.domain.golang.json import to_json
 
@@ -111,18 +111,17 @@ def _view(entry: ConfigEntry) -> dict[str, Any]:
     return {key: value for key, value in json_view(entry).items() if key not in unset}
 
 
-def _decode(text: str) -> ConfigEntry:
-    """Decodes HCL or JSON, which Consul treats as a dialect of HCL."""
+def _load(path: str) -> ConfigEntry:
+    """Reads a file in HCL or JSON, which Consul treats as a dialect of HCL."""
+    from proconsul.config.entry_text import parse_entry_text
     from proconsul.config.errors import SettingError
-    from proconsul.config.sources import parse_object
     from proconsul.domain.golang.weak_decode import WeakDecodeError
     from proconsul.domain.mesh.config_entries.entry import ConfigEntryError
     from proconsul.domain.mesh.config_entries.forms import from_map
 
     failed = "Failed to decode config entry input"
-    format_ = "json" if text.lstrip().startswith("{") else "hcl"
-    with error_prefix(f"{failed}: {failed}", SettingError):
-        raw = parse_object(text, format_, "input")
+    with error_prefix(f"{failed}: {path}", SettingError):
+        raw = parse_entry_text(load_file(path), "it")
     with error_prefix(failed, ConfigEntryError, WeakDecodeError):
         return from_map(raw)
 
@@ -222,7 +221,7 @@ def delete(parsed: Parsed) -> int:
     elif parsed["kind"] or parsed["name"]:
         raise CommandError("Cannot specify -filename with -kind or -name")
     else:
-        entry = _decode(load_file(parsed["filename"]))
+        entry = _load(parsed["filename"])
         kind = entry.kind
         name = entry.name
     if parsed["cas"] != bool(parsed["modify-index"]):

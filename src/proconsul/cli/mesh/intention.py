@@ -34,6 +34,8 @@ from proconsul.client.call import required
 from proconsul.client.models import Intention
 from proconsul.config.goflags import Parsed, bool_flag, strings_flag
 from proconsul.domain.mesh.source_names import DATACENTER_PREFIXES, with_datacenter
+from proconsul.runtime import text_file
+from proconsul.util import json_text
 from proconsul.util.command_errors import CommandError, error_prefix, file_errors
 from proconsul.util.gocase import go_lower
 from proconsul.util.printable import printable
@@ -118,14 +120,12 @@ def _from_args(parsed: Parsed) -> Intention:
 
 
 def _from_files(paths: list[str]) -> list[Intention]:
+    if not paths:
+        raise CommandError("Error: Must specify at least one file")
     found = []
     for path in paths:
-        with (
-            error_prefix(f"Error: {path}", ValueError),
-            file_errors("Error", path),
-            open(path, encoding="utf-8") as file,
-        ):
-            value = json.load(file)
+        with error_prefix(f"Error: {path}", ValueError), file_errors("Error", path):
+            value = json_text.parse(text_file.read(path))
         if not isinstance(value, dict):
             raise CommandError(f"Error: {path} does not hold an intention")
         found.append(Intention.from_raw(value))

@@ -280,7 +280,7 @@ def _request(parsed: Parsed) -> PublishRequest:
     acme = AcmeOptions(
         directory=parsed["acme-directory"],
         email=parsed["acme-email"],
-        ca_bundle=parsed["acme-ca-file"] and load_file(parsed["acme-ca-file"]),
+        ca_bundle=parsed["acme-ca-file"] and _acme_roots(parsed["acme-ca-file"]),
         agrees=parsed["agree-to-terms"],
     )
     if parsed["cert-file"] and acme != AcmeOptions():
@@ -315,14 +315,21 @@ def _rate_limit(text: str) -> tuple[int, int] | None:
     return (0, 0) if text else None
 
 
+def _acme_roots(path: str) -> str:
+    roots = load_file(path, lossy=True)
+    if "-----BEGIN CERTIFICATE-----" not in roots:
+        raise CommandError(f"-acme-ca-file {path} has no certificate in PEM")
+    return roots
+
+
 def _files(parsed: Parsed, hosts: Sequence[str]) -> SiteCertificate | None:
     if bool(parsed["cert-file"]) != bool(parsed["key-file"]):
         raise UsageError("Give both -cert-file and -key-file")
     if not parsed["cert-file"]:
         return None
-    chain = load_file(parsed["cert-file"])
+    chain = load_file(parsed["cert-file"], lossy=True)
     with error_prefix("Cannot use -cert-file and -key-file", ProconsulError):
-        return from_files(chain, load_file(parsed["key-file"]), hosts, time.time())
+        return from_files(chain, load_file(parsed["key-file"], lossy=True), hosts, time.time())
 
 
 def _terms(directory: str) -> str:

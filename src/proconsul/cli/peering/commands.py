@@ -15,7 +15,7 @@ from proconsul.cli.command import (
     columnize,
     command,
     connect,
-    load_data,
+    load_text,
     out,
     pairs,
     wants_json,
@@ -94,7 +94,7 @@ def establish(flags: Parsed) -> None:
     $ proconsul peering establish -name acme -peering-token @acme.token
     """
     name = required(flags, "name")
-    token = load_data(required(flags, "peering-token")).decode(errors="replace").strip()
+    token = "".join(load_text(required(flags, "peering-token")).split())
     meta = pairs(flags["meta"], "meta")
     try:
         with _peering(flags, name) as client:

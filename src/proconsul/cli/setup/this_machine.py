@@ -2,16 +2,13 @@
 
 from __future__ import annotations
 
-import getpass
 import shlex
-import sys
-from pathlib import Path
 
 from proconsul.cli.command import out, out_result
 from proconsul.cli.machine.support import directory_of
+from proconsul.cli.setup.invitation import read_invitation
 from proconsul.cli.snapshot.keys import read_identities
 from proconsul.config.goflags import Parsed
-from proconsul.domain.enrolment.invitations import LINE_PREFIX, InvitationLine
 from proconsul.domain.enrolment.machines import EDGE
 from proconsul.enrolment.declarations import missing_file
 from proconsul.host import system as host
@@ -21,7 +18,6 @@ from proconsul.host.setup.options import SetupOptions
 from proconsul.host.setup.spec import HOST_DNS, SNAPSHOTS, MachineSpec
 from proconsul.host.setup.this_machine import SetupResult, set_up
 from proconsul.util import defaults
-from proconsul.util.command_errors import file_errors
 from proconsul.util.defaults import MANAGEMENT_TOKEN_FILE
 
 
@@ -59,7 +55,7 @@ def options_from(parsed: Parsed) -> SetupOptions:
         roles=[role for text in parsed["role"] for role in text.split(",")],
         address=parsed["address"],
         wan_address=parsed["wan-address"],
-        read_invitation=(lambda: InvitationLine.parse(_read_line(source))) if source else None,
+        read_invitation=(lambda: read_invitation(source)) if source else None,
         via=parsed["via"],
         snapshot=parsed["from-snapshot"],
         snapshot_identities=read_identities(parsed),
@@ -72,20 +68,6 @@ def options_from(parsed: Parsed) -> SetupOptions:
         starts_units=not (parsed["dir"] or parsed["no-start"]),
         wait_s=parsed["wait"],
     )
-
-
-def _read_line(source: str) -> str:
-    if source == "-":
-        if not sys.stdin.isatty():
-            return sys.stdin.buffer.read().decode(errors="replace")
-        try:
-            return getpass.getpass("Paste the invitation (it is not shown): ")
-        except EOFError:
-            return ""
-    if not source.startswith("@") or LINE_PREFIX in source:
-        return source
-    with file_errors("Cannot read the invitation", source[1:]):
-        return Path(source[1:]).read_text(encoding="utf-8", errors="replace")
 
 
 def _print_commands(result: SetupResult) -> None:

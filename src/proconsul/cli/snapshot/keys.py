@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-import sys
-from pathlib import Path
-
 from proconsul.config.goflags import Parsed, string_flag, strings_flag
+from proconsul.runtime import text_file
 from proconsul.runtime.age import AgeError, AgeIdentities, AgeRecipients, is_private_key, key_lines
 from proconsul.util.command_errors import CommandError, error_prefix, file_errors
 
@@ -54,5 +52,4 @@ def _read(flag: str, source: str) -> str:
     if not source:
         raise CommandError(f"{flag} is empty: give it a value")
     with file_errors(f"Error reading {flag}", source):
-        data = sys.stdin.buffer.read() if source == "-" else Path(source).read_bytes()
-    return data.decode(errors="replace")
+        return text_file.read_argument(source, lossy=True)

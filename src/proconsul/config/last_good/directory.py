@@ -16,8 +16,14 @@ from proconsul.config.last_good.credentials import with_credentials_of, without_
 from proconsul.config.last_good.record import FileTexts, LastGood
 from proconsul.config.load import Loaded, load_config
 from proconsul.config.reload import with_reloaded
-from proconsul.config.sources import MAX_FILE_BYTES, ConfigSource, parse_text, read_paths
-from proconsul.runtime import regular_file
+from proconsul.config.sources import (
+    BYPRODUCTS,
+    MAX_FILE_BYTES,
+    ConfigSource,
+    parse_text,
+    read_paths,
+)
+from proconsul.runtime import regular_file, text_file
 from proconsul.settings.snapshots import SnapshotSchedule
 from proconsul.util.errors import ConfigError
 
@@ -84,7 +90,8 @@ class ConfigDirectory:
     def _names(self) -> list[str]:
         """A directory that cannot be listed has no files, so no configuration can be loaded from it."""
         paths = (*self.path.glob("*.hcl"), *self.path.glob("*.json"))
-        return sorted(path.name for path in paths if path.suffix and not os.path.isdir(path))
+        names = (path.name for path in paths if path.suffix and not os.path.isdir(path))
+        return sorted(name for name in names if not name.startswith(BYPRODUCTS))
 
     def _parse(self, name: str, text: str) -> Tree:
         return parse_text(text, name.rpartition(".")[2], str(self.path / name)).tree
@@ -98,6 +105,6 @@ class ConfigDirectory:
 
 def _text_of(path: Path) -> str:
     try:
-        return regular_file.read(path, MAX_FILE_BYTES).decode("utf-8-sig", "replace")
+        return text_file.decode(regular_file.read(path, MAX_FILE_BYTES), path, lossy=True)
     except OSError:
         return _UNREADABLE

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import re
+
 from msgspec.structs import replace
 
 from proconsul.domain.acl.rules import (
@@ -16,6 +18,10 @@ from proconsul.domain.acl.rules import (
 from proconsul.domain.acl.types import MANAGEMENT_RULES
 from proconsul.util.goquote import go_quote
 
+_GARBLED = re.compile("[\ud800-\udfff\ufffd]")
+"""Bytes that are not UTF-8, and the character by which Go's clients and agents replace them."""
+_NAME_CHARS_MAX = 64
+
 
 def parse_rules(text: str, syntax: Syntax = Syntax.CURRENT) -> PolicyRules:
     """Parses and checks rules. A megabyte takes a second or more. Raises `RulesError`."""
@@ -28,7 +34,18 @@ def parse_rules(text: str, syntax: Syntax = Syntax.CURRENT) -> PolicyRules:
     _validate(rules, syntax)
     if text == MANAGEMENT_RULES:  # the text is that of Consul 1.8, which lacks these two rules
         return replace(rules, mesh=WRITE, peering=WRITE)
-    return rules
+    return replace(rules, garbled=_garbled_name(rules)) if may_be_garbled(text) else rules
+
+
+def may_be_garbled(text: str) -> bool:
+    """Returns False if rules have no garbled name, which is much faster than parsing them."""
+    return not text.isascii() and _GARBLED.search(text) is not None
+
+
+def _garbled_name(rules: PolicyRules) -> str:
+    groups = (*rules.exact.values(), *rules.prefix.values())
+    names = (rule.name for group in groups for rule in group)
+    return next(filter(_GARBLED.search, names), "")[:_NAME_CHARS_MAX]
 
 
 def _validate(rules: PolicyRules, syntax: Syntax) -> None:

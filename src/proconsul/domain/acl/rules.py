@@ -98,6 +98,8 @@ class PolicyRules(Struct, frozen=True):
     """The first keys in the text that have no meaning, such as `servce` or `service.intention`."""
     repeated: str = ""
     """A key that is assigned twice in one block. In a stored policy the last value counts."""
+    garbled: str = ""
+    """A name that was not written in UTF-8, so that its rule applies to nothing."""
 
     @property
     def levels(self) -> dict[str, str]:
@@ -106,7 +108,12 @@ class PolicyRules(Struct, frozen=True):
 
     @property
     def warning(self) -> str:
-        """A message about the unknown keys; "" if there are none."""
+        """A message about rules that have no effect; "" if there are none."""
+        if self.garbled:
+            return (
+                f"the name {self.garbled!a} is garbled, so its rule neither allows nor denies anything."
+                " Correct it, and save the rules as UTF-8"
+            )
         keys = ", ".join(map(go_quote, self.unknown))
         return (
             keys

@@ -26,6 +26,8 @@ from proconsul.domain.options import WriteRequest
 from proconsul.util.address import Address
 
 LINE_PREFIX = "proconsul1_"
+_WRAPPING = re.compile(r"(?m)^[> \t]+|=\r?\n|[\s\u00ad\u200b]")
+"""The marks of a quoted reply, soft line breaks, and white space."""
 ID_CHARS = 12
 HOUR_NS = 3600 * 10**9
 USES_MAX = 500
@@ -81,8 +83,8 @@ class InvitationLine(msgspec.Struct, frozen=True, array_like=True, omit_defaults
 
     @classmethod
     def parse(cls, text: str) -> Self:
-        """Decodes a line, ignoring white space. Raises `DomainError`, which never quotes the line."""
-        text = "".join(text.split())
+        """Decodes a line, which an e-mail may have wrapped. Raises `DomainError`, without the line."""
+        text = _WRAPPING.sub("", text)
         try:
             checked = base64.urlsafe_b64decode(text.removeprefix(LINE_PREFIX) + "==")
             line = msgspec.msgpack.decode(checked[:-4], type=prepared(cls))

@@ -30,8 +30,11 @@ class GoDecodeError(ProconsulError):
     """The body cannot be decoded. The message is Go's."""
 
 
-def parse_json(body: bytes) -> Any:
+def parse_json(body: bytes, *, exact: bool = False) -> Any:
     """Returns the first JSON value in `body`. As in Go, the rest is ignored.
+
+    Go also replaces text that is not valid Unicode. `exact` refuses both, for rules and entries: a changed
+    name, or a second entry that is dropped, would deny nothing.
 
     Raises `GoDecodeError`, also for more than `NESTING_MAX` levels or `VALUES_MAX` values.
     """
@@ -43,7 +46,8 @@ def parse_json(body: bytes) -> Any:
         # msgspec reports lone surrogates as truncated input, too.
         if "truncated" in str(error) and b"\\u" not in body:
             raise GoDecodeError("unexpected EOF") from None
-        value = _parse_leniently(body.decode("utf-8", "replace").lstrip(" \t\r\n"))
+        text = decode_text(body) if exact else body.decode("utf-8", "replace")
+        value = _parse_leniently(text.lstrip(" \t\r\n"), exact)
     if body.count(b"{") + body.count(b"[") > NESTING_MAX or len(body) > VALUES_MAX:
         nesting = nesting_of(value)
         if nesting.levels > NESTING_MAX:
@@ -53,9 +57,18 @@ def parse_json(body: bytes) -> Any:
     return value
 
 
-def parse_as(body: bytes, container: type[T], go_type: str) -> T:
+def decode_text(body: bytes) -> str:
+    """Returns a body that must be UTF-8. Raises `GoDecodeError`."""
+    try:
+        return body.decode()
+    except UnicodeDecodeError as error:
+        line = body.count(b"\n", 0, error.start) + 1
+        raise GoDecodeError(f"line {line} is not UTF-8 text: send it as UTF-8") from None
+
+
+def parse_as(body: bytes, container: type[T], go_type: str, *, exact: bool = False) -> T:
     """Parses a `dict` or a `list`, which errors call `go_type`. Null is empty. Raises `GoDecodeError`."""
-    value = parse_json(body)
+    value = parse_json(body, exact=exact)
     if value is not None and not isinstance(value, container):
         raise type_mismatch(value, "", go_type)
     return value or container()
@@ -85,13 +98,16 @@ def estimate_values(body: bytes) -> int:
     return MAP_VALUES_MIN * body.count(b"{") + body.count(b"[") + body.count(b",")
 
 
-def _parse_leniently(text: str) -> Any:
+def _parse_leniently(text: str, exact: bool) -> Any:
     """Parses what msgspec refuses. Like Go, it ignores trailing data and replaces lone surrogates."""
     try:
-        value, _ = json.JSONDecoder(parse_constant=_refuse).raw_decode(text)
-        return json.loads(
-            _SURROGATE.sub("\N{REPLACEMENT CHARACTER}", json.dumps(value, ensure_ascii=False))
-        )
+        value, end = json.JSONDecoder(parse_constant=_refuse).raw_decode(text)
+        written = json.dumps(value, ensure_ascii=False)
+        if exact and (half := _SURROGATE.search(written)):
+            raise GoDecodeError(f"\\u{ord(half[0]):x} is not valid Unicode: send the text as UTF-8")
+        if exact and text[end:].lstrip().startswith("{"):
+            raise GoDecodeError("the body has several documents: send each in its own request")
+        return json.loads(_SURROGATE.sub("\N{REPLACEMENT CHARACTER}", written))
     except json.JSONDecodeError as error:
         rest = "" if error.msg.startswith("Unterminated") else text[error.pos :]
         _refuse(rest[1:].lstrip() if "trailing comma" in error.msg else rest)

@@ -56,6 +56,7 @@ from proconsul.host.texts import SECRETS_FILE, DatacenterSettings
 from proconsul.mesh.ca.restore import recorded_commands
 from proconsul.pki.gossip_keys import new_gossip_key
 from proconsul.rpc.policy import RECOVERY_WAIT_S
+from proconsul.runtime import text_file
 from proconsul.server.replication.fingerprint import federation_fingerprint
 from proconsul.settings.agent import AgentConfig
 from proconsul.util.address import Address, host_port
@@ -345,7 +346,7 @@ class Rebuild:
             }
         for proxy in proxies_of(self._spec.roles):
             if self._has_key and (file := Path(config, proxy.token_file)).exists():
-                kept[proxy.name] = file.read_text(encoding="utf-8").strip()
+                kept[proxy.name] = text_file.read(file).strip()
         kept |= self._own_secrets()
         return {kind: kept.get(kind) or new_token() for kind in kinds}
 

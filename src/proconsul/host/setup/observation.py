@@ -16,7 +16,7 @@ from proconsul.client import ApiError
 from proconsul.cluster.tls_files import FIRST_CA_FILE
 from proconsul.config.load import load_config
 from proconsul.config.merge import merge
-from proconsul.config.sources import read_paths
+from proconsul.config.sources import BYPRODUCTS, read_paths
 from proconsul.host import sockets, texts, units
 from proconsul.host import system as host
 from proconsul.host.changes.unit_files import UnitFiles
@@ -159,7 +159,9 @@ def _preview_config(spec: MachineSpec, domain: str) -> AgentConfig:
     with tempfile.TemporaryDirectory() as directory:
         draft = Path(directory, AGENT_FILE)
         draft.write_text(texts.agent_config(spec.machine, datacenter, spec.data), encoding="utf-8")
-        paths = {path.name: path for path in (*existing, draft)}
+        paths = {
+            path.name: path for path in (*existing, draft) if not path.name.startswith(BYPRODUCTS)
+        }
         names = sorted(paths.keys() - {texts.SECRETS_FILE, FIRST_START_FILE})
         flags = [
             f"-config-file={paths[name]}" for name in names if name.endswith((".hcl", ".json"))

@@ -13,6 +13,7 @@ from proconsul.host import system as host
 from proconsul.host.changes.executor import Executor, HostAction
 from proconsul.host.texts import AgentMachine
 from proconsul.pki import certs
+from proconsul.runtime import text_file
 from proconsul.util.command_errors import CommandError
 
 
@@ -61,7 +62,8 @@ class CreateCertificate(HostAction):
     def _sign(self) -> certs.KeyPair:
         is_server = self.machine.is_server
         role = certs.CertificateRole.SERVER if is_server else certs.CertificateRole.CLIENT
-        ca = certs.KeyPair(self.ca.certificate.read_bytes(), self.ca.key.read_bytes())
+        paths = (self.ca.certificate, self.ca.key)
+        ca = certs.KeyPair(*(text_file.read(path, lossy=True).encode() for path in paths))
         node = self.machine.name if is_server else ""
         try:
             return certs.create_certificate(ca, role, datacenter=self.datacenter, node=node)

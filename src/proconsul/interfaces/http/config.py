@@ -145,7 +145,7 @@ async def transact(api: HttpApi, req: ApiRequest) -> Response:
 
 
 def _transaction(body: bytes) -> EntryTransaction:
-    given, unused = weak_decode(parse_json(body), DirectoryTransaction)
+    given, unused = weak_decode(parse_json(body, exact=True), DirectoryTransaction)
     for key in unused:
         raise ConfigEntryError(f"invalid key {go_quote(key)}")
     for row in given.changes or ():
@@ -182,7 +182,7 @@ def _warnings(request: EntryTransaction, sites: _Sites) -> list[str]:
 
 
 def _entry(body: bytes) -> c.ConfigEntry:
-    value = parse_json(body)
+    value = parse_json(body, exact=True)
     return from_map(with_floats(value))
 
 

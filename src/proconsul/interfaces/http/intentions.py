@@ -83,7 +83,7 @@ async def create(api: HttpApi, req: ApiRequest) -> Response:
 
 
 def _decode(body: bytes) -> ixn.Intention:
-    value = parse_json(body)
+    value = parse_json(body, exact=True)
     if isinstance(value, dict):
         for key, item in value.items():
             if names_other_tenant(key, item):  # other errors of decoding are a 500 here

@@ -16,10 +16,11 @@ from proconsul.domain.mesh.ca.vault_config import FILE_PARAMS, Mount, VaultAcces
 from proconsul.mesh.ca.provider import CaError
 from proconsul.net import trust
 from proconsul.net.http.json_client import RemoteApiError, call_json
+from proconsul.runtime import text_file
 from proconsul.util.errors import ConfigError
 
 SECRET_FOLDERS = ("/run/secrets/vault", "/var/run/secrets/vault")
-_CREDENTIAL_CHARS_MAX = 16 * 1024
+_CREDENTIAL_BYTES_MAX = 16 * 1024
 _SECRET_FIELDS = ("secret_id", "jwt", "password", "token")
 
 
@@ -131,8 +132,7 @@ class VaultClient:
                 "or name it in connect.ca_config of every server"
             )
         try:
-            with path.open(encoding="utf-8", errors="replace") as file:
-                return file.read(_CREDENTIAL_CHARS_MAX).strip()
+            return text_file.read(path, _CREDENTIAL_BYTES_MAX).strip()
         except (OSError, ValueError) as error:
             raise VaultError(f"cannot read the credentials of the auth method: {error}") from None
 

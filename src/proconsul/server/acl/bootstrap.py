@@ -18,6 +18,7 @@ from proconsul.domain.errors import AclDisabledError, BootstrapClosedError
 from proconsul.domain.log.messages import MessageType
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Cost, Endpoint
+from proconsul.runtime import text_file
 from proconsul.server.acl.checks import token_id
 from proconsul.server.acl.system import AclSystem
 from proconsul.server.reads import RequestError
@@ -26,7 +27,7 @@ from proconsul.state.table import TOKENS
 log = logging.getLogger("proconsul.acl")
 
 RESET_FILE = "acl-bootstrap-reset"
-_NUMBER = re.compile(rb"\s*\+?(\d{1,20})")
+_NUMBER = re.compile(r"\s*\+?([0-9]{1,20})")
 
 
 class AclBootstrap:
@@ -96,7 +97,7 @@ def management_token(system: AclSystem, secret: str, description: str) -> t.ACLT
 def _read(reset_file: Path) -> int:
     """The number in the file; 0 if there is none."""
     try:
-        found = _NUMBER.match(reset_file.read_bytes())
+        found = _NUMBER.match(text_file.read(reset_file))
     except FileNotFoundError:
         return 0
     except OSError as error:

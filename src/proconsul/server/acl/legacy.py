@@ -82,8 +82,9 @@ class Legacy:
             raise RequestError("Cannot use legacy endpoint to modify a non-legacy token")
         if acl.id in ROOTS:
             raise PermissionDeniedError("Cannot modify root ACL")
+        stored = existing.rules if existing else ""
         try:
-            await self._system.check_rules(acl.name, acl.rules, Syntax.LEGACY)
+            await self._system.check_rules(acl.name, acl.rules, Syntax.LEGACY, stored)
         except RequestError as error:
             raise RequestError(f"ACL rule compilation failed: {error}") from error
 

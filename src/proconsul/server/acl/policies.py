@@ -85,8 +85,8 @@ class Policies:
         call.authorizer.require("acl:write")
         await store_if_linked(self._system, [t.ACLLink(request.policy.id)])
         policy = identified(self._rows, POLICIES, request.policy)
+        stored = self._rows.by_id(POLICIES, policy.id).value
         if name := builtin.NAMES.get(policy.id):
-            stored = self._rows.by_id(POLICIES, policy.id).value
             if policy.datacenters is not None:
                 raise RequestError(
                     f"Changing the Datacenters of the {name} policy is not permitted"
@@ -100,8 +100,9 @@ class Policies:
             raise RequestError(
                 "Invalid Policy: invalid Name. Names cannot be prefixed with 'builtin/'"
             )
+        syntax = Syntax.LEGACY if policy.syntax else Syntax.CURRENT
         await self._system.check_rules(
-            policy.name, policy.rules, Syntax.LEGACY if policy.syntax else Syntax.CURRENT
+            policy.name, policy.rules, syntax, stored.rules if stored else ""
         )
         policy = policy.hashed()
         command = r.ACLPolicyBatchSetRequest([policy])

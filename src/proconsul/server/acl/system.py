@@ -145,8 +145,11 @@ class AclSystem:
         finally:
             self.resolver.forget(noun, row_id)
 
-    async def check_rules(self, owner: str, rules: str, syntax: Syntax) -> None:
-        """Raises `RequestError` for invalid rules. Logs unknown keys with the name of their `owner`."""
+    async def check_rules(self, owner: str, rules: str, syntax: Syntax, stored: str) -> None:
+        """Raises `RequestError` for invalid rules. Logs unknown keys with the name of their `owner`.
+
+        Garbled rules pass only if they are the `stored` ones, so that other fields can still be changed.
+        """
         try:
             is_short = len(rules) <= SHORT_RULES_CHARS
             parsed = (
@@ -161,5 +164,7 @@ class AclSystem:
                 f"Failed to parse ACL rules: The argument {go_quote(parsed.repeated)} was already set. "
                 "Each argument can only be defined once"
             )
+        if parsed.garbled and rules != stored:
+            raise RequestError(f"Failed to parse ACL rules: {parsed.warning}")
         if parsed.warning:
             log.warning("%s: name=%s", parsed.warning, owner)

@@ -23,10 +23,12 @@ from proconsul.raft.core.types import HardState, RaftError, RaftOutput, Snapshot
 from proconsul.raft.recovery import has_state, last_members, recover
 from proconsul.raft.snapshots import FileSnapshotStore
 from proconsul.raft.store import RaftStore
-from proconsul.runtime import atomic_file
+from proconsul.runtime import atomic_file, text_file
 from proconsul.server.fsm import RaftFsm
 from proconsul.server.standing import disk, rules
 from proconsul.server.standing.poll import ServerPoll
+from proconsul.util import json_text
+from proconsul.util.command_errors import os_reason
 from proconsul.util.errors import ConfigError, ProconsulError
 from proconsul.wire.raft import Configuration, RaftPeer, Suffrage
 
@@ -181,12 +183,8 @@ def _delete(peers: Path) -> None:
 
 
 def _read(path: Path, store: RaftStore, snapshots: FileSnapshotStore) -> Configuration:
-    with path.open("rb") as file:
-        data = file.read(FILE_BYTES_MAX + 1)
     try:
-        if len(data) > FILE_BYTES_MAX:
-            raise ValueError(f"it is larger than {FILE_BYTES_MAX} bytes")
-        entries = json.loads(data)
+        entries = json_text.parse(text_file.read(path, FILE_BYTES_MAX))
         if not isinstance(entries, list):
             raise ValueError("it is not a list of servers")
         if entries and all(isinstance(entry, str) for entry in entries):
@@ -196,9 +194,10 @@ def _read(path: Path, store: RaftStore, snapshots: FileSnapshotStore) -> Configu
             servers = [_server(entry) for entry in entries]
         configuration = Configuration(tuple(servers))
         check(configuration)
-    except (ValueError, RecursionError, RaftError) as error:
+    except (OSError, ValueError, RaftError) as error:
+        reason = os_reason(error) if isinstance(error, OSError) else error
         raise ConfigError(
-            f"recovery failed to parse peers.json: {path}: {error}; correct the file (peers.info "
+            f"recovery failed to parse peers.json: {path}: {reason}; correct the file (peers.info "
             "beside it describes its form), or delete it"
         ) from None
     return configuration

@@ -16,7 +16,7 @@ from msgspec.structs import replace
 from proconsul.domain.operator.lineage import Lineage
 from proconsul.domain.operator.standing import COPIED
 from proconsul.runtime import atomic_file, portable
-from proconsul.runtime.file_format import FileFormat
+from proconsul.runtime.file_format import FileFormat, NewerFormatError
 from proconsul.util.errors import ConfigError
 
 log = logging.getLogger("proconsul.server")
@@ -70,12 +70,16 @@ def _inode(path: Path) -> str:
 def read(directory: Path) -> DiskRecord | None:
     """Returns the record, or None. If it is not the latest one, its `inode` matches no log.
 
-    Raises `ConfigError` if it is damaged.
+    Raises `ConfigError` if it is damaged, or from a newer release.
     """
     try:
         record = _FORMAT.parse((directory / FILE).read_bytes())
     except (FileNotFoundError, NotADirectoryError):
         return None
+    except NewerFormatError as error:
+        raise ConfigError(
+            f"Cannot read {directory / FILE}: {error}. Start this server with that release again"
+        ) from None
     except ValueError as error:
         raise ConfigError(
             f"{directory / FILE} is damaged ({error}): move {directory} away to let this server fetch its"

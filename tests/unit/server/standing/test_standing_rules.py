@@ -192,6 +192,14 @@ def test_a_damaged_record_stops_the_start_with_a_remedy(tmp_path: Path) -> None:
         disk.set_aside_if_marked(tmp_path)
 
 
+def test_a_record_of_a_newer_format_is_not_called_damaged(tmp_path: Path) -> None:
+    (tmp_path / disk.FILE).write_text('{"FormatVersion": 2}')
+    with pytest.raises(
+        ConfigError, match=r"^Cannot read .* a newer release .* that release again$"
+    ):
+        disk.set_aside_if_marked(tmp_path)
+
+
 def test_a_peers_file_is_refused_only_if_a_listed_server_has_a_quorum_without_it() -> None:
     own = report("a")
     running = report("b")

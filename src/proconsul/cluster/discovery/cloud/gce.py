@@ -26,6 +26,7 @@ from proconsul.cluster.discovery.cloud.base import (
 )
 from proconsul.cluster.discovery.cloud.metadata import gce_project, gce_token
 from proconsul.cluster.discovery.provider import DiscoveryError
+from proconsul.runtime import text_file
 
 PAGE_INSTANCES = 500
 _STOPPED = ("STOPPING", "STOPPED", "SUSPENDING", "SUSPENDED", "TERMINATED")
@@ -81,7 +82,7 @@ def _connect(
 
 def _service_account(path: str) -> dict[str, Any]:
     try:
-        account = json.loads(Path(path).read_text(encoding="utf-8"))
+        account = json.loads(text_file.read(path))
     except (OSError, ValueError) as error:
         raise DiscoveryError(f"credentials_file {path!r} cannot be read: {error}") from None
     fields = account if isinstance(account, dict) else {}

@@ -26,3 +26,14 @@ ANY_AUDIENCE = PlainCause(
     ),
     branch_may_report=True,
 )
+GARBLED_RULES = PlainCause(
+    "garbled-rules",
+    Component.CONFIGURATION,
+    Severity.CRITICAL,
+    "An ACL rule was not saved as UTF-8. Its name matches nothing, so it denies nothing either.",
+    investigate(
+        "find the name with `proconsul acl policy read -id ID`, and update the policy from a file in"
+        " UTF-8"
+    ),
+    branch_may_report=True,
+)

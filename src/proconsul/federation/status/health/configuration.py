@@ -3,9 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator
+from functools import lru_cache
 
 from proconsul.config import tls
 from proconsul.domain.acl.claims import lacks_audiences
+from proconsul.domain.acl.parsing import may_be_garbled, parse_rules
+from proconsul.domain.acl.rules import RulesError, Syntax
 from proconsul.domain.diagnosis.causes import access, health
 from proconsul.domain.diagnosis.findings import Finding
 from proconsul.domain.enrolment.invitations import OPEN
@@ -13,8 +16,9 @@ from proconsul.domain.federation.states import exposed
 from proconsul.domain.mesh.source_names import ALL_BRANCHES
 from proconsul.enrolment.invitations import USUAL_SERVERS, invitations_to, summarize
 from proconsul.runtime.scheduler import run_steps
+from proconsul.runtime.workers import compute
 from proconsul.server.context import ServerContext
-from proconsul.state.table import AUTH_METHODS
+from proconsul.state.table import AUTH_METHODS, POLICIES, TOKENS
 from proconsul.util.listing import some_names
 
 
@@ -67,6 +71,40 @@ def open_auth_methods(context: ServerContext) -> Iterator[Finding]:
             " so a JWT for any other program logs in"
         )
         yield access.ANY_AUDIENCE.found(reason, datacenter=context.datacenter)
+
+
+async def garbled_rules(context: ServerContext, *, with_tokens: bool) -> list[Finding]:
+    """Names only IDs, because the reader may lack the permission to see more.
+
+    `with_tokens` includes the rules of legacy tokens, which takes a scan of all tokens.
+    """
+    tables = context.store.tables
+    suspects = [
+        (f"policy {row.id}", row.rules, Syntax(row.syntax))
+        for row in POLICIES.rows(tables).values()
+        if may_be_garbled(row.rules)
+    ]
+    if with_tokens:
+        suspects += [
+            (f"legacy token {row.accessor_id}", row.rules, Syntax.LEGACY)
+            for row in TOKENS.rows(tables).values()
+            if row.rules and may_be_garbled(row.rules)
+        ]
+    owners = [
+        owner for owner, rules, syntax in suspects if await compute(_is_garbled, rules, syntax)
+    ]
+    if not owners:
+        return []
+    reason = f"the rules of {some_names(sorted(owners))} have a name that is not UTF-8"
+    return [access.GARBLED_RULES.found(reason, datacenter=context.datacenter)]
+
+
+@lru_cache(64)
+def _is_garbled(rules: str, syntax: Syntax) -> bool:
+    try:
+        return bool(parse_rules(rules, syntax).garbled)
+    except RulesError:
+        return True
 
 
 def single_gateway(context: ServerContext, server_count: int) -> Iterator[Finding]:

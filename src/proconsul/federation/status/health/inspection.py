@@ -23,6 +23,7 @@ from proconsul.federation.primary.following import by_reason, problems
 from proconsul.federation.status.faults import GatewayGroup
 from proconsul.federation.status.health import standing as standing_findings
 from proconsul.federation.status.health.configuration import (
+    garbled_rules,
     open_auth_methods,
     open_settings,
     single_gateway,
@@ -92,6 +93,7 @@ class Inspector:
             found += (*self._authorities(), *signer, *replication, *machines)
             found += self._missing_services()
             found += open_auth_methods(context)
+            found += await garbled_rules(context, with_tokens=not is_quiet)
             found += self._findings()
             gateways = context.store.catalog.mesh_gateways().value
             found += GatewayGroup(context.datacenter, gateways).maintenance

@@ -56,7 +56,7 @@ def read_role(body: bytes) -> t.ACLRole:
 def _object(body: bytes, type_: str) -> dict[str, Any]:
     """Returns the fields of a row without its hash, which servers compute again."""
     fields = {}
-    for key, item in parse_as(body, dict, type_).items():
+    for key, item in parse_as(body, dict, type_, exact=True).items():
         known = key.lower()
         if known in _HIDDEN:
             raise GoDecodeError(f"json: unknown field {go_quote(key)}")

@@ -14,6 +14,7 @@ from proconsul.domain.codec.json_view import json_view
 from proconsul.domain.error_decoder import AclRowMissingError
 from proconsul.domain.errors import AclNotFoundError, BootstrapClosedError
 from proconsul.domain.federation.promotion import RolesRequest
+from proconsul.domain.golang.parse import GoDecodeError, decode_text
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.interfaces.http.acl import bodies
 from proconsul.interfaces.http.api import HttpApi
@@ -241,8 +242,8 @@ async def translate_rules(api: HttpApi, req: ApiRequest) -> Response:
     (await api.agent.access.authorizer(api.token(req))).require("acl:read")
     from proconsul.domain.acl.translate import translate_legacy_rules
 
-    with refusing(RulesError):
-        rules = req.request.body.decode("utf-8", "replace")
+    with refusing(RulesError), refusing(GoDecodeError):
+        rules = decode_text(req.request.body)
         return text_response(200, await compute(translate_legacy_rules, rules))
 
 

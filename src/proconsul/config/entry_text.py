@@ -1,0 +1,53 @@
+"""Parses the text of a file with one config entry, for `config write` and for directories of entries."""
+
+from __future__ import annotations
+
+import json
+import re
+from typing import Any
+
+from proconsul.config.errors import SettingError
+from proconsul.config.sources import MAX_FILE_BYTES, parse_object
+from proconsul.wire import hcl
+
+_SEVERAL = "it has several entries: give each its own file"
+
+
+def parse_entry_text(text: str, name: str) -> dict[str, Any]:
+    """Returns the unchecked fields of HCL or JSON. `name` is used in errors. Raises `SettingError`.
+
+    HCL would join two entries into one, which has the name of the last and the sources of both.
+    """
+    if re.match(r"\s*\[", text):
+        raise SettingError("it is a list: give each entry its own file, without [ ]")
+
+    def refuse(key: str) -> None:
+        raise SettingError(f'it has "{key}" twice in one object, so one value would be lost')
+
+    is_json = text.lstrip().startswith("{")
+    raw = parse_object(text, "json" if is_json else "hcl", name, refuse)
+    if half := re.search("[\ud800-\udfff]", json.dumps(raw, ensure_ascii=False)):
+        raise SettingError(f"the escape {half[0]!a} is not valid Unicode")
+    root = None if is_json or not raw else hcl.parse(text, chars_max=MAX_FILE_BYTES)
+    keys = [key.lower() for key in (raw if root is None else _keys(root))]
+    if keys.count("kind") > 1 or keys.count("name") > 1:
+        raise SettingError(_SEVERAL)
+    if root is not None:
+        _refuse_joined_blocks(root)
+    return raw
+
+
+def _keys(block: hcl.Items) -> list[str]:
+    return [item.keys[0].value for item in block.items]
+
+
+def _refuse_joined_blocks(node: hcl.HclNode) -> None:
+    """Without braces between two sources, the second would replace the first."""
+    if isinstance(node, hcl.Values):
+        for value in node.values:
+            _refuse_joined_blocks(value)
+    elif isinstance(node, hcl.Items):
+        if max(map(_keys(node).count, ("Name", "name"))) > 1:
+            raise SettingError(f"the block at {node.at} has two names: give each its own braces")
+        for item in node.items:
+            _refuse_joined_blocks(item.value)
