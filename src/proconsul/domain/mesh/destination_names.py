@@ -6,6 +6,7 @@ import re
 from typing import Protocol
 
 from msgspec import Struct, UnsetType
+from typing_extensions import override
 
 SCOPE_PREFIXES = ("dc:", "group:")
 """How the destinations begin that name a datacenter or a group."""
@@ -24,6 +25,7 @@ class Scope(Struct, frozen=True, order=True):
     def __bool__(self) -> bool:
         return bool(self.datacenter or self.group)
 
+    @override
     def __str__(self) -> str:
         if self.datacenter:
             return f"dc:{self.datacenter}"

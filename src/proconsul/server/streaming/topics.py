@@ -78,15 +78,8 @@ class Subject(NamedTuple):
         stored = store.tables.config_entries.values()
         if self.kind == INLINE_CERTIFICATE:
             rows = with_gateways(rows, stored)
-        elif self.kind == SERVICE_INTENTIONS and datacenter and any(row.has_scopes for row in rows):
-            groups = store.config_entries.all_of_type(DatacenterGroupConfigEntry)
-            index = max(index, groups.index)
-            watch = watch.merged(groups.watch)
-            enforced = (
-                entry_enforced_in(row, store.config_entries.group, datacenter, is_branch=False)
-                for row in rows
-            )
-            rows = [row for row in enforced if row.sources]
+        elif self.kind == SERVICE_INTENTIONS and datacenter:
+            index, rows, watch = _enforced(store, datacenter, QueryResult(index, rows, watch))
         elif self.kind in GATEWAY_ENTRIES:  # only Consul's agents subscribe to config entries
             rows = gateways_for_consul(rows, stored, reads_files=False)
         return QueryResult(index, {row.name: row for row in rows}, watch)
@@ -110,3 +103,18 @@ class Subject(NamedTuple):
 
     def _permissions(self, authorizer: Authorizer) -> Authorizer:
         return authorizer.for_imported() if self.peer else authorizer
+
+
+def _enforced(
+    store: Store, datacenter: str, found: QueryResult[list[Any]]
+) -> QueryResult[list[Any]]:
+    """Returns the `service-intentions` entries with the ordinary sources that a full member enforces."""
+    if not any(entry.has_scopes for entry in found.value):
+        return found
+    groups = store.config_entries.all_of_type(DatacenterGroupConfigEntry)
+    find_group = store.config_entries.group
+    entries = (
+        entry_enforced_in(entry, find_group, datacenter, is_branch=False) for entry in found.value
+    )
+    rows = [entry for entry in entries if entry.sources]
+    return QueryResult(max(found.index, groups.index), rows, found.watch.merged(groups.watch))
