@@ -15,7 +15,7 @@ from proconsul.domain.enrolment.machines import SERVER
 from proconsul.domain.errors import NoLeaderError
 from proconsul.domain.federation.server_names import server_name
 from proconsul.net import trust
-from proconsul.net.http.json_client import RemoteApiError, call_json
+from proconsul.net.http.json_client import call_json
 from proconsul.net.outbound import addresses_of
 from proconsul.settings.agent import AgentConfig
 from proconsul.util.address import host_port
@@ -34,10 +34,7 @@ async def request_invitation(config: AgentConfig) -> InvitationLine | None:
         try:
             return await _request_from(address, config)
         except ProconsulError as error:
-            body = error.body[:300] if isinstance(error, RemoteApiError) else b""
-            log.warning(
-                "got no invitation from another server: %s %s", error, body.decode(errors="replace")
-            )
+            log.warning("got no invitation from another server: %s", error)
     return None
 
 
@@ -70,6 +67,7 @@ async def _request_from(address: str, config: AgentConfig) -> InvitationLine:
             "TTL": f"{LIFETIME_S}s",
         },
         method="PUT",
+        secrets=[config.acl.tokens.replication],
         server_name=name,
     )
     return InvitationLine.parse(created.line)

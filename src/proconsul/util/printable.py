@@ -24,6 +24,6 @@ def plain_name(name: str) -> str:
     return re.sub(r"[^\w.:\[\]-]|^-", "_", name[:NAME_CHARS_MAX], flags=re.ASCII)
 
 
-def plain_text(text: str) -> str:
+def plain_text(text: str, chars_max: int = TEXT_CHARS_MAX) -> str:
     """Returns untrusted text as one short line, without the marks of a command or the syntax of a shell."""
-    return re.sub(r"[^ -~]|[$|&<>\\]", "?", re.sub(r'[`"]', "'", text[:TEXT_CHARS_MAX]))
+    return re.sub(r"[^ -~]|[$|&<>\\]", "?", re.sub(r'[`"]', "'", text[:chars_max]))

@@ -18,6 +18,7 @@ from msgspec import Struct
 from proconsul.domain.acl.claims import ALGORITHMS, JwtConfig
 from proconsul.domain.errors import DomainError
 from proconsul.net.http.json_client import RemoteApiError, call_json, split_url, trusting
+from proconsul.net.http.retry import TRANSIENT
 from proconsul.runtime.clients import BusyError
 from proconsul.runtime.single_flight import SingleFlight, Spawn
 from proconsul.runtime.workers import compute
@@ -144,7 +145,7 @@ class RemoteKeys:
         self._next_attempt_at = clock() + FETCH_INTERVAL_S
         try:
             url = self._config.jwks_url or await self._discover()
-            key_set = await call_json(url, _KeySet, self.tls)
+            key_set = await call_json(url, _KeySet, self.tls, retried=TRANSIENT)
         except (RemoteApiError, ValueError) as error:
             log.warning("Cannot fetch the keys of an issuer of JWTs: error=%s", error)
             return Refusal(str(error))
@@ -163,7 +164,7 @@ class RemoteKeys:
         """Returns the URL of the keys. Raises `RemoteApiError`, ValueError."""
         base = self._config.oidc_discovery_url.removesuffix("/")
         url = f"{base}/.well-known/openid-configuration"
-        provider = await call_json(url, OpenIdProvider, self.tls)
+        provider = await call_json(url, OpenIdProvider, self.tls, retried=TRANSIENT)
         if provider.issuer.removesuffix("/") != base:
             raise ValueError(f"the issuer calls itself {provider.issuer[:200]!r}: use that URL")
         split_url(provider.jwks_uri, referrer=base)

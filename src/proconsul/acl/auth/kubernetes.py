@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import math
 import re
 from typing import TypeVar
 
@@ -15,7 +16,9 @@ from proconsul.domain.acl.bindings import LoginIdentity
 from proconsul.domain.base import GoStruct
 from proconsul.domain.errors import DomainError, PermissionDeniedError
 from proconsul.net.http.json_client import TIMEOUT_S, RemoteApiError, call_json, split_url, trusting
+from proconsul.net.http.retry import THROTTLED, TRANSIENT
 from proconsul.runtime.clients import BusyError
+from proconsul.util.provider_errors import quoted
 
 log = logging.getLogger("proconsul.acl")
 
@@ -97,6 +100,7 @@ class KubernetesValidator:
             raise DomainError(f"error parsing kubernetes ca cert: {error}") from None
         if read_header(reviewer) is None:
             raise DomainError("Config.ServiceAccountJWT is not a valid JWT")
+        self._reviewer = reviewer
         self._headers = {"Authorization": f"Bearer {reviewer}", "Accept": "application/json"}
         self._connections = asyncio.Semaphore(CONNECTIONS_MAX)
         self._waiting = 0
@@ -107,7 +111,7 @@ class KubernetesValidator:
 
     async def review_own_token(self) -> None:
         """Raises `RemoteApiError` unless the API server is trusted and takes reviews. It stores nothing."""
-        await self._status_of(self._headers["Authorization"].removeprefix("Bearer "))
+        await self._status_of(self._reviewer, math.inf)
 
     async def verify(self, token: str, _now_s: float) -> LoginIdentity:
         """Returns the service account of a token.
@@ -119,12 +123,15 @@ class KubernetesValidator:
         if self._waiting >= WAITING_MAX:
             raise BusyError(f"{WAITING_MAX} logins wait for Kubernetes")
         self._waiting += 1
+        deadline = asyncio.get_running_loop().time() + TIMEOUT_S
         try:
-            async with asyncio.timeout(TIMEOUT_S), self._connections:
-                return _identity(await self._review(token))
+            async with asyncio.timeout_at(deadline), self._connections:
+                return _identity(await self._review(token, deadline))
         except (RemoteApiError, TimeoutError) as error:
             problem = str(error) or f"{self._url}: no response within {TIMEOUT_S:g} s"
             log.warning("Cannot ask Kubernetes about a login: error=%s", problem)
+            if isinstance(error, RemoteApiError) and error.status in THROTTLED:
+                raise BusyError(f"Kubernetes throttles logins: {problem}") from None
             raise DomainError(
                 f"cannot ask Kubernetes: {problem}. Check Host and CACert, and that ServiceAccountJWT"
                 " may create tokenreviews and get serviceaccounts"
@@ -132,27 +139,36 @@ class KubernetesValidator:
         finally:
             self._waiting -= 1
 
-    async def _status_of(self, token: str) -> _Status:
+    async def _status_of(self, token: str, deadline: float) -> _Status:
         request = {"apiVersion": _API, "kind": "TokenReview", "spec": {"token": token}}
-        return (await self._call(f"/apis/{_API}/tokenreviews", _Review, request)).status
+        path = f"/apis/{_API}/tokenreviews"
+        return (await self._call(path, _Review, token, deadline, request)).status
 
-    async def _review(self, token: str) -> _Account:
-        status = await self._status_of(token)
+    async def _review(self, token: str, deadline: float) -> _Account:
+        status = await self._status_of(token, deadline)
         if status.error or not status.authenticated:
-            reason = (
-                status.error.replace(token, "<hidden>")[:200] or "service account jwt not valid"
-            )
+            reason = quoted(status.error, [token]) or "service account jwt not valid"
             raise PermissionDeniedError(f"Kubernetes refuses the token: {reason}")
         if not (user := _USER.fullmatch(status.user.username)):
             raise PermissionDeniedError("the token is not that of a service account")
         namespace, name = user.groups()
         account = await self._call(
-            f"/api/v1/namespaces/{namespace}/serviceaccounts/{name}", _Resource
+            f"/api/v1/namespaces/{namespace}/serviceaccounts/{name}", _Resource, token, deadline
         )
         name = (account.metadata.annotations or {}).get(NAME_ANNOTATION, name)
         return _Account(namespace, name, status.user.uid)
 
-    async def _call(self, path: str, result: type[T], body: object = None) -> T:
+    async def _call(
+        self, path: str, result: type[T], token: str, deadline: float, body: object = None
+    ) -> T:
+        """Any request may be repeated, because a review stores nothing."""
         return await call_json(
-            url=self._url + path, result=result, tls=self._tls, headers=self._headers, body=body
+            url=self._url + path,
+            result=result,
+            tls=self._tls,
+            headers=self._headers,
+            body=body,
+            secrets=[self._reviewer, token],
+            retried=TRANSIENT,
+            deadline=deadline,
         )

@@ -3,25 +3,29 @@
 from __future__ import annotations
 
 import asyncio
+import re
 import ssl
 from collections.abc import Collection
 from pathlib import Path
 from urllib.parse import quote
 
-import msgspec
-from msgspec import Struct, field
+from msgspec import Struct
 
-from proconsul.domain.base import prepared
 from proconsul.domain.mesh.ca.vault_config import FILE_PARAMS, Mount, VaultAccess
 from proconsul.mesh.ca.provider import CaError
 from proconsul.net import trust
 from proconsul.net.http.json_client import RemoteApiError, call_json
+from proconsul.net.http.retry import THROTTLED, TRANSIENT
 from proconsul.runtime import text_file
 from proconsul.util.errors import ConfigError
 
 SECRET_FOLDERS = ("/run/secrets/vault", "/var/run/secrets/vault")
 _CREDENTIAL_BYTES_MAX = 16 * 1024
 _SECRET_FIELDS = ("secret_id", "jwt", "password", "token")
+_NOT_PROCESSED = THROTTLED | {412}
+"""With 412, a node says that its copy of the data is not yet current enough for the request."""
+_UNREPEATABLE = re.compile(r"auth/.+/login(/.+)?|.+/generate/internal|sys/mounts/.+(?<!/tune)")
+"""A second login may need another secret ID, a second key would stay unused, and a second mount fails."""
 
 
 class VaultError(CaError):
@@ -52,7 +56,6 @@ class _Auth(Struct, frozen=True):
 class _Response(Struct, frozen=True):
     data: VaultData | None = None
     auth: _Auth | None = None
-    errors: list[str] = field(default_factory=list)
 
 
 class VaultClient:
@@ -142,6 +145,7 @@ class VaultClient:
         access = self._access
         headers = {"X-Vault-Request": "1", "X-Vault-Token": token, "X-Vault-Namespace": namespace}
         self._tls = self._tls or await asyncio.to_thread(_tls_context, access)
+        sent = map(body.get, _SECRET_FIELDS) if isinstance(body, dict) else ()
         try:
             return await call_json(
                 url=f"{access.address}/v1/{path}",
@@ -152,24 +156,13 @@ class VaultClient:
                 method=method,
                 server_name=access.server_name,
                 trusts_redirects=True,  # a standby sends its clients to the active node
+                secrets=list(filter(None, (token, *sent))),
+                retried=_NOT_PROCESSED | (set() if _UNREPEATABLE.fullmatch(path) else TRANSIENT),
             )
         except RemoteApiError as error:
             if not error.status:
                 self._tls = None  # the files may have been replaced
-            reason = _reason(error.body)
-            sent = map(body.get, _SECRET_FIELDS) if isinstance(body, dict) else ()
-            for secret in filter(None, (token, *sent)):
-                reason = reason.replace(secret, "<hidden>")
-            raise VaultError(f"{error} {reason[:300]}".strip(), error.status) from None
-
-
-def _reason(body: bytes) -> str:
-    try:
-        return " ".join(
-            "; ".join(msgspec.json.decode(body, type=prepared(_Response)).errors).split()
-        )
-    except (ValueError, RecursionError, msgspec.DecodeError):
-        return ""
+            raise VaultError(str(error), error.status) from None
 
 
 def _tls_context(access: VaultAccess) -> ssl.SSLContext:

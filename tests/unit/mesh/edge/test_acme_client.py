@@ -6,14 +6,19 @@ import asyncio
 import json
 import time
 from email.utils import formatdate
+from types import SimpleNamespace
 
 import pytest
+from cryptography import x509
+from josepy.b64 import b64decode
 
 from proconsul.mesh.edge.acme import client, transport
 from proconsul.mesh.edge.acme.client import AcmeClient
 from proconsul.mesh.edge.acme.schedule import OrderError
+from proconsul.net.http import retry
 from proconsul.net.http.client import ClientResponse
 from proconsul.pki.agent_ca import new_key
+from proconsul.runtime.backoff import Backoff
 from proconsul.util.gourl import Url
 from tests.unit.mesh.edge.acme_support import acme_entry, self_signed
 
@@ -23,6 +28,11 @@ KEY = new_key()
 
 def _response(status: int, body: object, *headers: tuple[bytes, str]) -> ClientResponse:
     return ClientResponse(status, "", "", json.dumps(body).encode(), headers=headers)
+
+
+@pytest.fixture(autouse=True)
+def _short_pauses(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(retry, "remote_backoff", lambda: Backoff(0, 0))
 
 
 @pytest.fixture
@@ -99,3 +109,92 @@ async def test_the_suggested_renewal_is_in_the_cas_window(responses: Responses) 
     window = {"start": "1970-01-01T00:01:00Z", "end": "1970-01-01T00:02:00Z"}
     responses["renewalInfo"] = _response(200, {"suggestedWindow": window})
     assert 60 <= await AcmeClient(acme_entry(), KEY).suggested_renewal(self_signed(KEY)) <= 120
+
+
+class Boulder:
+    """Let's Encrypt, after `wfe2/wfe.go` of letsencrypt/boulder. All names are already authorized."""
+
+    def __init__(self) -> None:
+        self.directory = {
+            key: f"https://ca.invalid/{key}"
+            for key in ("newNonce", "newAccount", "newOrder", "renewalInfo")
+        }
+        self.orders: list[dict[str, object]] = []
+        self.failures: dict[str, list[ClientResponse | OSError]] = {}
+        """What happens first at each path."""
+
+    async def fetch(
+        self, _method: str, url: Url, _headers: object, chunks: list[bytes], **_: object
+    ) -> ClientResponse:
+        path = url.target[1:]
+        if path == "newOrder":
+            self.orders.append(json.loads(b64decode(json.loads(chunks[0])["payload"])))
+        if failures := self.failures.get(path):
+            if isinstance(failure := failures.pop(), OSError):
+                raise failure
+            return failure
+        headers = (b"replay-nonce", "AAAA"), (b"location", "https://ca.invalid/order")
+        if path == "certificate":
+            return ClientResponse(200, "", "", b"the chain", headers=headers)
+        order = {
+            "status": "valid",
+            "authorizations": [],
+            "finalize": "https://ca.invalid/finalize",
+            "certificate": "https://ca.invalid/certificate",
+        }
+        body = self.directory if path == "directory" else order
+        return _response(201 if path in ("newAccount", "newOrder") else 200, body, *headers)
+
+
+@pytest.fixture
+def boulder(monkeypatch: pytest.MonkeyPatch) -> Boulder:
+    ca = Boulder()
+    monkeypatch.setattr(transport, "fetch", ca.fetch)
+    monkeypatch.setattr("acme.client.time", SimpleNamespace(sleep=lambda _: None))
+    return ca
+
+
+def _problem(status: int, code: str, detail: str = "no") -> ClientResponse:
+    return _response(status, {"type": f"urn:ietf:params:acme:error:{code}", "detail": detail})
+
+
+async def test_an_order_outlasts_a_busy_ca_at_every_step(boulder: Boulder) -> None:
+    busy = _problem(503, "rateLimited", "Service busy; retry later.")
+    for path in ("directory", "newNonce", "newAccount", "newOrder", "finalize", "order"):
+        boulder.failures[path] = [busy]
+    invited = busy._replace(headers=[(b"retry-after", "1")])
+    boulder.failures["certificate"] = [ConnectionResetError(), invited]
+    began = time.monotonic()
+    assert await AcmeClient(acme_entry(), KEY).order(KEY) == "the chain"
+    assert time.monotonic() - began >= 0.99
+    assert not any(boulder.failures.values())
+
+
+async def test_a_renewal_names_the_certificate_that_it_replaces(boulder: Boulder) -> None:
+    old = self_signed(KEY)
+    await AcmeClient(acme_entry(), KEY).order(KEY, old)
+    issuer, serial = map(b64decode, str(boulder.orders[0]["replaces"]).split("."))
+    assert issuer == b"id"
+    expected = x509.load_pem_x509_certificate(old.encode()).serial_number
+    assert int.from_bytes(serial, signed=True) == expected
+
+    del boulder.directory["renewalInfo"]
+    await AcmeClient(acme_entry(), KEY).order(KEY, old)
+    assert "replaces" not in boulder.orders[1]
+
+
+@pytest.mark.parametrize(
+    ("status", "code"), [(409, "alreadyReplaced"), (403, "unauthorized"), (400, "malformed")]
+)
+async def test_a_renewal_is_ordered_without_replaces_if_the_ca_refuses_that(
+    boulder: Boulder, status: int, code: str
+) -> None:
+    boulder.failures["newOrder"] = [_problem(status, code)]
+    assert await AcmeClient(acme_entry(), KEY).order(KEY, self_signed(KEY)) == "the chain"
+    assert ["replaces" in order for order in boulder.orders] == [True, False]
+
+
+async def test_a_long_link_in_an_error_stays_whole(boulder: Boulder) -> None:
+    link = "https://portal.letsencrypt.org/sfe/v1/unpause?jwt=" + "e" * 300
+    boulder.failures["newOrder"] = [_problem(403, "rateLimited", f"{'paused ' * 30}{link}")]
+    assert link in str(await _failure())

@@ -41,6 +41,7 @@ class Order(NamedTuple):
     key_pem: str
     thumbprint: str
     response: asyncio.Future[str]
+    replaced_pem: str
 
     def issue(self) -> None:
         self.response.set_result(self_signed(self.key_pem, self.hostnames))
@@ -53,9 +54,11 @@ Orders = asyncio.Queue[Order]
 def orders(monkeypatch: pytest.MonkeyPatch) -> Orders:
     queue = Orders()
 
-    async def order(client: AcmeClient, key_pem: str) -> str:
+    async def order(client: AcmeClient, key_pem: str, replaced_pem: str) -> str:
         response = asyncio.Future[str]()
-        queue.put_nowait(Order(client._entry.hostnames, key_pem, client.thumbprint, response))
+        queue.put_nowait(
+            Order(client._entry.hostnames, key_pem, client.thumbprint, response, replaced_pem)
+        )
         return await response
 
     monkeypatch.setattr(AcmeClient, "order", order)
@@ -161,6 +164,7 @@ async def test_a_failed_renewal_keeps_the_certificate_and_delays_no_other(
     await _write(server, old := _aged(61))
     await _write(server, acme_entry())
     hanging = await orders.get()
+    assert hanging.replaced_pem == old.certificate
     await _obtain(server, orders, "blog")
     hanging.response.set_result(self_signed(new_key()))
     await until(lambda: "for another key" in _issuance(server).last_error)

@@ -10,11 +10,13 @@ import asyncio
 from collections.abc import Callable
 from datetime import datetime, timedelta
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any, TypeVar, cast
 
 from acme import challenges, crypto_util, errors, messages
 from acme.client import ClientNetwork, ClientV2
+from cryptography import x509
 from josepy.b64 import b64encode
+from josepy.json_util import field
 from josepy.jwa import ES256
 from josepy.jwk import JWKEC
 from requests import Response
@@ -29,6 +31,7 @@ from proconsul.pki.certificates import load_key
 from proconsul.runtime.scope import TaskScope
 from proconsul.runtime.workers import WorkerPool
 from proconsul.util.printable import plain_name, plain_text
+from proconsul.util.provider_errors import QUOTED_CHARS_MAX, quoted
 
 T = TypeVar("T")
 
@@ -49,9 +52,27 @@ _ORDER_REMEDIES = {
 }
 
 
+class _Renewal(messages.NewOrder):
+    replaces: str = field("replaces")
+
+
 class _Network(ClientNetwork):
+    replaces = ""
+    """The ID of the certificate that a new order renews. The library lacks this field (RFC 9773)."""
+
     @override
-    def post(self, *args: Any, **kwargs: Any) -> Response:
+    def post(self, url: str, obj: Any, *args: Any, **kwargs: Any) -> Response:
+        """Orders without `replaces` if the CA refuses it, as it does after an abandoned order."""
+        if self.replaces and isinstance(obj, messages.NewOrder):
+            renewal = _Renewal(identifiers=obj.identifiers, replaces=self.replaces)
+            try:
+                return self._post_with_nonces(url, renewal, *args, **kwargs)
+            except (errors.ConflictError, messages.Error) as error:
+                if isinstance(error, messages.Error) and error.code == "rateLimited":
+                    raise
+        return self._post_with_nonces(url, obj, *args, **kwargs)
+
+    def _post_with_nonces(self, *args: Any, **kwargs: Any) -> Response:
         """Tries four nonces, where the library tries two. A CA may reject any (RFC 8555, section 6.5)."""
         try:
             return super().post(*args, **kwargs)
@@ -69,9 +90,12 @@ class AcmeClient:
         self._key = JWKEC(key=load_key(account_key_pem))
         self.thumbprint = b64encode(self._key.thumbprint()).decode()
 
-    async def order(self, key_pem: str) -> str:
-        """Orders a certificate for the key. Returns the CA's response, unchecked."""
-        return await self._converse(partial(self._order, key_pem))
+    async def order(self, key_pem: str, replaced_pem: str = "") -> str:
+        """Orders a certificate for the key. Returns the CA's response, unchecked.
+
+        Let's Encrypt exempts a timely renewal from its rate limits if it names the replaced certificate.
+        """
+        return await self._converse(partial(self._order, key_pem, replaced_pem))
 
     async def suggested_renewal(self, chain_pem: str) -> float | None:
         """Returns a Unix time in the CA's window for the renewal (RFC 9773), or None if it has none."""
@@ -84,7 +108,7 @@ class AcmeClient:
         except ValueError as error:
             raise OrderError(f"CABundle cannot be used, because {error}") from error
         async with TaskScope("acme") as scope:
-            adapter = LoopAdapter(scope, tls)
+            adapter = LoopAdapter(scope, tls, ORDER_S)
             thread = WorkerPool("acme", idle_s=0)
             try:
                 async with asyncio.timeout(ORDER_S):
@@ -99,9 +123,11 @@ class AcmeClient:
         network.session.mount("https://", adapter)
         return ClientV2(ClientV2.get_directory(self._entry.directory, network), network)
 
-    def _order(self, key_pem: str, client: ClientV2) -> str:
+    def _order(self, key_pem: str, replaced_pem: str, client: ClientV2) -> str:
         deadline = datetime.now() + timedelta(seconds=ORDER_S)  # noqa: DTZ005 - as in the library
         self._register(client)
+        if replaced_pem and "renewalInfo" in client.directory.to_partial_json():
+            cast("_Network", client.net).replaces = _certificate_id(replaced_pem)
         order = client.new_order(crypto_util.make_csr(key_pem.encode(), self._entry.hostnames))
         for authorization in order.authorizations:
             if authorization.body.status != messages.STATUS_PENDING:
@@ -126,6 +152,19 @@ class AcmeClient:
             client.net.account = messages.RegistrationResource(
                 uri=existing.location, body=messages.Registration()
             )
+
+
+def _certificate_id(chain_pem: str) -> str:
+    """Returns the ID of the first certificate (RFC 9773, section 4.1), or "" if it can have none."""
+    leaf = x509.load_pem_x509_certificate(chain_pem.encode())
+    serial = leaf.serial_number.to_bytes(leaf.serial_number.bit_length() // 8 + 1, signed=True)
+    for extension in leaf.extensions:
+        if (
+            isinstance(issuer := extension.value, x509.AuthorityKeyIdentifier)
+            and issuer.key_identifier
+        ):
+            return f"{b64encode(issuer.key_identifier).decode()}.{b64encode(serial).decode()}"
+    return ""
 
 
 def _http_challenge(authorization: messages.Authorization) -> messages.ChallengeBody:
@@ -157,8 +196,7 @@ def _explain(error: Exception) -> str:
 
 
 def _explain_problem(problem: messages.Error, remedies: dict[str, str]) -> str:
-    detail = (
-        f"{plain_text(str(problem.detail or problem.title))} ({problem.code or 'unknown error'})"
-    )
+    text = plain_text(quoted(str(problem.detail or problem.title)), QUOTED_CHARS_MAX)
+    detail = f"{text} ({problem.code or 'unknown error'})"
     remedy = remedies.get(problem.code or "")
     return f"{detail}. {remedy}. Then write the entry again to retry" if remedy else detail

@@ -21,7 +21,7 @@ from proconsul.domain.mesh.config_entries.entry import (
     ConfigEntry,
 )
 from proconsul.domain.mesh.config_entries.messages import ConfigEntryRequest
-from proconsul.domain.mesh.edge.issued import is_issued, issued_entry
+from proconsul.domain.mesh.edge.issued import ACCOUNT_KEY, is_issued, issued_entry
 from proconsul.mesh.config_entries.intentions import commit_entry
 from proconsul.mesh.edge.acme import schedule
 from proconsul.mesh.edge.acme.chains import checked_chain, read_leaf
@@ -115,7 +115,11 @@ class Renewer:
     async def _order(self) -> InlineCertificateConfigEntry:
         """Raises `OrderError`, or `CertificateError` if the CA has issued an unusable certificate."""
         key_pem = new_key()
-        response = await self._client.order(key_pem)
+        stored = self._stored_certificate()
+        is_renewal = stored and (stored.meta or {}).get(ACCOUNT_KEY) == self._settings.account_id
+        response = await self._client.order(
+            key_pem, stored.certificate if stored and is_renewal else ""
+        )
         chain = await compute(checked_chain, response, self._settings, key_pem, self._now())
         await asyncio.sleep(max(0.0, read_leaf(chain).validity.begins_s - self._now()))
         return issued_entry(self._settings, chain, key_pem)

@@ -2,16 +2,18 @@
 
 `requests` would trust other roots than the agent, read responses of any size, and continue after the server
 has lost its leadership.
+
+Any request is repeated after a transient failure, because an abandoned order may have used up one of the few
+certificates of a week. The CA acts on a signed request only once, since its nonce works only once.
 """
 
 from __future__ import annotations
 
 import asyncio
 import ssl
-import time
-from email.utils import parsedate_to_datetime
+from functools import partial
 from io import BytesIO
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from requests import PreparedRequest, Response
 from requests.adapters import BaseAdapter
@@ -19,8 +21,12 @@ from typing_extensions import override
 
 from proconsul.mesh.edge.acme.schedule import OrderError
 from proconsul.net.http.fetch import fetch, without
+from proconsul.net.http.retry import NO_RESPONSE, TRANSIENT, retry_after_s, with_retries
 from proconsul.runtime.scope import TaskScope
 from proconsul.util.gourl import parse_url
+
+if TYPE_CHECKING:
+    from proconsul.net.http.client import ClientResponse
 
 REQUEST_S = 30.0
 RESPONSE_BYTES_MAX = 256 * 1024
@@ -33,11 +39,14 @@ REQUESTS_MAX = 1500
 class LoopAdapter(BaseAdapter):
     """Create it on the event loop, and call `send` on a thread. All requests fail once `scope` closes."""
 
-    def __init__(self, scope: TaskScope, tls: ssl.SSLContext | None) -> None:
+    def __init__(self, scope: TaskScope, tls: ssl.SSLContext | None, limit_s: float) -> None:
+        """`limit_s` is the time for the whole conversation."""
         super().__init__()
         self._loop = asyncio.get_running_loop()
         self._scope = scope
         self._tls = tls
+        self._limit_s = limit_s
+        self._deadline = self._loop.time() + limit_s
         self._requests = 0
         self._received_bytes = 0
         self.retry_after_s = 0.0
@@ -54,7 +63,8 @@ class LoopAdapter(BaseAdapter):
                 "one order: check Directory"
             )
         result = asyncio.run_coroutine_threadsafe(self._in_scope(request), self._loop)
-        return result.result(2 * REQUEST_S)  # The loop may stop before it runs the request.
+        # The loop may stop before it runs the request.
+        return result.result(self._limit_s + REQUEST_S)
 
     @override
     def close(self) -> None:
@@ -64,14 +74,16 @@ class LoopAdapter(BaseAdapter):
         outcome: Response | OrderError = await self._scope.spawn("request", self._exchange(request))
         if isinstance(outcome, OrderError):
             raise outcome
-        self.retry_after_s = 0.0 if outcome.ok else _seconds(outcome.headers.get("Retry-After", ""))
         return outcome
 
     async def _exchange(self, request: PreparedRequest) -> Response | OrderError:
         """Returns a failure instead of raising it, which the scope would log as a bug."""
+        # A CA that has never responded is probably unreachable, which the operator should learn soon.
+        retried = TRANSIENT | {NO_RESPONSE} if self._requests > 1 else TRANSIENT
+        self.retry_after_s = 0.0
         try:
-            async with asyncio.timeout(REQUEST_S):
-                return await self._fetch(request)
+            received = await with_retries(partial(self._fetch, request), retried, self._deadline)
+            return self._converted(request, received)
         except ssl.SSLCertVerificationError as error:
             return OrderError(
                 f"the certificate of {request.url} is not trusted: {error.verify_message}. Put the "
@@ -84,19 +96,23 @@ class LoopAdapter(BaseAdapter):
                 "datacenter must reach the CA, directly or through HTTPS_PROXY"
             )
 
-    async def _fetch(self, request: PreparedRequest) -> Response:
+    async def _fetch(self, request: PreparedRequest) -> ClientResponse:
         headers = {name: [str(value)] for name, value in request.headers.items()}
-        received = await fetch(
-            request.method or "GET",
-            parse_url(request.url or ""),
-            without(headers, "Accept-Encoding", "Connection", "Content-Length"),
-            [request.body.encode()] if isinstance(request.body, str) else [],
-            tls=self._tls,
-            response_bytes_max=RESPONSE_BYTES_MAX,
-        )
+        async with asyncio.timeout(REQUEST_S):
+            return await fetch(
+                request.method or "GET",
+                parse_url(request.url or ""),
+                without(headers, "Accept-Encoding", "Connection", "Content-Length"),
+                [request.body.encode()] if isinstance(request.body, str) else [],
+                tls=self._tls,
+                response_bytes_max=RESPONSE_BYTES_MAX,
+            )
+
+    def _converted(self, request: PreparedRequest, received: ClientResponse) -> Response:
         if not received.is_complete:
             raise ValueError(f"the response broke off, or has over {RESPONSE_BYTES_MAX} bytes")
         self._received_bytes += len(received.body)
+        self.retry_after_s = retry_after_s(received) if received.status >= 400 else 0.0
         response = Response()
         response.request = request
         response.url = request.url or ""
@@ -104,13 +120,3 @@ class LoopAdapter(BaseAdapter):
         response.raw = BytesIO(received.body)
         response.headers.update({name.decode(): value for name, value in received.headers})
         return response
-
-
-def _seconds(retry_after: str) -> float:
-    """Parses seconds or a date (RFC 9110, section 10.2.3). Returns 0 for anything else."""
-    if retry_after.isdecimal():
-        return float(retry_after)
-    try:
-        return max(0.0, parsedate_to_datetime(retry_after).timestamp() - time.time())
-    except (ValueError, OverflowError):
-        return 0.0
