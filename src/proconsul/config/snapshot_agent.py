@@ -67,7 +67,9 @@ def _directory(merged: Merged, path: str) -> str:
 
 def _s3(merged: Merged) -> S3Settings | None:
     s3 = merged.read(S3Settings)
-    if s3 == S3Settings(s3_key_prefix=s3.s3_key_prefix):
+    # Consul's sample file has `s3_force_path_style = false`, whichever storage it uses.
+    style = None if s3.s3_force_path_style else s3.s3_force_path_style
+    if s3 == S3Settings(s3_key_prefix=s3.s3_key_prefix, s3_force_path_style=style):
         return None
     # No message repeats a value, since it may be a secret.
     rules = (

@@ -30,8 +30,9 @@ class S3Settings(SettingGroup, frozen=True):
     """The URL of an S3-compatible store. Default: Amazon S3."""
     s3_ca_file: str = ""
     """A PEM file with the store's private CA."""
-    s3_force_path_style: bool = False
-    """Always names the bucket in the path, and not in the host name."""
+    s3_force_path_style: Annotated[bool | None, Setting(written_as=bool)] = None
+    """`true` names the bucket in the path, and `false` in the host name. Default: in the path if
+    `s3_endpoint` is set."""
     s3_server_side_encryption: bool = False
     """Asks the store to encrypt with its own keys."""
     s3_enable_kms: bool = False

@@ -980,6 +980,7 @@ class SnapshotsReport(Model):
     remedy: str = json_field("Remedy")
     encrypt_to: list[str] = json_field("EncryptTo")
     last_protection: models.SnapshotProtection = json_field("LastProtection")
+    keeps_versions: bool = json_field("KeepsVersions")
 
 
 class StateSummary(Model):

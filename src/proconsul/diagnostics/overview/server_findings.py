@@ -89,6 +89,11 @@ def _about_snapshots(overview: Overview) -> Iterator[Finding]:
     if overview.snapshots is None:
         return
     yield from missed_snapshots(overview.snapshots)
+    if overview.snapshots.keeps_versions:
+        location = overview.snapshots.location
+        yield snapshots.VERSIONED.found(
+            f"{location} keeps versions, so deleting snapshots frees no space."
+        )
     if nodes := [row.node for row in overview.servers if row.version and not row.snapshots]:
         reason = f"No snapshots are taken while {' or '.join(nodes)} leads."
         yield snapshots.UNSCHEDULED.found(reason)

@@ -97,6 +97,8 @@ class SnapshotsReport(ReportRecord, frozen=True):
     """The public keys in this server's settings."""
     last_protection: SnapshotProtection = SnapshotProtection()
     """It is empty if `last` is neither encrypted nor on a network mount."""
+    keeps_versions: bool = False
+    """True if this server has seen that the bucket keeps the snapshots that it deletes."""
 
     @property
     def leaves_machine(self) -> bool:

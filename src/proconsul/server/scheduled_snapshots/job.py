@@ -46,6 +46,10 @@ class JobResult(Struct, frozen=True):
     damaged: tuple[str, ...] = ()
     """Older files that are no longer intact."""
     is_on_network_mount: bool = False
+    is_unverified: bool = False
+    """True if the snapshot is stored, but could not be read back. `file` is then empty."""
+    keeps_versions: bool = False
+    """True if a deletion has freed no space."""
 
     def failed(self, finding: Finding) -> JobResult:
         """Returns this result with the view of a finding. Its texts have no full stop at the end."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import base64
 import hashlib
+import io
 import os
 import re
 import shutil
@@ -11,23 +12,30 @@ from collections.abc import Iterator
 from contextlib import closing, contextmanager, suppress
 from typing import IO, Any
 
-import botocore.session
 from botocore import exceptions
 from botocore.config import Config
+from msgspec.structs import replace
 
 from proconsul.domain.diagnosis.causes import snapshots as causes
 from proconsul.domain.diagnosis.findings import Cause
 from proconsul.domain.operator.scheduled_snapshots import SnapshotName, parse_name
-from proconsul.net import trust
-from proconsul.server.scheduled_snapshots.stores import StoreError, verify
+from proconsul.net.aws import open_session, trusted_authorities
+from proconsul.server.scheduled_snapshots.stores import (
+    UNVERIFIED,
+    StoreError,
+    UnverifiedError,
+    corruption_in,
+    sha256_of,
+)
 from proconsul.settings.snapshots import S3Settings, SnapshotSchedule
 from proconsul.util.errors import ConfigError
-from proconsul.util.redact import HIDDEN, redact_credentials
+from proconsul.util.provider_errors import quoted
 
 CONNECT_S = 10
 SILENCE_S = 30
 ATTEMPTS = 2
-_REASON_CHARS_MAX = 300
+_ADDRESSING = {None: "auto", True: "path", False: "virtual"}
+"""By `s3_force_path_style`. For a custom endpoint, `auto` means the path."""
 _CAUSES = {
     "InvalidAccessKeyId": causes.S3_CREDENTIALS,
     "SignatureDoesNotMatch": causes.S3_CREDENTIALS,
@@ -43,19 +51,25 @@ _CAUSES = {
 
 
 class S3Store:
-    """Implements `SnapshotStore`. One PUT with a checksum is atomic, and holds up to 5 GB."""
+    """Implements `SnapshotStore`. One PUT with a checksum is atomic, and holds up to 5 GB.
+
+    A snapshot that could not be read back gets an empty object `FILE.unverified` beside it. Retention counts
+    such a snapshot only after it has been downloaded once.
+    """
 
     def __init__(self, settings: S3Settings) -> None:
         self._settings = settings
         self._location = SnapshotSchedule(s3=settings).location
         self._prefix = f"{settings.s3_key_prefix.strip('/')}/".lstrip("/")
-        self._secrets = [settings.access_key_id, settings.secret_access_key, settings.session_token]
+        self._secrets = list[str]()
+        self._listed: set[str] = set()
         with self._errors("open"):
-            session = botocore.session.get_session()
-            if settings.access_key_id:
-                session.set_credentials(*(secret or None for secret in self._secrets))
-            if credentials := session.get_credentials():
-                self._secrets = list(credentials.get_frozen_credentials()[:3])
+            session = open_session(
+                key_id=settings.access_key_id,
+                secret_key=settings.secret_access_key,
+                token=settings.session_token,
+                secrets=self._secrets,
+            )
             self._client = _client(session, settings)
 
     def sizes(self) -> dict[SnapshotName, int]:
@@ -63,50 +77,73 @@ class S3Store:
             pages = self._client.get_paginator("list_objects_v2").paginate(
                 Bucket=self._settings.s3_bucket, Prefix=self._prefix, Delimiter="/"
             )
-            return {
-                name: entry["Size"]
+            sizes = {
+                entry["Key"].removeprefix(self._prefix): entry["Size"]
                 for page in pages
                 for entry in page.get("Contents", ())
-                if (name := parse_name(entry["Key"].removeprefix(self._prefix)))
             }
+        self._listed = set(sizes)
+        return {name: size for file, size in sizes.items() if (name := parse_name(file))}
 
     def save(self, name: SnapshotName, archive: IO[bytes], sha256: str) -> None:
-        archive.seek(0)
-        md5 = hashlib.md5(usedforsecurity=False)
-        while chunk := archive.read(1 << 20):
-            md5.update(chunk)
-        size = archive.tell()
-        archive.seek(0)
-        with self._errors("write to"):
-            self._client.put_object(
-                **self._object(name.file),
-                **_encryption(self._settings),
-                Body=archive,
-                ContentMD5=base64.b64encode(md5.digest()).decode(),
-                Metadata={"snapshot": f"{name.digest}-{size}"},
-            )
+        size = archive.seek(0, os.SEEK_END)
+        self._put(name.file, archive, {"snapshot": f"{name.digest}-{size}"})
         try:
-            with self._reading(name.file) as stored:
-                verify(stored, sha256, self._location)
-        except StoreError:
+            stored_sha256 = self._sha256(name)
+        except StoreError as error:
+            with suppress(StoreError):
+                self._put(name.file + UNVERIFIED, io.BytesIO(), {})
+            reason = f"{name.file} is stored, not verified: {error.finding.reason}"
+            raise UnverifiedError(replace(error.finding, reason=reason)) from None
+        if stored_sha256 != sha256:
             with suppress(StoreError):
                 self.delete(name)
-            raise
+            raise corruption_in(self._location)
 
     def is_intact(self, name: SnapshotName) -> bool:
+        if name.file + UNVERIFIED in self._listed:
+            if is_intact := self._sha256(name).startswith(name.digest):
+                self._delete(name.file + UNVERIFIED)
+            return is_intact
         # Objects are immutable, and one that replaces ours lacks the metadata. This saves the download.
         with self._errors("read from"):
             head = self._client.head_object(**self._object(name.file))
             return f"{name.digest}-{head['ContentLength']}" in head["Metadata"].values()
 
-    def delete(self, name: SnapshotName) -> None:
-        with self._errors("delete in"):
-            self._client.delete_object(**self._object(name.file))
+    def delete(self, name: SnapshotName) -> bool:
+        is_freed = self._delete(name.file)
+        if name.file + UNVERIFIED in self._listed:
+            self._delete(name.file + UNVERIFIED)
+        return is_freed
 
     def download(self, file: str, into: IO[bytes]) -> None:
         """Copies any object below the prefix. Raises `StoreError`."""
         with self._reading(file) as stored:
             shutil.copyfileobj(stored, into)
+
+    def _put(self, file: str, content: IO[bytes], metadata: dict[str, str]) -> None:
+        content.seek(0)
+        md5 = hashlib.md5(usedforsecurity=False)
+        while chunk := content.read(1 << 20):
+            md5.update(chunk)
+        content.seek(0)
+        with self._errors("write to"):
+            self._client.put_object(
+                **self._object(file),
+                **_encryption(self._settings),
+                Body=content,
+                ContentMD5=base64.b64encode(md5.digest()).decode(),
+                Metadata=metadata,
+            )
+
+    def _sha256(self, name: SnapshotName) -> str:
+        with self._reading(name.file) as stored:
+            return sha256_of(stored)
+
+    def _delete(self, file: str) -> bool:
+        """Names no version, because a bucket keeps versions so that a deletion can be undone."""
+        with self._errors("delete in"):
+            return not self._client.delete_object(**self._object(file)).get("DeleteMarker")
 
     def _object(self, file: str) -> dict[str, str]:
         return {"Bucket": self._settings.s3_bucket, "Key": self._prefix + file}
@@ -127,29 +164,24 @@ class S3Store:
             raise
         except Exception as error:  # noqa: BLE001 - botocore passes on errors that may quote headers
             reason, cause = _diagnose(error)
-            for secret in sorted(" ".join(filter(None, self._secrets)).split(), key=len)[::-1]:
-                reason = reason.replace(secret, HIDDEN)
-            reason = " ".join(redact_credentials(reason).split())[:_REASON_CHARS_MAX].rstrip(".")
+            reason = quoted(reason, self._secrets).rstrip(".")
             raise StoreError(cause.found(f"cannot {action} {self._location}: {reason}")) from None
 
 
 def _client(session: Any, settings: S3Settings) -> Any:
     endpoint = settings.s3_endpoint or os.environ.get("AWS_S3_ENDPOINT")
-    ca_file = settings.s3_ca_file or session.get_config_variable("ca_bundle")
-    authorities = trust.read_authorities(ca_file, settings=("s3_ca_file or AWS_CA_BUNDLE", ""))
-    authorities = authorities or trust.system_authorities()
     return session.create_client(
         "s3",
         region_name=settings.s3_region or os.environ.get("AWS_REGION") or None,
         endpoint_url=(endpoint if "://" in endpoint else f"https://{endpoint}")
         if endpoint
         else None,
-        verify=trust.authorities_file(authorities) if authorities else True,
+        verify=trusted_authorities(session, settings.s3_ca_file, "s3_ca_file"),
         config=Config(
             connect_timeout=CONNECT_S,
             read_timeout=SILENCE_S,
             retries={"mode": "standard", "total_max_attempts": ATTEMPTS},
-            s3={"addressing_style": "path" if settings.s3_force_path_style else "auto"},
+            s3={"addressing_style": _ADDRESSING[settings.s3_force_path_style]},
             # Many stores other than Amazon's lack the newer checksums.
             request_checksum_calculation="when_required",
             response_checksum_validation="when_required",

@@ -117,6 +117,8 @@ class ScheduledSnapshots:
         self._term = ""
 
         self._own: _OwnSnapshot | None = None
+        self._versioned = ""
+        """The location in which a deletion by this process has freed no space."""
         self._restores = 0
         self._retry_at = 0.0
         """On the event loop's clock."""
@@ -161,6 +163,7 @@ class ScheduledSnapshots:
             remedy=state.remedy,
             encrypt_to=schedule.encrypt_to,
             last_protection=self._current_protection(),
+            keeps_versions=self._versioned == schedule.location,
         )
 
     def _now_s(self) -> float:
@@ -220,11 +223,14 @@ class ScheduledSnapshots:
                 await self._changed.wait(min(wait_s, CHECK_S))
             elif not has_rotated and await self._is_last_current(schedule):
                 self._state = replace(self._state, taken_s=self._now_s())
-            elif not await self._attempt(schedule) and schedule is self._schedule:
-                backoff = Backoff(
-                    RETRY_S_MIN, RETRY_S_MAX, jitter=0, failures=self._state.failures - 1
-                )
-                self._retry_at = clock() + min(backoff.delay_s(), schedule.interval_s)
+            elif not (result := await self._attempt(schedule)).file and schedule is self._schedule:
+                self._retry_at = clock() + self._pause_s(schedule, result)
+
+    def _pause_s(self, schedule: SnapshotSchedule, failed: JobResult) -> float:
+        if failed.is_unverified:  # Each retry would add a snapshot, and none is deleted.
+            return schedule.interval_s
+        backoff = Backoff(RETRY_S_MIN, RETRY_S_MAX, jitter=0, failures=self._state.failures - 1)
+        return min(backoff.delay_s(), schedule.interval_s)
 
     async def _is_last_current(self, schedule: SnapshotSchedule) -> bool:
         """Returns True if another snapshot would add nothing.
@@ -260,8 +266,8 @@ class ScheduledSnapshots:
         except (ProconsulError, TimeoutError) as error:
             log.warning("failed to replicate the state of scheduled snapshots: %s", error)
 
-    async def _attempt(self, schedule: SnapshotSchedule) -> bool:
-        """Takes a snapshot, and records the outcome. Returns True if it was stored and verified."""
+    async def _attempt(self, schedule: SnapshotSchedule) -> JobResult:
+        """Takes a snapshot, and records the outcome."""
         taken_s = self._now_s()
         data_changes = self._context.store.data_changes
         node = self._context.config.identity.node_name
@@ -286,16 +292,21 @@ class ScheduledSnapshots:
             state = replace(state, taken_s=taken_s, last=last, is_restored=False)
             self._roots = roots.completed(self._roots)
             log.info("saved and verified a scheduled snapshot: %s", location)
+        if result.keeps_versions and self._versioned != schedule.location:
+            self._versioned = schedule.location
+            log.warning("%s keeps versions, so `retain` frees no space", schedule.location)
         if result.damaged:
             log.warning("these snapshots are damaged, delete them: %s", ", ".join(result.damaged))
         if result.reason:
             what = "Deleting old snapshots" if result.file else "The scheduled snapshot"
+            if result.is_unverified:
+                what = "Reading the snapshot back"
             reason = f"{what} failed on {node}: {result.reason}."
             remedy = f"{result.remedy}."
             state = replace(state, failures=self._state.failures + 1, reason=reason, remedy=remedy)
             log.error("%s %s", reason, remedy)
         self._state = state
-        return bool(result.file)
+        return result
 
     async def _take(self, schedule: SnapshotSchedule, taken_s: float) -> tuple[int, JobResult]:
         """Returns the Raft index of the snapshot, and the outcome."""

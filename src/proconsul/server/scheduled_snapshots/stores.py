@@ -20,7 +20,7 @@ from proconsul.runtime.atomic_file import sync_directory
 from proconsul.runtime.disk_space import RESERVE_BYTES, usable_bytes
 from proconsul.util.errors import ProconsulError
 
-_UNVERIFIED = ".unverified"
+UNVERIFIED = ".unverified"
 _CHUNK_BYTES = 1 << 20
 
 
@@ -30,6 +30,10 @@ class StoreError(ProconsulError):
     def __init__(self, finding: Finding) -> None:
         super().__init__(f"{finding.reason}. {sentence(finding.advice).removesuffix('.')}")
         self.finding = finding
+
+
+class UnverifiedError(StoreError):
+    """The store has accepted a snapshot, but has not returned it. The snapshot stays."""
 
 
 class SnapshotStore(Protocol):
@@ -42,10 +46,10 @@ class SnapshotStore(Protocol):
         """Stores a file from its start, reads it back, and compares it with the digest (in hex)."""
 
     def is_intact(self, name: SnapshotName) -> bool:
-        """Returns False if the snapshot was changed after it was saved."""
+        """Returns False if the snapshot differs from what was to be saved."""
 
-    def delete(self, name: SnapshotName) -> None:
-        """Deletes a snapshot, if it still exists."""
+    def delete(self, name: SnapshotName) -> bool:
+        """Deletes a snapshot, if it still exists. Returns False if the store keeps a version of it."""
 
 
 def sha256_of(source: IO[bytes]) -> str:
@@ -56,11 +60,10 @@ def sha256_of(source: IO[bytes]) -> str:
     return digest.hexdigest()
 
 
-def verify(stored: IO[bytes], sha256: str, location: str) -> None:
-    """Raises `StoreError` unless `stored` has this digest."""
-    if sha256_of(stored) != sha256:
-        reason = f"{location} returned other bytes than were written"
-        raise StoreError(causes.STORE_CORRUPTS.found(reason))
+def corruption_in(location: str) -> StoreError:
+    """Returns the error for a snapshot that was read back with another digest."""
+    reason = f"{location} returned other bytes than were written"
+    return StoreError(causes.STORE_CORRUPTS.found(reason))
 
 
 class DirectoryStore:
@@ -81,7 +84,7 @@ class DirectoryStore:
         return found
 
     def save(self, name: SnapshotName, archive: IO[bytes], sha256: str) -> None:
-        unverified = self._path / (name.file + _UNVERIFIED)
+        unverified = self._path / (name.file + UNVERIFIED)
         with self._errors("write to"):
             make_directory(self._path)
             self._delete_interrupted(name)
@@ -95,7 +98,8 @@ class DirectoryStore:
                     portable.sync_file(fd)
                     portable.drop_cached_pages(fd)
                 with unverified.open("rb") as stored:
-                    verify(stored, sha256, str(self._path))
+                    if sha256_of(stored) != sha256:
+                        raise corruption_in(str(self._path))
                 unverified.replace(self._path / name.file)
             finally:
                 with suppress(OSError):
@@ -109,12 +113,13 @@ class DirectoryStore:
         except OSError:
             return False
 
-    def delete(self, name: SnapshotName) -> None:
+    def delete(self, name: SnapshotName) -> bool:
         with self._errors("delete in"):
             (self._path / name.file).unlink(missing_ok=True)
+        return True
 
     def _delete_interrupted(self, name: SnapshotName) -> None:
-        for path in self._path.glob(f"*{_UNVERIFIED}"):
+        for path in self._path.glob(f"*{UNVERIFIED}"):
             if (earlier := parse_name(path.stem)) and earlier.is_before(name):
                 with suppress(OSError):
                     path.unlink()

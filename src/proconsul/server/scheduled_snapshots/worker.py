@@ -25,6 +25,7 @@ from proconsul.server.scheduled_snapshots.stores import (
     DirectoryStore,
     SnapshotStore,
     StoreError,
+    UnverifiedError,
     sha256_of,
 )
 from proconsul.settings.snapshots import SnapshotSchedule
@@ -65,8 +66,11 @@ def work(job: SnapshotJob, archive: BinaryIO) -> Iterator[JobResult]:
         is_mounted = job.schedule.s3 is None and portable.is_network_mount(job.schedule.path)
         saved = JobResult(name.file, size, is_on_network_mount=is_mounted)
         yield saved
-        damaged = prune(store, name, job.schedule.retain)
-        yield replace(saved, damaged=tuple(old.file for old in damaged[:_DAMAGED_MAX]))
+        damaged, keeps_versions = prune(store, name, job.schedule.retain)
+        files = tuple(old.file for old in damaged[:_DAMAGED_MAX])
+        yield replace(saved, damaged=files, keeps_versions=keeps_versions)
+    except UnverifiedError as error:
+        yield JobResult(is_unverified=True).failed(error.finding)
     except StoreError as error:
         yield saved.failed(error.finding)
     except (AgeError, ArchiveError, OSError) as error:
@@ -85,24 +89,28 @@ def _file_to_store(archive: BinaryIO, schedule: SnapshotSchedule) -> Iterator[Bi
         yield encrypted
 
 
-def prune(store: SnapshotStore, newest: SnapshotName, retain: int) -> list[SnapshotName]:
+def prune(
+    store: SnapshotStore, newest: SnapshotName, retain: int
+) -> tuple[list[SnapshotName], bool]:
     """Deletes each snapshot of the series of `newest` that has `retain` intact ones after it.
 
     0 deletes nothing. Snapshots after `newest` are ignored: they come from a new leader or a wrong clock.
-    Returns the damaged ones that remain. Raises `StoreError`.
+    Returns the damaged ones that remain, and whether the store keeps versions of the deleted ones.
+    Raises `StoreError`.
     """
     if not retain:
-        return []
+        return [], False
     intact = 1
     damaged = []
+    keeps_versions = False
     for name in sorted((name for name in store.sizes() if name.is_before(newest)), reverse=True):
         if intact >= retain:
-            store.delete(name)
+            keeps_versions |= not store.delete(name)
         elif store.is_intact(name):
             intact += 1
         else:
             damaged.append(name)
-    return damaged
+    return damaged, keeps_versions
 
 
 def main() -> None:

@@ -2,6 +2,10 @@
 
 from __future__ import annotations
 
+import asyncio
+from pathlib import Path
+from unittest import mock
+
 import pytest
 
 from proconsul.cli.main import main
@@ -16,9 +20,13 @@ from proconsul.domain.operator.scheduled_snapshots import (
     SnapshotProtection,
     SnapshotsReport,
 )
+from proconsul.server.scheduled_snapshots import schedule
+from proconsul.server.scheduled_snapshots.job import JobResult
 from proconsul.server.scheduled_snapshots.schedule import ScheduleState
 from proconsul.settings.snapshots import SnapshotSchedule
 from tests.support.age_keys import PRIVATE_KEY, PUBLIC_KEY
+from tests.support.single_server import leading_server
+from tests.support.waiting import until
 
 
 def load(block: str, role: str = "-server") -> Loaded:
@@ -87,6 +95,42 @@ def test_one_is_due_after_the_interval_a_jump_of_the_clock_or_a_move(
 ) -> None:
     state = ScheduleState(taken_s=1e9, last=SavedSnapshot("/b/file", "s1", "", 1, 1))
     assert state.due_in_s(SnapshotSchedule(path=path), 1e9 + age_s) == due_in_s
+
+
+@pytest.mark.parametrize(("written", "value"), [("", None), ("false", False), ("true", True)])
+def test_an_explicit_path_style_differs_from_none(written: str, value: bool | None) -> None:
+    style = written and f"s3_force_path_style={written}"
+    s3 = load(f'aws_storage {{ s3_bucket="b" {style} }}').config.snapshot_agent.s3
+    assert s3.s3_force_path_style is value
+
+
+def test_the_path_style_in_consuls_sample_file_chooses_no_bucket() -> None:
+    assert load("aws_storage { s3_force_path_style=false }").config.snapshot_agent.s3 is None
+
+
+def test_a_versioned_bucket_is_pointed_out() -> None:
+    report = SnapshotsReport("s3://b", 3600, 30, encrypt_to=(PUBLIC_KEY,), keeps_versions=True)
+    leader = ServerRow("s1", "", "", True, True, State.WORKS, "proconsul", snapshots=report)
+    (note,) = advise(Overview("dc1", leader="s1", voters=3, servers=[leader], snapshots=report))
+    assert note.reason == "s3://b keeps versions, so deleting snapshots frees no space."
+
+
+async def test_an_unverified_snapshot_is_a_failure_that_waits_for_the_interval(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    unverified = JobResult(reason="a is stored, not verified", is_unverified=True)
+    results = [JobResult(reason="it is down"), unverified, JobResult("b", keeps_versions=True)]
+    monkeypatch.setattr(schedule, "run_job", mock.AsyncMock(side_effect=results))
+    monkeypatch.setattr(schedule, "RETRY_S_MIN", 0)
+    settings = SnapshotSchedule(enabled=True, path=str(tmp_path))
+    async with leading_server(snapshot_agent=settings) as server:
+        snapshots = server.scheduled_snapshots
+        await until(lambda: snapshots.report().failures == 2)
+        assert "stored, not verified" in snapshots.report().reason
+        assert snapshots.report().last is None
+        assert snapshots._retry_at - asyncio.get_running_loop().time() > 3500
+        snapshots.reconfigure(settings)
+        await until(lambda: snapshots.report().keeps_versions)
 
 
 def test_a_leader_without_a_schedule_is_named() -> None:

@@ -57,6 +57,16 @@ UNENCRYPTED = Cause(
     ),
     is_tolerated=True,
 )
+VERSIONED = Cause(
+    "snapshots-versioned",
+    Component.SNAPSHOTS,
+    Severity.NOTE,
+    "The bucket keeps versions, so deleting old snapshots frees no space.",
+    investigate(
+        "give the bucket a lifecycle rule that expires noncurrent versions, if it has none"
+    ),
+    is_tolerated=True,
+)
 ARCHIVE_SLOW = Cause(
     "snapshot-archive-slow",
     Component.SNAPSHOTS,
@@ -144,7 +154,8 @@ S3_DENIED = Cause(
     Severity.WARNING,
     "The credentials for S3 lack a permission.",
     investigate(
-        "allow s3:PutObject, s3:GetObject, s3:DeleteObject and s3:ListBucket for these credentials"
+        "allow s3:PutObject, s3:GetObject, s3:DeleteObject and s3:ListBucket for these credentials."
+        " With KMS, also allow kms:GenerateDataKey and kms:Decrypt"
     ),
     reported_as="snapshots-fail",
 )
