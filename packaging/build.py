@@ -37,8 +37,8 @@ PYTHONS = ("3.11", "3.12", "3.13", "3.14", "3.15")
 MACHINES = {"amd64": "x86_64", "arm64": "aarch64"}
 """Debian's names of the architectures, and those of wheels and RPM."""
 PACKAGERS = {"deb": "dpkg-deb", "rpm": "rpmbuild"}
-AWS_SERVICES = {"s3", "signin", "sso", "sso-oidc", "sts"}
-"""S3, and the services from which botocore gets credentials."""
+AWS_SERVICES = {"ec2", "s3", "signin", "sso", "sso-oidc", "sts"}
+"""EC2, S3, and the services from which botocore gets credentials."""
 LAUNCHER = f"""\
 #!/{PREFIX}/bin/python -IB
 import os

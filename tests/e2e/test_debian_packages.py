@@ -41,6 +41,21 @@ def test_the_pages_that_messages_name_are_installed(packages: Path) -> None:
     assert [page for page in named if not (installed / page).is_file()] == []
 
 
+def test_auto_join_reaches_ec2_from_the_package(tmp_path: Path, packages: Path) -> None:
+    """The package lacks most of botocore's models. The machine has no network, so the request fails."""
+    entry = (
+        "provider=aws region=mx-central-1 tag_key=a tag_value=b access_key_id=a secret_access_key=b"
+    )
+    script = (
+        "import asyncio; from proconsul.cluster.discovery.resolver import Discover, default_providers;"
+        f" asyncio.run(Discover(default_providers()).addrs('{entry} endpoint=http://127.0.0.1:1'))"
+    )
+    with some_machines(tmp_path, [1]) as [machine]:
+        install([machine], packages)
+        output = machine.types(f'/usr/lib/proconsul/bin/python -c "{script}" 2>&1 | tail -1')
+    assert "discover-aws: Could not connect to the endpoint URL" in output
+
+
 def test_data_survives_an_upgrade_a_removal_and_a_purge(tmp_path: Path, packages: Path) -> None:
     with some_machines(tmp_path, [1]) as [machine]:
         install([machine], packages)

@@ -1,81 +1,84 @@
-"""`provider=aws`: running EC2 instances with a tag."""
+"""`provider=aws`: running EC2 instances with a tag. botocore knows the regions, and finds credentials."""
 
 from __future__ import annotations
 
-import os
+from contextlib import closing
 from functools import partial
+from itertools import islice
 from typing import Any
 
-from proconsul.cluster.discovery.cloud.base import (
-    PAGES_MAX,
-    ApiEndpoint,
-    Args,
-    CloudProvider,
-    Secrets,
-    driver,
-)
-from proconsul.cluster.discovery.cloud.metadata import Ec2Metadata
+from proconsul.cluster.discovery.cloud import base
+from proconsul.cluster.discovery.cloud.base import ApiEndpoint, Args, CloudProvider, Secrets
+from proconsul.cluster.discovery.cloud.metadata import aws_region
 from proconsul.cluster.discovery.provider import DiscoveryError
 
 PAGE_INSTANCES = 1000
 
 
 def _look_up(args: Args, endpoint: ApiEndpoint | None, secrets: Secrets) -> list[str]:
+    from botocore.exceptions import BotoCoreError, ClientError
+
     if args.get("service", "ec2") == "ecs":
         raise DiscoveryError("service ecs is not supported, use ec2")
-    key, secret, token = _credentials(args)
-    secrets += [key, secret, token or ""]
-    region = args.get("region") or Ec2Metadata().region()
-    ec2 = driver("ec2", endpoint, key, secret, region=region, token=token, signature_version="4")
-    params = {
-        "Action": "DescribeInstances",
-        "Filter.1.Name": f"tag:{args.get('tag_key', '')}",
-        "Filter.1.Value.1": args.get("tag_value", ""),
-        "Filter.2.Name": "instance-state-name",
-        "Filter.2.Value.1": "running",
-        "MaxResults": str(PAGE_INSTANCES),
-    }
-    out: list[str] = []
-    for _ in range(PAGES_MAX):
-        page = ec2.connection.request(ec2.path, params=dict(params)).object
-        space = page.tag.partition("}")[0] + "}" if page.tag.startswith("{") else ""
-        if page.tag != f"{space}DescribeInstancesResponse":
-            raise DiscoveryError(f"the API sent an unexpected response: {page.tag}")
-        for instance in page.iterfind(
-            f"{space}reservationSet/{space}item/{space}instancesSet/{space}item"
-        ):
-            out += _addresses(instance, space, args.get("addr_type", ""))
-        following = page.findtext(f"{space}nextToken")
-        if not following:
-            break
-        params["NextToken"] = following
-    return out
+    filters = [
+        {"Name": f"tag:{args.get('tag_key', '')}", "Values": [args.get("tag_value", "")]},
+        {"Name": "instance-state-name", "Values": ["running"]},
+    ]
+    try:
+        with closing(_client(args, endpoint, secrets)) as ec2:
+            pages = ec2.get_paginator("describe_instances").paginate(
+                Filters=filters, PaginationConfig={"PageSize": PAGE_INSTANCES}
+            )
+            return [
+                address
+                for page in islice(pages, base.PAGES_MAX)
+                for reservation in page["Reservations"]
+                for instance in reservation["Instances"]
+                for address in _addresses(instance, args.get("addr_type", ""))
+            ]
+    except (BotoCoreError, ClientError) as error:
+        raise DiscoveryError(str(error)) from None
 
 
-def _addresses(instance: Any, space: str, kind: str) -> list[str]:
+def _client(args: Args, endpoint: ApiEndpoint | None, secrets: Secrets) -> Any:
+    from botocore.config import Config
+
+    from proconsul.net.aws import open_session, trusted_authorities
+
+    region = args.get("region") or aws_region()
+    session = open_session(
+        key_id=args.get("access_key_id", ""),
+        secret_key=args.get("secret_access_key", ""),
+        token=args.get("session_token", ""),
+        secrets=secrets,
+    )
+    client = session.create_client(
+        "ec2",
+        region_name=region,
+        endpoint_url=endpoint.url if endpoint else None,
+        verify=trusted_authorities(session),
+        config=Config(
+            connect_timeout=base.REQUEST_S_MAX,
+            read_timeout=base.REQUEST_S_MAX,
+            retries={"total_max_attempts": 1},  # The agent repeats the whole lookup.
+        ),
+    )
+    client.meta.events.register("before-parse", _refuse_errors)
+    return client
+
+
+def _refuse_errors(response_dict: dict[str, Any], **_: Any) -> None:
+    """botocore loses the status of an error that is not in EC2's format, such as a proxy's."""
+    body = response_dict["body"].decode(errors="replace")
+    base.check_status(response_dict["status_code"], response_dict["headers"], body)
+
+
+def _addresses(instance: dict[str, Any], kind: str) -> list[str]:
     if kind == "public_v6":
-        path = "networkInterfaceSet/item/ipv6AddressesSet/item/ipv6Address"
-    else:
-        path = "ipAddress" if kind == "public_v4" else "privateIpAddress"
-    found = instance.iterfind("/".join(space + part for part in path.split("/")))
-    return [element.text for element in found if element.text]
+        interfaces = instance.get("NetworkInterfaces", ())
+        return [row["Ipv6Address"] for card in interfaces for row in card.get("Ipv6Addresses", ())]
+    address = instance.get("PublicIpAddress" if kind == "public_v4" else "PrivateIpAddress")
+    return [address] if address else []
 
 
-def _credentials(args: Args) -> tuple[str, str, str | None]:
-    key = args.get("access_key_id", "")
-    secret = args.get("secret_access_key", "")
-    if key and secret:
-        return key, secret, args.get("session_token") or None
-    key = os.environ.get("AWS_ACCESS_KEY_ID", "")
-    secret = os.environ.get("AWS_SECRET_ACCESS_KEY", "")
-    if key and secret:
-        return key, secret, os.environ.get("AWS_SESSION_TOKEN") or None
-    return Ec2Metadata().credentials()
-
-
-aws = partial(
-    CloudProvider,
-    "aws",
-    _look_up,
-    environment=("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN"),
-)
+aws = partial(CloudProvider, "aws", _look_up, needs_libcloud=False)

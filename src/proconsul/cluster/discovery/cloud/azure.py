@@ -6,9 +6,11 @@ resource groups, so this module does.
 
 from __future__ import annotations
 
+import os
+import time
 from functools import partial
 from typing import Any
-from urllib.parse import parse_qsl, urlsplit
+from urllib.parse import parse_qsl, urlencode, urlsplit
 
 from proconsul.cluster.discovery.cloud.base import (
     PAGES_MAX,
@@ -23,9 +25,11 @@ from proconsul.cluster.discovery.cloud.base import (
 )
 from proconsul.cluster.discovery.cloud.metadata import azure_token
 from proconsul.cluster.discovery.provider import DiscoveryError
+from proconsul.runtime import text_file
 
 NETWORK_API = "2023-09-01"
 SCALE_SET_API = "2018-10-01"
+_SECRET_VARIABLES = ("ARM_CLIENT_SECRET", "AZURE_CLIENT_SECRET")
 
 
 def _look_up(args: Args, endpoint: ApiEndpoint | None, secrets: Secrets) -> list[str]:
@@ -49,7 +53,7 @@ def _look_up(args: Args, endpoint: ApiEndpoint | None, secrets: Secrets) -> list
         sets = f"{root}/resourceGroups/{group}/providers/microsoft.Compute/virtualMachineScaleSets"
         action = f"{sets}/{scale_set}/networkInterfaces"
         version = SCALE_SET_API
-    connection = _connect(args, endpoint)
+    connection = _connect(args, endpoint, secrets)
     secrets.append(str(connection.access_token))
     params = {"api-version": version}
     out: list[str] = []
@@ -65,7 +69,7 @@ def _look_up(args: Args, endpoint: ApiEndpoint | None, secrets: Secrets) -> list
     return out
 
 
-def _connect(args: Args, endpoint: ApiEndpoint | None) -> Any:
+def _connect(args: Args, endpoint: ApiEndpoint | None, secrets: Secrets) -> Any:
     """Returns a connected libcloud connection. Raises libcloud's errors if the credentials are refused."""
     from libcloud.common.azure_arm import AzureBaseDriver, AzureResourceManagementConnection
     from libcloud.http import LibcloudConnection
@@ -75,10 +79,12 @@ def _connect(args: Args, endpoint: ApiEndpoint | None) -> Any:
 
     class Connection(base):  # type: ignore[misc]
         def get_token_from_credentials(self) -> None:
-            if credentials[0]:
+            if secret:
                 super().get_token_from_credentials()
+            elif assertion:
+                self.access_token, self.expires_on = _workload_token(self, assertion)
             else:
-                self.access_token, self.expires_on = azure_token(self.login_resource)
+                self.access_token, self.expires_on = azure_token(self.login_resource, client)
 
         @staticmethod
         def conn_class(host: str, port: int, **options: Any) -> Any:
@@ -92,23 +98,36 @@ def _connect(args: Args, endpoint: ApiEndpoint | None) -> Any:
             refuse_errors(made)
             return made
 
-    names = ("tenant_id", "client_id", "secret_access_key")
-    credentials = [
-        arg_or_env(args, name, variable)
-        for name, variable in zip(
-            names, ("ARM_TENANT_ID", "ARM_CLIENT_ID", "ARM_CLIENT_SECRET"), strict=True
-        )
-    ]
-    if any(credentials) and not all(credentials):
-        missing = [n for n, value in zip(names, credentials, strict=True) if not value]
-        raise DiscoveryError(f"{' and '.join(missing)} missing: set all three credentials or none")
-    tenant, client, secret = credentials
+    tenant = arg_or_env(args, "tenant_id", "ARM_TENANT_ID", "AZURE_TENANT_ID")
+    client = arg_or_env(args, "client_id", "ARM_CLIENT_ID", "AZURE_CLIENT_ID")
+    secret = arg_or_env(args, "secret_access_key", *_SECRET_VARIABLES)
+    token_file = "" if secret else os.environ.get("AZURE_FEDERATED_TOKEN_FILE", "")
+    assertion = text_file.read(token_file).strip() if token_file else ""
+    secrets.append(assertion)
+    if (secret or assertion) and not (tenant and client):
+        raise DiscoveryError("a client secret or a federated token needs tenant_id and client_id")
     connection: Any = Connection(client, secret, tenant_id=tenant, **reach(endpoint))
     if endpoint is not None:
         connection.host = endpoint.host
     connection.driver = AzureBaseDriver
     connection.connect()
     return connection
+
+
+def _workload_token(connection: Any, assertion: str) -> tuple[str, int]:
+    """Exchanges the token of a pod's service account. Returns Azure's, and its expiry (Unix seconds)."""
+    form = {
+        "grant_type": "client_credentials",
+        "client_id": connection.user_id,
+        "client_assertion_type": "urn:ietf:params:oauth:client-assertion-type:jwt-bearer",
+        "client_assertion": assertion,
+        "scope": f"{connection.login_resource}/.default",
+    }
+    login = connection.conn_class(connection.login_host, 443)
+    headers = {"Content-Type": "application/x-www-form-urlencoded"}
+    login.request("POST", f"/{connection.tenant_id}/oauth2/v2.0/token", urlencode(form), headers)
+    found = login.getresponse().json()
+    return found["access_token"], int(time.time()) + int(found["expires_in"])
 
 
 def _addresses(interfaces: Any, tag: tuple[str, str] | None) -> list[str]:
@@ -124,4 +143,4 @@ def _addresses(interfaces: Any, tag: tuple[str, str] | None) -> list[str]:
     return out
 
 
-azure = partial(CloudProvider, "azure", _look_up, environment=("ARM_CLIENT_SECRET",))
+azure = partial(CloudProvider, "azure", _look_up, environment=_SECRET_VARIABLES)

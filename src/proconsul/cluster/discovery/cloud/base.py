@@ -1,14 +1,13 @@
-"""What the cloud providers share: libcloud is loaded on demand and runs on threads, errors hide secrets."""
+"""What the cloud providers share: libraries are loaded on demand and run on threads, errors hide secrets."""
 
 from __future__ import annotations
 
-import contextlib
 import json
 import os
-import re
 from collections.abc import Callable, Mapping
+from http.client import responses
 from typing import Any
-from urllib.parse import quote, quote_plus, urlsplit
+from urllib.parse import urlsplit
 
 from msgspec import Struct, field
 
@@ -17,7 +16,9 @@ from proconsul.cluster.discovery.provider import DiscoveryError
 from proconsul.net import trust
 from proconsul.runtime.clients import BusyError
 from proconsul.runtime.workers import WorkerPool
-from proconsul.util.printable import printable
+from proconsul.util.address import host_port
+from proconsul.util.errors import ConfigError
+from proconsul.util.provider_errors import explanation_in, quoted
 
 REQUEST_S_MAX = 10.0
 """Time limit for a cloud's API to send the next byte."""
@@ -25,10 +26,6 @@ PAGES_MAX = 100
 """The limit for one listing. More pages mean that the paging never ends."""
 CALLS_MAX = 8
 """Calls of one provider at the same time. Abandoned calls count until they return."""
-SECRET_CHARS_MIN = 4
-"""Shorter values are not replaced, since that would only garble the text."""
-ERROR_CHARS_MAX = 400
-"""The length of an API's response in an error, since some APIs respond with a whole page."""
 
 Args = Mapping[str, str]
 Secrets = list[str]
@@ -41,6 +38,11 @@ class ApiEndpoint(Struct, frozen=True):
     host: str
     port: int
     is_secure: bool
+
+    @property
+    def url(self) -> str:
+        """The address as a URL without a path."""
+        return f"{'https' if self.is_secure else 'http'}://{host_port((self.host, self.port))}"
 
     @classmethod
     def of(cls, url: str) -> ApiEndpoint | None:
@@ -70,6 +72,7 @@ class CloudProvider(Struct, frozen=True):
     """The URL of the API and of its tokens, if not the public one."""
     environment: tuple[str, ...] = ()
     """Environment variables that may contain secrets."""
+    needs_libcloud: bool = True
     threads: WorkerPool = field(
         default_factory=lambda: WorkerPool("discovery", CALLS_MAX, calls_max=CALLS_MAX)
     )
@@ -82,27 +85,31 @@ class CloudProvider(Struct, frozen=True):
             raise DiscoveryError(f"discover-{self.name}: {error}") from error
 
     def _look_up(self, args: Args) -> list[str]:
-        try:
-            from libcloud import security
-        except ImportError:
-            raise DiscoveryError(
-                f"discover-{self.name}: apache-libcloud is not installed: install the extra "
-                "`cloud` (pip install apache-libcloud)"
-            ) from None
-        _verify_certificates_like_go()
         secrets: Secrets = [value for key, value in args.items() if is_secret(key)]
         secrets += [os.environ.get(key, "") for key in self.environment]
         try:
             endpoint = ApiEndpoint.of(args.get("endpoint", "") or self.endpoint)
-            if (endpoint is None or endpoint.is_secure) and (system := trust.system_authorities()):
-                security.CA_CERTS_PATH = trust.authorities_file(system)
+            if self.needs_libcloud:
+                _load_libcloud(endpoint)
             return self.look_up(args, endpoint, secrets)
-        except DiscoveryError as error:
+        except (DiscoveryError, ConfigError) as error:
             text = str(error)
         except Exception as error:  # noqa: BLE001 - libcloud raises bare `Exception`s, and others
             # for unexpected responses. The cause is not chained, since it may show secrets.
-            text = _explain(error)
-        raise DiscoveryError(f"discover-{self.name}: {scrubbed(text, secrets)}")
+            text = _explain(error) if self.needs_libcloud else _explain_unexpected(error)
+        raise DiscoveryError(f"discover-{self.name}: {quoted(text, secrets)}")
+
+
+def _load_libcloud(endpoint: ApiEndpoint | None) -> None:
+    try:
+        from libcloud import security
+    except ImportError:
+        raise DiscoveryError(
+            "apache-libcloud is not installed: install the extra `cloud` (pip install apache-libcloud)"
+        ) from None
+    _verify_certificates_like_go()
+    if (endpoint is None or endpoint.is_secure) and (system := trust.system_authorities()):
+        security.CA_CERTS_PATH = trust.authorities_file(system)
 
 
 def _verify_certificates_like_go() -> None:
@@ -132,20 +139,30 @@ def _explain(error: Exception) -> str:
         status = getattr(error, "http_code", None)
         text = _line(getattr(error, "value", "")) or _line(error.args)
         return f"HTTP status {status}: {text}" if status else text
+    return _explain_unexpected(error)
+
+
+def _explain_unexpected(error: Exception) -> str:
     if type(error) is Exception or isinstance(error, OSError):
         return f"{type(error).__name__}: {_line(str(error))}"
     return f"unexpected response or argument ({type(error).__name__}: {_line(str(error))})"
 
 
 def _line(value: object) -> str:
-    if isinstance(value, dict):
-        value = _message(value) or value
-    text = (
-        value
-        if isinstance(value, str)
-        else json.dumps(value, default=lambda item: type(item).__name__)
-    )
-    return " ".join(text.split())
+    if isinstance(value, str):
+        return value.strip()
+    return explanation_in(json.dumps(value, default=lambda item: type(item).__name__))
+
+
+def check_status(status: int, headers: Mapping[str, str], body: str) -> None:
+    """Raises `DiscoveryError` for an HTTP error, with the API's explanation."""
+    if status >= 400:
+        explanation = explanation_in(body).strip() or "no explanation"
+        after = headers.get("Retry-After", "")
+        raise DiscoveryError(
+            f"HTTP status {status} ({responses.get(status, 'unknown')}): {explanation}"
+            + (f"; retry after {after}" if after else "")
+        )
 
 
 def refuse_errors(connection: Any) -> None:
@@ -155,50 +172,10 @@ def refuse_errors(connection: Any) -> None:
     """
 
     def check(response: Any, **_: Any) -> None:
-        if response.status_code < 400:
-            return
-        explanation = _line(_explanation(response.text)) or "no explanation"
-        after = response.headers.get("Retry-After", "")
-        raise DiscoveryError(
-            f"HTTP status {response.status_code} ({response.reason}): {explanation}"
-            + (f"; retry after {after}" if after else "")
-        )
+        if not response.ok:
+            check_status(response.status_code, response.headers, response.text)
 
     connection.session.hooks["response"].append(check)
-
-
-def _explanation(body: str) -> str:
-    """Returns the explanation in the JSON or XML body of an error, or the whole text."""
-    with contextlib.suppress(ValueError, RecursionError):
-        return _message(json.loads(body)) or body
-    found = [re.search(rf"<{tag}>([^<]*)</{tag}>", body) for tag in ("Code", "Message")]
-    explanation = ": ".join(match[1] for match in found if match is not None)
-    return explanation or re.sub(r"<[^>]*>", " ", body)
-
-
-def _message(found: object) -> str:
-    """Returns the first text under one of the names that clouds use for explanations."""
-    if isinstance(found, list):
-        return _message(found[0]) if found else ""
-    if not isinstance(found, dict):
-        return found if isinstance(found, str) else ""
-    for name in ("error_description", "message", "reason", "error", "errors"):
-        if text := _message(found.get(name)):
-            return text
-    return ""
-
-
-def scrubbed(text: str, secrets: Secrets) -> str:
-    """Removes secrets from an error text, in every encoding in which they are sent.
-
-    Libraries put URLs and responses into their errors.
-    """
-    for value in sorted({s for s in secrets if len(s) >= SECRET_CHARS_MIN}, key=len, reverse=True):
-        for form in (value, quote(value, safe=""), quote(value), quote_plus(value),
-                     json.dumps(value)[1:-1], repr(value)[1:-1]):  # fmt: skip
-            text = text.replace(form, "<hidden>")
-    text = printable(text)
-    return text if len(text) <= ERROR_CHARS_MAX else text[:ERROR_CHARS_MAX] + " ..."
 
 
 def driver(kind: str, endpoint: ApiEndpoint | None, *args: Any, **options: Any) -> Any:
@@ -232,6 +209,6 @@ def reach(endpoint: ApiEndpoint | None) -> dict[str, Any]:
     }
 
 
-def arg_or_env(args: Args, key: str, variable: str) -> str:
-    """Returns the argument, or else the environment variable, or ""."""
-    return args.get(key, "") or os.environ.get(variable, "")
+def arg_or_env(args: Args, key: str, *variables: str) -> str:
+    """Returns the argument, or else the first of the environment variables that is set, or ""."""
+    return args.get(key, "") or next(filter(None, map(os.environ.get, variables)), "")

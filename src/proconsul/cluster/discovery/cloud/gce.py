@@ -96,7 +96,8 @@ def _service_account(path: str) -> dict[str, Any]:
 
 def _instances(connection: Any, zones: re.Pattern[str]) -> list[dict[str, Any]]:
     """Returns the instances in matching zones, sorted by zone, then in the API's order."""
-    params: dict[str, str] = {"maxResults": str(PAGE_INSTANCES)}
+    # Without partial results, a failure in any zone fails the list.
+    params = {"maxResults": str(PAGE_INSTANCES), "returnPartialSuccess": "true"}
     found: dict[str, list[dict[str, Any]]] = {}
     for _ in range(PAGES_MAX):
         page = connection.request("/aggregated/instances", params=params).object

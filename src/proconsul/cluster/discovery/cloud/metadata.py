@@ -6,10 +6,12 @@ import json
 import os
 from collections.abc import Mapping
 from typing import Any
+from urllib.error import HTTPError
 from urllib.parse import urlencode
 from urllib.request import ProxyHandler, Request, build_opener
 
 from proconsul.cluster.discovery.provider import DiscoveryError
+from proconsul.util.provider_errors import explanation_in
 
 TIMEOUT_S = 2.0
 BYTES_MAX = 1024 * 1024
@@ -23,33 +25,43 @@ _OPENSTACK = "http://169.254.169.254/openstack/latest/meta_data.json"
 def get(url: str, headers: Mapping[str, str] | None = None, method: str = "GET") -> str:
     """Returns the body. Never uses a proxy, since the address is local. Raises OSError."""
     request = Request(url, headers=dict(headers or {}), method=method)
-    with build_opener(ProxyHandler({})).open(request, timeout=TIMEOUT_S) as response:
-        body: bytes = response.read(BYTES_MAX)
+    try:
+        with build_opener(ProxyHandler({})).open(request, timeout=TIMEOUT_S) as response:
+            body: bytes = response.read(BYTES_MAX)
+    except HTTPError as error:
+        with error:
+            explanation = explanation_in(error.read(BYTES_MAX).decode("utf-8", "replace"))
+        raise OSError(f"HTTP status {error.code}: {explanation}") from None
     return body.decode("utf-8", "replace")
 
 
-class Ec2Metadata:
-    """The instance metadata service, version 2."""
+def aws_region() -> str:
+    """Returns the region of this ECS task or EC2 instance. Raises `DiscoveryError`.
 
-    def __init__(self) -> None:
-        base = os.environ.get("AWS_EC2_METADATA_SERVICE_ENDPOINT", "") or _EC2
-        self._base = base.rstrip("/") + "/latest"
-        token = get(
-            f"{self._base}/api/token", {"X-aws-ec2-metadata-token-ttl-seconds": "60"}, "PUT"
-        )
-        self._headers = {"X-aws-ec2-metadata-token": token}
+    Pods often cannot reach the instance's metadata, but have AWS_REGION.
+    """
+    try:
+        if container := os.environ.get("ECS_CONTAINER_METADATA_URI_V4"):
+            return str(json.loads(get(f"{container}/task"))["TaskARN"].split(":")[3])
+        return _ec2_region()
+    except OSError as error:
+        if region := os.environ.get("AWS_REGION") or os.environ.get("AWS_DEFAULT_REGION"):
+            return region
+        raise DiscoveryError(
+            f"the machine's metadata names no region ({error}): set region"
+        ) from error
 
-    def region(self) -> str:
-        """Returns the region of this instance."""
-        document = f"{self._base}/dynamic/instance-identity/document"
-        return str(json.loads(get(document, self._headers))["region"])
 
-    def credentials(self) -> tuple[str, str, str]:
-        """Returns access key, secret key and session token of the instance's role."""
-        path = f"{self._base}/meta-data/iam/security-credentials/"
-        role = get(path, self._headers).split("\n")[0].strip()
-        found: dict[str, Any] = json.loads(get(path + role, self._headers))
-        return found["AccessKeyId"], found["SecretAccessKey"], found["Token"]
+def _ec2_region() -> str:
+    """botocore would derive it from the zone's name, which is wrong in a Local Zone."""
+    if os.environ.get("AWS_EC2_METADATA_DISABLED", "").lower() == "true":
+        raise OSError("AWS_EC2_METADATA_DISABLED is set")
+    base = (os.environ.get("AWS_EC2_METADATA_SERVICE_ENDPOINT", "") or _EC2).rstrip("/") + "/latest"
+    token = get(f"{base}/api/token", {"X-aws-ec2-metadata-token-ttl-seconds": "60"}, "PUT")
+    document = get(
+        f"{base}/dynamic/instance-identity/document", {"X-aws-ec2-metadata-token": token}
+    )
+    return str(json.loads(document)["region"])
 
 
 def gce_project() -> str:
@@ -74,18 +86,22 @@ def _gce(path: str) -> str:
         ) from error
 
 
-def azure_token(resource: str) -> tuple[str, int]:
-    """Returns a token of the machine's managed identity for `resource`, and its expiry (Unix seconds)."""
+def azure_token(resource: str, client_id: str) -> tuple[str, int]:
+    """Returns a token of a managed identity for `resource`, and its expiry (Unix seconds).
+
+    `client_id` may be empty unless the machine has several identities.
+    """
     base = os.environ.get("AZURE_POD_IDENTITY_AUTHORITY_HOST", "") or _AZURE
-    query = urlencode({"api-version": "2018-02-01", "resource": resource})
+    identity = {"client_id": client_id} if client_id else {}
+    query = urlencode({"api-version": "2018-02-01", "resource": resource, **identity})
     try:
         text = get(
             f"{base.rstrip('/')}/metadata/identity/oauth2/token?{query}", {"Metadata": "true"}
         )
     except OSError as error:
         raise DiscoveryError(
-            f"the machine's metadata server returns no token of a managed identity ({error}): set "
-            "tenant_id, client_id and secret_access_key"
+            f"the machine's metadata server returns no token of a managed identity ({error}): name "
+            "one in client_id, or set tenant_id, client_id and secret_access_key"
         ) from error
     found: dict[str, Any] = json.loads(text)
     return str(found["access_token"]), int(found["expires_on"])

@@ -1,15 +1,12 @@
-"""Clouds whose API returns machines, tags and addresses in one list: DigitalOcean, Linode, Scaleway and
-OpenStack."""
+"""Clouds whose API returns machines, tags and addresses in one list: DigitalOcean, Linode and Scaleway."""
 
 from __future__ import annotations
 
 from functools import partial
-from itertools import chain
 from typing import Any
 
 from proconsul.cluster.discovery.cloud.base import (
     PAGES_MAX,
-    REQUEST_S_MAX,
     ApiEndpoint,
     Args,
     CloudProvider,
@@ -18,8 +15,6 @@ from proconsul.cluster.discovery.cloud.base import (
     driver,
     refuse_errors,
 )
-from proconsul.cluster.discovery.cloud.metadata import openstack_project
-from proconsul.cluster.discovery.provider import DiscoveryError
 
 _SCALEWAY_HOST = "api.scaleway.com"
 _SCALEWAY_ZONES = {"": "fr-par-1", "par1": "fr-par-1", "ams1": "nl-ams-1"}
@@ -55,11 +50,23 @@ def _linode(args: Args, endpoint: ApiEndpoint | None, _secrets: Secrets) -> list
     for node in cloud.list_nodes():
         if (region and node.extra["location"] != region) or (tag and tag not in node.extra["tags"]):
             continue
-        if kind == "public_v6":
+        if kind in ("vpc_v4", "private_v6"):
+            out += _linode_unlisted(cloud, node.id, kind)[:1]
+        elif kind == "public_v6":
             out += [str(node.extra["ipv6"]).partition("/")[0]] if node.extra["ipv6"] else []
         else:
             out += (node.public_ips if kind == "public_v4" else node.private_ips)[:1]
     return out
+
+
+def _linode_unlisted(cloud: Any, node_id: str, kind: str) -> list[str]:
+    """Returns the addresses of the kinds that the list of instances lacks."""
+    found = cloud.connection.request(f"/v4/linode/instances/{node_id}/ips").object
+    if kind == "vpc_v4":
+        rows = found["ipv4"].get("vpc") or ()
+    else:
+        rows = [(found.get("ipv6") or {}).get("link_local") or {}]
+    return [row["address"] for row in rows if row.get("address")]
 
 
 def _scaleway(args: Args, endpoint: ApiEndpoint | None, _secrets: Secrets) -> list[str]:
@@ -94,45 +101,6 @@ def _scaleway_addresses(server: dict[str, Any], kind: str) -> list[str]:
     ]
 
 
-def _openstack(args: Args, endpoint: ApiEndpoint | None, _secrets: Secrets) -> list[str]:
-    url = arg_or_env(args, "auth_url", "OS_AUTH_URL")
-    if not url:
-        raise DiscoveryError("Auth url must be provided")
-    project = arg_or_env(args, "project_name", "OS_PROJECT_NAME")
-    project = project or arg_or_env(args, "project_id", "OS_PROJECT_ID") or openstack_project()
-    cloud = driver(
-        "openstack",
-        None,
-        arg_or_env(args, "user_name", "OS_USERNAME"),
-        arg_or_env(args, "password", "OS_PASSWORD"),
-        api_version="2.2",
-        ex_force_auth_url=url,
-        ex_force_auth_version="3.x_password",
-        ex_tenant_name=project,
-        ex_domain_name=arg_or_env(args, "domain_name", "OS_DOMAIN_NAME") or "Default",
-        ex_force_service_region=arg_or_env(args, "region", "OS_REGION_NAME") or "RegionOne",
-        ex_force_base_url=args.get("endpoint") or None,
-    )
-    del endpoint  # unused: `auth_url` is the URL of the identity service
-    identity: Any = cloud.connection.get_auth_class()
-    identity.timeout = REQUEST_S_MAX
-    identity.connect()
-    refuse_errors(identity.connection)
-    response = cloud._paginated_request(  # noqa: SLF001
-        "/servers/detail", "servers", cloud.connection, {"status": "ACTIVE"}
-    )
-    key = args.get("tag_key", "")
-    value = args.get("tag_value", "")
-    return [
-        address["addr"]
-        for server in response["servers"]
-        if (server.get("metadata") or {}).get(key) == value
-        for address in chain.from_iterable((server.get("addresses") or {}).values())
-        if address.get("OS-EXT-IPS:type") == "fixed"
-    ]
-
-
 digitalocean = partial(CloudProvider, "digitalocean", _digitalocean)
 linode = partial(CloudProvider, "linode", _linode, environment=("LINODE_TOKEN",))
 scaleway = partial(CloudProvider, "scaleway", _scaleway)
-openstack = partial(CloudProvider, "os", _openstack, environment=("OS_PASSWORD",))

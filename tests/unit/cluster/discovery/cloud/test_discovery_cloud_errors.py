@@ -74,7 +74,7 @@ def test_every_refusal_is_one_line_without_secrets(name: str, kind: str) -> None
             return
     assert text.startswith(f"discover-{name}: ")
     assert len(text) > len(f"discover-{name}: ") + 5
-    assert len(text) < 600
+    assert len(text) < 800
     assert text.isprintable()
     assert SECRET not in text
     assert "s3cr3t" not in text

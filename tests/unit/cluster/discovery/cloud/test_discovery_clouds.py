@@ -1,11 +1,13 @@
-"""Clouds' providers: libcloud's real drivers against stand-ins of the clouds' HTTP APIs."""
+"""Clouds' providers: botocore and libcloud's real drivers against stand-ins of the clouds' HTTP APIs."""
 
 from __future__ import annotations
 
 import builtins
 import json
+import re
 from pathlib import Path
 from typing import Any
+from urllib.parse import parse_qs
 
 import pytest
 
@@ -37,8 +39,9 @@ def ec2_page(instances: list[tuple[str, str, list[str]]], following: str = "") -
     )
 
 
-def ec2(_path: str, query: Query, _body: Any) -> ApiResponse:
-    if query.get("NextToken") == ["page2"]:
+def ec2(_path: str, _query: Query, body: bytes) -> ApiResponse:
+    """DescribeInstances, as in the Amazon EC2 API reference."""
+    if parse_qs(body.decode()).get("NextToken") == ["page2"]:
         return 200, "text/xml", ec2_page([("10.0.0.3", "", [])])
     first = [
         ("10.0.0.1", "198.51.100.1", ["2001:db8::1"]),
@@ -52,6 +55,7 @@ _AWS = "provider=aws region=eu-west-1 tag_key=role tag_value=gw access_key_id=AK
 )
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize(
     ("kind", "found"),
     [
@@ -66,7 +70,7 @@ def test_ec2_instances_of_all_pages(kind: str, found: list[str]) -> None:
     with api.serving() as url:
         assert discover(f"{_AWS} endpoint={url} {kind}") == found
     assert len(api.requests) == 2
-    _, query = api.requests[0]
+    query = parse_qs(api.bodies[0].decode())
     assert query["Action"] == ["DescribeInstances"]
     assert query["Filter.1.Name"] == ["tag:role"]
     assert query["Filter.1.Value.1"] == ["gw"]
@@ -76,6 +80,7 @@ def test_ec2_instances_of_all_pages(kind: str, found: list[str]) -> None:
 
 
 @pytest.mark.deadline(60)
+@pytest.mark.ci
 async def test_ec2_addresses_as_primary_gateways() -> None:
     with Api(ec2).serving() as url:
         resolver = JoinResolver(Discover([aws(url)]))
@@ -86,6 +91,7 @@ async def test_ec2_addresses_as_primary_gateways() -> None:
         ]
 
 
+@pytest.mark.ci
 def test_ec2_keys_and_region_of_the_instances_role(monkeypatch: pytest.MonkeyPatch) -> None:
     def respond(path: str, query: Query, body: Any) -> ApiResponse:
         if path == "/latest/api/token":
@@ -96,17 +102,74 @@ def test_ec2_keys_and_region_of_the_instances_role(monkeypatch: pytest.MonkeyPat
             return 200, "text/plain", "role"
         if path.startswith("/latest/meta-data"):
             keys = {"AccessKeyId": "ASIAROLE", "SecretAccessKey": "x", "Token": "session"}
-            return as_json(keys)
+            return as_json(keys | {"Expiration": "2099-01-01T00:00:00Z"})
         return ec2(path, query, body)
 
     api = Api(respond)
-    for name in ("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"):
-        monkeypatch.delenv(name, raising=False)
+    monkeypatch.delenv("AWS_EC2_METADATA_DISABLED")
     with api.serving() as url:
         monkeypatch.setenv("AWS_EC2_METADATA_SERVICE_ENDPOINT", url)
         assert len(discover(f"provider=aws tag_key=a tag_value=b endpoint={url}")) == 3
     assert "ASIAROLE" in api.headers[-1]["authorization"]
     assert api.headers[-1]["x-amz-security-token"] == "session"
+
+
+@pytest.mark.ci
+@pytest.mark.parametrize("source", ["task", "pod", "file"])
+def test_ec2_keys_of_tasks_pods_and_the_credentials_file_in_a_new_region(
+    source: str, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    """The task's metadata is as in `aws_discover.go` of go-discover. botocore itself parses the keys."""
+    keys = {
+        "AccessKeyId": "ASIAFOUND",
+        "SecretAccessKey": "x",
+        "Expiration": "2099-01-01T00:00:00Z",
+    }
+
+    def respond(path: str, query: Query, body: bytes) -> ApiResponse:
+        if path == "/v4/task":
+            return as_json({"TaskARN": "arn:aws:ecs:mx-central-1:000000000000:task/cluster/0"})
+        if path == "/credentials":
+            return as_json(keys | {"Token": "t"})
+        if b"WebIdentityToken=of-the-pod" in body:
+            fields = "".join(f"<{key}>{value}</{key}>" for key, value in keys.items())
+            found = f"<Credentials>{fields}<SessionToken>t</SessionToken></Credentials>"
+            result = "AssumeRoleWithWebIdentityResult"
+            return 200, "text/xml", f"<Response><{result}>{found}</{result}></Response>"
+        return ec2(path, query, body)
+
+    (token := tmp_path / "token").write_text("of-the-pod")
+    (file := tmp_path / "keys").write_text(
+        "[default]\naws_access_key_id = ASIAFOUND\naws_secret_access_key = x\n"
+    )
+    api = Api(respond)
+    with api.serving() as url:
+        environments = {
+            "task": {
+                "ECS_CONTAINER_METADATA_URI_V4": f"{url}/v4",
+                "AWS_CONTAINER_CREDENTIALS_FULL_URI": f"{url}/credentials",
+            },
+            "pod": {
+                "AWS_REGION": "mx-central-1",
+                "AWS_ROLE_ARN": "arn:aws:iam::000000000000:role/consul",
+                "AWS_WEB_IDENTITY_TOKEN_FILE": str(token),
+                "AWS_ENDPOINT_URL": url,
+            },
+            "file": {"AWS_REGION": "mx-central-1", "AWS_SHARED_CREDENTIALS_FILE": str(file)},
+        }
+        for name, value in environments[source].items():
+            monkeypatch.setenv(name, value)
+        assert len(discover(f"provider=aws tag_key=a tag_value=b endpoint={url}")) == 3
+    assert re.search("ASIAFOUND/[0-9]+/mx-central-1/ec2/", api.headers[-1]["authorization"])
+
+
+@pytest.mark.ci
+def test_ec2_without_a_region_or_keys_says_so() -> None:
+    with Api(ec2).serving() as url:
+        with pytest.raises(DiscoveryError, match="set region"):
+            discover(f"provider=aws endpoint={url}")
+        with pytest.raises(DiscoveryError, match="Unable to locate credentials"):
+            discover(f"provider=aws region=eu-west-1 endpoint={url}")
 
 
 def test_ec2_errors_show_no_secret() -> None:
@@ -126,6 +189,7 @@ def test_ec2_errors_show_no_secret() -> None:
     assert "AKIAEXAMPLE" not in text
 
 
+@pytest.mark.ci
 def test_an_unreachable_ec2_api_is_reported() -> None:
     with Api(ec2).serving() as url:
         pass
@@ -198,7 +262,10 @@ def test_linodes_of_all_pages() -> None:
             "ipv6": f"2001:db8::{number}/128",
         }  # fmt: skip
 
-    def respond(_path: str, query: Query, _body: Any) -> ApiResponse:
+    def respond(path: str, query: Query, _body: Any) -> ApiResponse:
+        if path == "/v4/linode/instances/2/ips":  # as in `instance_ips.go` of linode/linodego
+            vpc = [{"address": None, "address_range": "10.1.0.0/28"}, {"address": "10.0.0.2"}]
+            return as_json({"ipv4": {"vpc": vpc}, "ipv6": {"link_local": {"address": "fe80::2"}}})
         page = int(query.get("page", ["1"])[0])
         rows = {1: [node(1, "eu", ["gw"])], 2: [node(2, "us", ["gw"]), node(3, "eu", [])]}[page]
         return as_json({"data": rows, "page": page, "pages": 2})
@@ -208,9 +275,45 @@ def test_linodes_of_all_pages() -> None:
         assert discover(entry) == ["192.168.1.1", "192.168.1.2"]
         assert discover(entry + " region=us address_type=public_v4") == ["198.51.100.2"]
         assert discover(entry + " region=us address_type=public_v6") == ["2001:db8::2"]
+        assert discover(entry + " region=us address_type=vpc_v4") == ["10.0.0.2"]
+        assert discover(entry + " region=us address_type=private_v6") == ["fe80::2"]
 
 
-def test_openstack_servers_of_all_pages() -> None:
+def _password(domain: dict[str, str]) -> dict[str, Any]:
+    user = {"name": "me", "password": "s3cr3t", "domain": domain}
+    return {"methods": ["password"], "password": {"user": user}}
+
+
+@pytest.mark.parametrize(
+    ("arguments", "identity", "project"),
+    [
+        (
+            "auth_url=URL/identity user_name=me password=s3cr3t project_name=p",
+            _password({"id": "default"}),
+            {"name": "p", "domain": {"id": "default"}},
+        ),
+        (
+            "auth_url=URL/identity/v3 user_name=me password=s3cr3t project_name=p domain_name=d",
+            _password({"name": "d"}),
+            {"name": "p", "domain": {"name": "d"}},
+        ),
+        (
+            "auth_url=URL/identity/v3/ user_name=me password=s3cr3t project_id=42 domain_id=7",
+            _password({"id": "7"}),
+            {"id": "42"},
+        ),
+        (
+            "auth_url=URL/identity/v3 token=t0k3n project_id=42 project_name=p",
+            {"methods": ["token"], "token": {"id": "t0k3n"}},
+            {"id": "42"},
+        ),
+    ],
+)
+def test_openstack_servers_of_all_pages(
+    arguments: str, identity: dict[str, Any], project: dict[str, Any]
+) -> None:
+    """The requests are those of `auth_options.go` in gophercloud."""
+
     def server(number: int, role: str) -> dict[str, Any]:
         addresses = [
             {"OS-EXT-IPS:type": "fixed", "addr": f"10.0.0.{number}", "version": 4},
@@ -218,9 +321,8 @@ def test_openstack_servers_of_all_pages() -> None:
         ]
         return {"id": str(number), "metadata": {"role": role}, "addresses": {"net": addresses}}
 
-    def respond(path: str, query: Query, body: Any) -> ApiResponse:
-        if path.endswith("/auth/tokens"):
-            assert json.loads(body)["auth"]["identity"]["password"]["user"]["name"] == "me"
+    def respond(path: str, query: Query, _body: Any) -> ApiResponse:
+        if path == "/identity/v3/auth/tokens":
             endpoints = [{"region": "RegionOne", "interface": "public", "url": api.url + "/nova"}]
             for endpoint in endpoints:
                 endpoint["region_id"] = "RegionOne"
@@ -229,7 +331,7 @@ def test_openstack_servers_of_all_pages() -> None:
                 "issued_at": "2024-01-01T00:00:00.000000Z",
                 "user": {"id": "u", "name": "me", "domain": {"id": "d"}},
                 "roles": [],
-                "catalog": [{"type": "compute", "name": "nova", "endpoints": endpoints}],
+                "catalog": [{"type": "compute", "name": "servers", "endpoints": endpoints}],
             }
             return as_json({"token": token}, 201)
         if query.get("marker") == ["2"]:
@@ -241,11 +343,11 @@ def test_openstack_servers_of_all_pages() -> None:
 
     api = Api(respond)
     with api.serving() as url:
-        entry = (
-            f"provider=os auth_url={url} user_name=me password=s3cr3t project_name=p "
-            "tag_key=role tag_value=gw"
-        )
+        entry = f"provider=os {arguments.replace('URL', url)} tag_key=role tag_value=gw"
         assert discover(entry) == ["10.0.0.1", "10.0.0.3"]
+    assert json.loads(api.bodies[0]) == {
+        "auth": {"identity": identity, "scope": {"project": project}}
+    }
 
 
 @pytest.mark.ci
@@ -285,4 +387,4 @@ def test_without_libcloud_the_extra_is_named(
 
     monkeypatch.setattr(builtins, "__import__", refuse)
     with pytest.raises(DiscoveryError, match=r"the extra `cloud`"):
-        discover(_AWS)
+        discover("provider=linode endpoint=http://127.0.0.1:1")

@@ -148,6 +148,8 @@ def test_google_by_the_machines_own_account(monkeypatch: pytest.MonkeyPatch) -> 
         assert len(discover(f"provider=gce tag_value=gw endpoint={url}")) == 2
     assert [h.get("metadata-flavor") for h in api.headers] == ["Google", "Google", None, None]
     assert api.headers[-1]["authorization"] == f"Bearer {TOKEN}"
+    # Google's reference of `instances.aggregatedList` recommends it, so that one zone fails no list.
+    assert api.requests[-1][1]["returnPartialSuccess"] == ["true"]
 
 
 def test_google_outside_of_google(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -273,18 +275,59 @@ def test_azure_by_managed_identity(monkeypatch: pytest.MonkeyPatch) -> None:
         return azure(path, query, body)
 
     api = Api(respond)
-    for name in ("ARM_TENANT_ID", "ARM_CLIENT_ID", "ARM_CLIENT_SECRET"):
-        monkeypatch.delenv(name, raising=False)
     with api.serving() as url:
         monkeypatch.setenv("AZURE_POD_IDENTITY_AUTHORITY_HOST", url)
         entry = f"provider=azure subscription_id=sub tag_name=role tag_value=gw endpoint={url}"
         assert len(discover(entry)) == 3
-        with pytest.raises(DiscoveryError, match="client_id and secret_access_key missing"):
-            discover(entry + " tenant_id=t")
+        with pytest.raises(DiscoveryError, match="needs tenant_id and client_id"):
+            discover(entry + " secret_access_key=s3cr3t")
     assert api.headers[0]["metadata"] == "true"
     assert api.headers[-1]["authorization"] == f"Bearer {TOKEN}"
     with pytest.raises(DiscoveryError, match="set tenant_id, client_id and secret_access_key"):
         discover(entry)
+
+
+def test_azure_by_one_of_several_identities(monkeypatch: pytest.MonkeyPatch) -> None:
+    """`DefaultAzureCredential` of Azure's SDK, which go-discover uses, names one by AZURE_CLIENT_ID."""
+
+    def respond(path: str, query: Query, body: bytes) -> ApiResponse:
+        if path != "/metadata/identity/oauth2/token":
+            return azure(path, query, body)
+        if query.get("client_id") == ["second"]:
+            return as_json({"access_token": TOKEN, "expires_on": "4102444800"})
+        description = "Multiple user assigned identities exist"
+        return as_json({"error": "invalid_request", "error_description": description}, 400)
+
+    with Api(respond).serving() as url:
+        monkeypatch.setenv("AZURE_POD_IDENTITY_AUTHORITY_HOST", url)
+        entry = f"provider=azure subscription_id=sub tag_name=role tag_value=gw endpoint={url}"
+        with pytest.raises(DiscoveryError, match=r"Multiple user assigned.*name one in client_id"):
+            discover(entry)
+        assert len(discover(f"{entry} client_id=second")) == 3
+        monkeypatch.setenv("AZURE_CLIENT_ID", "second")
+        assert len(discover(entry)) == 3
+
+
+def test_azure_by_the_variables_of_its_sdk(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+    """After `EnvironmentCredential` and `WorkloadIdentityCredential` of Azure's SDK."""
+
+    def respond(path: str, query: Query, body: bytes) -> ApiResponse:
+        if path == "/t/oauth2/v2.0/token":
+            return as_json({"access_token": TOKEN, "expires_in": 3599})
+        return azure(path, query, body)
+
+    (tmp_path / "token").write_text("of-the-pod\n")
+    monkeypatch.setenv("AZURE_TENANT_ID", "t")
+    monkeypatch.setenv("AZURE_CLIENT_ID", "c")
+    monkeypatch.setenv("AZURE_FEDERATED_TOKEN_FILE", str(tmp_path / "token"))
+    api = Api(respond)
+    with api.serving() as url:
+        entry = f"provider=azure subscription_id=sub tag_name=role tag_value=gw endpoint={url}"
+        assert len(discover(entry)) == 3
+        assert parse_qs(api.bodies[0].decode())["client_assertion"] == ["of-the-pod"]
+        monkeypatch.setenv("AZURE_CLIENT_SECRET", "fpOf+c/H4=")
+        assert len(discover(entry)) == 3
+    assert "/t/oauth2/token" in dict(api.requests)
 
 
 def test_azure_refuses_the_secret() -> None:
