@@ -21,8 +21,9 @@ log = logging.getLogger("proconsul.telemetry")
 
 PACKET_BYTES_MAX = 1400
 TIMEOUT_S = 5.0
-_CLEAN = str.maketrans({":": "_", " ": "_", "|": "_", "\n": "_"})
-_CLEAN_TAG = str.maketrans({",": "_", "|": "_", "\n": "_"})
+_RESERVED = {":": "_", " ": "_", "|": "_", "\n": "_"}
+_CLEAN = str.maketrans(_RESERVED)
+_CLEAN_TAG = str.maketrans({",": "_", **_RESERVED})
 
 
 class Style(Struct, frozen=True):
@@ -54,12 +55,17 @@ def _line(
     name, labels = (key, ()) if isinstance(key, str) else key
     tags = suffix = ""
     if style.has_tags:
-        given = [*style.tags, *(f"{label}:{text}".translate(_CLEAN_TAG) for label, text in labels)]
+        given = [*style.tags, *map(_tag, labels)]
         tags = f"|#{','.join(given)}" if given else ""
     else:
         suffix = "".join(f".{text}" for _, text in labels)
     for full in style.names.of(name, is_gauge=is_gauge):
         yield f"{(full + suffix).translate(_CLEAN)}:{value}{tags}"
+
+
+def _tag(label: tuple[str, str]) -> str:
+    """Writes a label as go-metrics does, so that dashboards keep their tags. An empty one has no colon."""
+    return ":".join(part.translate(_CLEAN_TAG) for part in label if part)
 
 
 def packets(found: Iterator[str]) -> Iterator[bytes]:
@@ -108,10 +114,8 @@ class MetricsPush:
         loop = asyncio.get_running_loop()
         with await self._connect() as connection:
             for packet in found:
-                if self._stream:
-                    await loop.sock_sendall(connection, packet)
-                else:
-                    connection.send(packet)
+                # This waits while the queue of a Unix socket is full, even for datagrams.
+                await loop.sock_sendall(connection, packet)
                 await asyncio.sleep(0)  # lets other tasks run
 
     async def _connect(self) -> socket.socket:

@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import socket
+from pathlib import Path
 
 import pytest
 
 from proconsul.app import telemetry
 from proconsul.settings.telemetry import Telemetry
+from proconsul.telemetry import metrics_push
 from proconsul.telemetry.metrics import Metrics
 
 
@@ -74,7 +76,30 @@ async def test_statsd_and_statsite_get_labels_in_names(setting: str) -> None:
 async def test_dogstatsd_gets_tags_and_no_host() -> None:
     lines = await _received("dogstatsd_addr", dogstatsd_tags=("env:x",))
     assert lines[0] == "consul.peers:3.000000|g|#env:x"
-    assert lines[2] == "consul.api:1.000000|c|#env:x,method:GET,path:a:b"
+    assert lines[2] == "consul.api:1.000000|c|#env:x,method:GET,path:a_b"
+
+
+def test_an_empty_label_is_a_tag_without_a_colon() -> None:
+    """As in `datadog/dogstatsd.go` of hashicorp/go-metrics."""
+    key = ("consul.api", (("peer", ""), ("path", "a b")))
+    (line,) = metrics_push._line(key, metrics_push.Style(has_tags=True), "1|c")
+    assert line == "consul.api:1|c|#peer,path:a_b"
+
+
+async def test_a_busy_unix_socket_loses_no_datagram(tmp_path: Path) -> None:
+    """Its queue is short, and unlike UDP's it makes the sender wait (unix(7))."""
+    loop = asyncio.get_running_loop()
+    push = metrics_push.MetricsPush(Metrics(), f"unix://{tmp_path}/s", metrics_push.Style())
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as receiver:
+        receiver.bind(f"{tmp_path}/s")
+        receiver.setblocking(False)
+        sending = asyncio.ensure_future(push._send(iter([b"x" * 1400] * 1000)))
+        for _ in range(1100):
+            await asyncio.sleep(0)
+        assert not sending.done()
+        for _ in range(1000):
+            await loop.sock_recv(receiver, 1400)
+        await sending
 
 
 async def test_the_prefix_and_its_filter_hold() -> None:
