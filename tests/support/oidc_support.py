@@ -1,4 +1,7 @@
-"""An OpenID provider in memory, which can be made to issue wrong ID tokens or to accept a code twice."""
+"""An OpenID provider in memory, which can be made to issue wrong ID tokens or to accept a code twice.
+
+Its refusals of a client are those of ory/fosite (`client_authentication.go`), which Hydra and Authelia use.
+"""
 
 from __future__ import annotations
 
@@ -6,11 +9,18 @@ import base64
 import hashlib
 import json
 import secrets
-from types import SimpleNamespace
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from pathlib import Path
 from typing import Any
 from urllib.parse import parse_qsl, urlsplit
 
+from proconsul.domain.acl import requests as r
+from proconsul.domain.acl import types as t
+from proconsul.net.http.client import ClientResponse
+from proconsul.rpc import methods
 from tests.support.issuer_support import DISCOVERY, Issuer
+from tests.support.promotion_support import Federation, federation
 
 CLIENT_SECRET = "a-client-secret-of-the-provider"
 REDIRECT = "http://localhost:8550/oidc/callback"
@@ -30,6 +40,8 @@ class Provider:
             "token_endpoint": f"{url}/token",
         }
         self.accepts_codes_again = False
+        self.registered_method = ""
+        """The only way in which the client may send its secret, if it is set."""
         self.access_token = "access"
         self.is_down = False
         self.requests = 0
@@ -61,14 +73,19 @@ class Provider:
             body = self._redeem(dict(parse_qsl(chunks[0].decode())), headers)
         else:
             body = self.issuer.documents[path]
-        status = 400 if "error" in body else 200
-        return SimpleNamespace(status=status, body=json.dumps(body).encode())
+        if isinstance(body, ClientResponse):
+            return body
+        status = {None: 200, "invalid_client": 401}.get(body.get("error"), 400)
+        return ClientResponse(status, "", "", json.dumps(body).encode())
 
     def _redeem(self, form: dict[str, str], headers: dict[str, list[str]]) -> dict[str, str]:
         credentials = f"{form.get('client_id')}:{form.get('client_secret')}"
         if "Authorization" in headers:
             credentials = base64.b64decode(headers["Authorization"][0].split()[1]).decode()
         assert credentials == f"consul:{CLIENT_SECRET}"
+        method = "client_secret_basic" if "Authorization" in headers else "client_secret_post"
+        if self.registered_method not in ("", method):
+            return {"error": "invalid_client", "error_description": f"'{method}' was requested"}
         query, claims = self._codes.get(form["code"], ({}, {}))
         if not self.accepts_codes_again:
             self._codes.pop(form["code"], None)
@@ -77,3 +94,39 @@ class Provider:
             return {"error": "invalid_grant"}
         assert form["redirect_uri"] == query["redirect_uri"]
         return {"id_token": self.issuer.sign(**claims), "access_token": self.access_token}
+
+
+class Staff:
+    """The auth method `staff`, which gives the role `ops` to the group of that name."""
+
+    def __init__(self, world: Federation, provider: Provider) -> None:
+        self.world = world
+        self.provider = provider
+
+    async def configure(self, name: str = "staff", **config: Any) -> t.ACLAuthMethod:
+        method = t.ACLAuthMethod(name, "oidc", config=self.provider.config(**config))
+        return await self.world.rpc("dc1", methods.ACL_AUTH_METHOD_SET, auth_method=method)
+
+    async def begin(self, redirect: str = REDIRECT, method: str = "", **fields: Any) -> str:
+        auth = r.ACLOIDCAuthURLParams(method, redirect, "mine", **fields)
+        return await self.world.rpc("dc1", methods.ACL_OIDC_AUTH_URL, token="", auth=auth)
+
+    async def finish(self, state: str, code: str, nonce: str = "mine") -> t.ACLToken:
+        auth = r.ACLOIDCCallbackParams("", state, code, nonce)
+        return await self.world.rpc("dc1", methods.ACL_OIDC_CALLBACK, token="", auth=auth)
+
+    async def sign_in(self, **claims: Any) -> t.ACLToken:
+        return await self.finish(*self.provider.authorize(await self.begin(), **claims))
+
+
+@asynccontextmanager
+async def staff_at(provider: Provider, path: Path, **settings: Any) -> AsyncIterator[Staff]:
+    async with federation(path, 1, **settings) as world:
+        staff = Staff(world, provider)
+        await staff.configure()
+        await world.rpc("dc1", methods.ACL_ROLE_SET, role=t.ACLRole(name="ops"))
+        rule = t.ACLBindingRule(
+            auth_method="staff", selector="ops in list.groups", bind_type="role", bind_name="ops"
+        )
+        await world.rpc("dc1", methods.ACL_BINDING_RULE_SET, binding_rule=rule)
+        yield staff

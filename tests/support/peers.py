@@ -164,6 +164,14 @@ def maven() -> str:
     return shutil.which("mvn") or missing("no mvn: apt-get install maven default-jdk-headless")
 
 
+def keycloak() -> Path:
+    """Returns the directory of Keycloak, which needs Java 17 or later."""
+    for path in locations(Path(".peers/keycloak")):
+        for home in path.glob("keycloak-*"):
+            return home
+    return missing("no keycloak in .peers: run scripts/get-peers --nightly")
+
+
 def chromium() -> str:
     """Returns the path of the browser."""
     return shutil.which("chromium") or missing("no chromium: apt-get install chromium")

@@ -133,6 +133,8 @@ class Capability(Flag):
     """Closes the connections of a person's identities when her last token expires (ADR 97)."""
     DESTINATION_SITES = 1 << 66
     """Stores and enforces intentions that name the called datacenter, or a group."""
+    PERSON_NAMES = 1 << 67
+    """Knows the tokens and removals of people whose names contain any of `' ! # ^ ~`."""
 
     @property
     def names(self) -> list[str]:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import re
 from collections.abc import Callable
 from functools import partial
 from typing import Any
@@ -70,6 +71,20 @@ def test_a_removal_after_a_logout_ends_her_calls_and_colleagues_reconnect(
 
     assert HeldCall(leaf_of(desk, add(desk, "-role dial ada")), ssh, PEOPLE)
     assert not HeldCall(saved, ssh, PEOPLE)
+
+
+@starts_from(clients_in_both)
+def test_a_name_with_an_apostrophe_is_removed_in_another_site_too(federation: Federation) -> None:
+    desk = federation["c2"]
+    ssh = AddedService(federation["c1"], "ssh")
+    federation["s1"].run("intention create people ssh")
+    output = desk.run('people add -wait 10s -role dial "O\'Neill@example.com"')
+    saved = leaf_of(desk, output.splitlines()[0])
+    held = federation.until(lambda: HeldCall(saved, ssh, PEOPLE))
+    (removal,) = re.findall("`proconsul (people remove .*?)`", output)
+    desk.run(removal)
+    federation.sleep(ENDED_S)
+    assert not any([held, HeldCall(saved, ssh, PEOPLE)])
 
 
 @pytest.mark.parametrize("signer", ["s1", "t1"])

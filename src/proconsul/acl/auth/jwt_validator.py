@@ -21,6 +21,8 @@ from proconsul.runtime.workers import compute
 
 JWT_CHARS_MAX = 32 * 1024
 NOT_A_JWT = f"the bearer token is not a signed JWT of at most {JWT_CHARS_MAX} characters"
+_GOOGLE = ("https://accounts.google.com", "accounts.google.com")
+"""Google's issuer, and the other spelling that its tokens may have."""
 
 
 def read_header(token: str) -> dict[str, Any] | None:
@@ -29,6 +31,14 @@ def read_header(token: str) -> dict[str, Any] | None:
         with suppress(jwt.PyJWTError):
             return jwt.get_unverified_header(token)
     return None
+
+
+def decode_claims(payload: bytes) -> dict[str, Any]:
+    """Raises `PermissionDeniedError` unless the payload is a JSON object."""
+    try:
+        return msgspec.json.decode(payload, type=dict[str, Any])
+    except (msgspec.DecodeError, ValueError, RecursionError):
+        raise PermissionDeniedError("the claims of the JWT are not a JSON object") from None
 
 
 class JwtValidator:
@@ -63,15 +73,20 @@ class JwtValidator:
 
     async def verified_claims(self, token: str, now_s: float) -> dict[str, Any]:
         """Returns all claims of a JWT that is valid at `now_s`. Raises the same errors as `verify`."""
-        payload = await self._signed_payload(token.strip())
-        try:
-            claims = msgspec.json.decode(payload, type=dict[str, Any])
-        except (msgspec.DecodeError, ValueError, RecursionError):
-            raise PermissionDeniedError("the claims of the JWT are not a JSON object") from None
-        if self._remote and self._remote.provider.issuer not in ("", claims.get("iss")):
+        claims = await self.signed_claims(token)
+        if not self.is_issuer(claims.get("iss")):
             raise PermissionDeniedError("the issuer of the JWT (iss) is not the OIDCDiscoveryURL")
         check_claims(self._config, claims, now_s)
         return claims
+
+    async def signed_claims(self, token: str) -> dict[str, Any]:
+        """Returns the claims of a JWT, and verifies only its signature. Raises the errors of `verify`."""
+        return decode_claims(await self._signed_payload(token.strip()))
+
+    def is_issuer(self, claimed: object) -> bool:
+        """Returns False if discovery has named another issuer."""
+        issuer = self._remote.provider.issuer if self._remote else ""
+        return issuer in ("", claimed) or (issuer, claimed) == _GOOGLE
 
     async def _signed_payload(self, token: str) -> bytes:
         if (header := read_header(token)) is None:

@@ -5,24 +5,23 @@
 
 from __future__ import annotations
 
-import base64
 import logging
-import re
 from collections import Counter
 from typing import Any, NoReturn
 from urllib.parse import quote, urlencode
 
-from msgspec import Struct
-
 from proconsul.acl.auth import pending_sign_in
-from proconsul.acl.auth.jwt_validator import JwtValidator
+from proconsul.acl.auth.code_exchange import CodeExchange
+from proconsul.acl.auth.jwt_validator import JwtValidator, decode_claims
 from proconsul.acl.auth.keys import OpenIdProvider, RemoteKeys
 from proconsul.acl.auth.pending_sign_in import PendingSignIn
 from proconsul.domain.acl import oidc
 from proconsul.domain.acl.bindings import LoginIdentity
+from proconsul.domain.acl.claims import missing_claims
 from proconsul.domain.acl.oidc import SignInOrigin
 from proconsul.domain.errors import DomainError, PermissionDeniedError
 from proconsul.net.http.json_client import RemoteApiError, call_json, split_url
+from proconsul.net.http.retry import TRANSIENT
 from proconsul.runtime.clients import BusyError, counted
 from proconsul.runtime.single_flight import Spawn
 
@@ -30,12 +29,6 @@ log = logging.getLogger("proconsul.acl")
 
 EXCHANGES_MAX = 16
 """The limit on concurrent code exchanges. Each branch has its own, and all full members share one."""
-_OAUTH_ERROR = re.compile(rb'"error"\s*:\s*"([a-z_]{1,40})"')
-
-
-class _ProviderTokens(Struct):
-    id_token: str
-    access_token: str = ""
 
 
 class OidcValidator:
@@ -47,6 +40,7 @@ class OidcValidator:
         self._config = config
         self._keys = RemoteKeys(config, spawn)
         self._id_tokens = JwtValidator(config, spawn, self._keys)
+        self._codes = CodeExchange(config, self._keys.tls)
         self._exchanges = Counter[str]()
         self._finished: dict[str, int] = {}
         """The expiry of each state that has led to a valid ID token. Strangers cannot add one."""
@@ -90,12 +84,12 @@ class OidcValidator:
             raise BusyError(f"{EXCHANGES_MAX} sign-ins wait for this provider")
         with counted(self._exchanges, origin.branch):
             provider = await self._provider()
-            tokens = await self._exchange(provider, pending, code)
+            tokens = await self._codes.redeem(provider, pending, code)
             claims = await self._id_tokens.verified_claims(tokens.id_token, now_s)
             oidc.check_id_token(self._config, claims, pending.nonce)
             self._use_once(pending, now_s)
             if provider.userinfo_endpoint and tokens.access_token:
-                claims = oidc.with_user_info(claims, await self._user_info(provider, tokens))
+                claims = await self._completed(claims, provider, tokens.access_token)
         if self._config.verbose_oidc_logging:
             log.debug("A person has signed in: method=%s claims=%r", origin.auth_method, claims)
         return oidc.person_named_by(self._config, claims), self._id_tokens.identity(claims)
@@ -121,47 +115,45 @@ class OidcValidator:
             raise DomainError(f"error checking OIDCDiscoveryURL: {error}") from None
         return provider
 
-    async def _exchange(
-        self, provider: OpenIdProvider, pending: PendingSignIn, code: str
-    ) -> _ProviderTokens:
-        """Redeems the code, and authenticates as in RFC 6749, section 2.3.1."""
-        form = {
-            "grant_type": "authorization_code",
-            "code": code,
-            "redirect_uri": pending.redirect_uri,
-            "code_verifier": pending.verifier,
-        }
-        client = {
-            "client_id": self._config.oidc_client_id,
-            "client_secret": self._config.oidc_client_secret,
-        }
-        headers = {"Accept": "application/json"}
-        if "client_secret_post" in provider.token_endpoint_auth_methods_supported:
-            form |= client
-        else:
-            pair = ":".join(quote(part, safe="") for part in client.values())
-            headers["Authorization"] = f"Basic {base64.b64encode(pair.encode()).decode()}"
-        try:
-            return await call_json(
-                provider.token_endpoint,
-                _ProviderTokens,
-                self._keys.tls,
-                headers,
-                form,
-                is_form=True,
-            )
-        except RemoteApiError as error:
-            if error.status // 100 == 4 and (found := _OAUTH_ERROR.search(error.body)):
-                raise PermissionDeniedError(
-                    f"the provider has refused the code ({found[1].decode()}): sign in again"
-                ) from None
-            raise DomainError(f"error calling the provider: {error}") from None
+    async def _completed(
+        self, claims: dict[str, Any], provider: OpenIdProvider, access_token: str
+    ) -> dict[str, Any]:
+        """Adds the claims of UserInfo. If that fails, the ID token must have all claims that count.
 
-    async def _user_info(self, provider: OpenIdProvider, tokens: _ProviderTokens) -> dict[str, Any]:
-        """A failure stops the sign-in, because a missing group could evade a binding rule that denies."""
-        headers = {"Authorization": f"Bearer {tokens.access_token}"}
-        url = provider.userinfo_endpoint
+        A missing group could evade a binding rule that denies. Raises `PermissionDeniedError`.
+        """
         try:
-            return await call_json(url, dict[str, Any], self._keys.tls, headers)
-        except RemoteApiError as error:
-            raise DomainError(f"error calling the provider: {error}") from None
+            info = await self._user_info(provider.userinfo_endpoint, access_token)
+        except (RemoteApiError, DomainError, BusyError) as error:
+            problem = error.detail if isinstance(error, PermissionDeniedError) else str(error)
+        else:
+            return oidc.with_user_info(claims, info)
+        log.warning("Cannot read the UserInfo of a provider: error=%s", problem)
+        missing = missing_claims(self._config, claims) + oidc.missing_for_name(self._config, claims)
+        if missing:
+            raise PermissionDeniedError(
+                f"the ID token lacks the claims {', '.join(dict.fromkeys(missing))}, and the provider's"
+                f" UserInfo has failed: {problem}"
+            )
+        return claims
+
+    async def _user_info(self, url: str, access_token: str) -> dict[str, Any]:
+        """Reads plain or signed claims (section 5.3.2). Raises `RemoteApiError`, `DomainError`."""
+        body = await call_json(
+            url=url,
+            result=bytes,
+            tls=self._keys.tls,
+            headers={"Authorization": f"Bearer {access_token}"},
+            secrets=[access_token],
+            retried=TRANSIENT,
+        )
+        if body.lstrip().startswith(b"{"):
+            return decode_claims(body)
+        info = await self._id_tokens.signed_claims(body.decode(errors="replace"))
+        client = self._config.oidc_client_id
+        audience = info.get("aud", client)
+        if client not in (audience if isinstance(audience, list) else [audience]):
+            raise PermissionDeniedError("its audience (aud) is not the OIDCClientID")
+        if "iss" in info and not self._id_tokens.is_issuer(info["iss"]):
+            raise PermissionDeniedError("its issuer (iss) is not the OIDCDiscoveryURL")
+        return info

@@ -23,6 +23,9 @@ from proconsul.cli.command import err
 from proconsul.domain.acl.oidc import SIGN_IN_S
 from proconsul.runtime.portable import IS_MACOS
 from proconsul.util.command_errors import CommandError
+from proconsul.util.provider_errors import quoted
+
+_SCOPE_REMEDY = ". An administrator must remove that scope from OIDCScopes of the auth method"
 
 
 def _parameters(url: str) -> dict[str, str]:
@@ -65,8 +68,10 @@ class Redirects:
                 "The input has ended: give a free port as -oidc-callback-listen-addr"
             )
         if "code" not in found:
-            reason = found.get("error_description") or found.get("error", "")
-            raise CommandError(f"The provider has refused the sign-in: {reason[:300]!a}")
+            code = found.get("error", "")
+            reason = quoted(": ".join(filter(None, (code, found.get("error_description")))))
+            remedy = _SCOPE_REMEDY if code == "invalid_scope" else ""
+            raise CommandError(f"The provider has refused the sign-in: {reason}{remedy}")
         return found["code"]
 
     def _read_input(self, is_listening: bool) -> None:

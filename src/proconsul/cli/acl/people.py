@@ -26,7 +26,7 @@ from proconsul.cli.reports import decode_report, only_argument, table
 from proconsul.client import ApiError, Client
 from proconsul.client.models import ACLLink, ACLToken
 from proconsul.config.goflags import Parsed, bool_flag, string_flag, strings_flag
-from proconsul.domain.acl.people import NAME, description_of
+from proconsul.domain.acl.people import NAME, NAME_RULE, description_of, folded
 from proconsul.domain.acl.ready_roles import (
     READ_ROLE,
     READY_ROLES,
@@ -43,6 +43,7 @@ from proconsul.domain.mesh.ca.people import (
 )
 from proconsul.util.command_errors import CommandError, UsageError, error_prefix
 from proconsul.util.printable import printable
+from proconsul.util.quoting import shell_word
 
 IDENTITY_CHARS_MAX = 100
 """An identity is a part of its policy's name, which must fit into 128 characters."""
@@ -111,7 +112,7 @@ def add(parsed: Parsed) -> int:
     end = datetime.fromtimestamp(time.time() + expires_ns / 1e9).astimezone()
     err(
         f"==> It lasts until {end:%Y-%m-%d %H:%M %Z}. To end her access earlier, run"
-        f" `proconsul people remove {name}`."
+        f" `proconsul people remove {shell_word(name)}`."
     )
     if not parsed["sign-in"] and (colleagues := _sharing_identity(client, name, roles)):
         err(
@@ -268,11 +269,9 @@ def _similar_names(client: Client, name: str) -> list[str]:
 
 
 def _name(parsed: Parsed) -> str:
-    name = only_argument(parsed, "person").lower()
+    name = folded(only_argument(parsed, "person"))
     if not NAME.fullmatch(name):
-        raise UsageError(
-            "A name has up to 128 letters, digits and . _ + @ -, such as ada@example.com"
-        )
+        raise UsageError(f"A name has {NAME_RULE}, such as ada@example.com")
     return name
 
 

@@ -24,6 +24,8 @@ ALGORITHMS = (
 """Only asymmetric ones. With HMAC, everybody who knows the public key could sign (RFC 8725, section 2.1)."""
 ASSUMED_LIFE_S = 150.0
 CLOCK_SKEW_S = 60.0
+ELSEWHERE = "_claim_names"
+"""The claim that lists those which must be fetched from another source."""
 _TIME_S_MAX = 1 << 53
 
 
@@ -45,6 +47,11 @@ class JwtConfig(GoStruct, frozen=True, gc=False):
     not_before_leeway_ns: Int64 = 0
     """How long before its `exp` a JWT without `nbf` and `iat` becomes valid."""
     clock_skew_leeway_ns: Int64 = 0
+
+    @property
+    def mapped_claims(self) -> list[str]:
+        """The names or JSON pointers of the claims that binding rules see."""
+        return [*(self.claim_mappings or ()), *(self.list_claim_mappings or ())]
 
     @property
     def accepts_any_audience(self) -> bool:
@@ -136,7 +143,15 @@ def _leeway_s(setting_ns: int, default_s: float) -> float:
 
 
 def map_claims(config: JwtConfig, claims: Mapping[str, Any]) -> MappedClaims:
-    """Applies the mappings. Raises `PermissionDeniedError` if a claim has the wrong type."""
+    """Applies the mappings. Raises `PermissionDeniedError` if a claim has the wrong type, or is incomplete.
+
+    A rule such as `contractors not in list.groups` would match everybody whose groups were left out.
+    """
+    if name := next((name for name in config.mapped_claims if _is_left_out(claims, name)), None):
+        raise PermissionDeniedError(
+            f"the provider has left out the claim {go_quote(name)}, as Entra ID does beyond 200 groups:"
+            " let it send only the groups that are assigned to the application, or map its roles instead"
+        )
     mapped = MappedClaims({}, {})
     for name, key in (config.claim_mappings or {}).items():
         if (claim := _find(claims, name)) is not None:
@@ -147,17 +162,44 @@ def map_claims(config: JwtConfig, claims: Mapping[str, Any]) -> MappedClaims:
     return mapped
 
 
-def _find(claims: Mapping[str, Any], name: str) -> Any:
-    """Returns a claim by its name or by a JSON pointer (RFC 6901); None if it is missing."""
+def missing_claims(config: JwtConfig, claims: Mapping[str, Any]) -> list[str]:
+    """Returns the mapped claims that `claims` lacks."""
+    return [name for name in config.mapped_claims if _find(claims, name) is None]
+
+
+def _is_left_out(claims: Mapping[str, Any], name: str) -> bool:
+    """Returns True if the provider refers to another source for a claim, which we do not ask.
+
+    It does so by `_claim_names` (OpenID Connect Core 1.0, section 5.6.2), or by Entra ID's `hasgroups`.
+    """
+    outermost = _steps(name)[0]
+    elsewhere = claims.get(ELSEWHERE)
+    if isinstance(elsewhere, dict) and outermost in elsewhere:
+        return True
+    return outermost == "groups" and not claims.get("groups") and is_true(claims.get("hasgroups"))
+
+
+def is_true(claim: object) -> bool:
+    """Returns True for a true Boolean claim, which some providers send as a string."""
+    return claim in (True, "true")
+
+
+def _steps(name: str) -> list[str]:
+    """Returns the keys that lead to a claim, from its name or from a JSON pointer (RFC 6901)."""
     if not name.startswith("/"):
-        return claims.get(name)
+        return [name]
+    return [step.replace("~1", "/").replace("~0", "~") for step in name.split("/")[1:]]
+
+
+def _find(claims: Mapping[str, Any], name: str) -> Any:
+    """Returns a claim by its name or by a JSON pointer; None if it is missing."""
     found: Any = claims
-    for step in name.split("/")[1:]:
+    for step in _steps(name):
         if isinstance(found, list):
             found = {str(at): item for at, item in enumerate(found)}
         if not isinstance(found, dict):
             return None
-        found = found.get(step.replace("~1", "/").replace("~0", "~"))
+        found = found.get(step)
     return found
 
 

@@ -12,7 +12,7 @@ from msgspec import field
 from msgspec.structs import replace
 
 from proconsul.domain.acl import people
-from proconsul.domain.acl.claims import JwtConfig, map_claims
+from proconsul.domain.acl.claims import ELSEWHERE, JwtConfig, is_true, map_claims
 from proconsul.domain.acl.types import REDACTED, ACLAuthMethod
 from proconsul.domain.errors import DomainError, PermissionDeniedError
 
@@ -25,6 +25,8 @@ SECRET_CHARS_MIN = 16
 """The client secret signs the state of sign-ins, which anybody can request. So it must resist guessing."""
 PERSON_KEY = "person"
 """The claim that `ClaimMappings` maps to this key names the person. Without one, `email` does."""
+_VERIFIED = ("email_verified", "xms_edov")
+"""The claims that vouch for `email`. The first one that is present decides. Entra ID has only the second."""
 
 
 class SignInOrigin(NamedTuple):
@@ -68,6 +70,11 @@ class OidcConfig(JwtConfig, frozen=True, gc=False):
     def maps_person(self) -> bool:
         """True if `ClaimMappings` says which claim names the person."""
         return PERSON_KEY in (self.claim_mappings or {}).values()
+
+    @property
+    def maps_email(self) -> bool:
+        """True if binding rules can see the claim `email`."""
+        return not {"email", "/email"}.isdisjoint(self.mapped_claims)
 
     @property
     def scope(self) -> str:
@@ -122,25 +129,38 @@ def with_user_info(claims: Mapping[str, Any], info: Mapping[str, Any]) -> dict[s
     if info.get("sub") != claims["sub"]:
         raise PermissionDeniedError("the provider's UserInfo is about another subject (sub)")
     merged = {**info, **claims}
-    # `email_verified` counts only for the address beside which the provider has sent it.
-    source = claims if "email_verified" in claims else info
-    if source.get("email") != merged.get("email"):
-        merged.pop("email_verified", None)
+    # A claim vouches only for the address beside which the provider has sent it.
+    for name in _VERIFIED:
+        source = claims if name in claims else info
+        if source.get("email") != merged.get("email"):
+            merged.pop(name, None)
+    if isinstance(info.get(ELSEWHERE), dict) and isinstance(claims.get(ELSEWHERE), dict):
+        merged[ELSEWHERE] = info[ELSEWHERE] | claims[ELSEWHERE]
     return merged
+
+
+def missing_for_name(config: OidcConfig, claims: Mapping[str, Any]) -> list[str]:
+    """Returns the claims about the address that `person_named_by` needs, and that `claims` lacks."""
+    name = map_claims(config, claims).value.get(PERSON_KEY, "")
+    if config.maps_person and not config.maps_email and "@" not in name:
+        return []
+    if "email" not in claims:
+        return ["email"]
+    return [] if any(key in claims for key in _VERIFIED) else ["email_verified"]
 
 
 def person_named_by(config: OidcConfig, claims: Mapping[str, Any]) -> str:
     """Returns the person's name. Raises `PermissionDeniedError` if the claims prove none.
 
     At many providers, users can type any address into their profile. So a name that looks like an address
-    must equal the claim `email`, and `email_verified` must be true. If binding rules can see `email`, it
-    must be verified whichever claim names the person.
+    must equal the claim `email`, and the provider must have verified that. If binding rules can see `email`,
+    it must be verified whichever claim names the person.
 
     | Claim that names the person  | `email_verified` | Name              |
     |------------------------------|------------------|-------------------|
     | `email`: `Ada@example.com`   | true             | `ada@example.com` |
     | `email`: `ada@example.com`   | false or missing | refused           |
-    | `login`: `ada`               | anything         | `ada`             |
+    | `login`: `Ada`               | anything         | `ada`             |
     | `login`: `boss@example.com`  | true, for `ada@` | refused           |
     """
     email = claims.get("email")
@@ -150,18 +170,22 @@ def person_named_by(config: OidcConfig, claims: Mapping[str, Any]) -> str:
             "the provider has sent no claim that names the person: add the scope that has it to"
             f" OIDCScopes, or map another claim to {PERSON_KEY!r} in ClaimMappings"
         )
-    is_address = "@" in name or name == email
-    rules_see_email = email is not None and {"email", "/email"} & {*(config.claim_mappings or ())}
-    is_verified = claims.get("email_verified") in (True, "true")
-    if ((is_address or rules_see_email) and not is_verified) or (is_address and name != email):
+    name = people.folded(name)
+    is_email = isinstance(email, str) and name == people.folded(email)
+    if "@" in name and not is_email:
         raise PermissionDeniedError(
-            "the provider has not verified the email address (email_verified)"
+            "the provider has not verified the address that names the person, because it differs from"
+            f" the claim email: map a claim without @ to {PERSON_KEY!r} in ClaimMappings, or none"
         )
-    if is_address and name.isascii():
-        name = name.lower()
+    is_verified = is_true(next((claims[key] for key in _VERIFIED if key in claims), None))
+    if (is_email or (email is not None and config.maps_email)) and not is_verified:
+        raise PermissionDeniedError(
+            "the provider has not verified the email address (email_verified). In Entra ID, add the"
+            " optional claims email and xms_edov to the ID token"
+        )
     if not people.NAME.fullmatch(name):
         raise PermissionDeniedError(
-            "a person's name has up to 128 lower-case letters, digits and the characters . _ + @ -:"
-            f" map another claim to {PERSON_KEY!r} in ClaimMappings"
+            f"a person's name has {people.NAME_RULE}: map another claim to {PERSON_KEY!r} in"
+            " ClaimMappings"
         )
     return name

@@ -11,9 +11,17 @@ import re
 
 from proconsul.domain.acl.types import ACLToken
 
-NAME = re.compile(r"[a-z0-9][a-z0-9._+@-]{0,127}")
-"""A person's name, such as `ada` or `ada@example.com`. It is in lower case."""
+NAME = re.compile(r"[a-z0-9][a-z0-9._+@'!#^~-]{0,127}")
+"""A person's name, such as `ada` or `o'neill@example.com`. It is in lower case. Quote it in commands."""
+NAME_RULE = "up to 128 ASCII letters, digits and the characters . _ + @ - ' ! # ^ ~"
+LATER_CHARACTERS = frozenset("'!#^~")
+"""Those that Entra ID allows too. They need `Capability.PERSON_NAMES`."""
 _PREFIX = "person "
+
+
+def folded(name: str) -> str:
+    """Returns an ASCII name in lower case. Others stay invalid: the Kelvin sign must not become a `k`."""
+    return name.lower() if name.isascii() else name
 
 
 def description_of(name: str) -> str:

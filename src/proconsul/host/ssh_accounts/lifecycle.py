@@ -99,7 +99,7 @@ def _user_name(wanted: SshAccount, former: SshAccount | None, known: Sequence[Ss
     """Returns the name of her Unix user. It is never that of somebody else, or of an ordinary account."""
     if former and wanted.user not in ("", former.user):
         raise CommandError(f"she already has the SSH account {former.user}: leave -ssh-user out")
-    derived = re.sub(r"[.+]", "-", wanted.person.partition("@")[0])
+    derived = re.sub(r"[^a-z0-9_-]", "-", wanted.person.partition("@")[0])
     name = former.user if former else wanted.user or derived
     advice = "Choose another name with -ssh-user"
     if not USER_NAME.fullmatch(name):

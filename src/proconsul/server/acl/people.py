@@ -14,7 +14,7 @@ from itertools import filterfalse
 
 from proconsul.compat.capabilities import Capability
 from proconsul.domain.acl import oidc
-from proconsul.domain.acl.people import NAME, person_of
+from proconsul.domain.acl.people import LATER_CHARACTERS, NAME, person_of
 from proconsul.domain.acl.requests import ACLTokenBatchDeleteRequest
 from proconsul.domain.acl.types import ACLToken
 from proconsul.domain.federation.removed_people import PersonRemoval, removals_of
@@ -41,13 +41,17 @@ def creation_time_ns(context: ServerContext, token: ACLToken, now_ns: int) -> in
 
 
 async def note_token(context: ServerContext, token: ACLToken) -> None:
-    """Notes the creation time of a person's token before it is stored. Raises Raft's errors.
+    """Notes the creation time of a person's token before it is stored.
 
     A removal ends the tokens that were created until its time. Suppose that a fast clock has dated a token
     13:00, she logs out, and she is removed at 12:10. A restore would revive that token. The note outlasts
     both the logout and the restore, so the removal is dated 13:00 instead.
+
+    Raises Raft's errors, and `RequestError` if a full member would ignore the removal of this person.
     """
     name = person_of(token)
+    if not LATER_CHARACTERS.isdisjoint(name):
+        _require_later_names(context, name)
     if not name or not context.config.agent_ca.enabled:
         return
     removals = removals_of(context.membership.refresh(), name)
@@ -55,6 +59,17 @@ async def note_token(context: ServerContext, token: ACLToken) -> None:
     await context.update_record(
         p.CERTIFIED_PEOPLE, lambda note: (note or empty_note).with_token(token), name
     )
+
+
+def _require_later_names(context: ServerContext, name: str) -> None:
+    consequence = f"would ignore a removal of {name}"
+    if refusal := context.raft_servers().refusal(Capability.PERSON_NAMES, consequence):
+        raise RequestError(refusal.reason)
+    outdated = context.replicas.datacenters_without(Capability.PERSON_NAMES)
+    if full_members := list(filterfalse(context.membership.roles.is_branch, outdated)):
+        raise RequestError(
+            f"{', '.join(full_members)} {consequence}: first upgrade the servers there"
+        )
 
 
 async def stored_tokens(system: AclSystem) -> QueryResult[dict[str, list[ACLToken]]]:
@@ -92,8 +107,10 @@ class _People:
         person = self._summarize(name, tokens)
         # A branch copies the exclusions from the primary.
         outdated = self._context.replicas.datacenters_without(Capability.PEOPLE)
-        full_members = filterfalse(self._context.membership.roles.is_branch, outdated)
-        report = p.PersonRemovalReport(person, await self._providers(person), tuple(full_members))
+        outdated = tuple(filterfalse(self._context.membership.roles.is_branch, outdated))
+        if not LATER_CHARACTERS.isdisjoint(name):  # An older branch has not marked her leaves.
+            outdated = self._context.replicas.datacenters_without(Capability.PERSON_NAMES)
+        report = p.PersonRemovalReport(person, await self._providers(person), outdated)
         if not request.dry_run:
             await self._commit(name, tokens, closes=not request.keep_connections)
             log.warning("an operator removed a person: name=%s", name)

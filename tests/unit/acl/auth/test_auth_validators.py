@@ -302,12 +302,6 @@ def test_the_state_of_a_sign_in_may_not_have_other_characters() -> None:
         pending_sign_in.resume(SIGN_IN, ORIGIN, f"{NOW + 60}.salt.\u00e9", NOW)
 
 
-def test_only_an_address_is_folded_to_lower_case() -> None:
-    config = oidc.OidcConfig(claim_mappings={"login": oidc.PERSON_KEY})
-    with pytest.raises(PermissionDeniedError, match="lower-case"):
-        oidc.person_named_by(config, {"login": "Ada"})
-
-
 @pytest.mark.parametrize(
     ("length", "is_valid"), [(oidc.SECRET_CHARS_MIN, True), (oidc.SECRET_CHARS_MIN - 1, False)]
 )

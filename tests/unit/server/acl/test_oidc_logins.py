@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
 
@@ -24,32 +22,8 @@ from proconsul.rpc import methods
 from proconsul.settings.limits import Performance
 from proconsul.util.errors import ProconsulError
 from tests.support.issuer_support import DISCOVERY
-from tests.support.oidc_support import ADA, CLIENT_SECRET, REDIRECT, Provider
+from tests.support.oidc_support import ADA, CLIENT_SECRET, REDIRECT, Provider, staff_at
 from tests.support.previous_build import TOO_OLD
-from tests.support.promotion_support import Federation, federation
-
-
-class Staff:
-    """The auth method `staff`, which gives the role `ops` to the group of that name."""
-
-    def __init__(self, world: Federation, provider: Provider) -> None:
-        self.world = world
-        self.provider = provider
-
-    async def configure(self, name: str = "staff", **config: Any) -> t.ACLAuthMethod:
-        method = t.ACLAuthMethod(name, "oidc", config=self.provider.config(**config))
-        return await self.world.rpc("dc1", methods.ACL_AUTH_METHOD_SET, auth_method=method)
-
-    async def begin(self, redirect: str = REDIRECT, method: str = "", **fields: Any) -> str:
-        auth = r.ACLOIDCAuthURLParams(method, redirect, "mine", **fields)
-        return await self.world.rpc("dc1", methods.ACL_OIDC_AUTH_URL, token="", auth=auth)
-
-    async def finish(self, state: str, code: str, nonce: str = "mine") -> t.ACLToken:
-        auth = r.ACLOIDCCallbackParams("", state, code, nonce)
-        return await self.world.rpc("dc1", methods.ACL_OIDC_CALLBACK, token="", auth=auth)
-
-    async def sign_in(self, **claims: Any) -> t.ACLToken:
-        return await self.finish(*self.provider.authorize(await self.begin(), **claims))
 
 
 @pytest.fixture
@@ -57,19 +31,6 @@ def provider(monkeypatch: pytest.MonkeyPatch) -> Provider:
     provider = Provider()
     monkeypatch.setattr(json_client, "fetch", provider.fetch)
     return provider
-
-
-@asynccontextmanager
-async def staff_at(provider: Provider, path: Path, **settings: Any) -> AsyncIterator[Staff]:
-    async with federation(path, 1, **settings) as world:
-        staff = Staff(world, provider)
-        await staff.configure()
-        await world.rpc("dc1", methods.ACL_ROLE_SET, role=t.ACLRole(name="ops"))
-        rule = t.ACLBindingRule(
-            auth_method="staff", selector="ops in list.groups", bind_type="role", bind_name="ops"
-        )
-        await world.rpc("dc1", methods.ACL_BINDING_RULE_SET, binding_rule=rule)
-        yield staff
 
 
 async def test_a_person_gets_a_global_token_for_twelve_hours(

@@ -93,7 +93,10 @@ export async function finishSignIn() {
   sessionStorage.removeItem(PENDING_ITEM);
   try {
     const Code = returned.get("code");
-    if (!Code) throw new Error(`The provider has refused the sign-in: ${returned.get("error")}`);
+    if (!Code) {
+      const reason = [returned.get("error"), returned.get("error_description")].filter(Boolean).join(": ");
+      throw new Error(`The provider has refused the sign-in: ${reason}`);
+    }
     const body = JSON.stringify({ ...pending, Code });
     const { text } = await request("POST", "acl/oidc/callback", {}, { body, token: "" });
     sessionStorage.setItem(LOGIN_ITEM, "yes");
