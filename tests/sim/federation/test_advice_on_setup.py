@@ -47,7 +47,7 @@ def test_the_primary_reports_an_unknown_datacenter_until_it_is_invited(
     for name in ("dc1", "dc2", "dc11"):
         s1.run(f"intention create dc:{name}/till orders")
     assert findings(s1, "intention-datacenter") == [
-        "intentions name callers in dc11, but no such datacenter is a member or invited"
+        "intentions name services in dc11, but no such datacenter is a member or invited"
     ]
     status = s1.status()
     assert status

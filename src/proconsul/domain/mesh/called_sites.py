@@ -58,22 +58,22 @@ def with_coverage(
     """
 
     @cache
-    def members(name: str) -> tuple[str, ...] | None:
+    def members(name: str) -> list[str] | None:
         if (group := find_group(name)) is None:
             return None
         chosen = (
             site for site, is_branch in sites.items() if group.includes(site, is_branch=is_branch)
         )
-        return tuple(sorted({*chosen, *group.named_datacenters()} - {WILDCARD}))
+        return sorted({*chosen, *group.named_datacenters()} - {WILDCARD})
 
     def covered(row: Intention) -> Intention:
         if row.destination_datacenter:
-            return replace(row, covered_datacenters=(row.destination_datacenter,))
+            return replace(row, covered_datacenters=[row.destination_datacenter])
         if not row.destination_group:
             return row
         if (names := members(row.destination_group)) is not None or allows_all(row):
             return replace(row, covered_datacenters=names or UNSET)
-        return replace(as_denial(row), covered_datacenters=tuple(sorted(sites)))
+        return replace(as_denial(row), covered_datacenters=sorted(sites))
 
     return list(map(covered, intentions))
 

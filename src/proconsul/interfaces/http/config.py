@@ -25,7 +25,6 @@ from proconsul.domain.mesh.config_entries.messages import (
     IndexedConfigEntries,
 )
 from proconsul.domain.mesh.config_entries.opaque import to_delete
-from proconsul.domain.mesh.config_entries.service_intentions import ServiceIntentionsConfigEntry
 from proconsul.domain.mesh.config_entries.transaction import EntryTransaction, TransactionChange
 from proconsul.domain.mesh.requests import entry_query
 from proconsul.domain.mesh.source_names import ALL_BRANCHES
@@ -36,6 +35,7 @@ from proconsul.interfaces.http.errors import (
     bad_request,
     decode_errors,
 )
+from proconsul.interfaces.http.group_changes import GroupChange
 from proconsul.interfaces.http.json_body import Row, Rows
 from proconsul.interfaces.http.options import query_options
 from proconsul.interfaces.http.query import ApiRequest
@@ -66,15 +66,18 @@ async def apply(api: HttpApi, req: ApiRequest) -> Response:
     if req.first("cas"):
         op = c.UPSERT_CAS
         entry = replace(entry, modify_index=req.uint64("cas"))
-    is_written = await api.agent.rpc(methods.CONFIG_ENTRY_APPLY, _request(api, req, op, entry))
-    return api.json(req, is_written, await _warning_header(api, entry) if is_written else b"")
+    change = await GroupChange.before(api, req, [entry])
+    if not await api.agent.rpc(methods.CONFIG_ENTRY_APPLY, _request(api, req, op, entry)):
+        return api.json(req, False)
+    return api.json(req, True, await _warning_header(api, entry, await change.effects()))
 
 
-async def _warning_header(api: HttpApi, entry: c.ConfigEntry) -> bytes:
-    """Returns a header line if the entry names an unknown datacenter, or does not apply fully in a branch."""
-    if not (may_need_warning(entry) or _source_datacenters(entry) or _group_members(entry)):
-        return b""
-    warning = _warning(entry, await _sites(api))
+async def _warning_header(api: HttpApi, entry: c.ConfigEntry, effects: list[str]) -> bytes:
+    """Returns a header line with the effects of other members of a group, and the entry's `_warning`."""
+    warnings = list(effects)
+    if may_need_warning(entry) or _source_datacenters(entry) or _group_members(entry):
+        warnings.append(_warning(entry, await _sites(api)) or "")
+    warning = " ".join(filter(None, warnings))
     return b"X-Proconsul-Warning: %s\r\n" % warning.encode("unicode_escape") if warning else b""
 
 
@@ -99,8 +102,8 @@ async def _sites(api: HttpApi) -> _Sites:
 
 
 def _source_datacenters(entry: c.ConfigEntry) -> set[str]:
-    sources = entry.sources or () if isinstance(entry, ServiceIntentionsConfigEntry) else ()
-    return {go_lower(source.datacenter or "") for source in sources} - {"", ALL_BRANCHES}
+    names = entry.named_datacenters() if entry.KIND == c.SERVICE_INTENTIONS else ()
+    return set(map(go_lower, names)) - {ALL_BRANCHES}
 
 
 def _group_members(entry: c.ConfigEntry) -> set[str]:
@@ -139,8 +142,10 @@ async def transact(api: HttpApi, req: ApiRequest) -> Response:
     with decode_errors("Bad request: Request decoding failed", ConfigEntryError, WeakDecodeError):
         request = await api.decode(_transaction, req.request.body)
     request = replace(request, datacenter=api.datacenter(req), token=api.token(req))
-    is_applied = await api.agent.rpc(methods.CONFIG_ENTRY_TRANSACT, request)
-    warnings = await compute(_warnings, request, await _sites(api)) if is_applied else []
+    change = await GroupChange.before(api, req, (row.entry for row in request.changes))
+    warnings = []
+    if is_applied := await api.agent.rpc(methods.CONFIG_ENTRY_TRANSACT, request):
+        warnings = [*await change.effects(), *await compute(_warnings, request, await _sites(api))]
     return api.json(req, json_view(DirectoryTransactionResult(is_applied, warnings)))
 
 

@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+from functools import partial
+from operator import attrgetter
 from typing import Any
 
+from msgspec import UNSET
 from msgspec.structs import replace
 
 from proconsul.domain.api.json_decode import decode_struct
@@ -16,9 +19,15 @@ from proconsul.domain.errors import (
 )
 from proconsul.domain.golang.parse import GoDecodeError, parse_json, type_mismatch
 from proconsul.domain.mesh import requests as m
+from proconsul.domain.mesh.called_sites import enforced_in
 from proconsul.domain.mesh.caller_sites import CallerSite
-from proconsul.domain.mesh.config_entries.intention_permissions import EVERY_REQUEST
+from proconsul.domain.mesh.config_entries.intention_permissions import (
+    EVERY_REQUEST,
+    SOURCE_DESTINATION,
+)
+from proconsul.domain.mesh.destination_names import SCOPE_PREFIXES, Scope, scope_of
 from proconsul.domain.mesh.intentions import types as ixn
+from proconsul.domain.mesh.intentions.rivals import as_ordinary
 from proconsul.domain.mesh.rules import by_cluster
 from proconsul.domain.mesh.source_names import DATACENTER_PREFIXES
 from proconsul.domain.options import DCSpecificRequest
@@ -29,7 +38,14 @@ from proconsul.interfaces.http.errors import (
     decode_errors,
     refused,
 )
-from proconsul.interfaces.http.intention_names import parse_datacenter, parse_service, parse_source
+from proconsul.interfaces.http.intention_names import (
+    called_datacenter,
+    parse_datacenter,
+    parse_scope,
+    parse_service,
+    parse_source,
+    require_known_there,
+)
 from proconsul.interfaces.http.json_body import Rows
 from proconsul.interfaces.http.options import query_options
 from proconsul.interfaces.http.query import ApiRequest
@@ -44,6 +60,11 @@ from proconsul.util.unsupported import explain_field, names_other_tenant
 
 _NOT_SET = {"hash": ".Hash", "createdat": ".CreatedAt", "updatedat": ".UpdatedAt"}
 """Fields that a request may contain as text, but that have no effect."""
+_SITE_PREFIXES = (*DATACENTER_PREFIXES, *SCOPE_PREFIXES)
+_NAMES = (
+    "source_name", "source_datacenter", "destination_name", "destination_datacenter", "destination_group"
+)  # fmt: skip
+"""The fields that both the URL and the body of a write can give."""
 
 
 def view(row: ixn.Intention) -> dict[str, Any]:
@@ -68,7 +89,10 @@ def list_all(api: HttpApi, req: ApiRequest) -> HandlerResult:
         return api.json(req, Rows(out.intentions or [], view), api.meta(out), cache=True)
 
     request = DCSpecificRequest(
-        legacy=False, with_datacenters=True, **query_options(req, api.config)
+        legacy=False,
+        with_datacenters=True,
+        with_destinations=True,
+        **query_options(req, api.config),
     )
     return api.query(methods.INTENTION_LIST, request, render)
 
@@ -82,7 +106,7 @@ async def create(api: HttpApi, req: ApiRequest) -> Response:
     return api.json(req, WrittenID(await _apply(api, req, ixn.CREATE, row)))
 
 
-def _decode(body: bytes) -> ixn.Intention:
+def _decode(body: bytes, *, may_name_sites: bool = False) -> ixn.Intention:
     value = parse_json(body, exact=True)
     if isinstance(value, dict):
         for key, item in value.items():
@@ -92,7 +116,8 @@ def _decode(body: bytes) -> ixn.Intention:
             if not isinstance(item := value.pop(key), str | None):
                 raise type_mismatch(item, _NOT_SET[key.lower()], "string")
     try:
-        return ixn.without_later_fields(decode_struct(value, ixn.Intention))
+        row = decode_struct(value, ixn.Intention)
+        return ixn.with_only_sites(row) if may_name_sites else ixn.without_later_fields(row)
     except ixn.InvalidIntentionError as error:
         raise refused(str(error)) from None
     except GoDecodeError as error:
@@ -138,12 +163,7 @@ async def get(api: HttpApi, req: ApiRequest) -> Response:
 
 async def get_exact(api: HttpApi, req: ApiRequest) -> Response:
     """Returns the intention between two services, or 404."""
-    datacenter, name = parse_datacenter("source", _required(req, "source"))
-    peer, source = parse_source(name)
-    to = _side(req, "destination")
-    found = await _find(
-        api, query_options(req, api.config), source, to, peer=peer, datacenter=datacenter
-    )
+    found = await _find(api, query_options(req, api.config), _pair(req, may_name_peer=True))
     if found is None:
         raise HttpError(404, IntentionNotFoundError.MESSAGE)
     return api.json(req, view(found))
@@ -151,44 +171,57 @@ async def get_exact(api: HttpApi, req: ApiRequest) -> Response:
 
 async def delete_exact(api: HttpApi, req: ApiRequest) -> Response:
     """Deletes the intention between two services. Servers of Consul 1.8 need its ID for that."""
-    source = _side(req, "source")
-    to = _side(req, "destination")
-    if found := await _find(api, _options_before_write(api, req), source, to):
-        await _apply(
-            api, req, ixn.DELETE, ixn.Intention(id=found.id) if found.id else _names(found)
-        )
+    pair = _pair(req)
+    if found := await _find(api, _options_before_write(api, req), pair):
+        await _apply(api, req, ixn.DELETE, ixn.Intention(id=found.id) if found.id else pair)
     return api.json(req, True)
 
 
 async def put_exact(api: HttpApi, req: ApiRequest) -> Response:
     """Creates or replaces the intention between two services."""
-    source = _side(req, "source")
-    to = _side(req, "destination")
+    pair = _pair(req)
     with decode_errors("Bad request: Request decode failed"):
-        row = await api.decode(_decode, req.request.body)
-    if row.source_name not in {"", source.name} or row.destination_name not in {"", to.name}:
+        row = await api.decode(partial(_decode, may_name_sites=True), req.request.body)
+    if any(getattr(row, name) not in ("", UNSET, getattr(pair, name)) for name in _NAMES):
         text = "Bad request: source and destination differ between the URL and the body"
         raise bad_request(text)
     row = replace(
         row,
         id="",
-        source_namespace=source.namespace,
-        source_name=source.name,
-        destination_namespace=to.namespace,
-        destination_name=to.name,
+        source_namespace=pair.source_namespace,
+        destination_namespace=pair.destination_namespace,
+        **{name: getattr(pair, name) for name in _NAMES},
     )
+    if pair.is_scoped and row.source_type in ("", ixn.SOURCE_CONSUL):
+        row = replace(row, source_type=pair.source_type)
     try:
         await _apply(api, req, ixn.UPSERT, row)
     except IntentionOperationError:
-        found = await _find(api, _options_before_write(api, req), source, to)
+        found = await _find(api, _options_before_write(api, req), pair)
         op, known_id = (ixn.UPDATE, found.id) if found else (ixn.CREATE, "")
         await _apply(api, req, op, replace(row, id=known_id))
     return api.json(req, True)
 
 
-def _names(row: ixn.Intention) -> ixn.Intention:
-    return ixn.completed(
-        ixn.Intention(source_name=row.source_name, destination_name=row.destination_name)
+def _pair(req: ApiRequest, *, may_name_peer: bool = False) -> ixn.Intention:
+    """Returns an intention that has only the names of the parameters `source` and `destination`.
+
+    With a scope it has its own type, so that it is refused if a server on its way drops the scope.
+    """
+    datacenter, name = parse_datacenter("source", _required(req, "source"))
+    peer, source = parse_source(name) if may_name_peer else ("", parse_service("source", name))
+    scope, name = parse_scope("destination", _required(req, "destination"))
+    to = parse_service("destination", name)
+    return ixn.Intention(
+        source_namespace=source.namespace,
+        source_name=source.name,
+        source_peer=peer or UNSET,
+        source_datacenter=datacenter or UNSET,
+        source_type=SOURCE_DESTINATION if scope else ixn.SOURCE_CONSUL,
+        destination_namespace=to.namespace,
+        destination_name=to.name,
+        destination_datacenter=scope.datacenter or UNSET,
+        destination_group=scope.group or UNSET,
     )
 
 
@@ -198,10 +231,6 @@ def _required(req: ApiRequest, parameter: str) -> str:
     return name
 
 
-def _side(req: ApiRequest, parameter: str) -> m.IntentionMatchEntry:
-    return parse_service(parameter, _required(req, parameter))
-
-
 def _options_before_write(api: HttpApi, req: ApiRequest) -> dict[str, Any]:
     """Returns the options of a consistent read in the primary, which decides about intentions."""
     primary = api.config.identity.primary_datacenter or api.config.datacenter
@@ -209,44 +238,34 @@ def _options_before_write(api: HttpApi, req: ApiRequest) -> dict[str, Any]:
     return query_options(req, api.config) | consistent
 
 
-async def _find(
-    api: HttpApi,
-    options: dict[str, Any],
-    source: m.IntentionMatchEntry,
-    to: m.IntentionMatchEntry,
-    peer: str = "",
-    datacenter: str = "",
-) -> ixn.Intention | None:
-    """Returns the intention between exactly these two services, or None."""
-    wanted = (source.namespace, source.name, to.namespace, to.name)
-    rows, _ = await _for_destination(api, options, to)
-    for row in rows:
-        names = (
-            row.source_namespace,
-            row.source_name,
-            row.destination_namespace,
-            row.destination_name,
-        )
-        place = (row.source_peer or "", row.source_datacenter or "")
-        if names == wanted and place == (peer, datacenter) and not row.names_partition:
-            return row
-    return None
+async def _find(api: HttpApi, options: dict[str, Any], pair: ixn.Intention) -> ixn.Intention | None:
+    """Returns the intention with exactly these names, or None."""
+    to = m.IntentionMatchEntry(pair.destination_namespace, pair.destination_name)
+    rows, branches = await _for_destination(api, options, to)
+    require_known_there(scope_of(pair), options["datacenter"], branches)
+    names = attrgetter("source_namespace", "source_peer", "destination_namespace", *_NAMES)
+    wanted = [name or "" for name in names(pair)]
+    found = (row for row in rows if [name or "" for name in names(row)] == wanted)
+    return next((row for row in found if not row.names_partition), None)
 
 
 async def _for_destination(
     api: HttpApi, options: dict[str, Any], to: m.IntentionMatchEntry
 ) -> tuple[list[ixn.Intention], tuple[str, ...]]:
-    """Returns all intentions for calls to a service in the order of precedence, and the branches."""
+    """Returns a service's intentions for all datacenters in the order of precedence, and the branches."""
     query = m.IntentionQueryMatch(ixn.MATCH_DESTINATION, [to])
     request = m.IntentionQueryRequest(
-        match=query, with_peers=True, with_datacenters=True, **options
+        match=query, with_peers=True, with_datacenters=True, with_destinations=True, **options
     )
     out = await api.agent.rpc(methods.INTENTION_MATCH, request)
     return (out.matches or [None])[0] or [], out.branches or ()
 
 
 def match(api: HttpApi, req: ApiRequest) -> HandlerResult:
-    """Returns the intentions that apply to services, including wildcards."""
+    """Returns the intentions that apply to services, including wildcards.
+
+    Proxies enforce the result for a destination without a datacenter, so it has only ordinary intentions.
+    """
     options = query_options(req, api.config)
     by = req.params.get("by", [])
     if len(by) != 1:
@@ -257,12 +276,15 @@ def match(api: HttpApi, req: ApiRequest) -> HandlerResult:
     if not names:
         raise HttpError(500, "required query parameter 'name' not set")
     is_source = by[0] == ixn.MATCH_SOURCE
-    split = {name: parse_datacenter("name", name) if is_source else ("", name) for name in names}
+    parse = parse_datacenter if is_source else called_datacenter
+    split = {name: parse("name", name) for name in names}
+    has_sites = is_source or any(datacenter for datacenter, _ in split.values())
     entries = [parse_service("name", split[name][1]) for name in names]
     request = m.IntentionQueryRequest(
         match=m.IntentionQueryMatch(by[0], entries),
         with_peers=True,
         with_datacenters=True,
+        with_destinations=has_sites or UNSET,
         **options,
     )
 
@@ -272,8 +294,15 @@ def match(api: HttpApi, req: ApiRequest) -> HandlerResult:
             raise HttpError(500, "internal error: match response count didn't match input count")
 
         def applying(name: str, rows: list[ixn.Intention]) -> list[ixn.Intention]:
-            site = CallerSite.of(split[name][0], request.datacenter, out.branches or ())
-            return site.select(rows) if site.datacenter else rows
+            datacenter = split[name][0]
+            branches = out.branches or ()
+            if is_source:
+                site = CallerSite.of(datacenter, request.datacenter, branches)
+                return site.select(rows) if datacenter else rows
+            if not datacenter:
+                return list(map(as_ordinary, enforced_in(rows, request.datacenter)))
+            require_known_there(Scope(datacenter), request.datacenter, branches)
+            return enforced_in(rows, datacenter)
 
         found = {
             name: None if rows is None else Rows(applying(name, rows), view)
@@ -294,7 +323,7 @@ async def check(api: HttpApi, req: ApiRequest) -> Response:
         if len(values) != 1:
             raise HttpError(500, f"required query parameter '{side}' not set")
         sides.append(values[0])
-    if kind == ixn.SOURCE_CONSUL and any(side.startswith(DATACENTER_PREFIXES) for side in sides):
+    if kind == ixn.SOURCE_CONSUL and any(side.startswith(_SITE_PREFIXES) for side in sides):
         return api.json(req, IntentionCheckResult(await _allows_between(api, options, *sides)))
     source = m.IntentionMatchEntry("", sides[0])
     peer = ""
@@ -302,12 +331,7 @@ async def check(api: HttpApi, req: ApiRequest) -> Response:
         peer, source = parse_source(sides[0])
     to = parse_service("destination", sides[1])
     if peer:  # the servers' check takes no peer
-        if not source.name or source.namespace != "default":
-            raise refused(f"source {go_quote(sides[0])} is invalid: write peer:PEER/SERVICE")
-        rows, _ = await _for_destination(api, options | {"min_query_index": 0}, to)
-        row = ixn.BySource(by_cluster(rows).get(go_lower(peer), ())).deciding(source.name)
-        is_allowed = row.allows_everything if row else api.config.acl.allows_calls_by_default
-        return api.json(req, IntentionCheckResult(is_allowed))
+        return api.json(req, IntentionCheckResult(await _allows_between(api, options, *sides)))
     query = m.IntentionQueryCheck(source.namespace, source.name, to.namespace, to.name, kind)
     request = m.IntentionQueryRequest(check=query, **options)
     out = await api.agent.rpc(methods.INTENTION_CHECK, request)
@@ -318,16 +342,24 @@ async def check(api: HttpApi, req: ApiRequest) -> Response:
 async def _allows_between(
     api: HttpApi, options: dict[str, Any], source: str, destination: str
 ) -> bool:
-    """Checks a call between datacenters. A service without one is in the datacenter that is asked."""
-    origin, source = parse_datacenter("source", source)
-    target, destination = parse_datacenter("destination", destination)
+    """Checks a call from a peer, or between datacenters. A side without one is in the one that is asked."""
+    origin, rest = parse_datacenter("source", source)
+    peer, caller = parse_source(rest)
+    if peer and (not caller.name or caller.namespace != "default"):
+        raise refused(f"source {go_quote(source)} is invalid: write peer:PEER/SERVICE")
+    here = options["datacenter"]
+    target, destination = called_datacenter("destination", destination)
     to = parse_service("destination", destination)
     rows, branches = await _for_destination(api, options | {"min_query_index": 0}, to)
-    here = options["datacenter"]
+    require_known_there(Scope(target), here, branches)
+    rows = enforced_in(rows, target or here)
+    is_default_allowed = api.config.acl.allows_calls_by_default
+    if peer:
+        row = ixn.BySource(by_cluster(rows).get(go_lower(peer), ())).deciding(caller.name)
+        return row.allows_everything if row else is_default_allowed
     site = CallerSite.of(origin or here, target or here, branches)
-    if row := site.deciding(rows, parse_service("source", source).name):
-        return row.allows_everything
-    return site.allows_by_default(api.config.acl.allows_calls_by_default)
+    row = site.deciding(rows, caller.name)
+    return row.allows_everything if row else site.allows_by_default(is_default_allowed)
 
 
 async def _is_denied_here(
@@ -339,5 +371,6 @@ async def _is_denied_here(
     except PermissionDeniedError:  # a check needs only `service:read`
         return False
     site = CallerSite.of(options["datacenter"], options["datacenter"], branches)
+    rows = enforced_in(rows, options["datacenter"])
     row = ixn.deciding(site.select(rows), source.namespace, source.name)
     return row is not None and not row.allows_everything

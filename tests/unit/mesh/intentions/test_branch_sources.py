@@ -43,6 +43,7 @@ def primary_beside(secondary: Release) -> Server:
     server = Server()
     router = Mock(
         datacenters=lambda: ["dc2"],
+        servers=lambda _name: [secondary],
         server_set=lambda name: ServerSet(name, [ServerRelease("t1", secondary)]),
     )
     server.replicas = ReplicaTracker(identity("s1"), Mock(), server.store, router, Mock())

@@ -75,7 +75,7 @@ def access_in(site: str, rows: list[ixn.Intention], *, default: bool) -> Service
 def listed(server: Server) -> dict[str, Any]:
     request = DCSpecificRequest(with_datacenters=True, with_destinations=True)
     rows = server.call(methods.INTENTION_LIST, request).intentions
-    return {name_of(row): row.covered_datacenters or () for row in rows}
+    return {name_of(row): tuple(row.covered_datacenters or ()) for row in rows}
 
 
 def put(server: Server, op: str = ixn.UPSERT, **fields: Any) -> None:

@@ -122,7 +122,7 @@ class Intention(GoStruct, frozen=True, gc=False):
     ] = UNSET
     """With one of these two, the intention has a scope. Readers must apply it with `enforced_in`."""
     covered_datacenters: Annotated[
-        tuple[str, ...] | UnsetType, Tag.OMIT_EMPTY | Tag.NO_FILTER, Capability.DESTINATION_SITES
+        list[str] | UnsetType, Tag.OMIT_EMPTY | Tag.NO_FILTER, Capability.DESTINATION_SITES
     ] = UNSET
     """The datacenters that the scope has now. Only responses have this field."""
 

@@ -31,7 +31,8 @@ async def unknown_sources(context: ServerContext, routed: Collection[str]) -> li
     if context.datacenter != context.config.identity.primary_datacenter:
         return []
     intentions = (await run_steps(context.store.intentions.all())).value.all
-    named = {row.source_datacenter for row in intentions if row.source_datacenter}
+    sides = ((row.source_datacenter, row.destination_datacenter) for row in intentions)
+    named = {name for names in sides for name in names if name}
     joined = {state.datacenter for state in context.store.federation.all().value}
 
     def is_expected(name: str) -> bool:
@@ -42,7 +43,7 @@ async def unknown_sources(context: ServerContext, routed: Collection[str]) -> li
     if not (unknown := sorted(name for name in others if not is_expected(name))):
         return []
     reason = (
-        f"intentions name callers in {some_names(unknown)}, but no such datacenter is a member or"
+        f"intentions name services in {some_names(unknown)}, but no such datacenter is a member or"
         " invited"
     )
     return [health.INTENTION_DATACENTER.found(reason, datacenter=context.datacenter)]
