@@ -10,7 +10,8 @@ from proconsul.config.errors import SettingError
 from proconsul.config.sources import MAX_FILE_BYTES, parse_object
 from proconsul.wire import hcl
 
-_SEVERAL = "it has several entries: give each its own file"
+_JSON = re.compile(r"(?:\s|(?:#|//|```).*+)*+\{")
+"""Comments and fences before the brace are errors, which the parser of JSON explains best."""
 
 
 def parse_entry_text(text: str, name: str) -> dict[str, Any]:
@@ -24,14 +25,18 @@ def parse_entry_text(text: str, name: str) -> dict[str, Any]:
     def refuse(key: str) -> None:
         raise SettingError(f'it has "{key}" twice in one object, so one value would be lost')
 
-    is_json = text.lstrip().startswith("{")
+    is_json = _JSON.match(text) is not None
     raw = parse_object(text, "json" if is_json else "hcl", name, refuse)
-    if half := re.search("[\ud800-\udfff]", json.dumps(raw, ensure_ascii=False)):
+    try:
+        written = json.dumps(raw, ensure_ascii=False, allow_nan=False)
+    except ValueError:
+        raise SettingError("it has NaN or an infinite number: write a finite one") from None
+    if half := re.search("[\ud800-\udfff]", written):
         raise SettingError(f"the escape {half[0]!a} is not valid Unicode")
     root = None if is_json or not raw else hcl.parse(text, chars_max=MAX_FILE_BYTES)
     keys = [key.lower() for key in (raw if root is None else _keys(root))]
     if keys.count("kind") > 1 or keys.count("name") > 1:
-        raise SettingError(_SEVERAL)
+        raise SettingError("it has several entries: give each its own file")
     if root is not None:
         _refuse_joined_blocks(root)
     return raw

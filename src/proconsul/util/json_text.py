@@ -39,7 +39,16 @@ def parse(text: str, on_repeated: Callable[[str], None] = _refuse_repeated) -> A
             raise ValueError(
                 f"a second document begins in line {error.lineno}: give each its own file"
             ) from None
-        line = text.split("\n")[error.lineno - 1]
-        # A closing quotation mark that is typographic causes an error only further on.
-        hint = typography.hint(text[error.pos : error.pos + 1]) or typography.hint(line)
-        raise ValueError(f"{error}{hint}") from None
+        raise ValueError(f"{error}{_hint(text[: error.pos], text[error.pos :])}") from None
+
+
+def _hint(before: str, rest: str) -> str:
+    """Returns the likely cause of an error between these two parts of a text, or ""."""
+    if rest.startswith(("//", "/*", "#")):
+        return ": JSON has no comments"
+    if rest.startswith("```"):
+        return ": remove the lines with ```"
+    if rest.startswith(("}", "]")) and before.rstrip().endswith(","):
+        return ": remove the comma before it"
+    # A closing quotation mark that is typographic causes an error only further on.
+    return typography.hint(rest[:1]) or typography.hint(before.rpartition("\n")[2])

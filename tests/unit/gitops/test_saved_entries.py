@@ -42,6 +42,10 @@ def desk(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Desk:
         (SHOP.replace('"shop"', "“shop”").encode(), "At 2:8: illegal char: found a left double"),
         (SHOP.replace('shop"', "shop”").encode(), 'Replace it with a plain "'),
         (SHOP.replace("name", "\u00a0name").encode(), "no-break space (U+00A0)"),
+        (f"// Menu\n{MENU_JSON}".encode(), "JSON has no comments"),
+        (f"```json\n{MENU_JSON}\n```".encode(), "remove the lines with ```"),
+        (MENU_JSON.replace("]", ",]").encode(), "comma"),
+        (f"{SHOP}max_inbound_connections = 1e999".encode(), "infinite number"),
         (MENU_JSON.replace('"menu"', "“menu”").encode(), 'Replace it with a plain "'),
     ],
 )  # fmt: skip
@@ -112,3 +116,10 @@ async def test_http_refuses_text_that_is_not_unicode(
 async def test_http_refuses_a_second_entry_in_one_body(desk: Desk) -> None:
     response = await desk.primary.send("PUT", "/v1/config", (MENU_JSON + BANK_JSON).encode())
     assert (response.status, desk.primary.state()) == (400, {})
+
+
+async def test_http_refuses_an_infinite_number(desk: Desk) -> None:
+    body = b'{"Kind": "service-defaults", "Name": "a", "MaxInboundConnections": 1e999}'
+    response = await desk.primary.send("PUT", "/v1/config", body)
+    assert response.status == 400
+    assert b"must be a finite number" in response.body

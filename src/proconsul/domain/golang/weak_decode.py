@@ -7,6 +7,7 @@ item. Strings are converted to numbers, and numbers to strings. The errors are m
 
 from __future__ import annotations
 
+import math
 from decimal import Decimal
 from functools import cache
 from typing import Annotated, Any, TypeVar, cast, get_args, get_origin
@@ -213,6 +214,9 @@ def _scalar(path: str, value: Any, annotation: Any, out: Decoded, go_type: str) 
         return annotation()
     if annotation is str:
         return _text(value)
+    if annotation is int and isinstance(value, float) and not math.isfinite(value):
+        out.fail(f"'{path}' must be a finite number")
+        return 0
     if not isinstance(value, str):
         return annotation(value)
     try:
