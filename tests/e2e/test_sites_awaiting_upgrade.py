@@ -82,6 +82,38 @@ def test_a_branch_denies_what_it_cannot_read_until_its_last_server_is_upgraded(
         assert_a_transaction_arrives_whole(federation, "upgraded")
 
 
+def test_an_intention_for_a_group_waits_for_an_older_full_member_but_not_for_a_branch(
+    tmp_path: Path,
+) -> None:
+    def write(**entry: object) -> str:
+        return f"echo '{json.dumps(entry)}' | proconsul config write -"
+
+    source = {"Name": "web", "Action": "allow", "DestinationGroup": "eu"}
+    rule = write(Kind="service-intentions", Name="api", Sources=[source])
+    with setup_federation(tmp_path, HUB, {"t1": BOTH}, extract_previous(tmp_path)) as federation:
+        hub, _ = federation.nodes
+        restart(hub, Path(__file__).parents[2] / "src")
+        hub.until(write(Kind="datacenter-group", Name="eu", Datacenters=["dc1"]))
+        hub.until(CALL, "hello from dc2")
+        output, status = hub.shell.tries(rule)
+        assert status
+        assert "upgrade the server t1" in output
+
+        hub.until("proconsul federation confine dc2")
+        hub.until(rule)
+        hub.until(f"! {GET}/config/service-intentions/api?dc=dc2 -f")
+        hub.until(f"! {CALL}")
+        output = hub.run(write(Kind="datacenter-group", Name="eu", Datacenters=["dc2"]))
+        assert "This allows web => api in dc2." in " ".join(output.split())
+        hub.until(CALL, "hello from dc2")
+        # The first connections may close while the confinement is still taking effect.
+        session = "((cat < /dev/tcp/127.0.0.1/5000; touch closed) &)"
+        hub.until(f"rm -f closed; {session}; sleep 10; ! test -e closed")
+        hub.run(write(Kind="datacenter-group", Name="eu", Datacenters=["dc1"]))
+        hub.until("test -e closed")
+        hub.until(f"! {CALL}")
+
+
 def test_a_branch_that_does_not_know_a_server_keeps_its_rows_and_is_reported(
     tmp_path: Path,
 ) -> None:

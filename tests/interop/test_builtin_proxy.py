@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 import socket
 import ssl
@@ -138,6 +139,30 @@ def test_an_authorizer_ends_all_calls_until_it_is_removed(mesh: ProxiedServices)
     assert not echoes(machine.dial(mesh.web_to_db))
     machine.agent.put("/v1/config", entry)
     machine.connected(mesh.web_to_db)
+
+
+@pytest.mark.nightly
+def test_a_rule_for_a_group_admits_only_while_this_datacenter_is_a_member(
+    mesh: ProxiedServices,
+) -> None:
+    machine = mesh.machine
+    here = machine.agent.get("/v1/agent/self")["Config"]["Datacenter"]
+    group = {"Kind": "datacenter-group", "Name": "eu"}
+    machine.register("plc", mesh.application)
+    mesh.start("proxy", "plc")
+    machine.agent.put("/v1/config", group | {"Datacenters": [here]})
+    for scope in ("group:eu", "dc:elsewhere"):
+        path = f"/v1/connect/intentions/exact?source=web&destination={scope}/plc"
+        machine.agent.put(path, {"Action": "allow"})
+    port = mesh.web_to("plc")
+    connection = machine.connected(port)
+    machine.agent.put("/v1/config", group | {"Datacenters": ["elsewhere"]})
+    until(lambda: not echoes(connection))
+    assert not echoes(machine.dial(port))
+    uri = machine.agent.get("/v1/agent/connect/ca/leaf/web")["ServiceURI"]
+    call = {"Target": "plc", "ClientCertURI": uri}
+    *_, body = machine.agent.request("POST", "/v1/agent/connect/authorize", call)
+    assert json.loads(body)["Authorized"] is False
 
 
 def test_a_disconnect_closes_the_allowed_connections_that_it_names(mesh: ProxiedServices) -> None:

@@ -8,7 +8,7 @@ import socket
 import subprocess
 import threading
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
@@ -76,6 +76,23 @@ class Sidecars:
         proxy |= {"DestinationServiceName": name, "LocalServicePort": self.application_port}
         sidecar = {"Kind": "connect-proxy", "Name": f"{name}-proxy", "Port": port or free_port()}
         self.api("PUT", "/v1/agent/service/register", sidecar | {"Proxy": proxy})
+        self._run_envoy(name)
+
+    def start_external(self, name: str) -> None:
+        """Registers a service without a sidecar, and starts a terminating gateway for it."""
+        self.api("PUT", "/v1/agent/service/register", {"Name": name, "Port": self.application_port})
+        links = {"Kind": "terminating-gateway", "Name": "gateway", "Services": [{"Name": name}]}
+        self.api("PUT", "/v1/config", links)
+        gateway = {
+            "Kind": links["Kind"],
+            "Name": "gateway",
+            "ID": f"{name}-proxy",
+            "Port": free_port(),
+        }
+        self.api("PUT", "/v1/agent/service/register", gateway)
+        self._run_envoy(name)
+
+    def _run_envoy(self, name: str) -> None:
         self._admin_ports[name] = free_port()
         self._run(
             name, "connect", "envoy", f"-proxy-id={name}-proxy", f"-envoy-binary={envoy_binary()}",
@@ -197,6 +214,38 @@ def test_deleting_a_wildcard_ends_its_connections_although_another_source_stays(
     assert of_web.sock.recv(1) == b""
     assert status(ports[0]) != 200
     until(lambda: status(ports[1]) == 200)
+
+
+@pytest.mark.nightly
+@pytest.mark.parametrize(
+    ("protocol", "start"),
+    [("tcp", Sidecars.start), ("http", Sidecars.start), ("tcp", Sidecars.start_external)],
+)
+def test_leaving_a_group_ends_the_connections_that_its_intention_has_admitted(
+    mesh: Sidecars, protocol: str, start: Callable[[Sidecars, str], None]
+) -> None:
+    group = {"Kind": "datacenter-group", "Name": "eu"}
+    sources = [
+        {"Name": "web", "Action": "allow", "DestinationGroup": "eu"},
+        {"Name": "web", "Action": "allow", "DestinationDatacenter": "dc2"},
+        {"Name": "api", "Action": "allow"},
+        {"Name": "api", "Action": "deny", "DestinationDatacenter": "dc2"},
+        {"Name": "*", "Action": "deny"},
+    ]
+    for entry in (
+        {"Kind": "service-defaults", "Name": "db", "Protocol": protocol},
+        group | {"Datacenters": ["dc1"]},
+        {"Kind": "service-intentions", "Name": "db", "Sources": sources},
+    ):
+        mesh.api("PUT", "/v1/config", entry)
+    start(mesh, "db")
+    ports = [mesh.caller(name, "db", Config={"protocol": "tcp"}) for name in ("web", "api")]
+    of_web, of_api = map(mesh.established, ports)
+    of_web.sock.settimeout(10)  # Otherwise an HTTP connection would end because of its age.
+    mesh.api("PUT", "/v1/config", group | {"Datacenters": ["dc2"]})
+    assert of_web.sock.recv(1) == b""
+    assert status(ports[0]) != 200
+    assert status_on(of_api) == 200
 
 
 def test_a_later_denial_stops_another_spelling_of_its_source(mesh: Sidecars) -> None:
