@@ -44,8 +44,9 @@ def test_each_site_reaches_each_other_one_and_failures_name_their_cause(tmp_path
             node.until(f"{create} | grep -oP 'SecretID: +\\K.*' > admin.token")
             node.run("head -c 3000000 /dev/urandom > data")
 
-        for caller, name in ((hub, "shop1"), (hub, "dc1"), (shop1, "dc1")):
-            _fails(caller, f"digest.{name}", "no intention allows the call")
+        for name in ("shop1", "dc1"):
+            _fails(hub, f"digest.{name}", f"no intention allows .* dc:dc1/admin dc:{name}/digest")
+        _fails(shop1, "digest.dc1", "A branch cannot tell .* dc:shop1/admin dc:dc1/digest")
         for node in (hub, *sites):
             hub.run(f"proconsul intention create dc:{node.datacenter}/admin digest")
         for caller, called in product((hub, *sites), repeat=2):

@@ -204,6 +204,40 @@ def test_an_intention_is_created_denied_and_deleted(console: Console, api: Api) 
 
 
 @pytest.mark.nightly
+def test_an_intention_names_a_group_and_a_dotted_site_is_refused(
+    console: Console, api: Api
+) -> None:
+    group = {"Kind": "datacenter-group", "Name": "far", "Datacenters": ["singapore"]}
+    api.put("/v1/config", group)
+    console.visit("intentions?source=fitter&destination=press.singapore")
+    console.shows("Write dc:singapore/press")
+    console.visit("intentions?source=fitter&destination=dc:singapore/press")
+    console.press("New intention")
+    console.submit("Save", Source="fitter", Destination="press.far")
+    console.shows("Write group:far/press")
+    console.submit("Save", Destination="group:far/press")
+    console.shows("fitter may call dc:singapore/press")
+    expect(console.row("fitter")).to_contain_text(re.compile(r"in the group far\s*singapore"))
+    console.row("fitter").get_by_role("button", name="Edit").click()
+    console.page.get_by_role("combobox", name="Action").select_option("Deny")
+    console.submit("Save")
+    console.shows("fitter may not call dc:singapore/press")
+
+    console.visit("config-entries?kind=datacenter-group&name=far")
+    console.press("Edit")
+    larger = group | {"Datacenters": ["singapore", "virginia"]}
+    console.page.get_by_role("textbox", name="Entry").fill(json.dumps(larger))
+    console.press("Save")
+    console.shows("denies fitter => press in virginia")
+    console.press("Done")
+    console.visit("intentions")
+    console.row("fitter").get_by_role("button", name="Delete").click()
+    console.submit("Delete")
+    console.shows("Deleted the intention fitter → group:far/press")
+    api.delete("/v1/config/datacenter-group/far")
+
+
+@pytest.mark.nightly
 def test_a_client_of_a_secondary_edits_a_config_entry_safely(
     browser: Browser, world: World, api: Api
 ) -> None:

@@ -112,7 +112,9 @@ class ServerInMemory:
         self.write_slot = MethodType(ServerContext.write_slot, self)
         self.writers = Writers(WritesInFlight(self.consistent_read))
         self._locks = WritesInFlight(_no_work)
-        self.replicas: Any = SimpleNamespace(refusal_among_ours=lambda *_: None)
+        self.replicas: Any = SimpleNamespace(
+            refusal_among_ours=lambda *_: None, refusal_in_federation=lambda *_: None
+        )
         address = ("127.0.0.1", 8300)
         identity = Identity("s1", "i", "dc1", "dc1")
         common = runtime_config(

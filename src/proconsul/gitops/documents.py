@@ -22,12 +22,10 @@ from proconsul.domain.fields import RAFT_INDEXES, Field, declared_fields
 from proconsul.domain.golang.json import to_json
 from proconsul.domain.mesh.config_entries import kinds
 from proconsul.domain.mesh.config_entries.forms import from_map
-from proconsul.domain.mesh.config_entries.intention_permissions import (
-    SOURCE_CONSUL,
-    SOURCE_DATACENTER,
-)
+from proconsul.domain.mesh.config_entries.intention_permissions import source_type
 from proconsul.domain.mesh.config_entries.jwt_provider import LocalJWKS
 from proconsul.domain.mesh.config_entries.keys import EntryKey, key_of
+from proconsul.domain.mesh.destination_names import scope_of
 from proconsul.util.command_errors import CommandError, error_prefix
 
 HIDDEN = "<hidden>"
@@ -166,7 +164,7 @@ def _sparse(value: Any, view: Any) -> Any:
 def _is_implied(row: Struct, declared: Field) -> bool:
     value = getattr(row, declared.name)
     if isinstance(row, kinds.SourceIntention) and declared.name in ("precedence", "type"):
-        usual_type = SOURCE_DATACENTER if row.datacenter else SOURCE_CONSUL
+        usual_type = source_type("", row.datacenter or "", is_scoped=bool(scope_of(row)))
         return value in (row.precedence, usual_type)
     return declared.name in RAFT_INDEXES or value in (declared.default, None, UNSET, "", [], {})
 

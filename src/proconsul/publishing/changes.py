@@ -16,6 +16,7 @@ from proconsul.domain.codec.json_view import View, json_view
 from proconsul.domain.enrolment.machines import EDGE_SERVICE
 from proconsul.domain.mesh.config_entries import kinds
 from proconsul.domain.mesh.config_entries.forms import from_map
+from proconsul.domain.mesh.destination_names import scope_of
 from proconsul.domain.mesh.discovery_chain.types import ChainEntries
 from proconsul.domain.mesh.edge.paths import PathSet
 from proconsul.domain.mesh.edge.published import AUTHOR
@@ -231,7 +232,7 @@ def _permissions(admitted: Sequence[PathSet]) -> list[IntentionPermission]:
 
 def admitted_paths(intention: Intention) -> tuple[PathSet, ...] | None:
     """Returns the paths of an intention as `IntentionChange` writes it, or None for any other."""
-    is_plain = not (intention.source_peer or intention.source_datacenter)
+    is_plain = not (intention.source_peer or intention.source_datacenter or scope_of(intention))
     if not is_plain or (intention.source_name, intention.description) != (EDGE_SERVICE, AUTHOR):
         return None
     return _paths_of(intention)

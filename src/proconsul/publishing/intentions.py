@@ -10,9 +10,11 @@ from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from typing import NamedTuple
 
+from proconsul.client.models import Intention
 from proconsul.domain.enrolment.machines import EDGE_SERVICE
 from proconsul.domain.mesh.config_entries import kinds
 from proconsul.domain.mesh.config_entries.http_route import HTTPMatch
+from proconsul.domain.mesh.destination_names import scope_of
 from proconsul.domain.mesh.edge.binding import RouteEntry, backends_of, gateways_of
 from proconsul.domain.mesh.edge.paths import PathSet, normalize_path, path_sets
 from proconsul.domain.mesh.edge.published import is_published
@@ -62,7 +64,7 @@ def lacks_default(stored: StoredEntries) -> bool:
     has_own = any(
         (row.source_name, row.destination_name) == (EDGE_SERVICE, kinds.WILDCARD)
         for row in stored.intentions
-        if not (row.source_peer or row.source_datacenter)
+        if _is_ordinary(row)
     )
     return not has_own and stored.lets_edge_call_all()
 
@@ -76,6 +78,11 @@ def may_rely_on_default(stored: StoredEntries) -> bool:
     return any(_sent_paths(stored)) or any(row and row.envoy_extensions for row in defaults)
 
 
+def _is_ordinary(intention: Intention) -> bool:
+    """The command plans only intentions that name no peer and no site. The others outrank those."""
+    return not (intention.source_peer or intention.source_datacenter or scope_of(intention))
+
+
 def _still_needed(present: Sequence[PathSet], demands: Iterable[_Demand]) -> list[PathSet]:
     """Returns the paths of the demands that are admitted as a whole. Nobody has agreed to the others."""
     return [row.paths for row in demands if _is_covered(row.paths, present)]
@@ -86,7 +93,7 @@ def _changeable_paths(service: str, stored: StoredEntries) -> tuple[PathSet, ...
     by_source = {
         row.source_name: row
         for row in stored.intentions
-        if row.destination_name == service and not (row.source_peer or row.source_datacenter)
+        if row.destination_name == service and _is_ordinary(row)
     }
     if exact := by_source.get(EDGE_SERVICE):
         if exact.action == "deny" and not exact.permissions:
@@ -96,8 +103,12 @@ def _changeable_paths(service: str, stored: StoredEntries) -> tuple[PathSet, ...
             )
         return admitted_paths(exact)
     # An intention for the edge would exempt the internet from the rules for all callers.
-    for_all = by_source.get(kinds.WILDCARD)
-    return None if for_all and for_all.permissions else ()
+    has_rules = any(
+        (row.source_name, row.destination_name) == (kinds.WILDCARD, service) and row.permissions
+        for row in stored.intentions
+        if not (row.source_peer or row.source_datacenter)
+    )
+    return None if has_rules else ()
 
 
 def _demands(stored: StoredEntries) -> defaultdict[str, list[_Demand]]:

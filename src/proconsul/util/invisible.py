@@ -39,12 +39,13 @@ def hidden_characters(name: str) -> Refusal | None:
     """Refuses a name that differs from the one that a reader sees."""
     if (seen := as_seen(name)) == name:
         return None
-    remedy = f"write {_quoted(seen)}" if seen else "write a name"
+    remedy = f"write {quoted_visibly(seen)}" if seen else "write a name"
     return Refusal(
-        f"the name {_quoted(name)} has a space at one end or an invisible character, so the"
-        f" intention would match nothing: {remedy}"
+        f"the name {quoted_visibly(name)} has a space at one end or an invisible character, so"
+        f" the intention would match nothing: {remedy}"
     )
 
 
-def _quoted(name: str) -> str:
+def quoted_visibly(name: str) -> str:
+    """Returns the name in quotes, with escapes for its invisible characters."""
     return _UNSEEN.sub(lambda found: ascii(found[0])[1:-1], go_quote(name))

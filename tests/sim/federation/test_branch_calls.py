@@ -10,7 +10,8 @@ from tests.sim.federation.layouts import hub_and_branch, starts_from
 from tests.support.simulation.federation import Federation
 from tests.support.simulation.services import AddedService
 
-ALLOW = "the centre, allow it with `proconsul intention create -replace -allow dc:dc2/till orders`"
+RULE = "intention create -replace -allow dc:dc2/till dc:dc1/orders"
+ALLOW = f"the centre, if the service runs, allow the call with `proconsul {RULE}`"
 
 
 @pytest.mark.ci
@@ -29,24 +30,27 @@ def test_a_branch_calls_only_after_the_intention_that_the_diagnosis_names(
     assert not till.calls(orders, "orders")
     assert "Denied" in s1.try_run("intention check dc:dc2/till orders").output
     why = s1.try_run("mesh why -datacenter dc2 till orders").output
-    remedy = re.search(
-        r"intention create -replace -allow dc:dc2/till orders", " ".join(why.split())
-    )
-    assert remedy, why
+    assert RULE in " ".join(why.split())
     assert ALLOW in t1.try_run("mesh why till orders").output.partition("Calls fail.")[2]
-    s1.run(remedy[0])
+    s1.run(RULE)
     federation.until(lambda: till.calls(orders, "orders"))
-    for machine in (s1, t1):
-        why = machine.run("mesh why -datacenter dc2 till orders")
-        assert "orders allows the call" in why
+    for machine, verdict in ((s1, "dc:dc1/orders allows the call"), (t1, "cannot tell for dc1")):
+        why = machine.try_run("mesh why -datacenter dc2 till orders").output
+        assert verdict in why
         assert "with a valid certificate" in why
+    assert "which a branch cannot tell" in t1.as_root("status").output
     AddedService(s1, "office", ["printer.dc2", "till"])
     federation.until(lambda: s1.try_run("mesh why office printer"))
     assert "machines grant -branch" in s1.try_run("mesh why office till").output
     assert "add -branch" in s1.try_run("machines grant dc2 till").output
-    for command in ("list", "get dc:dc2/till orders", "match -source dc:dc2/till", "match orders"):
+    for command in (
+        "list",
+        "get dc:dc2/till dc:dc1/orders",
+        "match -source dc:dc2/till",
+        "match orders",
+    ):
         assert "dc:dc2/till" in s1.run(f"intention {command}")
-    s1.run("intention delete dc:dc2/till orders")
+    s1.run("intention delete dc:dc2/till dc:dc1/orders")
     federation.until(lambda: not till.calls(orders, "orders"))
     s1.run("intention create branches:till orders")
     federation.until(lambda: till.calls(orders, "orders"))

@@ -7,7 +7,8 @@ from collections.abc import Iterator
 from ipaddress import ip_address
 
 from proconsul.cli.command import out
-from proconsul.domain.mesh.source_names import with_datacenter
+from proconsul.domain.mesh.intentions.repair import DeniedCall
+from proconsul.domain.mesh.intentions.types import MATCH_DESTINATION, MATCH_SOURCE
 from proconsul.host.installed import Installed
 from proconsul.host.services import definition, hosts_file, lifecycle, names, ports, sidecar
 from proconsul.host.services.definition import LOOPBACK, Definition
@@ -72,14 +73,16 @@ def document(machine: Installed, service: Definition) -> dict[str, object]:
 
 def _upstreams(machine: Installed, service: Definition) -> Iterator[str]:
     name = service.name
-    is_branch = service.upstreams and machine.is_in_branch()
-    source = with_datacenter(machine.config.datacenter, name) if is_branch else name
+    is_branch = bool(service.upstreams) and machine.is_in_branch()
     place = " at the centre" if is_branch else ""
     for row in service.upstreams:
+        call = DeniedCall(name, machine.config.datacenter, row.name, row.datacenter, is_branch)
+        # An upstream without a datacenter may lead to any.
+        sides = call.narrowest_rule((MATCH_SOURCE, MATCH_DESTINATION) if row.datacenter else ())
         condition = (
             f"{row.peer} has exported it, and allowed {name} by an intention"
             if row.peer
-            else f"an intention allows it, as `proconsul intention create {source} {row.name}`{place} does"
+            else f"an intention allows it, as `proconsul intention create {' '.join(sides)}`{place} does"
         )
         yield f"{service.id} reaches {row.label} at {host_port((row.address, row.port))} if {condition}"
         if problem := hosts_file.interception(row):

@@ -19,6 +19,8 @@ from proconsul.cli.command import (
 )
 from proconsul.cli.mesh.config_entries import replicated_kind, warn_of_open_paths
 from proconsul.cli.mesh.disconnect import losing_sources, note_spared_pairs
+from proconsul.cli.mesh.intention_mistakes import refuse_mistakes_in_entries
+from proconsul.cli.mesh.intention_sites import describe_groups, note_groups_of
 from proconsul.cli.mesh.primary import in_primary
 from proconsul.client import ApiError, Client
 from proconsul.config.goflags import Parsed, bool_flag, string_flag
@@ -30,6 +32,7 @@ if TYPE_CHECKING:
     from proconsul.cli.mesh.protocols import ProtocolChanges
     from proconsul.domain.mesh.config_entries.directories import Checkout
     from proconsul.domain.mesh.config_entries.keys import EntryKey
+    from proconsul.domain.mesh.config_entries.kinds import ConfigEntry
     from proconsul.gitops.changes import Comparison, PlannedChange
     from proconsul.gitops.directory import EntryDirectory
     from proconsul.gitops.outdated import WorkingCopy
@@ -125,13 +128,12 @@ def diff(parsed: Parsed) -> int:
     """
     from proconsul.cli.mesh.protocols import describe
     from proconsul.gitops.changes import PlannedChange
-    from proconsul.gitops.planner import validate
 
     sides = _read(parsed)
     if sides.state.records is None:
         err(f"Warning: {_NO_RECORDS}, so it is unknown who has changed an entry")
     comparison = _compare(parsed, sides)
-    validate(sides.directory, sides.state, comparison.changes)
+    _validate(sides, comparison)
     shown = _shown(comparison)
     for change in shown:
         _announce(change)
@@ -148,6 +150,8 @@ def diff(parsed: Parsed) -> int:
         err(f"Warning: {effect}, so `apply` needs -yes")
     for line in describe(_protocol_changes(sides, comparison)):
         err(line)
+    for line in describe_groups(sides.client, *_entries(sides, comparison)):
+        out(printable(line))
     count = len(shown) + len(drift)
     summary = f"==> Entries that differ: {count}" if count else "==> No differences"
     if comparison.unpruned:
@@ -308,7 +312,7 @@ def _compare(parsed: Parsed, sides: _Sides) -> Comparison:
 def _commit(parsed: Parsed, sides: _Sides, comparison: Comparison) -> bool:
     """Returns False if somebody else has changed one of the entries since they were read."""
     from proconsul.gitops.authors import last_authors
-    from proconsul.gitops.planner import commit, validate
+    from proconsul.gitops.planner import commit
 
     changes = comparison.changes
     conflicting = {key: row for key, row in changes.items() if row.conflict}
@@ -320,7 +324,7 @@ def _commit(parsed: Parsed, sides: _Sides, comparison: Comparison) -> bool:
         ]
         heading = "Nothing was changed, because this would undo other changes:"
         raise CommandError("\n".join([heading, *conflicts, *_ways_out(sides, conflicting)]))
-    validate(sides.directory, sides.state, changes)
+    _validate(sides, comparison)
     if parsed["prune"] and _confirm_pruning(parsed, sides, comparison):
         changes = _with_new_origin(sides, comparison)
     _confirm_protocols(parsed, _protocol_changes(sides, comparison))
@@ -428,10 +432,22 @@ def _with_new_origin(sides: _Sides, comparison: Comparison) -> dict[EntryKey, Pl
 def _protocol_changes(sides: _Sides, comparison: Comparison) -> ProtocolChanges:
     from proconsul.cli.mesh.protocols import protocol_changes
 
+    return protocol_changes(sides.client, *_entries(sides, comparison))
+
+
+def _entries(sides: _Sides, comparison: Comparison) -> list[dict[EntryKey, ConfigEntry]]:
+    """Returns all entries before the changes, and all after them."""
     old = sides.state.stored
     new = old | {key: change.wanted for key, change in comparison.changes.items()}
-    before, after = ({key: row.entry for key, row in side.items() if row} for side in (old, new))
-    return protocol_changes(sides.client, before, after)
+    return [{key: row.entry for key, row in side.items() if row} for side in (old, new)]
+
+
+def _validate(sides: _Sides, comparison: Comparison) -> None:
+    from proconsul.gitops.planner import validate
+
+    validate(sides.directory, sides.state, comparison.changes)
+    before, after = _entries(sides, comparison)
+    refuse_mistakes_in_entries(sides.client, ((after[key], before.get(key)) for key in after))
 
 
 def _confirm_protocols(parsed: Parsed, changes: ProtocolChanges) -> None:
@@ -484,6 +500,8 @@ def _advise(client: Client, changes: list[PlannedChange]) -> None:
     pairs = []
     routes = []
     for change in changes:
+        if change.wanted:
+            note_groups_of(client, change.wanted.entry)
         if change.kind == "service-intentions":
             old, new = (side.public if side else {} for side in (change.stored, change.wanted))
             pairs += [(source, change.name) for source in losing_sources(old, new)]

@@ -10,6 +10,8 @@ from typing import TYPE_CHECKING, Any
 from proconsul.cli import arrival
 from proconsul.cli.command import NAMESPACED_FLAGS, command, connect, err, load_file, out
 from proconsul.cli.mesh.disconnect import note_spared, restricted_sources
+from proconsul.cli.mesh.intention_mistakes import refuse_mistakes_in_write
+from proconsul.cli.mesh.intention_sites import note_groups_of
 from proconsul.cli.mesh.primary import in_primary
 from proconsul.client import Client, calls
 from proconsul.client.call import required
@@ -61,6 +63,7 @@ def write(parsed: Parsed) -> int:
     with error_prefix(f"Error writing config entry {named}"):
         client = connect(parsed)
         body = to_json(_view(entry))
+        refuse_mistakes_in_write(client, entry)
         restricted = restricted_sources(client, json.loads(body))
         warnings = changes_by_write(client, entry.KIND, entry.name, entry)
         try:
@@ -75,6 +78,7 @@ def write(parsed: Parsed) -> int:
         err(f"Warning: {printable(warning)}")
     for line in warnings:
         err(line)
+    note_groups_of(client, entry)
     note_spared(restricted, entry.name)
     if entry.kind in ("http-route", "route-policy"):
         warn_of_open_paths(client, [entry.name])

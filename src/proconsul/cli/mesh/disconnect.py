@@ -11,6 +11,7 @@ from proconsul.cli.command import err
 from proconsul.cli.mesh.primary import changed_meanwhile, in_primary
 from proconsul.client import Client
 from proconsul.client.models import MeshConfigEntry, ServiceIntentionsConfigEntry
+from proconsul.domain.mesh.destination_names import SCOPE_PREFIXES, Scope, scope_of
 from proconsul.domain.mesh.source_names import with_datacenter
 from proconsul.util.command_errors import CommandError
 from proconsul.util.printable import printable
@@ -39,6 +40,23 @@ def request_disconnect(client: Client, peer: str, source: str, destination: str)
             f"Note: Only {KEPT_MAX} requests are kept. If a site has been cut off since the oldest one,"
             " repeat it when that site is back:\n"
             f"  proconsul intention disconnect {shlex.join((prefix + old.source, old.destination))}"
+        )
+
+
+def require_scope(client: Client, scope: Scope) -> None:
+    """Raises `CommandError` unless the proxies of a datacenter or group would follow a request for it."""
+    primary = in_primary(client)
+    sites = primary.catalog.datacenters()
+    if scope.group and not primary.config.get("datacenter-group", scope.group):
+        raise CommandError(f"there is no group {scope.group}")
+    if scope.datacenter and scope.datacenter not in sites:
+        raise CommandError(f"no datacenter {scope.datacenter} is known")
+    # Older servers would pass the request on unresolved, and their proxies would ignore it.
+    rule = client.intention.narrowest(source="*", destination="*")
+    if len(sites) > 1 and not rule.destination.startswith(SCOPE_PREFIXES):
+        raise CommandError(
+            "a full member runs Consul or an older release, which cannot limit this to a site:"
+            " upgrade it, or name the service in all datacenters"
         )
 
 
@@ -74,18 +92,18 @@ def losing_sources(stored: dict[str, Any], wanted: dict[str, Any]) -> list[str]:
     """Returns the sources that may lose access between two versions of a `service-intentions` entry."""
     before = _rules(ServiceIntentionsConfigEntry.from_raw(stored))
     after = _rules(ServiceIntentionsConfigEntry.from_raw(wanted))
-    changed = [name for name in before | after if before.get(name) != after.get(name)]
-    return [name for name in changed if before.get(name) != "deny" and after.get(name) != "allow"]
+    changed = [key for key in before | after if before.get(key) != after.get(key)]
+    return [key[0] for key in changed if before.get(key) != "deny" and after.get(key) != "allow"]
 
 
-def _rules(entry: ServiceIntentionsConfigEntry) -> dict[str, object]:
-    """Returns "allow", "deny" or the conditions of each source, by its name on the command line."""
-    rules: dict[str, object] = {}
+def _rules(entry: ServiceIntentionsConfigEntry) -> dict[tuple[str, Scope], object]:
+    """Returns "allow", "deny" or the conditions of each source, by its name in commands and its scope."""
+    rules: dict[tuple[str, Scope], object] = {}
     for source in entry.sources:
         name = (f"peer:{source.peer}/" if source.peer else "") + with_datacenter(
             source.datacenter or "", source.name
         )
         conditions = source.permissions, entry.jwt.providers if entry.jwt else []
         is_plain = source.action == "deny" or not any(conditions)
-        rules[name] = source.action if is_plain else conditions
+        rules[name, scope_of(source)] = source.action if is_plain else conditions
     return rules

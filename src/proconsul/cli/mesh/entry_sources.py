@@ -1,6 +1,6 @@
-"""Changes a source with a peer or a datacenter in its `service-intentions` entry, with check-and-set.
+"""Changes a source that names a peer or a site in its `service-intentions` entry, with check-and-set.
 
-The API for single intentions takes neither. `primary` is a client for the primary datacenter.
+Consul's API for single intentions takes neither. `primary` is a client for the primary datacenter.
 """
 
 from __future__ import annotations
@@ -12,6 +12,7 @@ from proconsul.cli.mesh.primary import changed_meanwhile
 from proconsul.client import Client, calls
 from proconsul.client.models import Intention, ServiceIntentionsConfigEntry, SourceIntention
 from proconsul.domain.federation.remedies import command_word
+from proconsul.domain.mesh.destination_names import Scope, scope_of
 from proconsul.util.command_errors import CommandError
 from proconsul.util.gocase import go_lower
 
@@ -29,15 +30,17 @@ def add(primary: Client, intention: Intention, *, may_replace: bool) -> str | No
     return _write(primary, entry, [*others, _source(intention)])
 
 
-def remove(primary: Client, intention: Intention) -> None:
-    """Removes the source, and the entry with its last one. Raises `CommandError`."""
+def remove(primary: Client, intention: Intention) -> SourceIntention:
+    """Removes and returns the source. The entry goes with its last one. Raises `CommandError`."""
     entry, others = _read(primary, intention)
     if others == entry.sources:
         raise CommandError("it does not exist")
     # The entry is deleted with its last source, so a source that is added later would need no JWT.
     if not others and entry.jwt and entry.jwt.providers:
         raise CommandError("the entry would lose its JWT: if you want that, use `config delete`")
+    removed = next(source for source in entry.sources if source not in others)
     _write(primary, entry, others)
+    return removed
 
 
 def allow(primary: Client, intentions: list[Intention]) -> None:
@@ -67,8 +70,8 @@ def of_peer(intentions: list[Intention], peer: str) -> list[Intention]:
     return [each for each in intentions if go_lower(each.source_peer) == go_lower(peer)]
 
 
-def _key(source: SourceIntention) -> tuple[str, str, str]:
-    return go_lower(source.peer), source.datacenter or "", source.name
+def _key(source: SourceIntention) -> tuple[str, str, str, Scope]:
+    return go_lower(source.peer), source.datacenter or "", source.name, scope_of(source)
 
 
 def _source(intention: Intention) -> SourceIntention:
@@ -80,6 +83,10 @@ def _source(intention: Intention) -> SourceIntention:
     )
     if intention.source_datacenter:
         source.datacenter = intention.source_datacenter
+    if intention.destination_datacenter:
+        source.destination_datacenter = intention.destination_datacenter
+    if intention.destination_group:
+        source.destination_group = intention.destination_group
     if intention.permissions:
         source.permissions = intention.permissions
     return source

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from proconsul.cli import arrival
 from proconsul.cli.command import API_FLAGS, command, connect, out
+from proconsul.cli.mesh.intention_mistakes import refuse_mistakes
 from proconsul.cli.mesh.intention_names import Finder
 from proconsul.cli.mesh.primary import in_primary
 from proconsul.client import Client
@@ -37,6 +38,7 @@ def run(flags: Parsed) -> int:
     if not flags["port"]:
         raise UsageError("A port must be provided via the -port flag.")
     client = connect(flags)
+    refuse_mistakes(client, [gateway], [service])
     primary = in_primary(client)
     entry = IngressGatewayConfigEntry(kind=_KIND, name=gateway)
     entry.raw.update(primary.config.get(_KIND, gateway) or {})

@@ -20,19 +20,24 @@ from proconsul.cli.command import (
     pairs,
 )
 from proconsul.cli.mesh import entry_sources
-from proconsul.cli.mesh.disconnect import note_spared, request_disconnect
+from proconsul.cli.mesh.disconnect import note_spared, request_disconnect, require_scope
+from proconsul.cli.mesh.intention_mistakes import refuse_mistakes_in_rule
 from proconsul.cli.mesh.intention_names import (
     Finder,
     destination_of,
+    needs_entry,
     parse_sides,
     refuse_report_names,
+    shown,
     source_of,
 )
+from proconsul.cli.mesh.intention_sites import note_exceptions, note_groups, sites_of, stored_for
 from proconsul.cli.mesh.primary import in_primary
 from proconsul.client import ApiCall, ApiError, Client, calls
 from proconsul.client.call import required
 from proconsul.client.models import Intention
 from proconsul.config.goflags import Parsed, bool_flag, strings_flag
+from proconsul.domain.mesh.destination_names import SCOPE_PREFIXES, scope_of, with_scope
 from proconsul.domain.mesh.source_names import DATACENTER_PREFIXES, with_datacenter
 from proconsul.runtime import text_file
 from proconsul.util import json_text
@@ -42,7 +47,8 @@ from proconsul.util.printable import printable
 
 
 def _describe(intention: Intention) -> str:
-    return f"{source_of(intention)} => {destination_of(intention)} ({_action(intention)})"
+    sides = f"{shown(source_of(intention))} => {shown(destination_of(intention))}"
+    return f"{sides} ({_action(intention)})"
 
 
 def _action(intention: Intention) -> str:
@@ -73,12 +79,15 @@ def create(parsed: Parsed) -> int:
     """Allows or denies connections from the service SRC to the service DST. Either may
     be * for all services. A service of a cluster peer is written as peer:PEER/SRC.
     A service of one datacenter is dc:DATACENTER/SRC, and of any branch branches:SRC.
-    Only these two forms let a branch call other datacenters.
+    Only these two forms let a branch call other datacenters. DST is that service in all
+    datacenters, unless it is written as dc:DATACENTER/DST or group:GROUP/DST.
 
     $ proconsul intention create web db
     $ proconsul intention create peer:acme/web db
     $ proconsul intention create dc:shop7/till orders
     $ proconsul intention create branches:till orders
+    $ proconsul intention create dc:main/contractor dc:factory1/plc
+    $ proconsul intention create technician group:eu/ssh
     $ proconsul intention create -deny '*' db
     $ proconsul intention create -file one.json two.json
     """
@@ -87,22 +96,25 @@ def create(parsed: Parsed) -> int:
     wanted = _from_files(parsed.args) if parsed["file"] else [_from_args(parsed)]
     client = connect(parsed)
     for intention in wanted:
-        needs_entry = intention.source_peer or intention.source_datacenter
-        if parsed["replace"] and not needs_entry and _replaced(client, intention):
+        refuse_mistakes_in_rule(client, intention)
+    for intention in wanted:
+        if parsed["replace"] and not needs_entry(intention) and _replaced(client, intention):
             continue
         warning = None
         with error_prefix(f"Error creating intention {json.dumps(_describe(intention))}"):
-            if needs_entry:
+            if needs_entry(intention):
                 warning = entry_sources.add(
                     in_primary(client), intention, may_replace=parsed["replace"]
                 )
             else:
                 client.intention.create(body=intention)
         out(f"Created: {_describe(intention)}")
+        note_groups(client, intention.destination_name, [intention.destination_group])
         if warning:
             err(f"Warning: {printable(warning)}")
     for intention in wanted:
         if _action(intention) != "allow":
+            note_exceptions(client, intention)
             note_spared([source_of(intention)], destination_of(intention))
     return arrival.await_on_request(parsed, client, arrival.INTENTIONS)
 
@@ -160,6 +172,7 @@ def get(parsed: Parsed) -> None:
 
     $ proconsul intention get web db
     $ proconsul intention get peer:acme/web db
+    $ proconsul intention get technician group:eu/ssh
     """
     client = connect(parsed)
     located = Finder(client).locate(parsed.args)
@@ -172,11 +185,13 @@ def get(parsed: Parsed) -> None:
     except CommandError as error:
         raise CommandError(f"Error reading the intention: {error}") from None
     rows = [
-        ["Source:", source_of(intention)],
-        ["Destination:", destination_of(intention)],
+        ["Source:", shown(source_of(intention))],
+        ["Destination:", shown(destination_of(intention))],
         ["Action:", _action(intention)],
         ["ID:", intention.id],
     ]
+    if scope_of(intention):
+        rows.append(["Sites:", sites_of(intention)])
     if intention.description:
         rows.append(["Description:", intention.description])
     rows += [[f"Meta[{key}]:", value] for key, value in sorted(intention.meta.items())]
@@ -195,8 +210,9 @@ def _local(text: str) -> str:
 
 @command(*NAMESPACED_FLAGS)
 def list_all(parsed: Parsed) -> int:
-    """Lists all intentions, including those in service-intentions entries. The exit
-    status is 2 if there are none.
+    """Lists all intentions, including those in service-intentions entries. If a
+    destination names a site or a group, a further column has the sites that each covers.
+    The exit status is 2 if there are none.
 
     $ proconsul intention list
     """
@@ -207,11 +223,14 @@ def list_all(parsed: Parsed) -> int:
         return 2  # as in Consul
     rows = [["ID", "Source", "Action", "Destination", "Precedence"]]
     for intention in intentions:
-        source = source_of(intention)
-        destination = destination_of(intention)
+        source = shown(source_of(intention))
+        destination = shown(destination_of(intention))
         rows.append(
             [intention.id, source, _action(intention), destination, str(intention.precedence)]
         )
+    if any(map(scope_of, intentions)):
+        sites = ["Sites", *map(sites_of, intentions)]
+        rows = [[*row, cell] for row, cell in zip(rows, sites, strict=True)]
     out(columnize(rows))
     return 0
 
@@ -224,9 +243,10 @@ def list_all(parsed: Parsed) -> int:
 )
 def match(parsed: Parsed) -> None:
     """Lists the intentions that concern a service. The first one that fits a connection
-    decides.
+    decides. For dc:DATACENTER/DST, it lists only those that apply there.
 
     $ proconsul intention match db
+    $ proconsul intention match dc:factory1/plc
     $ proconsul intention match -source web
     $ proconsul intention match -source peer:acme/web
     $ proconsul intention match -source dc:shop7/till
@@ -246,14 +266,18 @@ def match(parsed: Parsed) -> None:
             matches = [each for each in of_peer if go_lower(each.source_name) in names]
         else:
             matches = client.intention.match(by=by, name=[name]).get(name) or []
+            stored = [] if parsed["source"] else stored_for(client, name)
+            if any(map(scope_of, stored)) and not name.startswith(SCOPE_PREFIXES):
+                matches = stored
     for intention in matches:
-        out(_describe(intention))
+        out(_describe(intention) + (f" in {sites_of(intention)}" if scope_of(intention) else ""))
 
 
 @command(*NAMESPACED_FLAGS, usage="[options] SRC DST")
 def check(parsed: Parsed) -> int:
     """Says whether SRC may connect to DST. The exit status is 0 if it may, 1 if not, and
     2 if the command failed. A service is in this datacenter unless it names another.
+    A branch can tell only for its own services.
 
     $ proconsul intention check web db
     $ proconsul intention check peer:acme/web db
@@ -270,7 +294,10 @@ def check(parsed: Parsed) -> int:
         return 2
     call = calls.intention.check(source=source, destination=destination, source_type="consul")
     try:
-        allowed = connect(parsed).execute(call).allowed
+        client = connect(parsed)
+        if "." in source + destination:
+            refuse_mistakes_in_rule(client, parse_sides(source, destination), unless_stored=False)
+        allowed = client.execute(call).allowed
     except CommandError as error:
         err(f"Error checking the connection: {error}")
         return 2
@@ -284,17 +311,24 @@ def delete(parsed: Parsed) -> int:
 
     $ proconsul intention delete web db
     $ proconsul intention delete peer:acme/web db
+    $ proconsul intention delete dc:main/contractor dc:factory1/plc
     """
     client = connect(parsed)
     intention = None
-    if len(parsed.args) == 2 and parsed.args[0].startswith(("peer:", *DATACENTER_PREFIXES)):
+    if len(parsed.args) == 2 and "." in "".join(parsed.args):
+        refuse_mistakes_in_rule(client, parse_sides(*parsed.args))
+    if len(parsed.args) == 2 and (
+        parsed.args[0].startswith(("peer:", *DATACENTER_PREFIXES))
+        or parsed.args[1].startswith(SCOPE_PREFIXES)
+    ):
         intention = parse_sides(*parsed.args)
         with error_prefix("Error deleting the intention"):
-            entry_sources.remove(in_primary(client), intention)
+            intention.action = entry_sources.remove(in_primary(client), intention).action
     else:
         intention = _delete_local(client, parsed.args)
     out("Intention deleted.")
     if intention and _action(intention) != "deny":
+        note_exceptions(client, intention, is_deleted=True)
         note_spared([source_of(intention)], destination_of(intention))
     return arrival.await_on_request(parsed, client, arrival.INTENTIONS)
 
@@ -321,14 +355,16 @@ def _delete_local(client: Client, args: list[str]) -> Intention | None:
 
 @command(arrival.WAIT_FLAG, JSON_FLAG, *NAMESPACED_FLAGS, usage="[options] SRC DST")
 def disconnect(parsed: Parsed) -> int:
-    """Closes the open connections from SRC to DST in all datacenters. Connections of other
-    callers to DST close too if Envoy cannot tell them apart. SRC and DST may be * for all
+    """Closes the open connections from SRC to DST, in all datacenters unless DST names one or
+    a group. Connections of other callers to DST close too if Envoy cannot tell them apart.
+    SRC and DST may be * for all
     services. As in a denial, SRC includes the callers in branches, but not those of peers.
     Allowed callers can connect again immediately, so deny SRC first. The command does not
     wait for the proxies. The token needs mesh = "write".
 
     $ proconsul intention disconnect web db
     $ proconsul intention disconnect 'peer:acme/*' db
+    $ proconsul intention disconnect contractor dc:factory1/plc
     """
     if len(parsed.args) != 2:
         raise CommandError("Error: Must specify two arguments: source and destination")
@@ -342,7 +378,10 @@ def disconnect(parsed: Parsed) -> int:
     with error_prefix("Error requesting the disconnection"):
         place = intention.source_peer or with_datacenter(intention.source_datacenter, "")
         client = connect(parsed)
-        request_disconnect(client, place, *names)
+        refuse_mistakes_in_rule(client, intention, unless_stored=False)
+        if scope := scope_of(intention):
+            require_scope(client, scope)
+        request_disconnect(client, place, names[0], with_scope(scope, names[1]))
     return arrival.conclude(
         parsed,
         client,

@@ -7,15 +7,14 @@ import re
 
 from proconsul.client import Client
 from proconsul.client.models import Intention
-from proconsul.domain.mesh.source_names import (
-    DATACENTER_PREFIXES,
-    split_datacenter,
-    with_datacenter,
-)
+from proconsul.domain.mesh.destination_names import scope_of, split_scope, with_scope
+from proconsul.domain.mesh.source_names import split_datacenter, with_datacenter
 from proconsul.domain.peering.report_names import split_imported_name
 from proconsul.util.command_errors import CommandError, error_prefix
+from proconsul.util.invisible import as_seen, quoted_visibly
 
 _DEFAULT_NAMESPACE = re.compile(r"^(peer:[^/]+/)?default/")
+_SITE = re.compile(r"^(dc|group):[^/]+/")
 
 
 def source_of(intention: Intention) -> str:
@@ -26,8 +25,20 @@ def source_of(intention: Intention) -> str:
 
 
 def destination_of(intention: Intention) -> str:
-    """Returns the destination as `[namespace/]name`, without the default namespace."""
-    return _qualified(intention.destination_namespace, intention.destination_name)
+    """Returns the destination with its datacenter or group, and without the default namespace."""
+    name = _qualified(intention.destination_namespace, intention.destination_name)
+    return with_scope(scope_of(intention), name)
+
+
+def shown(side: str) -> str:
+    """Returns a source or a destination for a terminal. One with hidden characters is in quotes."""
+    is_plain = all(as_seen(name) == name for name in side.split("/"))
+    return side if is_plain else quoted_visibly(side)
+
+
+def needs_entry(intention: Intention) -> bool:
+    """Returns True if it names a peer or a site, so that it has no ID, and only its entry can hold it."""
+    return bool(intention.source_peer or intention.source_datacenter or scope_of(intention))
 
 
 def _qualified(namespace: str, name: str) -> str:
@@ -36,14 +47,22 @@ def _qualified(namespace: str, name: str) -> str:
 
 def parse_sides(source: str, destination: str) -> Intention:
     """Returns an intention that only names its services. Raises `CommandError`."""
+    if source.startswith("group:"):
+        raise CommandError(
+            "Error: A source cannot be a group: name each member, as dc:SITE/SERVICE."
+        )
     peer, source = _split_peer(source)
     intention = Intention(source_peer=peer) if peer else Intention()
     with error_prefix("Error: Invalid intention source", ValueError):
         datacenter, source = split_datacenter(source)
     if datacenter:
         intention.source_datacenter = datacenter
-    if destination.startswith(DATACENTER_PREFIXES):
-        raise CommandError("Error: Only the source of an intention can name a datacenter.")
+    with error_prefix("Error: Invalid intention destination", ValueError):
+        scope, destination = split_scope(destination)
+    if scope.datacenter:
+        intention.destination_datacenter = scope.datacenter
+    if scope.group:
+        intention.destination_group = scope.group
     intention.source_namespace, intention.source_name = _target(source, "source")
     intention.destination_namespace, intention.destination_name = _target(
         destination, "destination"
@@ -87,7 +106,8 @@ class Finder:
 
     def find(self, source: str, destination: str) -> Intention | None:
         """Returns the intention between these services, if there is one. Raises `ApiError`."""
-        wanted = _DEFAULT_NAMESPACE.sub(r"\1", source), destination.removeprefix("default/")
+        given = _DEFAULT_NAMESPACE.sub(r"\1", source), destination.removeprefix("default/")
+        wanted = tuple(_SITE.sub(lambda prefix: prefix[0].lower(), side) for side in given)
         if self._all is None:
             self._all = self._client.intention.list()
         for intention in self._all:

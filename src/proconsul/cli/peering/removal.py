@@ -42,10 +42,9 @@ def unexport(client: Client, service: str, peer: str) -> bool:
         exports.write(client, entry)
         out(f"Unexported: {service} from {peer}")
     primary = in_primary(client)
-    matching = primary.intention.match(by="destination", name=[service]).get(service) or []
     allowing = [
         intention
-        for intention in entry_sources.of_peer(matching, peer)
+        for intention in entry_sources.of_peer(primary.intention.list(), peer)
         if go_lower(intention.destination_name) == go_lower(service) and intention.action == "allow"
     ]
     if not (allowing or spellings):

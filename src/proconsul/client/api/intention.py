@@ -313,6 +313,48 @@ class IntentionOperations(ApiGroup[ClientT]):
         )
 
     @operation
+    def mistakes(
+        self,
+        *,
+        source: Sequence[str] | None = None,
+        destination: Sequence[str] | None = None,
+        entry: bool = False,
+    ) -> ApiCall[builtins.list[models.NameMistake]]:
+        """Lists the names that end in a dot and a datacenter or group, although no service has such a
+        name.
+
+        Commands and the console refuse these in a new intention.
+
+        Args:
+            source: The name of a caller. It may be repeated
+            destination: That of a called service. It may be repeated
+            entry: The advice is for a config entry
+        """
+        return ApiCall(
+            "GET",
+            "/v1/internal/intentions/mistakes",
+            query={"source": source, "destination": destination, "entry": entry or None},
+            returns="list[NameMistake]",
+        )
+
+    @operation
+    def narrowest(self, *, source: str, destination: str) -> ApiCall[models.IntentionSides]:
+        """Returns the sides of the narrowest intention that would allow a call.
+
+        Each service is in this datacenter, unless it is `dc:DATACENTER/SERVICE`.
+
+        Args:
+            source: The calling service
+            destination: The called service
+        """
+        return ApiCall(
+            "GET",
+            "/v1/internal/intentions/narrowest",
+            query={"source": source, "destination": destination},
+            returns="IntentionSides",
+        )
+
+    @operation
     def match(
         self,
         *,

@@ -181,6 +181,7 @@ _MODULES = {
     "IntentionJWTProvider": "intention",
     "IntentionJWTRequirement": "intention",
     "IntentionPermission": "intention",
+    "IntentionSides": "intention",
     "InvitationOptions": "federation",
     "InvitationSummary": "federation",
     "IssuedCert": "agent",
@@ -228,6 +229,7 @@ _MODULES = {
     "MeshTlsConfig": "config",
     "MetricSeries": "federation",
     "MetricsSummary": "agent",
+    "NameMistake": "intention",
     "Node": "catalog",
     "NodeCoordinate": "coordinate",
     "NodeInfo": "overview",
@@ -560,6 +562,7 @@ __all__ = [
     "IntentionJWTProvider",
     "IntentionJWTRequirement",
     "IntentionPermission",
+    "IntentionSides",
     "InvitationOptions",
     "InvitationSummary",
     "IssuedCert",
@@ -607,6 +610,7 @@ __all__ = [
     "MeshTlsConfig",
     "MetricSeries",
     "MetricsSummary",
+    "NameMistake",
     "Node",
     "NodeCoordinate",
     "NodeInfo",
@@ -1062,6 +1066,8 @@ if TYPE_CHECKING:
         IntentionJWTProvider,
         IntentionJWTRequirement,
         IntentionPermission,
+        IntentionSides,
+        NameMistake,
     )
     from proconsul.client.models.keyring import KeyringChange, KeyringResponse
     from proconsul.client.models.kv import KVPair

@@ -99,3 +99,17 @@ class IntentionPermission(Model):
     action: str = json_field("Action")
     http: models.IntentionHTTPPermission | None = json_field("HTTP")
     jwt: models.IntentionJWTRequirement | None = json_field("JWT")
+
+
+class IntentionSides(Model):
+    """An object of `intention.narrowest`."""
+
+    source: str = json_field("Source")
+    destination: str = json_field("Destination")
+
+
+class NameMistake(Model):
+    """An object of `intention.mistakes`."""
+
+    name: str = json_field("Name")
+    reason: str = json_field("Reason")

@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from proconsul.diagnostics.explanation.facts import Facts
-from proconsul.diagnostics.explanation.intentions import known_branches
+from proconsul.diagnostics.explanation.intentions import known_branches, narrowest_rule
 from proconsul.diagnostics.explanation.report import Hop
 from proconsul.domain.branch_config.entries import WITHHELD
-from proconsul.domain.diagnosis.causes import calls
-from proconsul.domain.federation.remedies import investigate, provided
+from proconsul.domain.diagnosis.causes import calls, intentions
+from proconsul.domain.federation.remedies import at_centre, investigate, provided
 from proconsul.domain.mesh.config_entries import kinds
 from proconsul.domain.mesh.requests import ConfigEntryQuery
 from proconsul.rpc import methods
@@ -35,6 +35,18 @@ def withheld_entries(facts: Facts) -> Iterator[str]:
 def needs_intention_to_see(facts: Facts, datacenter: str) -> bool:
     """Returns True if this agent sees only those services of `datacenter` that its branch may call."""
     return facts.home != datacenter and facts.home in known_branches(facts)
+
+
+def hidden_hop(facts: Facts, service: str, datacenter: str) -> Hop:
+    """Returns the hop to a service of which this agent's branch sees no instance."""
+    source, destination = narrowest_rule(facts, service, datacenter)
+    reason = (
+        f"{facts.home} sees no instance of {service} in {datacenter}. A branch cannot tell whether none"
+        " runs there, or no intention lets it call one."
+    )
+    remedy = intentions.HIDDEN_FROM_BRANCH.remedy_for(source=source, destination=destination)
+    finding = intentions.HIDDEN_FROM_BRANCH.found(reason, remedy=at_centre(remedy))
+    return Hop("destination", datacenter).fails(finding)
 
 
 def with_grant_hint(facts: Facts, destination: Hop) -> Hop:

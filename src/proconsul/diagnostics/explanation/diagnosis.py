@@ -14,6 +14,7 @@ from msgspec import UNSET
 from msgspec.structs import replace
 
 from proconsul.diagnostics.explanation.branches import (
+    hidden_hop,
     needs_intention_to_see,
     with_grant_hint,
     withheld_entries,
@@ -37,7 +38,7 @@ from proconsul.diagnostics.explanation.trust import certificates_hop, datacenter
 from proconsul.diagnostics.failover import DRAINS, Vacancy, intended_vacancies
 from proconsul.domain.catalog.types import MeshGatewayConfig
 from proconsul.domain.diagnosis.catalog import cause_named
-from proconsul.domain.diagnosis.causes import callers, calls
+from proconsul.domain.diagnosis.causes import callers, calls, intentions
 from proconsul.domain.error_decoder import is_error
 from proconsul.domain.errors import QueryNotFoundError
 from proconsul.domain.mesh.config_entries.kinds import ServiceRouteHTTPMatch
@@ -86,7 +87,9 @@ class _Leg(NamedTuple):
     @property
     def vacancy(self) -> Vacancy | None:
         for hop in (*self.connecting, *self.serving):
-            if hop.has_cause(calls.NOT_REGISTERED, calls.OUTBOUND_ONLY):
+            if hop.has_cause(
+                calls.NOT_REGISTERED, calls.OUTBOUND_ONLY, intentions.HIDDEN_FROM_BRANCH
+            ):
                 return Vacancy.ABSENT
             if hop.hop in ("destination", "external-service") and hop.has_cause(*DRAINS):
                 return Vacancy.DRAINED
@@ -291,9 +294,9 @@ def _target_hops(facts: Facts, target: chains.DiscoveryTarget, branch: _Branch) 
     is_selective = branch.query_result and not branch.query_result.response.ignores_labels
     if healthy and is_selective and first_gateways(target, here):
         destination = selection_hop(facts, target, destination, proxies.response.nodes)
+    if destination.has_cause(calls.NOT_REGISTERED) and needs_intention_to_see(facts, there):
+        return _Leg([*connecting, hidden_hop(facts, name, there)], [])
     serving = [explain_denial(facts, intention_hop(facts, name, there, healthy), name)]
-    if not healthy and _all(serving) is Verdict.FAILS and needs_intention_to_see(facts, there):
-        return _Leg(connecting, serving)
     serving += protocol_hops(facts, target, healthy, branch.protocol)
     connecting += [with_grant_hint(facts, destination), certificates_hop(facts, there)]
     connecting = measure(facts, target, connecting, healthy)

@@ -5,26 +5,29 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from msgspec import UNSET
+from msgspec.structs import replace
 
 from proconsul.diagnostics.explanation.conditions import conditions
 from proconsul.diagnostics.explanation.facts import Fact, Facts
 from proconsul.diagnostics.explanation.instances import InstanceRows
 from proconsul.diagnostics.explanation.protocols import served_protocols
 from proconsul.diagnostics.explanation.report import DETAILS_MAX, Hop, Verdict, mixed
+from proconsul.diagnostics.intention_advice import matches_request
 from proconsul.domain.branch_config.entries import WITHHELD
 from proconsul.domain.diagnosis.causes import intentions
-from proconsul.domain.error_decoder import is_error
-from proconsul.domain.errors import AccessDeniedError
 from proconsul.domain.federation.remedies import Remedy, at_centre
 from proconsul.domain.mesh import requests as mesh_requests
+from proconsul.domain.mesh.called_sites import cannot_tell, enforced_in
 from proconsul.domain.mesh.caller_sites import CallerSite
 from proconsul.domain.mesh.config_entries.intention_permissions import (
     IntentionHTTPPermission,
     IntentionPermission,
     provider_names,
 )
+from proconsul.domain.mesh.destination_names import scope_of, with_scope
 from proconsul.domain.mesh.discovery_chain.graph import HTTP_PROTOCOLS
 from proconsul.domain.mesh.intentions import types as ixn
+from proconsul.domain.mesh.intentions.repair import DeniedCall
 from proconsul.domain.mesh.rules import REQUIRE_JWT, by_cluster, grant_of
 from proconsul.domain.mesh.source_names import with_datacenter
 from proconsul.domain.mesh.spellings import UNRESOLVED_PATH, fits
@@ -44,38 +47,37 @@ def intention_hop(
     hop = Hop("intention", copy or datacenter)
     source = facts.call.source
     peer = facts.call.source_peer
+    branches = known_branches(facts)
+    for reader in (facts.home, copy):
+        if reader in branches and reader != datacenter:
+            return _cannot_tell(facts, hop, reader, datacenter)
     found = _matches(facts, service, hop.datacenter)
-    if facts.home not in ("", hop.datacenter) and is_error(found.error, AccessDeniedError):
-        own = _matches(facts, service, facts.home).response
-        if own and facts.home in (own.branches or ()):  # A branch can read only its own copy.
-            return intention_hop(facts, service, datacenter, proxies, copy=facts.home)
     if found.error:
         return found.unknown_hop(hop, f"intentions:read on the service {quoted_string(service)}")
-    matching = by_cluster(found.response.matches[0] or ()).get(go_lower(peer), ())
     site = CallerSite.of(facts.call.datacenter, datacenter, found.response.branches or ())
-    deciding = ixn.BySource(matching).deciding(source) if peer else site.deciding(matching, source)
-    needs_datacenter = site.is_confined or (deciding and deciding.source_datacenter)
-    caller = with_datacenter(site.datacenter if needs_datacenter else "", source)
-    remedy = intentions.DENIED.remedy_for(source=caller, service=service)
-    if facts.home in (found.response.branches or ()):
-        remedy = at_centre(remedy)
-    if peer:
-        remedy = remedies.allow(datacenter, source, peer, service)
+    deciding = _deciding(facts, found, site, datacenter)
+    if datacenter in branches and facts.home not in ("", datacenter):
+        deciding = _with_scope(
+            deciding, _matches(facts, service, facts.home), facts, site, datacenter
+        )
+    remedy = allowing_remedy(facts, service, datacenter, deciding)
     if deciding is None and site.is_confined:
         reason = f"{site.datacenter} is a branch, and no intention for {service} names it or all branches."
         return hop.fails(intentions.DENIED.found(reason, remedy=remedy))
     if deciding is None:
         # The servers answer for their own service of that name, which may have other intentions.
-        is_comparable = not (peer or any(row.source_datacenter for row in matching))
+        matching = found.response.matches[0] or ()
+        is_comparable = not (
+            peer or any(row.source_datacenter or row.is_scoped for row in matching)
+        )
         return _by_default(facts, hop, service, remedy, is_comparable=is_comparable)
     named = with_datacenter(deciding.source_datacenter or "", deciding.source_name)
-    name = f"The intention {imported_name(named, peer)} => {deciding.destination_name}"
+    called = with_scope(scope_of(deciding), deciding.destination_name)
+    name = f"The intention {imported_name(named, peer)} => {called}"
     if deciding.source_name not in (source, ixn.WILDCARD):
         reason = f"{name} denies the call, because it restricts another spelling of {source}."
         return hop.fails(intentions.OTHER_SPELLING.found(reason))
     if deciding.description == WITHHELD:
-        if hop.datacenter != datacenter:
-            return hop.unknown(intentions.CENTRE_DECIDES.found(datacenter=facts.call.datacenter))
         reason = f"{name} denies the call, because its conditions are withheld from this branch."
         return hop.fails(intentions.WITHHELD.found(reason, datacenter=datacenter))
     if condition := deciding.unsupported_condition:
@@ -97,24 +99,70 @@ def intention_hop(
     return hop if hop.verdict is Verdict.FAILS else _if_http(facts, hop, service, proxies)
 
 
+def allowing_remedy(
+    facts: Facts, service: str, datacenter: str, deciding: ixn.Intention | None = None
+) -> Remedy:
+    """Returns the remedy that allows the call to `service` in `datacenter`, and as little else as it can."""
+    source, destination = narrowest_rule(facts, service, datacenter, deciding)
+    if peer := facts.call.source_peer:
+        return remedies.allow(datacenter, facts.call.source, peer, destination)
+    remedy = intentions.DENIED.remedy_for(source=source, destination=destination)
+    return at_centre(remedy) if facts.home in known_branches(facts) else remedy
+
+
+def narrowest_rule(
+    facts: Facts, service: str, datacenter: str, deciding: ixn.Intention | None = None
+) -> tuple[str, str]:
+    """Returns the sides of the intention that allows the call to `service` in `datacenter`."""
+    site = CallerSite.of(facts.call.datacenter, datacenter, known_branches(facts))
+    call = DeniedCall(facts.call.source, site.datacenter, service, datacenter, site.is_confined)
+    return call.narrowest_rule(_of_home(facts).nameable_sides or (), deciding)
+
+
 def known_branches(facts: Facts) -> Sequence[str]:
     """Returns the names of the branches, which servers send along with intentions."""
-    found = _matches(facts, facts.call.destination, facts.call.datacenter).response
-    return (found and found.branches) or ()
+    return _of_home(facts).branches or ()
+
+
+def _of_home(facts: Facts) -> ixn.IndexedIntentionMatches:
+    """Returns what this agent's servers say about the federation. A match of no name needs no permission."""
+    request = matches_request(facts.home or facts.call.datacenter)
+    return facts.get(methods.INTENTION_MATCH, request).response or ixn.IndexedIntentionMatches()
 
 
 def _matches(facts: Facts, service: str, datacenter: str) -> Fact:
-    entry = mesh_requests.IntentionMatchEntry(ixn.DEFAULT_NAMESPACE, service)
-    match = mesh_requests.IntentionQueryMatch(ixn.MATCH_DESTINATION, [entry])
-    return facts.get(
-        methods.INTENTION_MATCH,
-        mesh_requests.IntentionQueryRequest(
-            datacenter=datacenter,
-            match=match,
-            with_peers=bool(facts.call.source_peer) or UNSET,
-            with_datacenters=True,
-        ),
+    request = matches_request(datacenter, service)
+    with_peers = bool(facts.call.source_peer) or UNSET
+    return facts.get(methods.INTENTION_MATCH, replace(request, with_peers=with_peers))
+
+
+def _deciding(facts: Facts, found: Fact, site: CallerSite, datacenter: str) -> ixn.Intention | None:
+    call = facts.call
+    enforced = enforced_in(found.response.matches[0] or (), datacenter)
+    matching = by_cluster(enforced).get(go_lower(call.source_peer), ())
+    if call.source_peer:
+        return ixn.BySource(matching).deciding(call.source)
+    return site.deciding(matching, call.source)
+
+
+def _with_scope(
+    copy: ixn.Intention | None, of_centre: Fact, facts: Facts, site: CallerSite, branch: str
+) -> ixn.Intention | None:
+    """Returns a branch's intention with the scope of its original, by which users know it."""
+    original = of_centre.response and _deciding(facts, of_centre, site, branch)
+    if not (copy and original and copy.sides == original.sides):
+        return copy
+    return replace(
+        copy,
+        source_type=copy.source_type if copy.unsupported_condition else original.source_type,
+        destination_datacenter=original.destination_datacenter,
+        destination_group=original.destination_group,
     )
+
+
+def _cannot_tell(facts: Facts, hop: Hop, branch: str, other: str) -> Hop:
+    reason = f"{cannot_tell(branch, other)}."
+    return hop.unknown(intentions.CENTRE_DECIDES.found(reason, datacenter=facts.call.datacenter))
 
 
 def _by_default(

@@ -15,7 +15,7 @@ from proconsul.diagnostics.explanation.instances import (
     first_lines,
     restart_sidecars,
 )
-from proconsul.diagnostics.explanation.intentions import intention_hop
+from proconsul.diagnostics.explanation.intentions import allowing_remedy, intention_hop
 from proconsul.diagnostics.explanation.measured import DIALS_MAX, answers_now
 from proconsul.diagnostics.explanation.peers import hops_from_peer
 from proconsul.diagnostics.explanation.report import DETAILS_MAX, Hop, Verdict, shortened
@@ -193,9 +193,8 @@ def _of_transparent(facts: Facts, hop: Hop, proxy: catalog.ConnectProxyConfig) -
         if intention.has_cause(intentions.DENIED):
             return Entrance(replace(intention, hop=hop.hop, details=()))
         reason = f"The sidecar is transparent, and no intention makes {name} one of its upstreams."
-        finding = callers.NO_IMPLICIT_UPSTREAM.found(
-            reason, service=name, values={"source": source}
-        )
+        remedy = allowing_remedy(facts, name, hop.datacenter)
+        finding = callers.NO_IMPLICIT_UPSTREAM.found(reason, service=name, remedy=remedy)
         return Entrance(facts.absent(hop, finding))
     if upstream.destination:
         reason = f"The call is allowed, but {name} is a Destination, which has no health checks."

@@ -122,8 +122,8 @@ async def _mesh_settings(client: InventoryClient, datacenter: str) -> _MeshSetti
     kinds = sorted(ENTRY_TYPES.keys() - {SERVICE_INTENTIONS})
     listing = DCSpecificRequest(datacenter=datacenter, kinds=kinds)
     entries = (await client.call(methods.CONFIG_ENTRY_LIST_ALL, listing)).entries
-    with_datacenters = DCSpecificRequest(datacenter=datacenter, with_datacenters=True)
-    listed = await client.call(methods.INTENTION_LIST, with_datacenters)
+    stored = DCSpecificRequest(datacenter=datacenter, with_datacenters=True, with_destinations=True)
+    listed = await client.call(methods.INTENTION_LIST, stored)
     roles = Roles()
     if listed.branches:
         roles = (await client.call(methods.FEDERATION_ROLES, RolesRequest())).roles

@@ -16,6 +16,7 @@ from proconsul.domain.diagnosis.findings import FindingRow
 from proconsul.domain.enrolment.namesakes import Choices
 from proconsul.domain.errors import OverBudgetError
 from proconsul.domain.federation.roles import Roles
+from proconsul.domain.mesh.called_sites import enforced_in
 from proconsul.domain.mesh.caller_sites import CallerSite
 from proconsul.domain.mesh.config_entries.kinds import WILDCARD, ConfigEntry
 from proconsul.domain.mesh.config_entries.service_failover import (
@@ -102,7 +103,7 @@ class DatacenterFacts:
                 self.templates[go_lower(query.name)] = query
             else:
                 self.queries[query.id] = self.queries[go_lower(query.name) or query.id] = query
-        for intention in intentions:
+        for intention in enforced_in(intentions, self.name):
             key = ixn.folded(intention.source_name), go_lower(intention.destination_name)
             self.intentions.setdefault(key, []).append(intention)
 

@@ -7,6 +7,7 @@ from contextlib import suppress
 
 from msgspec.structs import asdict, replace
 
+from proconsul.diagnostics.sites.intention_names import IntentionNames
 from proconsul.diagnostics.sites.outages import Outage, find_outages
 from proconsul.diagnostics.sites.own_site import OwnSite, received
 from proconsul.diagnostics.sites.parts import SiteParts
@@ -55,6 +56,7 @@ class SiteCollector:
         self.own = OwnSite(parts)
         self.watch = SiteWatch(parts, self.own)
         self._routes = RouteProbes(parts)
+        self._intention_names = IntentionNames(parts.context)
         self._symptoms: dict[str, frozenset[str] | None] = {}
         """The causes in each site's last report, or None if it was silent."""
         self._outages: tuple[object, list[Outage]] = None, []
@@ -138,6 +140,8 @@ class SiteCollector:
             site = concerned_site(row.datacenter, primary, primary, known)
             if site in found:
                 found[site].append(received(row, row.datacenter))
+        if self._context.datacenter == primary and primary in found and known <= results.keys():
+            found[primary] += await self._intention_names.findings(reports.values())
         return self._with_own_clock(found, reports)
 
     def _with_own_clock(

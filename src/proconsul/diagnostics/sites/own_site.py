@@ -215,7 +215,8 @@ class OwnSite:
         for catalog in self._catalogs():
             instances += (await run_steps(catalog.service_dump())).value
         entries = store.config_entries.all().value
-        intentions = (await run_steps(store.intentions.all())).value.all
+        stored = (await run_steps(store.intentions.all())).value.all
+        intentions = self._context.groups.covered(stored)
         await compute(facts.fill, instances, entries, store.queries.all().value, intentions)
         if API_GATEWAY in facts.kinds:
             facts.published = await published_backends(self._context)

@@ -198,6 +198,7 @@ class ConfigReader:
             for group in [name for kind, name in keys if kind == c.DATACENTER_GROUP]:
                 services = naming_group(group, self._entries.values())
                 keys.update(entry_key(c.SERVICE_INTENTIONS, name) for name in services)
+                keys.update(self._entries.keys() & {entry_key(c.MESH, c.MESH)})  # its disconnects
         if has_other_views or (self._branches and any(key[0] in _WITH_CLAIMS for key in keys)):
             entries = [row for key, row in self._entries.items() if key[0] in _WITH_CLAIMS]
             keys.update(self._placeholders)

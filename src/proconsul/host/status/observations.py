@@ -117,10 +117,13 @@ class ObservedTarget:
 @dataclass(frozen=True, slots=True)
 class ObservedUpstream:
     targets: Sequence[ObservedTarget]
-    is_allowed: bool = True
+    is_allowed: bool | None = True
+    """None if the calls leave a branch, which lacks the intentions of other datacenters."""
     protocol: str = "tcp"
     leaves_branch: bool = False
     """True if this is a branch, and only other datacenters can take the calls."""
+    allowing_rule: tuple[str, str] = ("", "")
+    """Unless `is_allowed`: the source and the destination of the intention that would allow the calls."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import TypeVar
@@ -237,16 +238,28 @@ class _AgentObserver:
         assert chain is not None
         targets = [self._target(target, cut) for target in chain.targets.values()]
         here = self._machine.config.datacenter
-        remote = [target.datacenter for target in targets if target.datacenter != here]
-        is_local = not remote or any(row.proxies for row in targets if row.datacenter == here)
-        leaves_branch = not is_local and self._machine.is_in_branch()
-        destination = with_datacenter(remote[0], name) if leaves_branch else name
-        return ObservedUpstream(
+        # Without any instance, a remote target comes first, because a branch may only be unable to see it.
+        called = min(
             targets,
-            is_allowed=client.intention.check(source=source, destination=destination).allowed,
-            leaves_branch=leaves_branch,
-            protocol=chain.protocol,
+            key=lambda row: (
+                bool(row.peer),
+                not row.proxies,
+                (row.datacenter == here) != bool(row.proxies),
+            ),
         )
+        is_local = called.datacenter == here
+        leaves_branch = not is_local and self._machine.is_in_branch()
+        destination = with_datacenter("" if is_local else called.datacenter, called.service)
+        is_allowed = (
+            None
+            if leaves_branch
+            else client.intention.check(source=source, destination=destination).allowed
+        )
+        route = ObservedUpstream(targets, is_allowed, chain.protocol, leaves_branch)
+        if is_allowed:
+            return route
+        rule = client.intention.narrowest(source=source, destination=destination)
+        return replace(route, allowing_rule=(rule.source, rule.destination))
 
     def _target(self, target: models.DiscoveryTarget, cut: set[str]) -> ObservedTarget:
         name = target.service

@@ -17,7 +17,6 @@ from proconsul.domain.error_decoder import is_error
 from proconsul.domain.errors import NoPathToDatacenterError
 from proconsul.domain.federation.remedies import at_centre, investigate, provided
 from proconsul.domain.mesh.local_listeners import is_outbound_only
-from proconsul.domain.mesh.source_names import with_datacenter
 from proconsul.host.services.definition import DeclaredUpstream, Definition
 from proconsul.host.status.advice import explain_call
 from proconsul.host.status.links import cut_datacenters
@@ -43,17 +42,22 @@ def upstream_finding(
     """
     here = observed.machine.datacenter
     usable = list(filter(takes_calls, route.targets))
-    may_pass = route.is_allowed or route.protocol != "tcp" or all(target.peer for target in usable)
+    is_denied = route.is_allowed is False
+    may_pass = not is_denied or route.protocol != "tcp" or all(target.peer for target in usable)
     if usable and may_pass:
         return None
     # A branch sees no instances of a service that it may not call.
-    is_hidden = route.leaves_branch and not any(target.proxies for target in route.targets)
-    if usable or (is_hidden and not route.is_allowed):
-        values = {"source": with_datacenter(here if route.leaves_branch else "", caller.name)}
-        denied = intentions.DENIED.found(
-            "its calls are denied", service=upstream.name, values=values
-        )
-        return replace(denied, remedy=at_centre(denied.remedy)) if route.leaves_branch else denied
+    is_hidden = route.leaves_branch and all(
+        not (target.proxies or target.instances or isinstance(target.proxies, Unobserved))
+        for target in route.targets
+    )
+    values = dict(zip(("source", "destination"), route.allowing_rule, strict=True))
+    if usable:
+        return intentions.DENIED.found("its calls are denied", service=upstream.name, values=values)
+    if is_hidden:
+        reason = "it sees no instance, and a branch cannot tell whether none runs or its calls are denied"
+        hidden = intentions.HIDDEN_FROM_BRANCH.found(reason, service=upstream.name, values=values)
+        return replace(hidden, remedy=at_centre(hidden.remedy))
     # With failover, a service need not run in every target, so its absence is the last explanation.
     findings = (_as_reported(observed, target) for target in route.targets)
     finding = min(findings, key=lambda each: each.cause is calls.NOT_REGISTERED)

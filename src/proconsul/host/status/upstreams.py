@@ -68,4 +68,6 @@ def _reservation(route: ObservedUpstream) -> str:
     peers = sorted({target.peer for target in route.targets if takes_calls(target)})
     if all(peers):
         return f", if the intentions of {' and '.join(peers)} allow it"
+    if route.is_allowed is None:
+        return ", if an intention allows it, which a branch cannot tell"
     return "" if route.is_allowed else ", but intentions deny some or all requests"

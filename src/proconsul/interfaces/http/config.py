@@ -2,17 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection
-from typing import NamedTuple
-
 from msgspec.structs import replace
 
 from proconsul.domain.branch_config.withheld import may_need_warning, write_warning
 from proconsul.domain.catalog.bounds import size_of
 from proconsul.domain.codec.json_view import json_view
 from proconsul.domain.errors import UnknownKindError
-from proconsul.domain.federation.promotion import RolesRequest
-from proconsul.domain.federation.roles import Roles
 from proconsul.domain.golang.parse import parse_json, with_floats
 from proconsul.domain.golang.weak_decode import WeakDecodeError, weak_decode
 from proconsul.domain.mesh.config_entries import kinds as c
@@ -28,7 +23,7 @@ from proconsul.domain.mesh.config_entries.opaque import to_delete
 from proconsul.domain.mesh.config_entries.transaction import EntryTransaction, TransactionChange
 from proconsul.domain.mesh.requests import entry_query
 from proconsul.domain.mesh.source_names import ALL_BRANCHES
-from proconsul.domain.options import DatacentersRequest, DCSpecificRequest
+from proconsul.domain.options import DCSpecificRequest
 from proconsul.interfaces.http.api import HandlerResult, HttpApi, too_large
 from proconsul.interfaces.http.errors import (
     HttpError,
@@ -37,6 +32,7 @@ from proconsul.interfaces.http.errors import (
 )
 from proconsul.interfaces.http.group_changes import GroupChange
 from proconsul.interfaces.http.json_body import Row, Rows
+from proconsul.interfaces.http.known_sites import KnownSites, known_sites
 from proconsul.interfaces.http.options import query_options
 from proconsul.interfaces.http.query import ApiRequest
 from proconsul.interfaces.http.shapes.mesh import DirectoryTransaction, DirectoryTransactionResult
@@ -47,7 +43,6 @@ from proconsul.rpc.filters import load_filter
 from proconsul.runtime.scheduler import run_steps
 from proconsul.runtime.workers import compute
 from proconsul.util import unsupported
-from proconsul.util.errors import ProconsulError
 from proconsul.util.gocase import go_lower
 from proconsul.util.goquote import go_quote
 from proconsul.util.listing import some_names
@@ -76,29 +71,9 @@ async def _warning_header(api: HttpApi, entry: c.ConfigEntry, effects: list[str]
     """Returns a header line with the effects of other members of a group, and the entry's `_warning`."""
     warnings = list(effects)
     if may_need_warning(entry) or _source_datacenters(entry) or _group_members(entry):
-        warnings.append(_warning(entry, await _sites(api)) or "")
+        warnings.append(_warning(entry, await known_sites(api)) or "")
     warning = " ".join(filter(None, warnings))
     return b"X-Proconsul-Warning: %s\r\n" % warning.encode("unicode_escape") if warning else b""
-
-
-class _Sites(NamedTuple):
-    branches: Collection[str] = ()
-    names: Collection[str] | None = None
-    """All datacenters, including spokes that are only invited. None if this agent cannot know them."""
-
-
-async def _sites(api: HttpApi) -> _Sites:
-    """Returns no names after an error, because the write that needs them has succeeded."""
-    roles = Roles()
-    try:
-        if api.config.agent_ca.enabled:
-            roles = (await api.agent.rpc(methods.FEDERATION_ROLES, RolesRequest())).roles
-        if roles.is_branch(api.config.datacenter):
-            return _Sites(roles.branches)
-        routed = await api.agent.rpc(methods.CATALOG_LIST_DATACENTERS, DatacentersRequest())
-    except (ProconsulError, TimeoutError):
-        return _Sites(roles.branches)
-    return _Sites(roles.branches, {*(routed or ()), *roles.topology.spokes, *roles.topology.relays})
 
 
 def _source_datacenters(entry: c.ConfigEntry) -> set[str]:
@@ -111,7 +86,7 @@ def _group_members(entry: c.ConfigEntry) -> set[str]:
     return {go_lower(name) for name in names} - {c.WILDCARD}
 
 
-def _warning(entry: c.ConfigEntry, sites: _Sites) -> str | None:
+def _warning(entry: c.ConfigEntry, sites: KnownSites) -> str | None:
     """An unknown datacenter is no reason to refuse the entry, because it may join later."""
     warnings = [write_warning(entry, sites.branches)]
     if sites.names is not None and (unknown := _source_datacenters(entry).difference(sites.names)):
@@ -145,7 +120,10 @@ async def transact(api: HttpApi, req: ApiRequest) -> Response:
     change = await GroupChange.before(api, req, (row.entry for row in request.changes))
     warnings = []
     if is_applied := await api.agent.rpc(methods.CONFIG_ENTRY_TRANSACT, request):
-        warnings = [*await change.effects(), *await compute(_warnings, request, await _sites(api))]
+        warnings = [
+            *await change.effects(),
+            *await compute(_warnings, request, await known_sites(api)),
+        ]
     return api.json(req, json_view(DirectoryTransactionResult(is_applied, warnings)))
 
 
@@ -181,7 +159,7 @@ def _transaction(body: bytes) -> EntryTransaction:
     return request
 
 
-def _warnings(request: EntryTransaction, sites: _Sites) -> list[str]:
+def _warnings(request: EntryTransaction, sites: KnownSites) -> list[str]:
     found = ((row, _warning(row.entry, sites)) for row in request.changes if row.entry)
     return [f"{row.title}: {warning}" for row, warning in found if warning]
 

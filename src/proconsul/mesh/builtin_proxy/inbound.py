@@ -18,7 +18,7 @@ from msgspec import convert
 from proconsul.client import calls, models
 from proconsul.domain.federation.remedies import command_word
 from proconsul.domain.mesh.ca.spiffe import DEFAULT_NAMESPACE, SpiffeServiceId
-from proconsul.domain.mesh.config_entries.disconnects import disconnects_of
+from proconsul.domain.mesh.config_entries.disconnects import disconnects_of, resolved_for
 from proconsul.domain.mesh.config_entries.extensions.scope import inbound_guards
 from proconsul.domain.mesh.intentions.types import WILDCARD, BySource, Intention, of_local_sources
 from proconsul.mesh.builtin_proxy.agent_api import AgentApi
@@ -99,9 +99,11 @@ class InboundListener:
     async def take_mesh(self, entries: list[dict[str, Any]]) -> None:
         """Closes the connections that new requests of `intention disconnect` in the entry `mesh` name.
 
-        Only the list of that kind has the requests.
+        Only the list of that kind has the requests. The token need not read groups, so any may include us.
         """
-        requests = disconnects_of(next(iter(entries), {}).get("Meta"), self._service)
+        stored = next(iter(entries), {}).get("Meta") or {}
+        meta = resolved_for(stored, self._certificates.datacenter, lambda _group: True)
+        requests = disconnects_of(meta, self._service)
         new = [row for row in requests if row.generation > self._disconnect_generation]
         self._disconnect_generation = max((row.generation for row in requests), default=0)
         for task, source in self._sources.items():

@@ -12,9 +12,10 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import TypeVar
 
-from proconsul.client import ApiCall, ApiError, Client, ConnectionSettings, calls
+from proconsul.client import ApiCall, ApiError, Client, ConnectionSettings, calls, models
 from proconsul.domain.diagnosis.call_outcomes import CallOutcome
 from proconsul.domain.federation.remedies import command_word
+from proconsul.domain.mesh.source_names import with_datacenter
 from proconsul.mesh.builtin_proxy import stdio
 from proconsul.mesh.builtin_proxy.call_reports import report_call
 from proconsul.mesh.builtin_proxy.certificates import Certificates
@@ -39,6 +40,8 @@ REQUEST_S = 30.0
 DIAGNOSIS_S = 3.0
 SILENCE_S = 3.0
 """After this time without a response, a caller that does not speak HTTP may get a warning."""
+_CANNOT_TELL = 400
+"""The status of a check in a branch about another datacenter."""
 
 
 class _Agent:
@@ -264,6 +267,10 @@ class SingleCall:
             return None if has_answered else await self._silence(there)
         if entries and all(map(is_critical, entries)):
             return f"no instance is healthy. See `proconsul federation status {there}`."
+        if (has_answered or not entries) and (doubt := await self._doubt(route)):
+            if not entries:
+                return f"this branch sees no instance. {doubt}"
+            self._warn(f"Warning: {_name(route)} has sent nothing. {doubt}")
         if entries or has_answered:
             return None
         return (
@@ -272,19 +279,45 @@ class SingleCall:
         )
 
     async def _denial(self, route: DialRoute) -> str | None:
-        here = self._certificates.datacenter
-        # A source with its datacenter is also checked against the intentions without one.
-        source = self._source if route.datacenter == here else f"dc:{here}/{self._source}"
+        """Returns a diagnosis if the intentions are known to deny the call."""
         with suppress(ApiError):
-            check = calls.intention.check(source=source, destination=route.service, stale=True)
-            if not (await self._agent.execute(check)).allowed:
-                # The check does not say whether an intention denies it. `-replace` works in either case.
+            if not (await self._agent.execute(self._check(route))).allowed:
+                return f"no intention allows the call. Allow it with {await self._remedy(route)}."
+        return None
+
+    async def _doubt(self, route: DialRoute) -> str | None:
+        """Returns a sentence if this is a branch, which lacks the intentions of the called datacenter."""
+        try:
+            await self._agent.execute(self._check(route))
+        except ApiError as error:
+            if error.status == _CANNOT_TELL:
                 return (
-                    "no intention allows the call."
-                    " Allow it with `proconsul intention create -replace "
-                    f"{command_word(source)} {command_word(route.service)}`."
+                    "A branch cannot tell whether an intention allows the call. If none does, run"
+                    f" {await self._remedy(route)} at the centre."
                 )
         return None
+
+    def _sides(self, route: DialRoute) -> tuple[str, str]:
+        """A local call names no site, because checking it then needs only `service:read`."""
+        here = self._certificates.datacenter
+        if route.datacenter == here:
+            return self._source, route.service
+        return with_datacenter(here, self._source), with_datacenter(route.datacenter, route.service)
+
+    def _check(self, route: DialRoute) -> ApiCall[models.IntentionCheckResult]:
+        source, destination = self._sides(route)
+        return calls.intention.check(source=source, destination=destination, stale=True)
+
+    async def _remedy(self, route: DialRoute) -> str:
+        """The check does not say whether an intention denies the call. `-replace` works in either case."""
+        source, destination = self._sides(route)
+        with suppress(ApiError):  # An agent of Consul has no advice.
+            advice = calls.intention.narrowest(source=source, destination=destination)
+            rule = await self._agent.execute(advice)
+            source = rule.source
+            destination = rule.destination
+        sides = f"{command_word(source)} {command_word(destination)}"
+        return f"`proconsul intention create -replace {sides}`"
 
     async def _silence(self, datacenter: str) -> str:
         with suppress(ApiError):

@@ -91,12 +91,11 @@ def require_datacenter_support(context: ServerContext, entry: c.ConfigEntry) -> 
 
 def nameable_sides(context: ServerContext) -> tuple[str, ...]:
     """Returns the sides of a new intention that can name one of several datacenters."""
-    older = context.replicas.datacenters_without
-    if len(context.groups.datacenters()) == 1 or older(Capability.BRANCHES):
+    if len(context.groups.datacenters()) == 1:
         return ()
-    # The primary resolves destinations for a branch.
-    is_enforced = context.membership.roles.branches.issuperset(older(Capability.DESTINATION_SITES))
-    return (MATCH_SOURCE, MATCH_DESTINATION) if is_enforced else (MATCH_SOURCE,)
+    needs = {MATCH_SOURCE: Capability.BRANCHES, MATCH_DESTINATION: Capability.DESTINATION_SITES}
+    refusal = context.replicas.refusal_in_federation
+    return tuple(side for side, needed in needs.items() if not refusal(needed, "lacks it"))
 
 
 def check_fit(store: Store, entry: c.ConfigEntry) -> None:

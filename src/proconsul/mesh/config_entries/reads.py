@@ -22,6 +22,7 @@ from proconsul.domain.mesh.config_entries import kinds as c
 from proconsul.domain.mesh.config_entries import messages as ce
 from proconsul.domain.mesh.config_entries.content import content
 from proconsul.domain.mesh.config_entries.directories import DIRECTORIES, DirectoryRecord
+from proconsul.domain.mesh.config_entries.disconnects import entry_resolved_for
 from proconsul.domain.mesh.config_entries.entry import ConfigEntryError
 from proconsul.domain.mesh.config_entries.forms import make
 from proconsul.domain.mesh.config_entries.opaque import OpaqueEntry, opaque
@@ -78,6 +79,12 @@ class ConfigEntryReads:
         def build(entry: c.ConfigEntry | None) -> ce.ConfigEntryResponse:
             # The stored entry may spell the name differently.
             require(entry is None or entry.can_read(call.authorizer))
+            if entry is not None and entry.KIND == c.MESH:  # Proxies read it with this call.
+                context = self._context
+                find_group = context.store.config_entries.group
+                entry = entry_resolved_for(
+                    entry, context.datacenter, find_group, is_branch=context.is_branch
+                )
             is_misread = entry is not None and _is_misread(entry, _known_to(request))
             return ce.ConfigEntryResponse(entry=None if is_misread else entry)
 

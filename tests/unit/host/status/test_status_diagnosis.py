@@ -99,9 +99,8 @@ def proxy(check_id: str = "up", status: str = "critical") -> ServiceEntry:
 def upstream(proxies: Any, *, is_allowed: bool = True, **fields: Any) -> Changes:
     """`api` is absent in our datacenter, and fails over to these proxies."""
     targets = [ObservedTarget("api", "dc2", []), ObservedTarget("api", "dc1", proxies, **fields)]
-    return {
-        "services": [ObservedService(WEB, upstreams={API: ObservedUpstream(targets, is_allowed)})]
-    }
+    route = ObservedUpstream(targets, is_allowed, allowing_rule=("dc:dc2/web", "dc:dc1/api"))
+    return {"services": [ObservedService(WEB, upstreams={API: route})]}
 
 
 def links_with(*findings: ProbeFinding) -> ObservedLinks:

@@ -287,6 +287,30 @@ INTENTION_DATACENTER = PlainCause(
     investigate("correct or delete these intentions, which `proconsul intention list` shows")
     + provided("the site is planned", investigate("invite it, which ends this warning")),
 )
+INTENTION_PADDED = Cause(
+    "intention-hidden-characters",
+    Component.INTENTIONS,
+    Severity.WARNING,
+    "A name in an intention has a space at one end or an invisible character, so it allows and denies"
+    " nothing.",
+    investigate(
+        "create each of these intentions again with the name typed by hand, and delete the old one."
+        " `proconsul intention list` shows such names in quotes"
+    ),
+    is_upkeep=True,
+)
+INTENTION_DOTTED = Cause(
+    "intention-dotted-name",
+    Component.INTENTIONS,
+    Severity.WARNING,
+    "An intention names SERVICE.SITE, which no service is called, so it allows and denies nothing.",
+    investigate(
+        "create each of these intentions again with dc:SITE/SERVICE or group:GROUP/SERVICE, and delete"
+        " the old one"
+    )
+    + provided("a service will have that name", investigate("add it, which ends this warning")),
+    is_upkeep=True,
+)
 SINGLE_GATEWAY = PlainCause(
     "single-gateway",
     Component.GATEWAY,

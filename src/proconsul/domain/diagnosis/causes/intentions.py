@@ -17,7 +17,7 @@ from proconsul.domain.federation.remedies import investigate, look_there, provid
 from proconsul.domain.peering.remedies import allow_at_peer
 
 _ALLOW = investigate(
-    "allow it with `proconsul intention create -replace -allow {source} {service}`"
+    "allow it with `proconsul intention create -replace -allow {source} {destination}`"
 )
 _CHANGE_PERMISSIONS = investigate(
     "if a request gets 403 and should not, change the Permissions in the service-intentions entry"
@@ -76,8 +76,18 @@ CENTRE_DECIDES = Cause(
     "centre-decides",
     Component.INTENTIONS,
     Severity.UNKNOWN,
-    "The intention has conditions that this branch does not get.",
+    "A branch does not get the intentions that are only for other datacenters, so it cannot tell.",
     investigate("repeat this command at the centre, with -datacenter {datacenter}"),
+)
+HIDDEN_FROM_BRANCH = Cause(
+    "hidden-from-branch",
+    Component.INTENTIONS,
+    Severity.CRITICAL,
+    "A branch sees no instance in another datacenter. None runs there, or no intention lets it call one.",
+    investigate(
+        "if the service runs, allow the call with"
+        " `proconsul intention create -replace -allow {source} {destination}`"
+    ),
 )
 NO_JWT_PROVIDER = Cause(
     "no-jwt-provider",

@@ -9,13 +9,15 @@ denial with its source, so one without a datacenter also means the callers in br
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping, Set
+from collections.abc import Callable, Mapping, Set
 from contextlib import suppress
 
 from msgspec import DecodeError, Struct, json
 from msgspec.structs import replace
 
-from proconsul.domain.mesh.config_entries.entry import META_PAIRS_MAX, WILDCARD
+from proconsul.domain.mesh.config_entries.datacenter_group import DatacenterGroupConfigEntry
+from proconsul.domain.mesh.config_entries.entry import META_PAIRS_MAX, WILDCARD, ConfigEntry
+from proconsul.domain.mesh.destination_names import Scope, split_scope
 from proconsul.domain.mesh.source_names import ALL_BRANCHES, split_datacenter
 from proconsul.util.gocase import ascii_lower
 
@@ -35,6 +37,7 @@ class Disconnect(Struct, frozen=True, order=True):
     """The cluster peer of the source in lower case, its prefix `dc:NAME/` or `branches:`, or ""."""
     source: str
     destination: str
+    """As commands spell it. Proxies get a request for a site or a group without that scope, or not at all."""
     is_of_other_branch: bool = False
     """In a branch: True if the source's datacenter is another branch, which need not be known here."""
 
@@ -45,10 +48,19 @@ class Disconnect(Struct, frozen=True, order=True):
             return split_datacenter(self.peer + WILDCARD)[0]
         return ""
 
+    @property
+    def called(self) -> tuple[Scope, str]:
+        """The scope and the service of the destination."""
+        with suppress(ValueError):
+            return split_scope(self.destination)
+        return Scope(), self.destination
+
     def covers(self, other: Disconnect) -> bool:
         """Returns True if this request closes all connections that the other one does."""
-        pairs = (self.source, other.source), (self.destination, other.destination)
-        return self.peer == other.peer and all(_matches(*pair) for pair in pairs)
+        scope, service = self.called
+        pairs = (self.source, other.source), (service, other.called[1])
+        is_in_scope = scope in (Scope(), other.called[0])
+        return self.peer == other.peer and is_in_scope and all(_matches(*pair) for pair in pairs)
 
     def closes(self, datacenter: str, source: str) -> bool:
         """Returns True if it may mean this caller of our own cluster. Any datacenter may be a branch."""
@@ -84,6 +96,40 @@ def disconnects_of(meta: Mapping[str, str] | None, service: str) -> tuple[Discon
     return tuple(sorted(r for r in _requests(meta).values() if _matches(r.destination, service)))
 
 
+def resolved_for(
+    meta: Mapping[str, str], datacenter: str, is_member: Callable[[str], bool]
+) -> dict[str, str]:
+    """Returns the metadata with the requests that apply in one datacenter, without their scopes.
+
+    `is_member` says whether a group has that datacenter.
+    """
+    resolved = dict(meta)
+    for key, request in _requests(meta).items():
+        scope, service = request.called
+        if scope:
+            del resolved[key]
+        if is_member(scope.group) if scope.group else scope and scope.datacenter == datacenter:
+            resolved |= _stored(replace(request, destination=service))
+    return resolved
+
+
+def entry_resolved_for(
+    entry: ConfigEntry,
+    datacenter: str,
+    find_group: Callable[[str], DatacenterGroupConfigEntry | None],
+    *,
+    is_branch: bool,
+) -> ConfigEntry:
+    """Returns the entry `mesh` as the proxies of one datacenter get it."""
+
+    def is_member(name: str) -> bool:
+        group = find_group(name)
+        return group is not None and group.includes(datacenter, is_branch=is_branch)
+
+    meta = resolved_for(entry.meta or {}, datacenter, is_member)
+    return entry if meta == (entry.meta or {}) else replace(entry, meta=meta or None)
+
+
 def displaced_by(meta: Mapping[str, str], request: Disconnect) -> list[Disconnect]:
     """Returns the oldest requests, for which the metadata has no space beside a new one."""
     others = sorted(row for row in _requests(meta).values() if not request.covers(row))
@@ -111,7 +157,7 @@ def with_stored_disconnects(
     No generation changes, so writing an outdated copy of the entry closes nothing.
     """
     own = without_disconnects(meta)
-    requests = sorted((_requests(stored) | _requests(meta)).values(), reverse=True)
+    requests = sorted((_requests(meta) | _requests(stored)).values(), reverse=True)
     kept: list[Disconnect] = []
     for request in requests:
         is_covered = any(later.covers(request) for later in kept)

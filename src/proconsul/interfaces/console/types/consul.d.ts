@@ -70,12 +70,20 @@ export interface Intention {
   SourcePeer?: string;
   SourceDatacenter?: string;
   DestinationName: string;
+  DestinationDatacenter?: string;
+  DestinationGroup?: string;
+  CoveredDatacenters?: string[];
   Action?: string;
   Permissions?: object[];
   JWT?: object;
   Description: string;
   Precedence: number;
   ModifyIndex: number;
+}
+
+export interface NameMistake {
+  Name: string;
+  Reason: string;
 }
 
 export interface ConfigEntry {

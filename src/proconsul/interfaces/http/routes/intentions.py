@@ -8,7 +8,9 @@ from proconsul.domain.mesh.intentions.types import Intention
 from proconsul.interfaces.http import intentions
 from proconsul.interfaces.http.operation import (
     ABSENT,
+    PRESENCE,
     ApiOperation,
+    Deferred,
     QueryParameter,
     Supports,
     Trait,
@@ -20,8 +22,10 @@ from proconsul.interfaces.http.routes.parameters import (
     SOURCE,
 )
 from proconsul.interfaces.http.shapes.common import WrittenID
-from proconsul.interfaces.http.shapes.mesh import IntentionCheckResult
+from proconsul.interfaces.http.shapes.mesh import IntentionCheckResult, IntentionSides, NameMistake
 from proconsul.rpc.table import Cost
+
+_ADVICE = "proconsul.interfaces.http.diagnostics.intention_advice"
 
 OPERATIONS = (
     ApiOperation(
@@ -102,6 +106,41 @@ OPERATIONS = (
             QueryParameter("source-type", str, "Only `consul`, the default"),
         ],
         returns=IntentionCheckResult,
+        example_query="source=shop&destination=db",
+    ),
+    ApiOperation(
+        id="intention.mistakes",
+        route="GET /v1/internal/intentions/mistakes",
+        handler=Deferred(_ADVICE, "mistakes"),
+        cost=Cost.ROWS,
+        description=(
+            "Lists the names that end in a dot and a datacenter or group, although no service has such a "
+            "name. Commands and the console refuse these in a new intention."
+        ),
+        needs=[],
+        filtered_by=["service:read on the name"],
+        parameters=[
+            QueryParameter("source", list[str], "The name of a caller. It may be repeated"),
+            QueryParameter(
+                "destination", list[str], "That of a called service. It may be repeated"
+            ),
+            QueryParameter("entry", PRESENCE, "The advice is for a config entry"),
+        ],
+        returns=list[NameMistake],
+        example_query="destination=plc.dc1",
+    ),
+    ApiOperation(
+        id="intention.narrowest",
+        route="GET /v1/internal/intentions/narrowest",
+        handler=Deferred(_ADVICE, "narrowest"),
+        cost=Cost.ROWS,
+        description=(
+            "Returns the sides of the narrowest intention that would allow a call. Each service is in "
+            "this datacenter, unless it is `dc:DATACENTER/SERVICE`."
+        ),
+        needs=[],
+        parameters=[SOURCE, DESTINATION],
+        returns=IntentionSides,
         example_query="source=shop&destination=db",
     ),
     ApiOperation(

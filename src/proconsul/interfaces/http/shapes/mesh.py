@@ -56,6 +56,21 @@ class DirectoryTransactionResult(GoStruct, frozen=True):
     """The written entries that branches do not get whole."""
 
 
+class NameMistake(GoStruct, frozen=True):
+    """A name with which an intention would match nothing."""
+
+    name: str
+    reason: str
+    """A message that has the right spelling."""
+
+
+class IntentionSides(GoStruct, frozen=True):
+    """The source and the destination of an intention, as commands spell them."""
+
+    source: str
+    destination: str
+
+
 class IntentionCheckResult(GoStruct, frozen=True):
     """The decision of the intentions about a connection."""
 

@@ -107,11 +107,12 @@ export async function send(method, endpoint, query = {}, value) {
  * @param {string} endpoint
  * @param {object} seen
  * @param {string} dc The datacenter that writes the object.
+ * @param {Query} [query] It names the object, if the endpoint does not.
  * @returns {Promise<number>}
  */
-export async function unchangedIndex(endpoint, seen, dc) {
+export async function unchangedIndex(endpoint, seen, dc, query = {}) {
   const contents = (/** @type {object} */ row) => JSON.stringify({ ...row, CreateIndex: 0, ModifyIndex: 0 });
-  const stored = await send("GET", endpoint, { dc });
+  const stored = await send("GET", endpoint, { ...query, dc });
   if (!stored) throw new Error("Somebody else has deleted this, so nothing was written.");
   if (contents(stored) !== contents(seen)) {
     throw new Error("Somebody else has changed this, so nothing was written. Copy your changes, and open it again.");

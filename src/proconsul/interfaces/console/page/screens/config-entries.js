@@ -14,7 +14,8 @@ import {
   searched,
   switcher,
 } from "../parts/controls.js";
-import { confirmDeletion, openDialog } from "../parts/dialog.js";
+import { confirmDeletion, openDialog, openResult } from "../parts/dialog.js";
+import { refuseMistakesInEntry } from "../parts/intention-names.js";
 import { anchor, card, heading } from "../parts/layout.js";
 import { may, mayAny, primary } from "../parts/permissions.js";
 import { answered, empty, loading } from "../parts/states.js";
@@ -196,11 +197,17 @@ function edit(entry) {
     async submit({ text }) {
       const changed = JSON.parse(text);
       const isSame = entry.ModifyIndex && changed.Kind === entry.Kind && changed.Name === entry.Name;
+      if (changed.Kind === "service-intentions") await refuseMistakesInEntry(changed, isSame ? entry : {});
       const cas = isSame ? await indexInPrimary(entry) : 0;
       const response = await request("PUT", "config", { cas }, { body: JSON.stringify(changed) });
       if (!JSON.parse(response.text)) throw new Error(isSame ? CHANGED : "This entry exists already.");
       choose({ kind: changed.Kind, name: changed.Name });
-      return `Saved ${changed.Kind} ${changed.Name}. ${response.headers.get("X-Proconsul-Warning") ?? ""}`.trim();
+      const saved = `Saved ${changed.Kind} ${changed.Name}.`;
+      const warning = response.headers.get("X-Proconsul-Warning");
+      if (!warning || changed.Kind !== "datacenter-group") return `${saved} ${warning ?? ""}`.trim();
+      // It says which calls the new members open, and must not fade before it is read.
+      openResult(`The group ${changed.Name} has changed`, () => html`<p>${warning}</p>`);
+      return saved;
     },
   });
 }

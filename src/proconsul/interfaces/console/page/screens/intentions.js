@@ -1,34 +1,47 @@
-/** Intentions: which service may call which. They are the same in all datacenters. */
+/** Intentions: which service may call which. They apply in all datacenters, unless they name some. */
 
 import { path, send, unchangedIndex, update } from "../lib/api.js";
-import { count, title } from "../lib/format.js";
+import { count, someNames, title } from "../lib/format.js";
 import { html } from "../lib/html.js";
 import { poll } from "../lib/live.js";
 import { choose, link, parameter } from "../lib/route.js";
-import { button, codeField, searchBox, searched, selectField, submitted, textField } from "../parts/controls.js";
+import {
+  button,
+  chosenDatacenter,
+  codeField,
+  searchBox,
+  searched,
+  selectField,
+  submitted,
+  textField,
+} from "../parts/controls.js";
 import { confirmDeletion, openDialog, openResult } from "../parts/dialog.js";
 import { status, toneOf } from "../parts/icons.js";
+import { destinationOf, refuseMistakes, sourceOf, splitSide } from "../parts/intention-names.js";
 import { anchor, heading, notice, shortcut } from "../parts/layout.js";
 import { may, mayAny, primary } from "../parts/permissions.js";
 import { intentionsFeed } from "../parts/reads.js";
-import { answered, empty } from "../parts/states.js";
+import { answered, empty, loading } from "../parts/states.js";
 import { table } from "../parts/table.js";
 
-/** @import {Intention} from "../../types/consul.js" */
+/** @import {Feed} from "../lib/live.js" */
+/** @import {Intention, NameMistake} from "../../types/consul.js" */
 
 const READ = "`intentions:read` for the destination";
 const WRITE = "`intentions:write` for the destination";
+const EXACT = "connect/intentions/exact";
+const SIDE_OF_CALL = { required: true, hint: "web, or dc:SITE/web" };
 const EXAMPLE_PERMISSIONS = [{ Action: "allow", HTTP: { PathPrefix: "/", Methods: ["GET"] } }];
 
 export function intentions() {
   const create = mayAny("intention:write", primary()) && button("New intention", () => editIntention({}), "primary");
   return [
-    heading("Intentions", "Which service may call which, in all datacenters. The first match decides.", create),
+    heading("Intentions", "Which service may call which, and where. The first match decides.", create),
     trial(),
     answered(intentionsFeed(), READ, (all) => {
       if (!all.length) return empty("intentions", "The default policy decides all calls.", READ);
       const rows = searched(all, (row) =>
-        [row.SourceName, row.SourcePeer, row.SourceDatacenter, row.DestinationName, row.Description].join(" "),
+        [sourceOf(row), row.SourcePeer, destinationOf(row), row.CoveredDatacenters, row.Description].join(" "),
       );
       return html`
         <section class="card">
@@ -46,8 +59,8 @@ function trial() {
   const [source, destination] = [parameter("source"), parameter("destination")];
   return html`
     <form class="card inline" onsubmit=${(/** @type {SubmitEvent} */ event) => choose(submitted(event))}>
-      ${textField("May this service", "source", source, { required: true })}
-      ${textField("call this one?", "destination", destination, { required: true })}
+      ${textField("May this service", "source", source, SIDE_OF_CALL)}
+      ${textField("call this one?", "destination", destination, SIDE_OF_CALL)}
       <button>Try</button>
     </form>
     ${source && destination && verdict(source, destination)}`;
@@ -55,15 +68,19 @@ function trial() {
 
 /** @param {string} source @param {string} destination */
 function verdict(source, destination) {
+  const [from, to] = [splitSide(source), splitSide(destination)];
+  if (`${from.name}${to.name}`.includes(".")) {
+    /** @type {Feed<NameMistake[]>} */
+    const mistakes = poll("internal/intentions/mistakes", { source: from.name, destination: to.name });
+    if (mistakes.value?.length) return notice("warn", "No such service", mistakes.value[0].Reason);
+    if (!(mistakes.value || mistakes.error)) return loading();
+  }
   const feed = poll("connect/intentions/check", { source, destination });
-  const test = shortcut(
-    link("path-test", { from: `service:${source}`, to: `service:${destination}` }),
-    "Test the whole path",
-  );
-  const [, place, name] = /^dc:([^/]+)\/(.*)/.exec(source.replace(/^branches:/, "dc:@branches/")) ?? ["", "", source];
+  const test = shortcut(link("path-test", { from: pathEnd(from), to: pathEnd(to) }), "Test the whole path");
   const match = intentionsFeed()
-    .value?.filter((row) => !row.SourcePeer && [place, undefined].includes(row.SourceDatacenter))
-    .find((row) => [name, "*"].includes(row.SourceName) && [destination, "*"].includes(row.DestinationName));
+    .value?.filter((row) => !row.SourcePeer && [from.site, undefined].includes(row.SourceDatacenter))
+    .filter((row) => !isScoped(row) || row.CoveredDatacenters?.includes(to.site || chosenDatacenter()))
+    .find((row) => [from.name, "*"].includes(row.SourceName) && [to.name, "*"].includes(row.DestinationName));
   return answered(feed, "`service:read` for the destination", ({ Allowed }) => {
     if (Allowed) return notice("good", `${source} may call ${destination}`, test);
     // The API answers for connections, and so it denies where rules for requests decide.
@@ -71,6 +88,16 @@ function verdict(source, destination) {
     if (match?.JWT && match.Action === "allow") return notice("warn", "It depends on the request's JWT", test);
     return notice("bad", `${source} may not call ${destination}`, test);
   });
+}
+
+/** @param {{name: string, site: string}} side */
+function pathEnd({ name, site }) {
+  return site && !site.startsWith("@") ? `service:${name}@${site}` : `service:${name}`;
+}
+
+/** @param {Partial<Intention>} intention */
+function isScoped({ DestinationDatacenter, DestinationGroup }) {
+  return Boolean(DestinationDatacenter || DestinationGroup);
 }
 
 /** @param {Intention[]} rows */
@@ -81,7 +108,7 @@ export function intentionTable(rows) {
       name: "Action",
       cell: ({ Action }) => (Action ? status(toneOf(Action), title(Action)) : status("warn", "By request")),
     },
-    { name: "Destination", cell: (row) => serviceLink(row.DestinationName) },
+    { name: "Destination", cell: destinationLink },
     { name: "Description", kind: "wide", width: "36%", cell: (row) => row.Description },
     {
       name: "Actions",
@@ -92,11 +119,11 @@ export function intentionTable(rows) {
 }
 
 /**
- * Only a config entry can change an intention for a peer or a datacenter.
+ * Only a config entry can change an intention for a peer.
  * @param {Intention} row
  */
 function actions(row) {
-  if (row.SourcePeer || row.SourceDatacenter)
+  if (row.SourcePeer)
     return anchor(link("config-entries", { kind: "service-intentions", name: row.DestinationName }), "Config entry");
   if (!may("intention:write", row.DestinationName, primary())) {
     const rules = () => html`<pre>${JSON.stringify(row.Permissions, null, 2)}</pre>`;
@@ -114,6 +141,16 @@ function sourceLink({ SourceName, SourcePeer, SourceDatacenter }) {
   return html`${SourceName === "*" ? "All services" : SourceName} of ${peer}`;
 }
 
+/** @param {Intention} row */
+function destinationLink({ DestinationName, DestinationDatacenter, DestinationGroup, CoveredDatacenters = [] }) {
+  const service = serviceLink(DestinationName);
+  if (!DestinationGroup) return DestinationDatacenter ? html`${service} in ${DestinationDatacenter}` : service;
+  const group = anchor(link("config-entries", { kind: "datacenter-group", name: DestinationGroup }), DestinationGroup);
+  const sites = someNames(CoveredDatacenters) || "No datacenter";
+  return html`${service} in the group ${group}
+    <div class="muted" title=${CoveredDatacenters.join(", ")}>${sites}</div>`;
+}
+
 const SPARED =
   "Open connections stay if Envoy cannot tell them from allowed ones. " +
   "The command proconsul intention disconnect closes them.";
@@ -125,28 +162,33 @@ function serviceLink(name) {
 
 /** @param {Intention} intention */
 function remove(intention) {
-  const { ID, SourceName, DestinationName } = intention;
-  const endpoint = path`connect/intentions/${ID}`;
+  const [source, destination] = [sourceOf(intention), destinationOf(intention)];
+  const endpoint = intention.ID ? path`connect/intentions/${intention.ID}` : EXACT;
+  const names = intention.ID ? {} : { source, destination };
   const consequence = `The next matching intention decides then, or the default policy. ${SPARED}`;
-  confirmDeletion(`the intention ${SourceName} → ${DestinationName}`, consequence, WRITE, async () =>
-    send("DELETE", endpoint, { cas: await unchangedIndex(endpoint, intention, primary()) }),
+  confirmDeletion(`the intention ${source} → ${destination}`, consequence, WRITE, async () =>
+    send("DELETE", endpoint, { ...names, cas: await unchangedIndex(endpoint, intention, primary(), names) }),
   );
 }
 
 /**
- * Opens the dialog for an intention. One without an ID is created.
+ * Opens the dialog for an intention. One without an index is created.
  * @param {Partial<Intention>} intention
  */
 export function editIntention(intention) {
   let action = intention.Permissions ? "" : (intention.Action ?? "allow");
   const permissions = JSON.stringify(intention.Permissions ?? EXAMPLE_PERMISSIONS, null, 2);
-  const name = { required: true, hint: "A service, or * for all" };
+  const side = (/** @type {string} */ other) => ({ required: true, hint: `A service, *, dc:SITE/SERVICE or ${other}` });
+  // An intention that names a site has no ID, so its sides identify it.
+  const hasFixedSides = Boolean(intention.ModifyIndex && !intention.ID);
+  const sides = { SourceName: sourceOf(intention), DestinationName: destinationOf(intention) };
   openDialog({
-    title: intention.ID ? "Edit the intention" : "New intention",
+    title: intention.ModifyIndex ? "Edit the intention" : "New intention",
     rights: WRITE,
     content: () => html`
-      ${textField("Source", "SourceName", intention.SourceName, name)}
-      ${textField("Destination", "DestinationName", intention.DestinationName, name)}
+      ${hasFixedSides && html`<p>${sides.SourceName} → ${sides.DestinationName}</p>`}
+      ${!hasFixedSides && textField("Source", "SourceName", sides.SourceName, side("branches:SERVICE"))}
+      ${!hasFixedSides && textField("Destination", "DestinationName", sides.DestinationName, side("group:GROUP/SERVICE"))}
       <div onchange=${(/** @type {{target: HTMLSelectElement}} */ event) => (action = event.target.value)}>
         ${selectField(
           "Action",
@@ -163,12 +205,33 @@ export function editIntention(intention) {
       ${action !== "allow" && html`<p>${SPARED}</p>`}
       ${textField("Description", "Description", intention.Description)}`,
     async submit(fields) {
-      // The JWT belongs to the service-intentions entry, which keeps it.
-      const Permissions = JSON.parse(fields.Permissions ?? "null");
-      const changed = { ...intention, ...fields, Permissions, JWT: undefined };
-      if (intention.ID) await update(path`connect/intentions/${intention.ID}`, intention, changed, primary());
-      else await send("POST", "connect/intentions", {}, changed);
-      return `Saved the intention ${fields.SourceName} → ${fields.DestinationName}.`;
+      const changed = { ...sides, ...fields, Permissions: JSON.parse(fields.Permissions ?? "null") };
+      await save(intention, changed);
+      return `Saved the intention ${changed.SourceName} → ${changed.DestinationName}.`;
     },
   });
+}
+
+/**
+ * @param {Partial<Intention>} seen
+ * @param {{SourceName: string, DestinationName: string}} changed Its sides are spelled as in commands.
+ */
+async function save(seen, changed) {
+  const { SourceName: source, DestinationName: destination, ...rule } = changed;
+  const [from, to] = [splitSide(source), splitSide(destination)];
+  const stored = seen.ModifyIndex ? seen : {};
+  await refuseMistakes({
+    source: from.name === stored.SourceName ? [] : [from.name],
+    destination: to.name === stored.DestinationName ? [] : [to.name],
+  });
+  if (from.site || to.site) {
+    if (seen.ID) throw new Error("An intention cannot get a site later. Create a new one, and delete this one.");
+    const cas = seen.ModifyIndex ? await unchangedIndex(EXACT, seen, primary(), { source, destination }) : 0;
+    await send("PUT", EXACT, { source, destination, cas }, rule).catch((error) => {
+      throw error.status === 409 && !cas ? new Error("This intention exists already.") : error;
+    });
+  } else if (seen.ID) {
+    // The JWT belongs to the service-intentions entry, which keeps it.
+    await update(path`connect/intentions/${seen.ID}`, seen, { ...seen, ...changed, JWT: undefined }, primary());
+  } else await send("POST", "connect/intentions", {}, changed);
 }

@@ -1,0 +1,86 @@
+"""Looks up what commands and the console need to know before they write or propose an intention."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable
+from contextlib import suppress
+
+from proconsul.diagnostics.client import FAILURES
+from proconsul.diagnostics.inventory.client import PING_S, InventoryClient
+from proconsul.domain.error_decoder import GroupNameError, is_error
+from proconsul.domain.errors import AccessDeniedError
+from proconsul.domain.mesh import requests as m
+from proconsul.domain.mesh.called_sites import enforced_in
+from proconsul.domain.mesh.caller_sites import CallerSite
+from proconsul.domain.mesh.intentions import types as ixn
+from proconsul.domain.mesh.intentions.dotted_names import DottedName
+from proconsul.domain.mesh.intentions.repair import DeniedCall
+from proconsul.domain.options import ServiceSpecificRequest
+from proconsul.rpc import methods
+
+
+async def mistaken_names(
+    client: InventoryClient, names: Iterable[str], datacenters: Collection[str]
+) -> dict[DottedName, bool]:
+    """Returns the names that end in a site and that no datacenter has registered. True marks a group.
+
+    A datacenter that does not respond counts as having no such service.
+    """
+    dotted = set(filter(None, map(DottedName.parse, names)))
+    others = {name.site for name in dotted}.difference(datacenters)
+    groups = {site for site in sorted(others) if await _is_group(client, site)}
+    suspects = {name for name in dotted if name.site in datacenters or name.site in groups}
+
+    async def registered(datacenter: str) -> list[DottedName]:
+        return [name for name in suspects if await _is_registered(client, name.text, datacenter)]
+
+    found = await client.everywhere(registered) if suspects else {}
+    mistaken = suspects.difference(*filter(None, found.values()))
+    return {name: name.site in groups for name in mistaken}
+
+
+async def _is_group(client: InventoryClient, name: str) -> bool:
+    """Servers refuse a ping of a group as such. Reading its entry would need `operator:read`."""
+    try:
+        await client.ping(name)
+    except FAILURES as error:
+        return is_error(str(error), GroupNameError)
+    return False
+
+
+async def _is_registered(client: InventoryClient, service: str, datacenter: str) -> bool:
+    """Instances that the token may not read count, too. So does a sidecar without its application."""
+    for connect in (False, True):
+        request = ServiceSpecificRequest(
+            datacenter=datacenter, service_name=service, connect=connect
+        )
+        found = await client.call(methods.HEALTH_SERVICE_NODES, request, PING_S)
+        if found.nodes or found.is_filtered:
+            return True
+    return False
+
+
+async def narrowest_rule(client: InventoryClient, call: DeniedCall, here: str) -> tuple[str, str]:
+    """Returns the sides of the intention that allows a call, by the servers of `here`. Raises `FAILURES`."""
+
+    async def match(*services: str) -> ixn.IndexedIntentionMatches:
+        return await client.call(methods.INTENTION_MATCH, matches_request(here, *services))
+
+    found = await match()  # This needs no permission.
+    with suppress(AccessDeniedError):
+        found = await match(call.service)
+    site = CallerSite.of(call.origin, call.target, found.branches or ())
+    rows = enforced_in((found.matches or [None])[0] or (), call.target)
+    call = call._replace(leaves_branch=site.is_confined)
+    return call.narrowest_rule(found.nameable_sides or (), site.deciding(rows, call.source))
+
+
+def matches_request(datacenter: str, *services: str) -> m.IntentionQueryRequest:
+    """Asks for the stored intentions of some destinations, with their sites."""
+    entries = [m.IntentionMatchEntry(ixn.DEFAULT_NAMESPACE, name) for name in services]
+    return m.IntentionQueryRequest(
+        datacenter=datacenter,
+        match=m.IntentionQueryMatch(ixn.MATCH_DESTINATION, entries),
+        with_datacenters=True,
+        with_destinations=True,
+    )
