@@ -114,12 +114,12 @@ nav:
           - Join clients with a JWT: how-to/auto-config.md
       - Run the mesh:
           - Add a service: how-to/services.md
-          - Failover and intentions: how-to/mesh.md
+          - Intentions and routing: how-to/routing.md
           - Add a database outside the mesh: how-to/external-services.md
           - Extend Envoy: how-to/envoy-extensions.md
           - Publish a web site: how-to/publish.md
           - Deploy and drain: how-to/deploying.md
-          - Route calls: how-to/routing.md
+          - Proxies and gateways: how-to/mesh.md
           - Configure proxies: how-to/proxy-settings.md
           - Use the transparent proxy: how-to/transparent-proxy.md
           - Find out why a call fails: how-to/mesh-why.md
