@@ -48,6 +48,7 @@ BENCHMARKS = {
     "calls": Benchmark("bench.call_cost", "--current {}"),
     "links": Benchmark("bench.links", "--consul {}"),
     "idle-sites": Benchmark("bench.idle", "--consul {}"),
+    "devices": Benchmark("bench.devices"),
     "fleet": Benchmark("bench.fleet"),
     "disks": Benchmark("bench.disk_wear", ""),
     "hold": Benchmark("bench.hold"),

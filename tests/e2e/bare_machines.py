@@ -20,6 +20,7 @@ import pytest
 from proconsul import VERSION
 from tests.e2e.typed_machines import Machine, until_seen
 from tests.support import peers
+from tests.support.previous_build import extract_previous
 
 ROOT = Path(__file__).parents[2]
 BLOCK = re.compile(r"<!-- step: (\w+) -->\n```sh\n(.*?)```", re.DOTALL)
@@ -85,7 +86,12 @@ def packages(tmp_path_factory: pytest.TempPathFactory) -> Path:
     peers.debian_root()
     base = tmp_path_factory.getbasetemp()
     shared = base.parent if "PYTEST_XDIST_WORKER" in os.environ else base
-    directory = Path(os.environ.get("PROCONSUL_PACKAGES", shared / "packages"))
+    return packages_in(shared)
+
+
+def packages_in(parent: Path) -> Path:
+    """Builds the directory of the fixture `packages` unless it exists, and returns it."""
+    directory = Path(os.environ.get("PROCONSUL_PACKAGES", parent / "packages"))
     directory.mkdir(exist_ok=True)
     with (directory / "lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
@@ -98,6 +104,17 @@ def packages(tmp_path_factory: pytest.TempPathFactory) -> Path:
             add_layer(directory / "installed", script, f"{dist}:/mnt/dist:ro")
             (directory / "done").touch()
     return directory
+
+
+def install_oldest(directory: Path) -> Path:
+    """Builds the packages with that release's own script, and returns a layer that has them installed."""
+    directory.mkdir()
+    source = extract_previous(directory, ".")
+    dist = directory / "packages"
+    run(sys.executable, source / "packaging/build.py", dist, *deb_options().split())
+    script = "apt-get install -y /mnt/proconsul_*.deb /mnt/proconsul-envoy_*.deb"
+    add_layer(directory / "installed", script, f"{dist}:/mnt:ro")
+    return directory / "installed/upper"
 
 
 def _repack_as_new(directory: Path) -> None:

@@ -7,17 +7,15 @@ types only at the hub.
 from __future__ import annotations
 
 import re
-import sys
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
 from proconsul.compat.releases import BASELINE_VERSION
-from tests.e2e.bare_machines import NEW, SLOW_S, add_layer, deb_options, packages, run, steps_of
+from tests.e2e.bare_machines import NEW, SLOW_S, install_oldest, packages, steps_of
 from tests.e2e.test_shops_tutorial import Retailer
 from tests.e2e.typed_machines import Machine, until_seen
-from tests.support.previous_build import extract_previous
 
 __all__ = ["packages"]
 
@@ -33,20 +31,9 @@ NEW_AGENT_FAILS = f'[Service]\nExecStartPre=sh -c "! proconsul version | grep {N
 
 @pytest.fixture
 def retailer(tmp_path: Path, packages: Path) -> Iterator[Retailer]:
-    with Retailer(tmp_path, packages, _install_oldest(tmp_path / "oldest")) as found:
+    with Retailer(tmp_path, packages, install_oldest(tmp_path / "oldest")) as found:
         found.start()
         yield found
-
-
-def _install_oldest(directory: Path) -> Path:
-    """Builds the packages with that release's own script, and returns a layer that has them installed."""
-    directory.mkdir()
-    source = extract_previous(directory, ".")
-    dist = directory / "packages"
-    run(sys.executable, source / "packaging/build.py", dist, *deb_options().split())
-    script = "apt-get install -y /mnt/proconsul_*.deb /mnt/proconsul-envoy_*.deb"
-    add_layer(directory / "installed", script, f"{dist}:/mnt:ro")
-    return directory / "installed/upper"
 
 
 def test_old_shops_are_reached_after_rotations_and_upgraded_from_the_hub(

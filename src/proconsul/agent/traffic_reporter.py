@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Iterator
+from collections.abc import Callable, Iterable, Iterator
 from typing import TYPE_CHECKING
+
+from msgspec import msgpack
 
 from proconsul.agent.local_state import LocalState
 from proconsul.agent.tokens import AgentTokens
@@ -56,6 +58,8 @@ class TrafficReporter:
         self._reporting: asyncio.Task[None] | None = None
         self.envoys: list[EnvoyReader] = []
         """The connected Envoys, the newest last. The xDS server maintains the list."""
+        self.members: Callable[[], Iterable[str]] = tuple
+        """Returns the sidecars that a shared Envoy serves. They make no calls, and only callers count."""
 
     def handle_query(self, query: QueryEvent) -> None:
         """Reports in a task, if the query asks for traffic."""
@@ -67,7 +71,12 @@ class TrafficReporter:
         proxy_ids = {row.id for row in self._local.services().values() if row.kind in PROXY_KINDS}
         envoys = {envoy.proxy_id: envoy for envoy in self.envoys}
         samples = await run_concurrently("statistics", (envoy.read() for envoy in envoys.values()))
-        samples += (ProxySample(name, traffic.NO_ENVOY.id) for name in proxy_ids - envoys.keys())
+        members = set(self.members()) - envoys.keys()
+        now = asyncio.get_running_loop().time()
+        empty = msgpack.encode([])
+        samples += (ProxySample(key, stream_id=key, read_at=now, encoded=empty) for key in members)
+        absent = proxy_ids - envoys.keys() - members
+        samples += (ProxySample(name, traffic.NO_ENVOY.id) for name in absent)
         if not samples:
             return
         report = NodeSamples(

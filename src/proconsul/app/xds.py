@@ -12,10 +12,13 @@ from msgspec.structs import replace
 from proconsul.agent.agent import Agent
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.errors import AclNotFoundError, NoLeaderError
+from proconsul.domain.mesh.shared_envoy import SHARED_ID
+from proconsul.mesh.envoy.errors import UnknownProxyError
 from proconsul.mesh.envoy.resources import ResourceSet
 from proconsul.mesh.proxycfg.environment import ProtectedMachine, ProxyEnvironment
 from proconsul.mesh.proxycfg.host import HostMonitor
 from proconsul.mesh.proxycfg.queries import ProxyQueries
+from proconsul.mesh.proxycfg.shared_envoy import SharedEnvoys
 from proconsul.mesh.proxycfg.source import ProxySource
 from proconsul.mesh.statistics_socket import SECRET_HEADER
 from proconsul.mesh.traffic.reader import EnvoyReader
@@ -60,6 +63,7 @@ def start_xds(
         default_token=lambda: agent.tokens.default,
         authorizer=partial(_authorizer, agent, server),
     )
+    members = SharedEnvoys(local, agent.local, agent.configured.in_force, scope)
     remote = None
     if server is not None and balancer is not None:
         from proconsul.mesh.dataplane.catalog import CatalogSource
@@ -86,6 +90,10 @@ def start_xds(
     def watch(
         proxy_id: str, token: str, domain: str, node: str, envoy: EnvoyTraits
     ) -> AsyncGenerator[ResourceSet, None]:
+        if proxy_id == SHARED_ID and not node:
+            return members.watch(token, envoy.version, is_running=envoy.is_running)
+        if not proxy_id and members.members_of(token):
+            raise UnknownProxyError("the secret is valid, but no proxy is named")
         if remote is None or go_lower(node) in ("", go_lower(config.node_name)):
             return local.watch(
                 proxy_id,
@@ -102,7 +110,8 @@ def start_xds(
     xds = XdsServer(settings, watch)
     xds.shared.metrics = agent.metrics
     xds.shared.on_decision = partial(_note_decision, agent, local, audit)
-    agent.proxy_problems = partial(_local_problems, agent, xds)
+    agent.proxy_problems = partial(_local_problems, agent, xds, members)
+    agent.traffic.members = members.served
     agent.envoy_versions = partial(_local_versions, agent, xds)
     _ = scope.supervise("standby", local.run)
     _ = scope.supervise("xds-metrics", xds.shared.measure)
@@ -132,8 +141,8 @@ def _local_versions(agent: Agent, xds: XdsServer) -> set[tuple[int, ...]]:
     return {version for call, version in streams if version and _is_local(agent, call)}
 
 
-def _local_problems(agent: Agent, xds: XdsServer) -> dict[str, list[str]]:
-    return {
+def _local_problems(agent: Agent, xds: XdsServer, members: SharedEnvoys) -> dict[str, list[str]]:
+    return {key: sorted(problems) for key, problems in members.served().items() if problems} | {
         call.subject: problems
         for call, subscriptions in xds.shared.subscriptions.items()
         if _is_local(agent, call) and (problems := subscriptions.problems())

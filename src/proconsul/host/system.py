@@ -19,6 +19,7 @@ from pathlib import Path
 from proconsul.config import sockaddr
 from proconsul.host import unit_access
 from proconsul.host.privileges import as_user
+from proconsul.host.progress import Progress
 from proconsul.host.texts import (
     CONFIG_DIRECTORY,
     DATA_DIRECTORY,
@@ -123,23 +124,29 @@ def check_port(
 
 
 @contextmanager
-def locked(directory: Path) -> Iterator[None]:
-    """Creates the directory and excludes other runs. New directories that stay empty are removed."""
-    created = [path for path in (directory, *directory.parents) if not path.exists()]
-    directory.mkdir(mode=0o700, parents=True, exist_ok=True)
-    descriptor = os.open(directory, os.O_RDONLY)
-    try:
+def locked(directory: Path, report: Progress = lambda _: None) -> Iterator[None]:
+    """Creates the directory, and waits until no other run uses it. New ones that stay empty are removed."""
+    while True:
+        created = [path for path in (directory, *directory.parents) if not path.exists()]
+        directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+        descriptor = os.open(directory, os.O_RDONLY)
         try:
-            fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        except BlockingIOError:
-            created = []
-            raise CommandError(f"Another setup is writing {directory}: wait for it") from None
-        yield
-    finally:
-        with suppress(OSError):
-            for path in created:
-                path.rmdir()
-        os.close(descriptor)
+            try:
+                fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            except BlockingIOError:
+                report(f"==> Waiting for another command that writes {directory}")
+                fcntl.flock(descriptor, fcntl.LOCK_EX)
+                if not os.fstat(descriptor).st_nlink:
+                    continue  # The other run has removed it.
+            try:
+                yield
+                return
+            finally:
+                with suppress(OSError):
+                    for path in created:
+                        path.rmdir()
+        finally:
+            os.close(descriptor)
 
 
 def check_private(path: Path) -> None:

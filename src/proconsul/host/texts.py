@@ -10,6 +10,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
+from proconsul.domain.mesh.shared_envoy import SHARED_ID
 from proconsul.util import defaults, socket_paths
 from proconsul.util.command_errors import CommandError
 
@@ -334,11 +335,19 @@ def _envoy_settings(unit: str, command: Sequence[str]) -> str:
     return f"{ENVOY_SOCKETS}ExecStart=\nExecStart={line}\n"
 
 
-def sidecar_drop_in(service: str) -> str:
+def sidecar_drop_in(service: str, program: str) -> str:
     """Returns the settings that give a sidecar the agent's sockets, and a user name that is short enough."""
     text = f"[Service]\n{ENVOY_SOCKETS}"
     if len(f"sidecar-{service}") > USER_CHARS_MAX:
         text += f"User=sidecar_{hashlib.sha256(service.encode()).hexdigest()[:20]}\n"
+    if service == SHARED_ID:
+        text += f"""\
+# These run as root, because they act with the token of each external service.
+ExecStartPost=
+ExecStartPost=-+{_unit_word(program)} services undrain -hook -timeout 60s %i
+ExecStop=
+ExecStop=-+{_unit_word(program)} services drain -hook -timeout 30s %i
+"""
     return text
 
 
@@ -436,6 +445,9 @@ def _sidecar_unit(program: str) -> str:
 Description=proconsul sidecar of %i
 {_ENVOY_ORDER}
 [Service]
+# This runs as root. If it moves an external service into the shared Envoy, this unit is skipped.
+ExecCondition=+/bin/sh -c '! (grep -qs external_host "$$1" && "$$0" services move %i)' \\
+  {_unit_word(program)} {CONFIG_DIRECTORY}/service-%i.json
 {_firewall_hook(program)}
 # `proconsul services add` gives the agent's addresses in a drop-in.
 ExecStart={_unit_word(program)} connect envoy -sidecar-for %i \\

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import json
+import re
 from pathlib import Path
 
 import pytest
@@ -39,6 +41,8 @@ def test_a_refused_command_and_a_removal_leave_nothing(
         ("api -external db:1 -tls-ca-file=", "is empty"),
         ("api -external db:1 -tls-ca-file /missing", "cannot read /missing"),
         ("api -external db:1 -tls-key-file key", "Give both"),
+        ("api -external db:1 -check-interval 0", "from 1s to 24h"),
+        ("api -external db:1 -check none -check-interval 1m", "Give either"),
         ("api -external localhost:8500", "agent's own"),
         *((f"api -external {text}", "must look like") for text in malformed),
     ):
@@ -65,3 +69,25 @@ def test_a_repair_keeps_the_target_and_its_port_stays_free_for_upstreams(
     assert f"including -external {s1.address}:5432" in s1.as_root("services add db -tag a").output
     assert files_of(s1) == before
     assert s1.as_root("services add web -upstream db:5432")
+
+
+@pytest.mark.ci
+def test_devices_share_an_envoy_unless_an_edit_needs_a_whole_one(federation: Federation) -> None:
+    s1 = federation["s1"]
+    shared = "-sidecar-for _external "
+    for name in ("plc", "scale"):
+        assert shared in s1.as_root(f"services add {name} -external {s1.address}:502").output
+    path = s1.config / "service-plc.json"
+    unedited = path.read_text()
+    path.write_text(
+        unedited.replace('"external_host"', '"envoy_stats_tags": ["a"], "external_host"')
+    )
+    assert "-sidecar-for plc " in s1.as_root("services add plc").output
+    assert "keeps its own sidecar" in s1.as_root("services move plc").output
+
+    path.write_text(re.sub(r'"envoy_stats_tags": \[[^]]*\],', "", path.read_text()))
+    assert "-sidecar-for plc " in s1.as_root("services add plc").output
+    assert shared in s1.as_root("services move plc").output
+    assert json.loads(path.read_text()) == json.loads(unedited)
+    assert "Stop its sidecar" not in s1.as_root("services remove scale").output
+    assert "Stop its sidecar" in s1.as_root("services remove plc").output

@@ -90,6 +90,9 @@ def definitions(machine: Machine) -> dict[str, Any]:
     found = {path.name: json.loads(path.read_text()) for path in machine.config.glob("service-*")}
     for document in found.values():
         del document["service"]["token"]
+        proxy = document["service"]["connect"]["sidecar_service"]["proxy"]
+        if "shared_envoy" in proxy.get("config", ()):
+            proxy["config"]["shared_envoy"] = "each machine has another"
     return found
 
 
@@ -139,9 +142,10 @@ def test_a_shop_behind_nat_returns_unattended_with_all_options(
     for arguments in (
         "report -upstream db.mesh.consul:5432",
         "web -port 3000 -check /health -protocol http -timeout 5s -tag v2 -meta team=a"
+        " -check-interval 90s"
         " -upstream db.mesh.consul:5432 -upstream api.acme.peer:7000",
         "web -id web-b -port 80 -address 127.0.0.2 -upstream-bind 172.18.0.1 -upstream db:6000",
-        f"cache -external {box.address}:6380 -name-port 6379",
+        f"cache -external {box.address}:6380 -name-port 6379 -check none",
         "gone -port 9000",
     ):
         result = box.as_root(f"services add {arguments}")

@@ -34,6 +34,10 @@ class ConfiguredDefinitions:
         """Returns the services as the files define them, even if a request has replaced one since."""
         return list(self._services.values())
 
+    def in_force(self) -> list[NodeService]:
+        """Returns those of `services` that no request has replaced or removed."""
+        return [row for key, row in self._services.items() if key in self._registrations.from_files]
+
     async def apply(
         self, services: Sequence[ServiceDefinition], checks: Sequence[CheckDefinition]
     ) -> None:

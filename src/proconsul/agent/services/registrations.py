@@ -86,6 +86,8 @@ class Registrations:
         self.flushed = self._files.flushed
         self._resumed = Resumed()
         self._changing = asyncio.Lock()
+        self.from_files: set[str] = set()
+        """The IDs of the services whose present registration comes from the configuration."""
         self.exposed = ExposedChecks(state, self._spec, settings.ports.expose_range)
         is_protected = settings.acl.enabled and not settings.acl.allows_by_default
         self.admin_ports = AdminPorts(settings.addresses.advertise) if is_protected else None
@@ -183,6 +185,7 @@ class Registrations:
         """Adds the service together with its checks. Without them, it would seem healthy for a moment."""
         service, checks, token, claims = defined
         before = {check.check_id: check for check in self._state.checks_of(service.id)}
+        (self.from_files.add if local else self.from_files.discard)(service.id)
         self._state.add_service(self.central.registered(service, token, defaults), token)
         continued = [
             _with_status_of(self._with_last_report(check, how), before.get(check_id))
@@ -192,7 +195,11 @@ class Registrations:
         for claim in claims:
             self._state.capacity.take(claim)
         for check_id, (_, how) in checks.items():
-            self.runner.start(check_spec(check_id, how, token, self._settings, local=local))
+            spec = check_spec(check_id, how, token, self._settings, local=local)
+            # A new check probes immediately, so each reload would otherwise connect to all devices.
+            is_passing = check_id in before and before[check_id].status == PASSING
+            if not (local and is_passing and not spec.ttl_s and spec == self._spec(check_id)):
+                self.runner.start(spec)
 
     def _remove_other_checks(self, defined: Defined) -> None:
         for check in self._state.checks_of(defined.service.id):
@@ -217,6 +224,7 @@ class Registrations:
             self._state.remove_service(service_id)
         except LocalStateError as error:
             raise UnknownIdError(str(error)) from error
+        self.from_files.discard(service_id)
         self._files.forget_service(service_id)
         self.central.removed(service_id)
         for check in checks:

@@ -21,12 +21,14 @@ def finish(machine: Installed, service: Definition, timeout_s: float) -> None:
     """Waits for a new instance unless the timeout is 0, and describes it. Raises `CommandError`."""
     failure = None
     if not machine.has_units:
-        out(f"==> Registered {service.id}. Run its sidecar, and keep it running:\n")
-        out(f"    {shlex.join(sidecar.command(machine, service))}\n")
+        print_command(machine, service)
     elif timeout_s > 0:
         try:
             lifecycle.wait_until_ready(machine, service, timeout_s, out)
-            out(f"==> {service.id} is in the mesh, with the sidecar {sidecar.unit_of(service.id)}")
+            # The start of its own unit may have moved it.
+            present = definition.read(definition.path_of(machine.folder, service.id)) or service
+            unit = sidecar.unit_of(present.envoy_id)
+            out(f"==> {service.id} is in the mesh, with the sidecar {unit}")
         except lifecycle.ServiceNotReadyError as error:
             failure = error
     for message in describe(machine, service):
@@ -36,6 +38,15 @@ def finish(machine: Installed, service: Definition, timeout_s: float) -> None:
             f"{service.id} is added and keeps trying, but does not work after {timeout_s:g} s:"
             f" {failure}\nSee `proconsul status`"
         )
+
+
+def print_command(machine: Installed, service: Definition) -> None:
+    """Says what another service manager has to run."""
+    envoy = (
+        "the shared Envoy once for all external services" if service.shared_envoy else "its sidecar"
+    )
+    out(f"==> Registered {service.id}. Run {envoy}, and keep it running:\n")
+    out(f"    {shlex.join(sidecar.command(machine, service))}\n")
 
 
 def describe(machine: Installed, service: Definition) -> Iterator[str]:
@@ -127,7 +138,9 @@ def _application(machine: Installed, service: Definition) -> Iterator[str]:
     if service.external:
         security = "with TLS" if service.external.uses_tls else "and adds no TLS"
         yield f"The sidecar of {service.id} forwards calls to {service.endpoint} {security}"
-        if not ports.is_listening(service):
+        if not service.check_interval:
+            yield f"{service.id} is not checked, so it gets calls even while it is down"
+        elif not ports.is_listening(service):
             yield f"Warning: cannot connect to {service.endpoint}. See {machine.command('status')}"
     elif not ports.is_listening(service):
         yield (

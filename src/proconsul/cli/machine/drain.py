@@ -12,6 +12,7 @@ from proconsul.cli.machine.support import (
 from proconsul.cli.reports import only_argument
 from proconsul.client import Client
 from proconsul.config.goflags import Parsed, bool_flag, duration_flag, string_flag
+from proconsul.domain.mesh.shared_envoy import SHARED_ID
 from proconsul.host.drain import hooks, maintenance, waiting
 from proconsul.host.drain.instance import ProxiedInstance
 from proconsul.util.command_errors import UsageError
@@ -51,6 +52,9 @@ def drain(parsed: Parsed) -> None:
     $ proconsul services drain -admin-addr localhost:19001 web-1
     """
     name = _name(parsed)
+    if name == SHARED_ID:
+        _shared_hook(parsed, is_stop=True)
+        return
     if parsed["hook"]:
         address = parsed["admin-addr"] or maintenance.USUAL_ADMIN
         hooks.before_stop(
@@ -83,6 +87,9 @@ def undrain(parsed: Parsed) -> None:
     $ proconsul services undrain api
     """
     name = _name(parsed)
+    if name == SHARED_ID:
+        _shared_hook(parsed, is_stop=False)
+        return
     if parsed["hook"]:
         if parsed["admin-addr"]:
             raise UsageError(
@@ -100,11 +107,25 @@ def _name(parsed: Parsed) -> str:
     name = only_argument(parsed, "service")
     if parsed["timeout"] <= 0:
         raise UsageError("-timeout must be positive, such as 30s")
-    if parsed["hook"] and parsed.given.keys() & {"dir", "force"}:
+    if name == SHARED_ID and not parsed["hook"]:
+        raise UsageError(f"{SHARED_ID} is the shared Envoy: name one of its services, or add -hook")
+    if parsed["hook"] and name != SHARED_ID and parsed.given.keys() & {"dir", "force"}:
         raise UsageError("-hook takes neither -dir nor -force")
     if parsed["dir"] and parsed.given.keys() & {flag.name for flag in CLIENT_FLAGS}:
         raise UsageError("-dir supplies the agent's address and the token: leave out the others")
     return name
+
+
+def _shared_hook(parsed: Parsed, *, is_stop: bool) -> None:
+    # The hooks of other units do not need these modules, which take long to load.
+    from proconsul.host.installed import Installed
+    from proconsul.host.services import proxies
+
+    with machine_errors("Error in the hook of the shared Envoy"):
+        machine = Installed.load(directory_of(parsed))
+        hook = proxies.before_shared_stop if is_stop else proxies.after_shared_start
+        hook(machine, parsed["timeout"], out)
+    out_result(parsed, {"Service": SHARED_ID})
 
 
 def _connect(parsed: Parsed) -> Client:

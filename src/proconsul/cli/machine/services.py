@@ -21,7 +21,7 @@ from proconsul.config.goflags import (
     uint_flag,
 )
 from proconsul.domain.catalog.validate import check_service_meta
-from proconsul.domain.enrolment.declarations import RESERVED_META
+from proconsul.domain.enrolment.declarations import CHECK_INTERVAL_KEY, NO_CHECK, RESERVED_META
 from proconsul.domain.enrolment.grants import MANAGED_BY, name_problem
 from proconsul.domain.enrolment.namesakes import SEPARATE, SHARED
 from proconsul.domain.enrolment.token_claims import PROTOCOLS
@@ -31,15 +31,19 @@ from proconsul.host.services import (
     definition,
     hosts_file,
     lifecycle,
+    moving,
+    sidecar,
 )
 from proconsul.host.services.definition import LOOPBACK, DeclaredUpstream
 from proconsul.host.services.planning import InstanceRequest
 from proconsul.util.command_errors import UsageError
+from proconsul.util.goduration import format_duration
 
 _INSTANCE_FLAGS = {
     "port",
     "address",
     "check",
+    "check-interval",
     "upstream",
     "upstream-bind",
     "tag",
@@ -55,7 +59,10 @@ _INSTANCE_FLAGS = {
     ),
     string_flag("address", "The application's IP address, as in a container. Default: 127.0.0.1."),
     string_flag("id", "The ID of this instance, if the machine runs several. Default: NAME."),
-    string_flag("check", "The path of an HTTP check, such as /health. Default: a TCP check."),
+    string_flag(
+        "check", "The path of an HTTP check, such as /health, or none. Default: a TCP check."
+    ),
+    duration_flag("check-interval", "How often the check runs, from 1s to 24h.", 5.0),
     strings_flag(
         "upstream",
         "A service that it calls, as NAME, NAME.DATACENTER or NAME.PEER.peer, optionally with :PORT."
@@ -115,8 +122,10 @@ def add(parsed: Parsed) -> None:
 
     $ proconsul services add -port 80 -address 172.18.0.2 -upstream-bind 172.18.0.1 -upstream db shop
 
-    For a database or an API that runs no agent, this machine's sidecar forwards the calls:
+    For a device, a database or an API that runs no agent, this machine forwards the calls.
+    All such services share one Envoy:
 
+    $ proconsul services add -external 192.0.2.7:502 -protocol tcp -check-interval 5m plc
     $ proconsul services add -external db.example.com:5432 -protocol tcp db
     $ proconsul services add -external cache.example.com:6380 -tls cache
 
@@ -161,12 +170,33 @@ def remove(parsed: Parsed) -> None:
     name = _name(parsed)
     with machine_errors(f"Error removing {name}"):
         machine = lifecycle.load_machine(directory_of(parsed))
+        service = definition.read(definition.path_of(machine.folder, name))
         lifecycle.remove(machine, name, out)
+        is_needed = service and sidecar.token_path(machine, service.envoy_id).exists()
     out_result(
         parsed,
         {"Service": name},
-        f"==> Removed {name}" + ("" if machine.has_units else ". Stop its sidecar"),
+        f"==> Removed {name}" + ("" if machine.has_units or is_needed else ". Stop its sidecar"),
     )
+
+
+@command(DIR_FLAG, JSON_FLAG, usage="NAME|ID [options]")
+def move(parsed: Parsed) -> None:
+    """Moves an external service from a sidecar of its own into the Envoy that the external
+    services of this machine share. The sidecar's unit does that at its next start. Like a
+    restart, it ends the service's open connections. Run it as root.
+
+    $ proconsul services move plc
+    """
+    name = _name(parsed)
+    with machine_errors(f"Error moving {name}"):
+        machine = lifecycle.load_machine(directory_of(parsed))
+        service = moving.move(machine, name, out)
+        if machine.has_units:
+            out(f"==> {name} is served by {sidecar.unit_of(service.envoy_id)}")
+        else:
+            added_service.finish(machine, service, 0)
+    out_result(parsed, added_service.document(machine, service))
 
 
 @command(DIR_FLAG, JSON_FLAG, usage="[options]")
@@ -216,8 +246,8 @@ def _request(parsed: Parsed) -> InstanceRequest:
     name = _name(parsed)
     if problem := name_problem(service_id := parsed["id"] or name):
         raise UsageError(f'-id "{service_id}" {problem}')
-    if not re.fullmatch(r"(/[!-~]*)?", parsed["check"]):
-        raise UsageError("-check must be a path without spaces, such as /health")
+    if not re.fullmatch(rf"(/[!-~]*|{NO_CHECK})?", parsed["check"]):
+        raise UsageError("-check must be a path without spaces, such as /health, or none")
     if parsed["protocol"] not in ("", *PROTOCOLS):
         raise UsageError(f"-protocol must be one of {', '.join(PROTOCOLS)}")
     if "name-port" in parsed.given and not 0 < parsed["name-port"] < 1 << 16:
@@ -231,7 +261,8 @@ def _request(parsed: Parsed) -> InstanceRequest:
         id=parsed["id"],
         port=parsed["port"] if "port" in parsed.given else None,
         address=_ip_address(parsed, "address"),
-        check_path=parsed["check"],
+        check_path="" if parsed["check"] == NO_CHECK else parsed["check"],
+        check_interval=_check_interval(parsed),
         upstream_bind="" if bind in (LOOPBACK, "::1") else bind,
         tags=tuple(dict.fromkeys(parsed["tag"])),
         meta=_meta(parsed["meta"]),
@@ -242,6 +273,16 @@ def _request(parsed: Parsed) -> InstanceRequest:
         protocol=parsed["protocol"],
         choice=next((choice for choice in (SHARED, SEPARATE) if parsed[choice]), ""),
     )
+
+
+def _check_interval(parsed: Parsed) -> str | None:
+    if "check-interval" not in parsed.given:
+        return "" if parsed["check"] == NO_CHECK else None
+    if parsed["check"] == NO_CHECK:
+        raise UsageError("Give either -check none or -check-interval")
+    if not 1 <= parsed["check-interval"] <= 24 * 3600:
+        raise UsageError("-check-interval must be from 1s to 24h. For no check, give -check none")
+    return format_duration(parsed["check-interval"])
 
 
 def _upstreams(parsed: Parsed, domain: str) -> tuple[DeclaredUpstream, ...]:
@@ -276,7 +317,7 @@ def _meta(pairs: list[str]) -> dict[str, str]:
         key, equals, value = pair.partition("=")
         if not equals or key in meta:
             raise UsageError(f'-meta "{pair}" must be KEY=VALUE, with each key only once')
-        if key in RESERVED_META:
+        if key in RESERVED_META or key == CHECK_INTERVAL_KEY:
             raise UsageError(f"-meta {key} is set by this command: choose another key")
         meta[key] = value
     if problem := check_service_meta("", meta | MANAGED_BY | {NAME_PORT: ""}):

@@ -27,8 +27,10 @@ from proconsul.domain.federation.remedies import (
 from proconsul.domain.mesh.discovery_chain.types import DiscoveryTarget
 from proconsul.domain.mesh.local_listeners import is_outbound_only
 from proconsul.domain.mesh.rules import first_gateways, health_of
+from proconsul.domain.mesh.shared_envoy import SECRET_DIGEST, SHARED_ID
 from proconsul.domain.options import DCSpecificRequest, ServiceDumpRequest
 from proconsul.domain.queries.gateways import UNSELECTED, gateway_choices, labels_of, reaches_only
+from proconsul.mesh.envoy.external_target import device_of
 from proconsul.rpc import methods
 from proconsul.util.address import host_port
 from proconsul.util.quoting import without_marks
@@ -68,7 +70,9 @@ def restart_sidecars(rows: InstanceRows) -> Clause:
         f"run `{kubectl('delete', row.service)}`"
         if namespace_of(row.service)
         else fill_note(
-            "on {node}, restart the proxy as `proconsul connect envoy -proxy-id {id}`",
+            f"on {{node}}, run `systemctl restart proconsul-sidecar@{SHARED_ID}`"
+            if SECRET_DIGEST in (row.service.proxy.config or {})
+            else "on {node}, restart the proxy as `proconsul connect envoy -proxy-id {id}`",
             {"node": row.node.node, "id": row.service.id},
         )
         for row in rows[:3]
@@ -98,6 +102,12 @@ def _repair(rows: InstanceRows) -> Remedy | None:
         if row.service.kind and any(check.type == "tcp" and check.service_id for check in failing):
             return investigate(
                 "its Envoy does not listen: {restart}", restart=restart_sidecars([row])
+            )
+        if (address := device_of(row.service)) and any(check.type == "alias" for check in failing):
+            return investigate(
+                "start or repair the device at {address}, and make sure that it is reachable from {node}",
+                address=address,
+                node=row.node.node,
             )
     return None
 
@@ -211,7 +221,21 @@ def destination_hop(
     if not healthy:
         finding = _none_healthy(hop, _with_applications(facts, target, rows), _repair(rows))
         hop = facts.absent(hop, finding)
+    elif _are_unchecked_devices(facts, target, healthy):
+        reason = f"{hop.reason} The device behind them is not checked."
+        hop = hop.unknown(calls.DEVICE_NOT_CHECKED.found(reason))
     return hop, healthy
+
+
+def _are_unchecked_devices(facts: Facts, target: DiscoveryTarget, proxies: InstanceRows) -> bool:
+    if not all(device_of(row.service) for row in proxies):
+        return False
+    found = facts.instances(target.service, target.datacenter, connect=False).response
+    behind = {(row.node.node, row.service.proxy.destination_service_id) for row in proxies}
+    rows = [
+        row for row in (found and found.nodes) or () if (row.node.node, row.service.id) in behind
+    ]
+    return bool(rows) and not any(check.service_id for row in rows for check in row.checks or ())
 
 
 def selection_hop(facts: Facts, target: DiscoveryTarget, hop: Hop, selected: InstanceRows) -> Hop:

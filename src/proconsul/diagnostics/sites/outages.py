@@ -23,6 +23,10 @@ _EVIDENCE: dict[str, tuple[str, str]] = {
     FailedPart.MAINTENANCE: (f"it is in maintenance on {_PLACE}", "end the maintenance of {name} on"),
 }  # fmt: skip
 """The state of an instance, and the beginning of its remedy, unless the application itself fails."""
+_OF_DEVICE = (
+    f"the device at {{address}} fails the check from {_PLACE}",
+    "start or repair the device at {address}, and make sure that it is reachable from",
+)
 
 
 class Outage(NamedTuple):
@@ -55,6 +59,9 @@ class Outage(NamedTuple):
         node = self.down.node
         names = {"node": node, "datacenter": site, "name": self.service}
         state, action = _EVIDENCE.get(self.down.part, (f"its check on {_PLACE} fails", ""))
+        if self.down.address and self.down.part == FailedPart.APPLICATION:
+            names["address"] = self.down.address
+            state, action = _OF_DEVICE
         effect = {
             services.DOWN: f", so {calls} fail",
             services.FAILED_OVER: f", so {calls} fail over",

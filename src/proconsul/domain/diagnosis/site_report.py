@@ -33,7 +33,8 @@ class ReportLimits(NamedTuple):
 
 
 MEMBER_LIMITS = ReportLimits(findings=100, down=1000, paths=2000, serving=20_000)
-BRANCH_LIMITS = ReportLimits(findings=40, down=64, paths=128, serving=512)
+BRANCH_LIMITS = ReportLimits(findings=40, down=320, paths=384, serving=512)
+"""All 256 services of a machine can fail together."""
 
 
 def concerned_site(named: str, sender: str, primary: str, known: Container[str]) -> str:

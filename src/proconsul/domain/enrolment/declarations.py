@@ -28,6 +28,11 @@ SERVICES_BYTES_MAX = 48 << 10
 """The encoded declarations of one machine. A usual one takes about 200 bytes."""
 TEXT_CHARS_MAX = 512
 RESERVED_META = frozenset({*MANAGED_BY, OUTBOUND_ONLY, NAME_PORT})
+CHECK_INTERVAL = "5s"
+NO_CHECK = "none"
+CHECK_INTERVAL_KEY = "proconsul-check-interval"
+"""In the `meta` of a declaration, it has another interval, or `NO_CHECK`. A new field is not possible,
+because the servers of 0.4.0 would drop it, and then reject the machine's signature."""
 ALL_OPTIONS = "options"
 ESSENTIAL = frozenset({"-address", "-external", "-tls-ca-file", "-tls-cert-file", ALL_OPTIONS})
 """Without one of these, the calls would go elsewhere or be less secure."""
@@ -103,6 +108,19 @@ class ServiceDeclaration(GoStruct, frozen=True, omit_defaults=True):
         return {part for part, is_valid in verdicts.items() if not is_valid}
 
     @property
+    def check_interval(self) -> str | None:
+        """A duration, "" for no check, or None for the default, which also replaces an invalid value."""
+        text = (self.meta or {}).get(CHECK_INTERVAL_KEY, "")
+        if text == NO_CHECK:
+            return ""
+        return text if re.fullmatch(r"([0-9]{1,5}(\.[0-9]{1,9})?[hms]){1,3}", text) else None
+
+    @property
+    def own_meta(self) -> dict[str, str]:
+        """The values of `-meta`."""
+        return {key: value for key, value in (self.meta or {}).items() if key != CHECK_INTERVAL_KEY}
+
+    @property
     def has_valid_names(self) -> bool:
         return not (name_problem(self.name) or name_problem(self.id))
 
@@ -135,7 +153,8 @@ class ServiceDeclaration(GoStruct, frozen=True, omit_defaults=True):
             "-external": self.external_host and host_port((self.external_host, self.port)),
             "-tls-server-name": self.tls_server_name,
             "-address": self.address,
-            "-check": self.check,
+            "-check": NO_CHECK if self.check_interval == "" else self.check,
+            "-check-interval": self.check_interval,
             "-name-port": self.name_port if self.name_port != self.port else 0,
             "-protocol": self.protocol,
             "-timeout": self.timeout_ms and f"{self.timeout_ms}ms",
@@ -144,7 +163,7 @@ class ServiceDeclaration(GoStruct, frozen=True, omit_defaults=True):
         pairs = [(flag, str(value)) for flag, value in values.items() if value]
         pairs += (("-upstream", f"{row.name}:{row.port}") for row in self.upstreams)
         pairs += (("-tag", tag) for tag in self.tags)
-        pairs += (("-meta", f"{key}={value}") for key, value in (self.meta or {}).items())
+        pairs += (("-meta", f"{key}={value}") for key, value in self.own_meta.items())
         for pair in pairs:
             yield from pair
         if self.tls:

@@ -31,7 +31,7 @@ from proconsul.domain.errors import DomainError, GrantRefusedError
 from proconsul.domain.options import WriteRequest
 from proconsul.util.refusal import Refusal
 
-SERVICES_MAX = 64
+SERVICES_MAX = 256
 """How many names one machine may have."""
 MANAGED_BY = {"managed-by": "proconsul"}
 """The metadata of the registrations and config entries that `services add` causes."""
@@ -151,7 +151,7 @@ def check_grantable(services: Collection[str]) -> None:
 
 
 def check_names(services: Collection[str]) -> None:
-    """Raises `DomainError` for more than 64 names, or if one of them has a `name_problem`."""
+    """Raises `DomainError` for too many names, or if one of them has a `name_problem`."""
     if len(services) > SERVICES_MAX:
         raise DomainError(f"a machine may have at most {SERVICES_MAX} service names")
     for service in services:

@@ -15,7 +15,10 @@ from proconsul.domain.catalog.definitions import ServiceDefinition
 from proconsul.domain.catalog.types import NodeService, Upstream
 from proconsul.domain.enrolment.declarations import (
     ALL_OPTIONS,
+    CHECK_INTERVAL,
+    CHECK_INTERVAL_KEY,
     INSTANCES_MAX,
+    NO_CHECK,
     RESERVED_META,
     SERVICES_BYTES_MAX,
     ServiceDeclaration,
@@ -26,6 +29,7 @@ from proconsul.domain.mesh import local_listeners as listeners
 from proconsul.mesh.envoy.external_target import ExternalTarget
 from proconsul.mesh.envoy.settings import Settings
 from proconsul.util.address import Address
+from proconsul.util.goduration import format_duration
 
 _LOOPBACK = "127.0.0.1"
 _CLEARED: dict[str, dict[str, Any]] = {
@@ -55,7 +59,9 @@ def declare_all(definitions: Iterable[ServiceDefinition]) -> list[ServiceDeclara
 def _declare(definition: ServiceDefinition, sidecar: NodeService) -> ServiceDeclaration:
     service = definition.service
     proxy = sidecar.proxy
-    meta = service.meta or {}
+    meta = dict(service.meta or {})
+    if service.port and (interval := _check_interval(definition)) != CHECK_INTERVAL:
+        meta[CHECK_INTERVAL_KEY] = interval
     upstreams = [row for row in proxy.upstreams or () if row.destination_type != "prepared_query"]
     hosts = (host for row in upstreams for host, _ in _aliases(row))
     declared = ServiceDeclaration(
@@ -95,6 +101,13 @@ def _check_target(definition: ServiceDefinition) -> str:
     except ValueError:
         return "?"
     return f"{url.path}?" if url.query else url.path
+
+
+def _check_interval(definition: ServiceDefinition) -> str:
+    if not definition.checks:
+        return NO_CHECK
+    interval_ns = definition.checks[0].interval_ns
+    return format_duration(max(interval_ns / 1e9, 1)) if interval_ns else CHECK_INTERVAL
 
 
 def _aliases(upstream: Upstream) -> list[Address]:

@@ -7,7 +7,7 @@ import logging
 from collections import defaultdict
 from itertools import islice
 
-from proconsul.domain.enrolment.grants import SERVICES_MAX, Grant
+from proconsul.domain.enrolment.grants import Grant
 from proconsul.domain.errors import DomainError
 from proconsul.domain.federation.branch_rows import reported_by
 from proconsul.domain.federation.membership import Membership, Row
@@ -31,7 +31,7 @@ ROOT_CHANGES_PER_S = 1 / 600
 ROOT_CHANGES_BURST = 12
 REPEATED_WITHDRAWALS_PER_S = ROOT_CHANGES_PER_S
 """A withdrawal is sent to every proxy, too."""
-REPEATED_WITHDRAWALS_BURST = SERVICES_MAX
+REPEATED_WITHDRAWALS_BURST = 64
 BYTES_PER_S = 64 << 10
 BYTES_BURST = 8 << 20
 TRANSFER_BYTES = 64 << 10

@@ -8,9 +8,11 @@ from __future__ import annotations
 
 import json
 import re
+from collections.abc import Collection
 from typing import NamedTuple
 from urllib.parse import quote
 
+from proconsul.domain.mesh.shared_envoy import SEPARATOR, SHARED_ID, qualified
 from proconsul.mesh.envoy_process import admin
 from proconsul.util.command_errors import CommandError
 
@@ -58,6 +60,12 @@ def parse_load(statistics: str, *, is_sidecar: bool) -> Load:
     )
 
 
+def of_members(statistics: str, proxy_ids: Collection[str]) -> str:
+    """Returns the lines of a shared Envoy under their usual names: those of `proxy_ids`, or else of all."""
+    rows = re.findall(rf"(?m)^([^{SEPARATOR}\n]+){SEPARATOR}([^.\n]+)(.+)$", statistics)
+    return "\n".join(head + tail for head, key, tail in rows if key in proxy_ids or not proxy_ids)
+
+
 class EnvoyError(CommandError):
     """The admin interface cannot be used."""
 
@@ -72,29 +80,44 @@ class Envoy:
         except (ValueError, LookupError, TypeError, RecursionError):
             raise EnvoyError(f"{address} is not the admin interface of an Envoy") from None
         probe = quote(r"^cluster\.local_app\.membership_total$")
-        self._is_sidecar = "local_app" in self._request("GET", f"/stats?filter={probe}")
+        self._is_shared = self._proxy_id == SHARED_ID
+        self._is_sidecar = self._is_shared or "local_app" in self._request(
+            "GET", f"/stats?filter={probe}"
+        )
+        self._members: list[str] = []
 
     def require_proxy(self, *proxy_ids: str) -> None:
-        """Checks that this Envoy has one of the IDs."""
-        if self._proxy_id not in proxy_ids:
+        """Checks that this Envoy has one of the IDs.
+
+        Of a shared Envoy, it selects that member. `load` then counts only its calls, and the methods that
+        would affect all members do nothing.
+        """
+        if self._is_shared:
+            listeners = self._request("GET", "/listeners")
+            self._members = [key for key in proxy_ids if qualified("", key) + "::" in listeners]
+        if not (self._members or self._proxy_id in proxy_ids):
             raise EnvoyError(f"The Envoy at {self.address} is not that of {proxy_ids[0]}")
 
-    def load(self) -> Load:
-        """Returns the present counts."""
+    def load(self, members: Collection[str] = ()) -> Load:
+        """Returns the present counts. For a shared Envoy, `members` limits them to those proxies."""
         statistics = self._request("GET", f"/stats?usedonly&filter={quote(_WANTED)}")
         if "upstream_rq_total" not in statistics:  # the connection to the agent always has it
             raise EnvoyError(
                 "Envoy does not count its calls: let envoy_stats_config_json keep upstream_rq_*"
             )
+        if self._is_shared:
+            statistics = of_members(statistics, members or self._members)
         return parse_load(statistics, is_sidecar=self._is_sidecar)
 
     def set_draining(self, is_draining: bool) -> None:
         """A draining Envoy closes each HTTP connection after its next response, and fails `/ready`."""
-        self._request("POST", "/healthcheck/fail" if is_draining else "/healthcheck/ok")
+        if not self._members:
+            self._request("POST", "/healthcheck/fail" if is_draining else "/healthcheck/ok")
 
     def stop_accepting(self) -> None:
         """Refuses new connections until Envoy restarts. The open ones stay."""
-        self._request("POST", "/drain_listeners" + ("?inboundonly" if self._is_sidecar else ""))
+        if not self._members:
+            self._request("POST", "/drain_listeners" + ("?inboundonly" if self._is_sidecar else ""))
 
     def _request(self, method: str, target: str) -> str:
         try:

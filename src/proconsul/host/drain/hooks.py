@@ -41,14 +41,14 @@ def before_stop(
             report(f"==> {name} accepts no calls, so there is nothing to drain")
             return
         has_replacement = instance.has_replacement()
-        if not (has_replacement and _announce_stop(instance, timeout_s)):
+        if not (has_replacement and announce_stop(instance, timeout_s)):
             report(f"==> No other instance is healthy, so {name} takes calls until it stops")
             waiting.wait_while(lambda: envoy.load().calls, min(deadline, time.monotonic() + GAP_S))
             return
     except UnknownInstanceError:
         envoy.require_proxy(name, name + SIDECAR_SUFFIX)
         report(f"==> {name} is no longer registered")
-        _refuse_calls(envoy, min(deadline, time.monotonic() + GAP_S))
+        refuse_calls(envoy, min(deadline, time.monotonic() + GAP_S))
         return
     except ApiError as error:
         envoy.require_proxy(name, name + SIDECAR_SUFFIX)
@@ -56,7 +56,7 @@ def before_stop(
             f"==> Callers cannot be informed, so {name} refuses new connections instead: {error}"
         )
         # The wait is an outage if this is the only instance.
-        _refuse_calls(envoy, time.monotonic() + (timeout_s if has_replacement else timeout_s / 2))
+        refuse_calls(envoy, time.monotonic() + (timeout_s if has_replacement else timeout_s / 2))
         return
     envoy.set_draining(True)
     with error_prefix(f"{name} is not drained after {timeout_s:g} s"):
@@ -72,14 +72,14 @@ def _find_by_id(client: Client, service_id: str) -> ProxiedInstance:
     return instance
 
 
-def _refuse_calls(envoy: Envoy, deadline: float) -> None:
+def refuse_calls(envoy: Envoy, deadline: float) -> None:
     """Callers try another instance when a connection is refused."""
     envoy.set_draining(True)
     envoy.stop_accepting()
     waiting.wait_while(lambda: (load := envoy.load()).calls or load.pooled, deadline)
 
 
-def _announce_stop(instance: ProxiedInstance, timeout_s: float) -> bool:
+def announce_stop(instance: ProxiedInstance, timeout_s: float) -> bool:
     """Takes the proxy out of use, for somewhat longer than a drain of this length. Raises `ApiError`.
 
     Undoes that and returns False if the other instances have stopped concurrently.

@@ -81,6 +81,7 @@ class ProxiedInstance(NamedTuple):
     proxy: models.AgentService
     ids: tuple[str, ...]
     """The application, if it is registered, and then the proxy."""
+    known_node: str = ""
 
     @classmethod
     def find(cls, client: Client, name: str, *, by_name: bool = True) -> ProxiedInstance:
@@ -128,7 +129,8 @@ class ProxiedInstance(NamedTuple):
     def node(self) -> str:
         """Returns the name of the node. A service's token can read it only in a check."""
         return (
-            next((check.node for check in self.checks().values()), "")
+            self.known_node
+            or next((check.node for check in self.checks().values()), "")
             or self.client.agent.info().config.node_name
         )
 

@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-from proconsul.domain.enrolment.declarations import RESERVED_META
+from proconsul.domain.enrolment.declarations import CHECK_INTERVAL, RESERVED_META
 from proconsul.domain.enrolment.grants import MANAGED_BY
 from proconsul.domain.mesh.local_listeners import (
     ALIASES,
@@ -19,6 +19,7 @@ from proconsul.domain.mesh.local_listeners import (
     declared_port,
     parse_alias,
 )
+from proconsul.domain.mesh.shared_envoy import SECRET_DIGEST, SHARED_ID
 from proconsul.domain.mesh.upstream_names import UpstreamName
 from proconsul.host import system as host
 from proconsul.host.services.external import probe_of, proxy_of
@@ -28,7 +29,6 @@ from proconsul.util.address import Address, host_port
 from proconsul.util.command_errors import CommandError
 
 LOOPBACK = "127.0.0.1"
-CHECK_INTERVAL = "5s"
 _TIMEOUT = "local_request_timeout_ms"
 
 Document = dict[str, Any]
@@ -122,6 +122,15 @@ class Definition:
     """The port that new callers give to the service's host name, or 0 if the instance declares none."""
     query_addresses: tuple[Address, ...] = field(default=(), compare=False)
     """Where the sidecar listens for the prepared queries that the operator has put into the file."""
+    check_interval: str = CHECK_INTERVAL
+    """A duration, or "" if the application has no check."""
+    shared_envoy: str = ""
+    """The digest of the secret of the shared Envoy, or "" if the instance has a sidecar of its own."""
+
+    @property
+    def envoy_id(self) -> str:
+        """Names the unit, the token file and the admin socket of the Envoy that serves this instance."""
+        return SHARED_ID if self.shared_envoy else self.id
 
     @property
     def arguments(self) -> str:
@@ -156,17 +165,20 @@ class Definition:
             token=self.token,
             tags=list(self.tags),
             meta={**self.meta, **self.markers, **declared},
-            check=self._check() if self.port else None,
+            check=self._check() if self.port and self.check_interval else None,
             connect={"sidecar_service": self._sidecar()},
         )
         return {"service": service}
 
     def _check(self) -> Document:
         if self.external:
-            return {**probe_of(self.external, self.check_path), "interval": CHECK_INTERVAL}
+            return {**probe_of(self.external, self.check_path), "interval": self.check_interval}
         if self.check_path:
-            return {"http": f"http://{self.endpoint}{self.check_path}", "interval": CHECK_INTERVAL}
-        return {"tcp": self.endpoint, "interval": CHECK_INTERVAL}
+            return {
+                "http": f"http://{self.endpoint}{self.check_path}",
+                "interval": self.check_interval,
+            }
+        return {"tcp": self.endpoint, "interval": self.check_interval}
 
     def _sidecar(self) -> Document:
         proxy: Document = {"upstreams": [upstream.document() for upstream in self.upstreams]}
@@ -185,6 +197,8 @@ class Definition:
             ]
         if self.timeout_ms:
             proxy.setdefault("config", {})[_TIMEOUT] = self.timeout_ms
+        if self.shared_envoy:
+            proxy.setdefault("config", {})[SECRET_DIGEST] = self.shared_envoy
         return sidecar
 
 
@@ -213,6 +227,8 @@ def parse(text: str) -> Definition | None:
         upstreams = (_parse_upstream(entry) for entry in bound if entry not in queries)
         port = int(service.get("port", 0))
         external = ExternalTarget.from_config(proxy.get("config"), port)
+        is_unchecked = port and not service.get("check")
+        interval = str(service.get("check", {}).get("interval", CHECK_INTERVAL))
         found = Definition(
             name=service["name"],
             id=service.get("id", service["name"]),
@@ -229,6 +245,8 @@ def parse(text: str) -> Definition | None:
             sidecar_address=sidecar.get("address") or service.get("address", ""),
             name_port=declared_port(service["meta"]),
             query_addresses=tuple((row.address, row.port) for row in map(_parse_upstream, queries)),
+            check_interval="" if is_unchecked else interval,
+            shared_envoy=Settings(proxy.get("config")).text(SECRET_DIGEST),
         )
         return found if MANAGED_BY.items() <= service["meta"].items() else None
     except (ValueError, LookupError, TypeError, AttributeError):

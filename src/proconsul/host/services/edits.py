@@ -44,6 +44,7 @@ def base_of(folder: Path, present: Definition) -> str:
     )
     if present.external:
         earlier = replace(earlier, address=present.address, external=present.external)
+        earlier = replace(earlier, shared_envoy=present.shared_envoy)
     return definition.encode(earlier.document())
 
 

@@ -16,11 +16,12 @@ from proconsul.agent.tokens import AgentTokenKind
 from proconsul.client import ApiError
 from proconsul.domain.catalog.types import PASSING, SIDECAR_SUFFIX
 from proconsul.domain.enrolment.token_claims import ServiceSettings
+from proconsul.domain.mesh.shared_envoy import SHARED_ID
 from proconsul.host import system as host
 from proconsul.host import texts, unit_access, units
 from proconsul.host.changes.executor import Executor
-from proconsul.host.changes.unit_files import StartUnits, UnitFiles
-from proconsul.host.installed import Installed
+from proconsul.host.changes.unit_files import UnitFiles
+from proconsul.host.installed import Installed, checked_folder
 from proconsul.host.progress import Progress
 from proconsul.host.services import (
     callers,
@@ -34,6 +35,7 @@ from proconsul.host.services import (
     ports,
     service_options,
     service_tokens,
+    shared_envoy,
     sidecar,
 )
 from proconsul.host.services.callers import AllowedUsers
@@ -45,7 +47,7 @@ from proconsul.runtime import atomic_file
 from proconsul.util.command_errors import CommandError, UsageError, os_reason
 from proconsul.util.printable import TEXT_CHARS_MAX, printable
 
-POLL_S = 0.2
+POLL_S = 0.1
 REPLICATION_S = 30.0
 NAMES_S = 5.0
 
@@ -56,7 +58,8 @@ class ServiceNotReadyError(CommandError):
 
 def load_machine(directory: Path | None) -> Installed:
     """Returns this machine, if it can have sidecars."""
-    machine = Installed.load(directory)
+    with host.locked(checked_folder(directory)):  # Another command may be deleting a file.
+        machine = Installed.load(directory)
     if not machine.config.agent_ca.enabled:
         raise CommandError(
             "Only a machine with the managed CA can prove its identity: see docs/how-to/manual-setup.md"
@@ -71,18 +74,23 @@ def preview(
 ) -> dict[Path, str]:
     """Returns what `add` would write to each file, without the token. It changes nothing."""
     service = planning.plan(machine, request, report)
+    is_shared = shared_envoy.should_share(machine, service)
+    service = replace(service, shared_envoy="<the digest of its secret>" if is_shared else "")
     secret = "<the service's token>"
     document = edits.with_edits(machine.folder, replace(service, token=secret))
     files = {
         definition.path_of(machine.folder, service.id): document,
         sidecar.token_path(machine, service.id): secret + "\n",
     }
+    if is_shared:
+        files[sidecar.token_path(machine, SHARED_ID)] = "<the secret of the shared Envoy>\n"
     files |= dict.fromkeys(_tls_copies(machine, service, request), "<a copy of your TLS files>\n")
     allowed = _allowed_users(machine, planning.effective(machine, service), users)
     if not allowed.is_everybody:
         files[callers.path_of(machine.folder, service.id)] = allowed.text
     if machine.has_units:
-        files[units.drop_in(sidecar.unit_of(service.id))] = texts.sidecar_drop_in(service.id)
+        drop_in = texts.sidecar_drop_in(service.envoy_id, host.program())
+        files[units.drop_in(sidecar.unit_of(service.envoy_id))] = drop_in
     addresses = {
         name: names.address_of(row) for row in service.upstreams for name in row.host_names
     }
@@ -100,12 +108,16 @@ def add(
     `users` are the values of `-allow-user`.
     """
     service_tokens.wait_for_own_tokens(machine)
-    with host.locked(machine.folder):
+    with host.locked(machine.folder, report):
         service = planning.plan(machine, request, report)
+        is_shared = shared_envoy.should_share(machine, service)
         merged = planning.effective(machine, service)
         settings = service_options.requested(machine, service, request.protocol, request.choice)
         allowed = _allowed_users(machine, merged, users)
         try:
+            digest = shared_envoy.ensure_secret(machine) if is_shared else ""
+            service = replace(service, shared_envoy=digest)
+            merged = replace(merged, shared_envoy=digest)
             callers.store(machine.folder, service.id, allowed)
             _guard_ports(machine, merged, allowed, report)
             external.write_copies(_tls_copies(machine, service, request), _file_mode(machine))
@@ -113,6 +125,7 @@ def add(
         finally:
             _delete_unused_tls_copies(machine, service.id)
             _delete_unused_rules(machine, service.id)
+            shared_envoy.remove_if_unused(machine, report)
         missing.forget(machine, service.id)
         _publish_names(machine, report)
     if settings.protocol and machine.is_in_branch():
@@ -129,7 +142,7 @@ def remove(machine: Installed, service_id: str, report: Progress) -> None:
     """Drains and deregisters an instance, and deletes its files. The last one revokes the shared token."""
     path = definition.path_of(machine.folder, service_id)
     token_path = sidecar.token_path(machine, service_id)
-    with host.locked(machine.folder):
+    with host.locked(machine.folder, report):
         is_missing = any(row.id == service_id for row in missing.read(machine))
         if not ((service := definition.read(path)) or token_path.exists() or is_missing):
             planning.refuse_name_of_instances(machine, service_id)
@@ -151,6 +164,7 @@ def remove(machine: Installed, service_id: str, report: Progress) -> None:
             if machine.directory is None:
                 unit = sidecar.unit_of(service_id)
                 Executor(report, report).run(UnitFiles.observe([unit]).plan_removal(unit))
+        shared_envoy.remove_if_unused(machine, report)
         _delete_unused_tls_copies(machine, service_id)
         _delete_unused_rules(machine, service_id)
         # This file goes last, so that a repeated command still knows the token.
@@ -242,10 +256,13 @@ def _install(
             f"{machine.config.datacenter} has not copied the primary's config entries, or the servers"
             " are too old to store these options"
         )
+    old = definition.read(definition.path_of(machine.folder, service.id))
     _register(machine, replace(service, token=token))
+    if old and old.shared_envoy and not service.shared_envoy:
+        # Envoy does not try again to bind a port that was in use.
+        _until(lambda: not ports.hosts_at(service.sidecar_port), NAMES_S)
     if machine.has_units:
-        plan = UnitFiles.observe([unit]).plan_install({unit: texts.sidecar_drop_in(service.id)})
-        Executor(report, report).run([*plan, StartUnits((unit,))])
+        sidecar.start(service.envoy_id, report)
 
 
 def _register(machine: Installed, service: Definition) -> None:
@@ -318,7 +335,8 @@ def _check_ready(machine: Installed, service: Definition, report: Progress) -> N
     sidecar_ports = (service.sidecar_port, *(upstream.port for upstream in service.upstreams))
     if not all(map(ports.hosts_at, sidecar_ports)):
         raise ServiceNotReadyError("its sidecar does not listen")
-    if machine.has_units and units.state(sidecar.unit_of(service.id)) == "activating":
+    has_own_unit = machine.has_units and not service.shared_envoy
+    if has_own_unit and units.state(sidecar.unit_of(service.id)) == "activating":
         raise ServiceNotReadyError("its sidecar is still starting")
     ids = {service.id, service.id + SIDECAR_SUFFIX}
     listed = machine.agent(AgentTokenKind.DNS).health.node(machine.config.node_name)

@@ -9,6 +9,7 @@ from dataclasses import dataclass, field, replace
 from proconsul.agent.tokens import AgentTokenKind
 from proconsul.client import ApiError, Client
 from proconsul.domain.catalog.types import SIDECAR_SUFFIX
+from proconsul.domain.enrolment.declarations import CHECK_INTERVAL, NO_CHECK
 from proconsul.domain.enrolment.machines import EDGE, EDGE_SERVICE
 from proconsul.domain.error_decoder import GroupNameError
 from proconsul.domain.mesh.config_entries.datacenter_group import USE_FAILOVER
@@ -35,6 +36,8 @@ class InstanceRequest:
     """Without one, the program only calls. Only 0 takes the port of an existing instance away."""
     address: str = ""
     check_path: str = ""
+    check_interval: str | None = None
+    """A duration, "" for no check, or None for the default."""
     upstreams: tuple[DeclaredUpstream, ...] = ()
     upstream_bind: str = ""
     """A further IP address at which the upstreams listen."""
@@ -139,6 +142,7 @@ def _requested(request: InstanceRequest, old: Definition | None) -> Definition:
         id=request.id or request.name,
         port=request.port or 0,
         check_path=request.check_path,
+        check_interval=CHECK_INTERVAL if request.check_interval is None else request.check_interval,
         upstreams=request.upstreams,
         token=old.token if old else "",
         address=request.address or LOOPBACK,
@@ -173,6 +177,8 @@ def _overridden(request: InstanceRequest, wanted: Definition, merged: Definition
         yield "-external, or its options for TLS"
     if request.check_path not in ("", merged.check_path):
         yield f"-check {request.check_path}"
+    if request.check_interval not in (None, merged.check_interval):
+        yield _interval_flag(request.check_interval or "")
     if request.timeout_ms not in (None, merged.timeout_ms):
         yield "-timeout"
     yield from (f"-tag {tag}" for tag in request.tags if tag not in merged.tags)
@@ -191,12 +197,18 @@ def _dropped(request: InstanceRequest, old: Definition, new: Definition) -> Iter
         yield f"-upstream-bind {bind}"
     if old.address != new.address == LOOPBACK and not old.external:
         yield f"-address {old.address}"
-    if old.check_path and not new.check_path:
+    if old.check_path and new.check_interval and not new.check_path:
         yield f"-check {old.check_path}"
+    if request.check_interval is None and old.check_interval != new.check_interval:
+        yield _interval_flag(old.check_interval)
     if old.timeout_ms and not new.timeout_ms and request.timeout_ms is None:
         yield f"-timeout {format_duration(old.timeout_ms / 1000)}"
     if old.external and new.external and old.external.uses_tls and not new.external.uses_tls:
         yield "-tls"
+
+
+def _interval_flag(interval: str) -> str:
+    return f"-check-interval {interval}" if interval else f"-check {NO_CHECK}"
 
 
 def _earlier_definition(machine: Installed, name: str, service_id: str) -> Definition | None:
@@ -215,7 +227,8 @@ def _earlier_definition(machine: Installed, name: str, service_id: str) -> Defin
 
 def _check_port(machine: Installed, wanted: Definition) -> None:
     if not wanted.port:
-        if wanted.check_path or wanted.address != LOOPBACK or not wanted.upstreams:
+        has_check = wanted.check_path or wanted.check_interval != CHECK_INTERVAL
+        if has_check or wanted.address != LOOPBACK or not wanted.upstreams:
             raise UsageError(
                 "Give the application's port with -port. A program that only calls needs"
                 " -upstream, and has neither -check nor -address"

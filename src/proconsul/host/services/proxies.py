@@ -3,20 +3,26 @@
 from __future__ import annotations
 
 import os
+import time
+from collections.abc import Iterable
 from pathlib import Path
 
 from proconsul.agent.services.persisted import stored_token
 from proconsul.agent.tokens import AgentTokenKind
-from proconsul.client import Client
+from proconsul.client import ApiError, Client
 from proconsul.domain.api.json_decode import decode_service_definition
+from proconsul.domain.catalog.types import SIDECAR_SUFFIX
+from proconsul.domain.mesh.shared_envoy import SHARED_ID
 from proconsul.host import sockets, texts
 from proconsul.host import system as host
-from proconsul.host.drain import hooks, waiting
+from proconsul.host.drain import hooks, shared_hooks, waiting
+from proconsul.host.drain.envoy import Envoy
 from proconsul.host.drain.instance import ProxiedInstance, UnknownInstanceError
 from proconsul.host.installed import Installed
 from proconsul.host.progress import Progress
 from proconsul.host.proxy_roles import PROXY_ROLES
-from proconsul.host.services import sidecar
+from proconsul.host.services import definition, shared_envoy, sidecar
+from proconsul.host.services.definition import Definition
 from proconsul.util.command_errors import CommandError
 
 
@@ -40,11 +46,40 @@ def _with_token(
         files.setdefault(proxy.service, machine.folder / proxy.token_file)
     # Other users can choose IDs, so an ID only selects among root's files.
     if instance.id in files and (token := host.read(files[instance.id]).strip()):
-        address = _admin_address(machine, instance.id)
+        address = admin_address(machine, instance.id)
     else:
         token = _registration_token(machine, instance.id)
         address = ""
     return instance._replace(client=machine.client(given_token or token)), address
+
+
+def shared_instances(machine: Installed, members: Iterable[Definition]) -> list[ProxiedInstance]:
+    """Returns those of the members that are registered, each with its own token. Raises `ApiError`."""
+    services = machine.agent(AgentTokenKind.DNS).agent.services()
+    node = machine.config.node_name
+    return [
+        ProxiedInstance(machine.client(row.token), proxy, (row.id, proxy.id), node)
+        for row in members
+        if (proxy := services.get(row.id + SIDECAR_SUFFIX))
+    ]
+
+
+def before_shared_stop(machine: Installed, timeout_s: float, report: Progress) -> None:
+    """Returns when the shared Envoy can stop. Raises `CommandError` if that will cut calls."""
+    envoy = Envoy(admin_address(machine, SHARED_ID))
+    try:
+        instances = shared_instances(machine, shared_envoy.members(machine))
+    except ApiError as error:
+        report(f"==> Callers cannot be informed, so Envoy refuses new connections instead: {error}")
+        hooks.refuse_calls(envoy, time.monotonic() + timeout_s / 2)
+    else:
+        shared_hooks.before_stop(instances, envoy, timeout_s, report)
+
+
+def after_shared_start(machine: Installed, timeout_s: float, report: Progress) -> None:
+    """Returns when callers can choose the members of the shared Envoy. Raises `CommandError`."""
+    shared_hooks.after_start(shared_instances(machine, shared_envoy.members(machine)), timeout_s)
+    report("==> The shared Envoy takes calls")
 
 
 def maintenance_client(machine: Installed, service_id: str) -> Client:
@@ -62,7 +97,7 @@ def maintenance_client(machine: Installed, service_id: str) -> Client:
 
 def drain_for_removal(machine: Installed, service_id: str, report: Progress) -> None:
     """Drains an added service if its sidecar runs. A failure is only reported."""
-    if not os.path.exists(_admin_address(machine, service_id).removeprefix("unix://")):
+    if not os.path.exists(admin_address(machine, service_id).removeprefix("unix://")):
         return
     try:
         instance, address = locate(machine, service_id)
@@ -78,8 +113,10 @@ def drain_for_removal(machine: Installed, service_id: str, report: Progress) -> 
         report(f"==> Warning: {error}")
 
 
-def _admin_address(machine: Installed, service_id: str) -> str:
+def admin_address(machine: Installed, service_id: str) -> str:
     """Returns the admin interface of the machine's gateway or edge, or of an added service's sidecar."""
+    if added := definition.read(definition.path_of(machine.folder, service_id)):
+        service_id = added.envoy_id
     if not machine.has_units:
         return sockets.envoy_flags(machine.config, machine.directory, service_id)[-1]
     unit = sidecar.unit_of(service_id)

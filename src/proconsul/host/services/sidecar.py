@@ -4,9 +4,13 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from proconsul.host import sockets, texts
+from proconsul.domain.mesh.shared_envoy import SHARED_ID
+from proconsul.host import sockets, texts, units
 from proconsul.host import system as host
+from proconsul.host.changes.executor import Executor
+from proconsul.host.changes.unit_files import StartUnits, UnitFiles
 from proconsul.host.installed import Installed
+from proconsul.host.progress import Progress
 from proconsul.host.services.definition import Definition
 
 
@@ -18,10 +22,20 @@ def token_path(machine: Installed, service_id: str) -> Path:
     return machine.folder / (texts.SERVICE_TOKEN_PREFIX + service_id)
 
 
+def start(service_id: str, report: Progress) -> None:
+    """Installs and starts the unit of an instance or of `SHARED_ID`. Raises `CommandError`, `OSError`."""
+    unit = unit_of(service_id)
+    files = UnitFiles.observe([unit])
+    plan = files.plan_install({unit: texts.sidecar_drop_in(service_id, files.program)})
+    # Enabling a unit reloads systemd, which would take a good part of the time for each further device.
+    if plan or service_id != SHARED_ID or units.state(unit) not in ("active", "activating"):
+        Executor(report, report).run([*plan, StartUnits((unit,))])
+
+
 def command(machine: Installed, service: Definition) -> list[str]:
     """Returns the command for another service manager."""
     return [
-        host.program(), "connect", "envoy", "-sidecar-for", service.id,
-        "-token-file", str(token_path(machine, service.id)),
-        *sockets.envoy_flags(machine.config, machine.directory, service.id),
+        host.program(), "connect", "envoy", "-sidecar-for", service.envoy_id,
+        "-token-file", str(token_path(machine, service.envoy_id)),
+        *sockets.envoy_flags(machine.config, machine.directory, service.envoy_id),
     ]  # fmt: skip

@@ -78,7 +78,8 @@ def _plan_sockets(installed: MachineState, desired: MachineSpec) -> Iterator[Hos
 def _plan_units(system: SystemState, desired: MachineSpec) -> list[HostAction]:
     files = system.unit_files
     drop_ins = {AGENT_UNIT: texts.AGENT_DROP_IN}
-    drop_ins |= {texts.SIDECAR_UNIT + name: texts.sidecar_drop_in(name) for name in system.services}
+    for name in system.services:
+        drop_ins[texts.SIDECAR_UNIT + name] = texts.sidecar_drop_in(name, files.program)
     if command := gateway_command(desired, files.program):
         command += ["-token-file", str(desired.config / texts.GATEWAY_TOKEN_FILE)]
         drop_ins[GATEWAY_UNIT] = texts.gateway_drop_in(command)

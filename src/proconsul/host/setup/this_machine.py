@@ -59,7 +59,7 @@ def set_up(options: SetupOptions, executor: Executor) -> SetupResult | None:
     host.check_directories(config, options.directory)
     earlier = AgentFile.observe(config)
     desired = resolve_spec(options, earlier)
-    with nullcontext() if executor.is_dry_run else host.locked(config):
+    with nullcontext() if executor.is_dry_run else host.locked(config, executor.report):
         # The operator may have taken long to paste the invitation.
         host.check_directories(config, options.directory)
         if AgentFile.observe(config) != earlier:

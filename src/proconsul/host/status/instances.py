@@ -85,6 +85,8 @@ def _added_row(
         return StatusRow.of(subject, finding)
     added = service.definition
     state = f"healthy at {added.endpoint}" if added.port else "healthy, and only makes calls"
+    if added.port and not any(check.service_id == added.id for check in registered.checks):
+        state = f"not checked: its calls go to {added.endpoint}"
     if finding := exposure(service.definition, service.outside_addresses):
         return StatusRow(subject, f"{state}, but {finding.reason}", finding)
     return StatusRow(subject, state)
@@ -105,7 +107,7 @@ def _added_finding(
         return planned
     if checks := _failing(registered, added.id + SIDECAR_SUFFIX):
         state = f"its sidecar is {_describe(checks[0])}"
-        return machine.found(causes.PROXY_FAILS, state, unit=sidecar.unit_of(added.id))
+        return machine.found(causes.PROXY_FAILS, state, unit=sidecar.unit_of(added.envoy_id))
     if checks := _failing(registered, added.id):
         if added.external:
             # The reason follows the address, and the names of managed databases are long.

@@ -89,7 +89,7 @@ def observe(machine: Installed) -> MachineObservations:
         edge=_attempt(partial(observer.edge, registrations, links)),
         links=links,
         sites=_attempt(partial(observer.sites, links)) if machine.config.server else None,
-        services=[observer.service(service, cut) for service in added],
+        services=[observer.service(service, added, cut) for service in added],
         snapshots=_attempt(observer.servers) if machine.config.snapshot_agent.enabled else None,
     )
 
@@ -206,15 +206,15 @@ class _AgentObserver:
         except ApiError:
             return False
 
-    def service(self, service: Definition, cut: set[str]) -> ObservedService:
-        """Observes an added service. The datacenters in `cut` are not asked."""
+    def service(
+        self, service: Definition, added: list[Definition], cut: set[str]
+    ) -> ObservedService:
+        """Observes one of the `added` services. The datacenters in `cut` are not asked."""
         try:
             return ObservedService(
                 service,
                 has_valid_token=service_tokens.works(self._machine, service.token),
-                outside_addresses=ports.outside_addresses(
-                    service, definition.read_all(self._machine.folder)
-                ),
+                outside_addresses=ports.outside_addresses(service, added),
                 name_problems={
                     upstream: hosts_file.name_problem(self._machine.directory, upstream)
                     for upstream in service.upstreams

@@ -157,8 +157,8 @@ def _units(roles: Sequence[str], services: Sequence[Definition]) -> Iterator[Obs
         yield ObservedUnit("Host DNS", texts.DNS_UNIT, units.state(texts.DNS_UNIT))
     for proxy in proxies_of(roles):
         yield _envoy_unit(proxy.name.capitalize(), proxy.unit)
-    for service in services:
-        yield _envoy_unit(f"Sidecar {service.id}", sidecar.unit_of(service.id))
+    for envoy_id in dict.fromkeys(service.envoy_id for service in services):
+        yield _envoy_unit(f"Sidecar {envoy_id}", sidecar.unit_of(envoy_id))
 
 
 def _envoy_unit(subject: str, unit: str) -> ObservedUnit:

@@ -6,10 +6,13 @@ They are the keys `external_*` of the proxy's `config`, which Consul does not ha
 from __future__ import annotations
 
 from dataclasses import dataclass, field
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from proconsul.mesh.envoy.settings import Settings
-from proconsul.util.address import host_port
+from proconsul.util.address import HOST_CHARS_MAX, host_port
+
+if TYPE_CHECKING:
+    from proconsul.domain.catalog.types import NodeService
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -65,3 +68,9 @@ class ExternalTarget:
     @property
     def verified_name(self) -> str:
         return (self.server_name or self.host).removesuffix(".")
+
+
+def device_of(sidecar: NodeService) -> str:
+    """Returns HOST:PORT of the external service behind a sidecar, or "" if there is none."""
+    target = ExternalTarget.from_config(sidecar.proxy.config, sidecar.proxy.local_service_port)
+    return target.address if target and 0 < len(target.host) <= HOST_CHARS_MAX else ""

@@ -11,7 +11,7 @@ Envoy that reconnects is therefore sent nothing that it has already. The idea is
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Protocol, TypeVar
 
@@ -85,6 +85,8 @@ class ResourceSet:
     """Only clusters whose names begin with this are kept."""
     is_partial: bool = False
     """If True, Envoy keeps the clusters and listeners that this set lacks."""
+    is_kept: Callable[[str, str], bool] | None = field(default=None, compare=False)
+    """Takes the type and the name of a resource that this set lacks. If it returns True, Envoy keeps that."""
 
     @classmethod
     def of(cls, resources: Iterable[XdsResource], problems: tuple[str, ...] = ()) -> ResourceSet:

@@ -9,9 +9,10 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Any, NoReturn
 
-from proconsul.client import ApiError, Client
+from proconsul.client import AgentAbsentError, ApiError, Client
 from proconsul.client.models import AccessLogs, AgentService
 from proconsul.client.startup_retry import StartupRetry
+from proconsul.domain.mesh.shared_envoy import SHARED_ID
 from proconsul.mesh.envoy.settings import Settings
 from proconsul.mesh.envoy_process.agent_address import (
     GrpcOptions,
@@ -136,6 +137,9 @@ class EnvoyLauncher:
 
     def _find_or_register(self) -> AgentService:
         options = self._options
+        if options.sidecar_for == SHARED_ID:
+            self._proxy_id = SHARED_ID
+            return self._retry.call(self._shared_settings)
         self._proxy_id = self._proxy_id or self._find_proxy_id()
         if options.gateway and options.gateway.should_register:
             self._register(options.gateway)
@@ -154,6 +158,21 @@ class EnvoyLauncher:
                 " give the service's token by -token-file or CONSUL_HTTP_TOKEN"
             )
         return service
+
+    def _shared_settings(self) -> AgentService:
+        """The shared Envoy has no registration and no token. Anybody may read `proxy-defaults`."""
+        reader = self._client.using(token="", stale=True)
+        try:
+            entry = reader.config.get("proxy-defaults", "global") or {}
+        except AgentAbsentError:
+            raise
+        except ApiError as error:  # The agent may still have the services' last configuration.
+            self._report(
+                f"==> Envoy starts without the statistics and traces of proxy-defaults: {error}"
+            )
+            entry = {}
+        proxy = {key: entry[key] for key in ("Config", "AccessLogs") if entry.get(key)}
+        return AgentService.from_raw({"Kind": SIDECAR_KIND, "Proxy": proxy})
 
     def _find_proxy_id(self) -> str:
         options = self._options
@@ -255,7 +274,8 @@ def _with_statistics(bootstrap: Bootstrap, service: AgentService, secret: str) -
     has_abstract_sockets = portable.IS_LINUX
     has_template = Settings(service.proxy.config).text(TEMPLATE_SETTING)
     has_known_admin = bootstrap.admin_socket or bootstrap.admin[1]
-    if bootstrap.node_name or has_template or not (has_abstract_sockets and has_known_admin):
+    is_read = not (bootstrap.node_name or bootstrap.proxy_id == SHARED_ID)
+    if has_template or not (is_read and has_abstract_sockets and has_known_admin):
         return bootstrap
     return replace(bootstrap, statistics_secret=secret)
 

@@ -11,6 +11,7 @@ from proconsul.domain.mesh.local_listeners import (
     is_outbound_only,
     parse_alias,
 )
+from proconsul.domain.mesh.shared_envoy import SECRET_DIGEST
 from proconsul.mesh.admin_ports import HARMLESS_PATHS
 from proconsul.mesh.envoy.endpoints import ClusterEndpoint
 from proconsul.mesh.envoy.listeners import Bind
@@ -50,7 +51,11 @@ def sidecar_snapshot(
     central = inputs.get(fetch.central, service)
     collector = Upstreams(inputs, agent, trust)
     upstreams: list[tuple[Bind, ResolvedUpstream]] = []
-    for wanted in proxy.upstreams or ():
+    # Upstreams have no place in the shared Envoy, whose unit neither guards their ports nor publishes names.
+    is_member = bool(settings.text(SECRET_DIGEST))
+    if is_member and any(not row.centrally_configured for row in proxy.upstreams or ()):
+        inputs.leave_out("each upstream", f"run `proconsul services add {service}` to apply it")
+    for wanted in () if is_member else proxy.upstreams or ():
         bind = _bind_of(wanted, agent)
         if _is_forbidden(bind.socket_path, agent, inputs):
             continue
@@ -60,7 +65,7 @@ def sidecar_snapshot(
             upstreams += [(each, upstream.value) for each in _with_aliases(bind, wanted, inputs)]
         yield
     outbound = interception = None
-    if proxy.mode == TRANSPARENT:
+    if proxy.mode == TRANSPARENT and not is_member:
         outbound, interception = yield from collect_transparent(sidecar, collector, inputs)
     mesh = inputs.get(fetch.mesh)
     if leaf is None or access is None or central is None or mesh is None:

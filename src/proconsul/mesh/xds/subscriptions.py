@@ -20,6 +20,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass
+from functools import partial
 
 from msgspec import Struct
 
@@ -242,7 +243,7 @@ class Subscriptions:
         is_whole = type_url == LISTENER and bool(state.missing)
         owed = state.next_owed(is_whole=is_whole) or state.next_half()
         removals &= not (type_url in ROOTS and self._target is not None and self._target.is_partial)
-        gone = state.gone(self._in_grace if type_url == CLUSTER else ()) if removals else []
+        gone = state.gone(partial(self._is_kept, type_url)) if removals else []
         if not owed and not gone and (state.has_responded or not state.wildcard):
             return None
         if type_url == CLUSTER:
@@ -251,6 +252,11 @@ class Subscriptions:
         response = DeltaResponse(type_url, f"{self._last_nonce:08x}", tuple(owed), tuple(gone))
         state.offer(response.nonce, owed, gone)
         return response
+
+    def _is_kept(self, type_url: str, name: str) -> bool:
+        if type_url == CLUSTER and name in self._in_grace:
+            return True
+        return bool(self._target and self._target.is_kept and self._target.is_kept(type_url, name))
 
     def _expect_endpoints_again(self, clusters: list[XdsResource], state: TypeState) -> None:
         """Envoy builds a changed cluster anew, and waits for its endpoints."""

@@ -7,7 +7,7 @@ those. All others take time in proportion to the resources that exist.
 from __future__ import annotations
 
 from bisect import bisect_right
-from collections.abc import Container, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from itertools import accumulate, islice
 
@@ -114,9 +114,9 @@ class TypeState:
                 return [target[name] for name in names]
         return []
 
-    def gone(self, kept: Container[str] = ()) -> list[str]:
-        """Returns the next names that Envoy has or has asked for, and that do not exist, except `kept`."""
-        removable = (name for name in self.missing if name not in kept)
+    def gone(self, is_kept: Callable[[str], bool]) -> list[str]:
+        """Returns the next names that Envoy has or has asked for, and that neither exist nor are kept."""
+        removable = (name for name in self.missing if not is_kept(name))
         names = list(islice(removable, REMOVALS_MAX))  # the peer has chosen their lengths
         return sorted(names[: _fitting(map(len, names), RESPONSE_BYTES_MAX)])
 

@@ -1,5 +1,6 @@
 from __future__ import annotations
 
+import asyncio
 import errno
 import os
 import random
@@ -26,6 +27,7 @@ from proconsul.domain.catalog.definitions import (
 from proconsul.runtime.scope import TaskScope
 from tests.support.configs import runtime_config
 from tests.support.services_support import NODE, FakeCatalog, FakeClock, all_permissions, tokens
+from tests.support.waiting import until
 
 TTL = 30_000_000_000
 SHOP = ServiceDefinition(
@@ -67,6 +69,43 @@ async def _running_agent(
     for check_id in list(agent.state.check_entries()):
         agent.runner.stop(check_id)
     await agent.scope.aclose()
+
+
+async def test_a_service_that_a_request_has_replaced_is_not_in_force_until_the_next_reload() -> (
+    None
+):
+    async with _running_agent(None) as agent:
+        await agent.configured.apply([SHOP], [])
+        assert [row.service for row in agent.configured.in_force()] == ["shop"]
+        await agent.registrations.register_services([SHOP])
+        assert not agent.configured.in_force()
+        await agent.configured.apply([SHOP], [])
+        assert agent.configured.in_force()
+
+
+async def test_a_reload_does_not_probe_an_unchanged_healthy_device() -> None:
+    probes: list[asyncio.StreamWriter] = []
+    async with (
+        await asyncio.start_server(
+            lambda _, writer: probes.append(writer), "127.0.0.1", 0
+        ) as device,
+        _running_agent(None) as agent,
+    ):
+        address = f"127.0.0.1:{device.sockets[0].getsockname()[1]}"
+
+        def plc(interval_ns: int) -> ServiceDefinition:
+            check = CheckType(tcp=address, interval_ns=interval_ns)
+            return ServiceDefinition(c.NodeService(service="plc"), (check,))
+
+        await agent.configured.apply([plc(TTL)], [])
+        await until(lambda: probes and agent.state.checks()["service:plc"].status == c.PASSING)
+        await agent.configured.apply([plc(TTL), SHOP], [])
+        await asyncio.sleep(0.05)
+        assert len(probes) == 1
+        await agent.configured.apply([plc(2 * TTL)], [])
+        await until(lambda: len(probes) == 2)
+        for writer in probes:
+            writer.close()
 
 
 async def test_defaults_of_services_and_their_checks() -> None:

@@ -203,13 +203,10 @@ def test_wrong_options_write_nothing_and_reveal_no_invitation(
     assert not written()
 
 
-def test_a_busy_port_and_a_concurrent_run_are_noticed_first(capsys: Output) -> None:
+def test_a_busy_port_is_noticed_first(capsys: Output) -> None:
     with socket.create_server((ADDRESS, 8500)):
         assert set_up() == 1
     assert f"{ADDRESS}:8500: address already in use" in capsys.readouterr().err
-    with host.locked(CONFIG):
-        assert set_up() == 1
-    assert "Another setup" in capsys.readouterr().err
     assert not written()
 
 

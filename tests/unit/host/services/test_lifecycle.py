@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import threading
 from dataclasses import replace
 from pathlib import Path
 from unittest.mock import Mock
@@ -10,6 +11,7 @@ import pytest
 
 from proconsul.client import ApiError
 from proconsul.client.models import HealthCheck
+from proconsul.host import system as host
 from proconsul.host.services import definition, lifecycle, ports, service_tokens
 from proconsul.host.services.definition import DeclaredUpstream, Definition
 from proconsul.host.services.planning import InstanceRequest
@@ -80,6 +82,19 @@ def test_a_definition_of_other_origin_is_not_replaced(
     with pytest.raises(CommandError, match=refusal):
         lifecycle.add(machine, InstanceRequest(name="web", id="v1", port=81), print)
     assert files(machine)["service-v1.json"] == text
+
+
+def test_a_command_waits_for_another_one(machine: Mock) -> None:
+    is_waiting = threading.Event()
+    removal = threading.Thread(
+        target=lifecycle.remove, args=(machine, "v1", lambda _: is_waiting.set())
+    )
+    with host.locked(machine.folder):
+        removal.start()
+        assert is_waiting.wait(30)
+        assert "service-v1.json" in files(machine)
+    removal.join()
+    assert "service-v1.json" not in files(machine)
 
 
 def test_a_rejected_service_definition_is_rolled_back(machine: Mock) -> None:

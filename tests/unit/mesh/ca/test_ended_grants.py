@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from proconsul.domain.acl.authorizer import AllowAll
 from proconsul.domain.acl.requests import ACLTokenBatchSetRequest
 from proconsul.domain.acl.types import ACLToken
-from proconsul.domain.enrolment.grants import SERVICES_MAX, Grant, GrantRequest
+from proconsul.domain.enrolment.grants import Grant, GrantRequest
 from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.federation import branch_rows, ended_grants, exclusions
 from proconsul.domain.federation.membership import Membership
@@ -141,11 +141,11 @@ async def test_a_branch_withdraws_at_a_limited_rate_and_only_for_itself(
     monkeypatch.setattr(branch_border, "BATCHES_BURST", 1000)
     membership = (await leader_with(BRANCH, TILL, APP, GRANT)).membership
     border = branch_border.BranchBorder(membership)
-    for count in range(1, 2 * SERVICES_MAX):
+    for count in range(1, 2 * branch_border.REPEATED_WITHDRAWALS_BURST):
         rows = (Grant(row.enrolment_id, "web", 2 * count, cutoffs=count) for row in (TILL, APP))
         border.learn("dc2", Membership.of(*rows))
     found = anchors(membership.current)
-    assert found.cutoffs.branches == {"dc2": 1 + SERVICES_MAX}
+    assert found.cutoffs.branches == {"dc2": 1 + branch_border.REPEATED_WITHDRAWALS_BURST}
     assert found.branches["dc2"].excluded_markers
     assert not any([found.federation.excluded_markers, found.cutoffs.services])
     assert found.cutoffs.tunnels == {"dc2": 0}

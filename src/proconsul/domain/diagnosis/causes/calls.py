@@ -115,6 +115,13 @@ PROTOCOLS_DIFFER = Cause(
     "The destination has chosen TCP, but the caller's sidecar takes only HTTP for it.",
     _SET_TCP,
 )
+DEVICE_NOT_CHECKED = Cause(
+    "device-not-checked",
+    Component.SERVICES,
+    Severity.UNKNOWN,
+    "An external service was added with -check none, so nobody knows whether it is up.",
+    investigate("make a call, or repeat `services add` with -check-interval"),
+)
 NO_EXTERNAL_INSTANCE = Cause(
     "no-external-instance",
     Component.SERVICES,
