@@ -5,7 +5,7 @@
 
 from __future__ import annotations
 
-from proconsul.domain.diagnosis.causes.intentions import DENIED
+from proconsul.domain.diagnosis.causes import intentions
 from proconsul.domain.diagnosis.findings import (
     Cause,
     Component,
@@ -76,7 +76,7 @@ NO_IMPLICIT_UPSTREAM = Cause(
     Component.INTENTIONS,
     Severity.CRITICAL,
     "No intention makes the destination an upstream of a transparent sidecar.",
-    DENIED.remedy,
+    intentions.DENIED.remedy,
     reported_as="no-upstream",
 )
 NO_LISTENER = Cause(
