@@ -50,7 +50,7 @@ class Chat(http.server.BaseHTTPRequestHandler):
         self.end_headers()
 http.server.HTTPServer(("127.0.0.1", 9099), Chat).serve_forever()
 EOF
-systemd-run -p StandardOutput=append:/run/chat python3 $PWD/chat.py
+systemd-run -p StandardOutput=append:/run/chat -p StandardError=null python3 $PWD/chat.py
 until (: < /dev/tcp/127.0.0.1/9099); do sleep 0.2; done
 URL=json://127.0.0.1:9099"""
 _FIRST_BOOT = """
