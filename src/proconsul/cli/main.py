@@ -258,6 +258,10 @@ def main(argv: Sequence[str] | None = None) -> int:
     args = list(sys.argv[1:] if argv is None else argv)
     if isinstance(sys.stdout, io.TextIOWrapper) and sys.stdout.errors == "strict":
         sys.stdout.reconfigure(errors="surrogateescape")  # keys need not be UTF-8
+    if isinstance(sys.stdout, io.TextIOWrapper) and sys.stdout.encoding == "ascii":
+        sys.stdout.reconfigure(
+            encoding="utf-8", errors="surrogateescape"
+        )  # names need not be ASCII
     if os.getpid() == 1:
         # Linux drops a signal for which a container's first process has no handler.
         signal.signal(signal.SIGTERM, lambda number, _: os._exit(128 + number))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import io
 import json
 import os
 import pty
@@ -96,6 +97,14 @@ def test_an_import_asks_the_agent_about_doubtful_keys_before_it_writes(agent: Ag
     agent.responses["/v1/kv/b%20"] = (400, "invalid key name")
     assert _run("kv import @file.hcl", json.dumps([{"key": "a"}, {"key": "b "}])) == 1
     assert [target for _, target, *_ in agent.requests] == [f"/v1/kv/b%20?cas={2**64 - 1}"]
+
+
+@pytest.mark.usefixtures("agent")
+def test_a_name_is_printed_in_an_ascii_locale(monkeypatch: pytest.MonkeyPatch) -> None:
+    printed = io.BytesIO()
+    monkeypatch.setattr(sys, "stdout", io.TextIOWrapper(printed, "ascii", "surrogateescape"))
+    assert _run("kv import @file.hcl", '[{"key": "Zoë"}]') == 0
+    assert printed.getvalue().decode() == "Imported: Zoë\n"
 
 
 def test_a_value_keeps_its_bytes(agent: Agent) -> None:
