@@ -8,6 +8,7 @@ from collections.abc import Awaitable, Callable
 from pathlib import Path
 
 from proconsul.config.load import configuration_paths
+from proconsul.config.sources import BYPRODUCTS
 from proconsul.settings.agent import AgentConfig
 
 log = logging.getLogger("proconsul.agent")
@@ -28,6 +29,10 @@ def file_versions(config: AgentConfig) -> _Seen:
     for given in {Path(path) for path in paths if path}:
         try:
             for path in given.iterdir() if given.is_dir() else [given]:
+                if path != given and path.name.startswith(
+                    BYPRODUCTS
+                ):  # Emacs's link leads nowhere.
+                    continue
                 about = path.stat()
                 found[path] = about.st_mtime_ns, about.st_size, about.st_ino
         except OSError:  # about to be replaced: the next look shows what became of it

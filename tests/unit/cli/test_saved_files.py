@@ -147,7 +147,7 @@ def test_every_command_whose_help_names_a_file_is_in_the_table() -> None:
             for flag in command.flags
             if flag.value_name
             and flag not in CLIENT_FLAGS
-            and re.search(r"(?i)\bfiles?\b|@|standard input", f"{flag.name} {flag.usage}")
+            and re.search(r"(?i)\bfiles?\b|@(?!\.)|standard input", f"{flag.name} {flag.usage}")
         ]
         if re.search(r"FILE|DIRECTORY| @ |standard\s+input", command.usage + command.description):
             inputs.append("")

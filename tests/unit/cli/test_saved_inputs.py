@@ -14,8 +14,10 @@ from pathlib import Path
 
 import pytest
 
+from proconsul.app.auto_reload import file_versions
 from proconsul.cli.main import main
 from proconsul.cli.setup import invitation
+from proconsul.config.load import load_config
 from proconsul.config.sources import read_paths
 from proconsul.domain.enrolment.invitations import InvitationLine
 from proconsul.domain.errors import DomainError
@@ -131,6 +133,15 @@ def test_a_directory_skips_what_it_always_did_and_the_files_of_editors(tmp_path:
     assert [source.tree for source in sources] == [{"datacenter": "dc7"}, {"node_name": "b"}]
     for name in (".#agent.json", "._agent.json", "OLD.HCL", "notes.txt", '"node_name" twice'):
         assert any(name in warning for warning in warnings)
+
+
+def test_an_editors_lock_hides_no_file_from_the_automatic_reload(tmp_path: Path) -> None:
+    names = {f"{number}.hcl" for number in range(20)}
+    for name in names:
+        (tmp_path / f".#{name}").symlink_to("zoe@shop.1234")
+        (tmp_path / name).touch()
+    config = load_config(["-dev", f"-config-dir={tmp_path}"], to_run_here=False).config
+    assert {path.name for path in file_versions(config)} == names
 
 
 @pytest.fixture
