@@ -44,7 +44,9 @@ LEFT_OUT = {
         "The backend of a TCP route, whose connections end with it, and the gateway of that route"
     ),
     r"[\w-]+-certificate\..*": "The entries of certificates, whose renewals have tests of their own",
-    r"datacenter-group\..*": "The groups of datacenters, which no proxy reads",
+    r"datacenter-group\..*|service-intentions\.Sources\.Destination\w+": (
+        "The groups of datacenters and the called sites of intentions, which proxies get as ordinary sources"
+    ),
     r"shared-keys\..*": "The entries that share keys, which no proxy reads",
     r"mesh\.Peering\..*": "`PeerThroughMeshGateways`, without which the firewalls separate the peers",
 }

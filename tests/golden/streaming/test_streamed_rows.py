@@ -24,6 +24,8 @@ NOT_SENT = {
     "HeaderPermission.Contains", "HeaderPermission.IgnoreCase",
     # The source is left out, or denied in all datacenters.
     "Source.Datacenter",
+    # The source arrives as an ordinary one where it applies.
+    "Source.DestinationDatacenter", "Source.DestinationGroup",
     # Consul 1.16 lacks these, and drops them from responses in msgpack, too.
     "Service.Ports", "Mesh.ValidateClusters", "MeshHTTP.Incoming", "RemoteKeys.UseSNI",
     "ServiceDefaults.MaxRequestHeadersKB", "Listener.MaxRequestHeadersKB",

@@ -103,6 +103,24 @@ def test_a_call_that_fails_over_is_decided_by_the_site_at_which_it_arrives(
     federation.until(lambda: web.calls(remote, "db"), 5)
 
 
+@pytest.mark.nightly
+@starts_from(members_and_shops)
+def test_a_new_primary_resolves_the_groups_for_branches(federation: Federation) -> None:
+    s1 = federation["s1"]
+    t1 = federation["t1"]
+    called = databases(federation)
+    web = AddedService(t1, "web", UPSTREAMS)
+    s1.run("federation relays dc1 dc2")
+    s1.put("/v1/config", EU | {"Datacenters": ["shop1"]})
+    s1.put(f"{EXACT}?source=web&destination=group:eu/db", {"Action": "allow"})
+    federation.until(lambda: reached(web, called) == {"shop1"})
+    federation.until(lambda: t1.try_run("federation promote dc2"))
+    federation.sleep(15)
+    assert reached(web, called) == {"shop1"}
+    t1.put("/v1/config", EU | {"Datacenters": ["*", "shop12"]})
+    federation.until(lambda: reached(web, called) == {"dc1", "dc2", "shop12"})
+
+
 @pytest.mark.parametrize(
     "seeds",
     [

@@ -20,6 +20,7 @@ from proconsul.domain.requirements import (
     has_unreadable_restriction,
     may_be_guarded,
 )
+from proconsul.rpc import methods
 from proconsul.rpc.methods import METHODS
 from proconsul.util.steps import run_to_completion
 from tests.support.filled_structs import filled
@@ -91,7 +92,7 @@ def test_each_restriction_that_a_branch_may_lack_has_a_denial() -> None:
 
 def test_no_field_of_intentions_is_withheld_while_their_sources_still_allow() -> None:
     """`entry_for` runs first, so the reduction could not turn such a field into a denial."""
-    entry = filled(c.ServiceIntentionsConfigEntry, str, r"jwt|\.header\.")
+    entry = filled(c.ServiceIntentionsConfigEntry, str, r"jwt|\.header\.|destination_")
     assert entry_for(entry, "shop").meta is None, (
         "Every branch would ignore these fields. List them in domain/branch_config/entries.py, or deny"
         " the sources there, as for JWT"
@@ -100,7 +101,9 @@ def test_no_field_of_intentions_is_withheld_while_their_sources_still_allow() ->
 
 @pytest.mark.ci
 def test_an_older_branch_can_read_each_restriction_in_a_forwarded_write() -> None:
-    writes = [method for method in METHODS.values() if not method.is_read]
+    # These two always go to the primary, which is never a branch.
+    central = (methods.INTENTION_APPLY, methods.FEDERATION_REPEAT_DELETIONS)
+    writes = [method for method in METHODS.values() if not (method.is_read or method in central)]
     requests = [
         filled(method.request, str, "^$") for method in writes if may_be_guarded(method.request)
     ]

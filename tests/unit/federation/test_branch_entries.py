@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import base64
 import re
+from itertools import product
 from pathlib import Path
 
 import pytest
@@ -21,8 +22,10 @@ def passing_texts() -> list[str]:
     """Also leaves out the conditions, because they take their whole route or source with them."""
     found = set()
     for kind, struct in ENTRY_TYPES.items():
-        for omitted in ("^$", "jwt", r"jwt|\.header\.|query_param"):
-            entry = filled(struct, lambda path: f"<{path}>", omitted)
+        for conditions, scopes in product(
+            ("^$", "jwt", r"jwt|\.header\.|query_param"), ("^$", "sources.destination_")
+        ):
+            entry = filled(struct, lambda path: f"<{path}>", f"{conditions}|{scopes}")
             found |= {f"{kind} {p}" for p in re.findall(r"<(\S+)>", repr(entry_for(entry, "shop")))}
     return sorted(found)
 

@@ -35,6 +35,8 @@ class IntentionOperations(ApiGroup[ClientT]):
         """Lists the intentions, the highest precedence first.
 
         Each has `SourceName`, `DestinationName`, `Precedence`, and an `Action` or `Permissions`.
+        One with a `DestinationDatacenter` or a `DestinationGroup` applies only in its
+        `CoveredDatacenters`.
         """
         return ApiCall(
             "GET",
@@ -166,7 +168,9 @@ class IntentionOperations(ApiGroup[ClientT]):
     ) -> ApiCall[bool]:
         """Creates or replaces the intention between two services.
 
-        The body has `Action` or `Permissions`, and a `Description`, as in a config entry.
+        The body has `Action` or `Permissions`, and a `Description`, as in a config entry. The
+        source may be `dc:DATACENTER/SERVICE` or `branches:SERVICE`, and the destination
+        `dc:DATACENTER/SERVICE` or `group:GROUP/SERVICE`. The same holds for reading and deleting.
 
         Permissions: intention:write on the destination.
 
@@ -288,6 +292,7 @@ class IntentionOperations(ApiGroup[ClientT]):
         The response has `Allowed`. An intention with `Permissions` counts as a denial. The source
         may be `peer:PEER/SERVICE` or `branches:SERVICE`, and either side may be
         `dc:DATACENTER/SERVICE`. That needs `intention:read`, and uses this agent's default policy.
+        A branch cannot tell for a destination in another datacenter, and responds with 400.
 
         Permissions: service:read on the destination.
 
@@ -369,7 +374,9 @@ class IntentionOperations(ApiGroup[ClientT]):
     ) -> ApiCall[dict[str, builtins.list[models.Intention]]]:
         """Returns the intentions that apply to services, including wildcards.
 
-        They are listed by name, in the order of evaluation.
+        They are listed by name, in the order of evaluation. A destination gets those that its
+        datacenter enforces. That is the one that is asked, unless the name is
+        `dc:DATACENTER/SERVICE`.
 
         Permissions: intention:read on the destination.
 

@@ -148,7 +148,6 @@ async def test_a_branch_gets_a_field_only_while_all_its_servers_can_store_it() -
 async def test_a_branch_of_the_oldest_release_gets_the_ordinary_intentions_of_its_groups() -> None:
     async with federated() as pair:
         primary = pair.primary
-        primary.replicas.refusal_in_federation = lambda *_: None
         confine(primary, "shop1", "shop2")
         shops = [Shop(primary, name, [RowKind.INTENTIONS]) for name in ("shop1", "shop2")]
         await primary.write("datacenter-group", "eu", Datacenters=["shop1"])

@@ -35,7 +35,8 @@ OPERATIONS = (
         cost=Cost.ROWS,
         description=(
             "Lists the intentions, the highest precedence first. Each has `SourceName`, "
-            "`DestinationName`, `Precedence`, and an `Action` or `Permissions`."
+            "`DestinationName`, `Precedence`, and an `Action` or `Permissions`. One with a "
+            "`DestinationDatacenter` or a `DestinationGroup` applies only in its `CoveredDatacenters`."
         ),
         needs=[],
         filtered_by=["intention:read on the destination"],
@@ -52,7 +53,9 @@ OPERATIONS = (
         description=(
             "Creates or replaces the intention between two services. The body has `Action` or "
             "`Permissions`, and a `Description`, [as in a config "
-            "entry](config-entries.md#service-intentions-sources)."
+            "entry](config-entries.md#service-intentions-sources). The source may be "
+            "`dc:DATACENTER/SERVICE` or `branches:SERVICE`, and the destination `dc:DATACENTER/SERVICE` "
+            "or `group:GROUP/SERVICE`. The same holds for reading and deleting."
         ),
         needs=["intention:write on the destination"],
         parameters=[SOURCE, DESTINATION, CAS],
@@ -96,7 +99,8 @@ OPERATIONS = (
             "Says whether intentions allow a connection. The response has `Allowed`. An intention "
             "with `Permissions` counts as a denial. The source may be `peer:PEER/SERVICE` or "
             "`branches:SERVICE`, and either side may be `dc:DATACENTER/SERVICE`. That needs "
-            "`intention:read`, and uses this agent's default policy."
+            "`intention:read`, and uses this agent's default policy. A branch cannot tell for a "
+            "destination in another datacenter, and responds with 400."
         ),
         needs=["service:read on the destination"],
         supports=Supports.DC | Supports.CONSISTENCY,
@@ -150,7 +154,8 @@ OPERATIONS = (
         cost=Cost.ROWS,
         description=(
             "Returns the intentions that apply to services, including wildcards. They are listed "
-            "by name, in the order of evaluation."
+            "by name, in the order of evaluation. A destination gets those that its datacenter "
+            "enforces. That is the one that is asked, unless the name is `dc:DATACENTER/SERVICE`."
         ),
         needs=["intention:read on the destination"],
         acl_note="With `by=source`, it is needed on the source.",
