@@ -155,6 +155,7 @@ def edges(worlds: Worlds, tmp_path: Path) -> Iterator[list[EdgeSite]]:
 
 
 @pytest.mark.nightly
+@pytest.mark.timeout(400)  # It waits for two renewals, a minute apart.
 def test_no_call_fails_during_renewals_or_while_the_ca_is_down(
     edges: list[EdgeSite], tmp_path: Path
 ) -> None:
