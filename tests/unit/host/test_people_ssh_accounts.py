@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 import pwd
+import re
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -42,6 +43,7 @@ class Hub:
         self.agent = agent
         self.homes = {"www": "/var/www"}
         self.overrides = ""
+        self.firewall = ""
         self._capsys = capsys
         role = dialling_role("people")
         for path, body in {
@@ -60,7 +62,10 @@ class Hub:
     def user(self, name: str) -> pwd.struct_passwd:
         return pwd.struct_passwd((name, "*", os.getuid(), os.getgid(), "", self.homes[name], ""))
 
-    def run_program(self, program: str, *arguments: str) -> str:
+    def run_program(self, program: str, *arguments: str, stdin: str = "") -> str:
+        if "tables" in program:
+            self.firewall = stdin or self.firewall
+            return ""
         if program == "useradd":
             self.homes[arguments[-1]] = arguments[-2].removeprefix("--home-dir=")
             return ""
@@ -202,6 +207,16 @@ def test_a_connection_of_a_withdrawn_key_gets_neither_the_new_token_nor_the_new_
     assert read_account("carl").port == 61002
     assert ssh_command._secret(first) == ""
     assert "keys have changed" in hub.run("ssh-command", "carl", "61001")
+
+
+def test_only_she_may_listen_at_her_port_and_nobody_at_her_former_one(hub: Hub) -> None:
+    for key in KEY, OTHER_KEY:
+        hub.add("carl", keys=key)
+    assert re.findall(r"--sport (\d+) .*SYN,ACK (-.*)", hub.firewall) == [
+        ("61002", f"-m owner --uid-owner {os.getuid()} -j RETURN"),
+        ("61002", "-j DROP"),
+        ("61001", "-j DROP"),
+    ]
 
 
 def test_a_removal_closes_the_account_and_its_port_is_never_given_out_again(hub: Hub) -> None:

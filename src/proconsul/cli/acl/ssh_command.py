@@ -129,7 +129,7 @@ def _forward(account: SshAccount, callee: CalledService) -> None:
     check_port(
         address,
         "End your other `forward`, or wait a minute after a lost connection. If it stays taken,"
-        " send nothing to it, and tell an administrator",
+        " tell an administrator",
     )
     _end_with_session()
     settings = _own_settings(account)

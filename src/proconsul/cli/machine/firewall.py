@@ -8,15 +8,16 @@ from proconsul.config.goflags import Parsed
 from proconsul.host.firewall import agent_ports, chains
 from proconsul.host.installed import Installed, checked_folder
 from proconsul.host.services import callers, definition
+from proconsul.host.ssh_accounts.ports import reserve_ports
 from proconsul.util.command_errors import UsageError
 
 
 @command(JSON_FLAG, usage="[options]")
 def restore(parsed: Parsed) -> None:
     """Restores the rules of iptables that keep other local users from the ports of
-    added services and their upstreams, and from posing as the stopped agent. It lists who may call. The
-    units of the agent and of each sidecar run it when they start. Run it as root,
-    after you have reloaded your own firewall.
+    added services, their upstreams and people's SSH accounts, and from posing as the
+    stopped agent. It lists who may call. The units of the agent and of each sidecar
+    run it when they start. Run it as root, after you have reloaded your own firewall.
 
     $ proconsul services firewall
     """
@@ -28,6 +29,7 @@ def restore(parsed: Parsed) -> None:
         machine = Installed.load(None)
         if machine.has_units:
             chains.install(agent_ports.CHAIN, agent_ports.rules_for(machine.config.addresses))
+        reserve_ports()
         allowed = {row.id: callers.read(folder, row.id) for row in definition.read_all(folder)}
     rows = [
         {"ID": name, "Everybody": row.is_everybody, "Users": row.names}

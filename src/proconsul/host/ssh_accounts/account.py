@@ -42,6 +42,8 @@ class SshAccount(msgspec.Struct, frozen=True):
     """The address of this machine's HTTP API."""
     auth_method: str = ""
     """If set, she gets her token by signing in there."""
+    former_ports: tuple[int, ...] = ()
+    """Connections that are still open may reach these, so nobody may listen there."""
 
     @property
     def home(self) -> Path:

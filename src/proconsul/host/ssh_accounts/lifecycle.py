@@ -19,10 +19,10 @@ from msgspec.structs import replace
 from proconsul.host import system, unit_access
 from proconsul.host.privileges import as_user
 from proconsul.host.ssh_accounts import account as accounts
-from proconsul.host.ssh_accounts import sshd
+from proconsul.host.ssh_accounts import ports, sshd
 from proconsul.host.ssh_accounts.account import LOOPBACK, USER_NAME, SshAccount, all_accounts
 from proconsul.runtime import atomic_file
-from proconsul.util.command_errors import CommandError
+from proconsul.util.command_errors import CommandError, error_prefix
 
 FIRST_PORT = 61001
 """Linux gives programs no port above 60999 unless they ask for it."""
@@ -70,13 +70,16 @@ def prepared(wanted: SshAccount, keys: Sequence[str]) -> Iterator[PreparedAccoun
         former = next((row for row in known if row.person == wanted.person), None)
         account = replace(wanted, user=_user_name(wanted, former, known))
         if former and _keeps_all_keys(former, keys):
-            account = replace(account, port=former.port)
+            account = replace(account, port=former.port, former_ports=former.former_ports)
         else:
-            account = replace(account, port=_next_port(known))
+            retired = (*former.former_ports, former.port) if former else ()
+            account = replace(account, port=_next_port(known), former_ports=retired)
             if former:  # Her former keys must never log in with the new port.
                 _close(former)
             _save(account)
         _create_user(account)
+        with error_prefix("iptables must reserve her port, so install it", CommandError, OSError):
+            ports.reserve_ports()
         yield PreparedAccount(account, keys, sshd.confine(account, system.program()))
 
 
@@ -120,7 +123,7 @@ def _keeps_all_keys(account: SshAccount, keys: Sequence[str]) -> bool:
 
 
 def _next_port(known: Sequence[SshAccount]) -> int:
-    """Skips the ports at which a program listens, because she would reach that program."""
+    """Skips the ports at which a program listens, because the firewall would cut it off."""
     for port in range(max((row.port + 1 for row in known), default=FIRST_PORT), 1 << 16):
         with suppress(CommandError):
             system.check_port((LOOPBACK, port))

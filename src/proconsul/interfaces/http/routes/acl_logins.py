@@ -36,7 +36,7 @@ OPERATIONS = (
         cost=Cost.WRITE,
         description=(
             "Exchanges a JWT for a token, and returns it. `Meta` is added to the token's "
-            "description. A refused [login](../how-to/logins.md) gets 403 with the reason."
+            "description. A refused [login](../how-to/people.md#let-programs-log-in) gets 403 with the reason."
         ),
         needs=[],
         supports=Supports.DC,
@@ -51,7 +51,7 @@ OPERATIONS = (
         handler=logins.oidc_auth_url,
         cost=Cost.POINT,
         description=(
-            "Begins a [sign-in](../how-to/sign-in.md), and returns the provider's address. The "
+            "Begins a [sign-in](../how-to/people.md#let-people-sign-in), and returns the provider's address. The "
             "primary datacenter serves it. `AuthMethod` may be empty if only one has the type `oidc`. "
             "Send a random `ClientNonce`, so that a stolen code is useless. `Meta` is refused."
         ),
