@@ -1,4 +1,4 @@
-"""People sign in at a real Keycloak over HTTPS, with the settings of docs/how-to/people.md#let-people-sign-in."""
+"""People sign in at a real Keycloak over HTTPS, with the settings of docs/how-to/people.md."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from tests.support.keycloak import PASSWORD, Keycloak, keycloak
 
 pytestmark = [pytest.mark.peer, pytest.mark.timeout(900), pytest.mark.nightly]
 
-GUIDE = Path(__file__).parents[2] / "docs/how-to/people.md#let-people-sign-in"
+GUIDE = Path(__file__).parents[2] / "docs/how-to/people.md"
 SECRET = "a-secret+of/the=client"
 
 
