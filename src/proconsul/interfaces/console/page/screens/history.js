@@ -76,10 +76,12 @@ function changes({ Datacenter, Changes, ChangesDroppedUntil, ChangesNeedAclRead,
   const person = parameter("person");
   const people = [...new Set([person, ...Changes.map(({ Person }) => Person)])].filter(Boolean).sort();
   const shown = Changes.filter(({ Person }) => !person || Person === person);
-  const rows = shown.toReversed().flatMap((/** @type {ChangeEntry} */ change) => [
-    { time: moment(Date.parse(change.Time)), author: change.Author, text: change.Summary },
-    ...change.Difference.map((text) => ({ time: "", author: "", text })),
-  ]);
+  const rows = shown
+    .toReversed()
+    .flatMap((/** @type {ChangeEntry} */ change) => [
+      { time: moment(Date.parse(change.Time)), author: change.Author, text: change.Summary },
+      ...change.Difference.map((text) => ({ time: "", author: "", text })),
+    ]);
   const list = table(
     "Changes",
     rows,
