@@ -36,7 +36,8 @@ OPERATIONS = (
         cost=Cost.WRITE,
         description=(
             "Exchanges a JWT for a token, and returns it. `Meta` is added to the token's "
-            "description. A refused [login](../how-to/people.md#let-programs-log-in) gets 403 with the reason."
+            "description. A refused [login](../how-to/people.md#let-programs-log-in) gets 403 "
+            "with the reason."
         ),
         needs=[],
         supports=Supports.DC,
@@ -51,9 +52,9 @@ OPERATIONS = (
         handler=logins.oidc_auth_url,
         cost=Cost.POINT,
         description=(
-            "Begins a [sign-in](../how-to/people.md#let-people-sign-in), and returns the provider's address. The "
-            "primary datacenter serves it. `AuthMethod` may be empty if only one has the type `oidc`. "
-            "Send a random `ClientNonce`, so that a stolen code is useless. `Meta` is refused."
+            "Begins a [sign-in](../how-to/people.md#let-people-sign-in), and returns the provider's "
+            "address. The primary datacenter serves it. `AuthMethod` may be empty if only one has the "
+            "type `oidc`. Send a random `ClientNonce`, so that a stolen code is useless. `Meta` is refused."
         ),
         needs=[],
         traits=Trait.NEEDS_ACLS,
