@@ -91,16 +91,15 @@ nav:
           - States differ: how-to/runbooks/replicas-differ.md
           - A server does not start: how-to/runbooks/damaged-data.md
       - Federate:
-          - Add and remove datacenters: how-to/federation.md
+          - Add a site: how-to/add-a-site.md
+          - Share data between datacenters: how-to/federation.md
           - Invite machines: how-to/invitations.md
           - List and revoke machines: how-to/machines.md
           - Add and remove people: how-to/people.md
           - Take access away: how-to/take-access-away.md
           - Look up a service in many datacenters: how-to/datacenter-groups.md
           - Read replicas: how-to/read-replicas.md
-          - Hub and spoke, and detours: how-to/relays.md
           - Branches: how-to/branches.md
-          - Sites behind NAT or often offline: how-to/outbound-only.md
           - Peer with another cluster: how-to/peering.md
           - Change the primary: how-to/changing-the-primary.md
       - Secure:
@@ -139,6 +138,7 @@ nav:
           - Config entries: reference/config-entries.md
           - API gateway: reference/api-gateway.md
           - Routes of API gateways: reference/gateway-routes.md
+          - Routes between sites: reference/routes-between-sites.md
           - What proxies change: reference/proxied-traffic.md
           - How rules read a request: reference/request-matching.md
           - Certificates by ACME: reference/acme.md
@@ -173,7 +173,6 @@ nav:
           - Security policy: security-policy.md
   - Explanation:
       - Overview: overview.md
-      - "Sites: trust, route and availability": explanation/sites.md
       - Security model: explanation/security-model.md
       - Simulated federations: explanation/simulation.md
       - How deployments and failures affect calls: explanation/calls.md

@@ -47,6 +47,7 @@ BENCHMARKS = {
     "large": Benchmark("bench.large_datacenter", _ONLY_CURRENT),
     "calls": Benchmark("bench.call_cost", "--current {}"),
     "links": Benchmark("bench.links", "--consul {}"),
+    "http-proxy": Benchmark("bench.http_proxy"),
     "idle-sites": Benchmark("bench.idle", "--consul {}"),
     "devices": Benchmark("bench.devices"),
     "fleet": Benchmark("bench.fleet"),

@@ -1,4 +1,4 @@
-"""Builds the federation of docs/tutorials/install.md and docs/how-to/federation.md with their commands."""
+"""Builds the federation of docs/tutorials/install.md and docs/how-to/add-a-site.md with their commands."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ class Guide:
 
     def __init__(self, machines: list[Machine]) -> None:
         self.machines = dict(zip(NAMES, machines, strict=True))
-        self.steps = steps_of("tutorials/install.md") | steps_of("how-to/federation.md")
+        self.steps = steps_of("tutorials/install.md") | steps_of("how-to/add-a-site.md")
         self.invitations: list[str] = []
         self.management_token = ""
         self.printed = ""

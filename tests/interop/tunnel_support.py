@@ -172,6 +172,8 @@ class TunnelGateways:
         self.trust = ProxyTrust(DOMAIN, self.root.pem, branches=self.anchors)
         self.gateways: dict[str, Gateway] = {}
         self.options = ProxyOptions()
+        self.proxy_file = ""
+        """The HTTP proxy of the branches."""
         self.backend = tls_echo("web", list(map(service_in, RELAYS + BRANCHES)), folder)
         self._folder = folder
         self._stack = stack
@@ -245,6 +247,7 @@ class TunnelGateways:
             banner=Banner.READY,
             sources=FROM_LOOPBACK,
             splicer_directory=gateway.splicer_directory,
+            http_proxy_file=self.proxy_file if here in BRANCHES else "",
             tunnels=GatewayTunnels(
                 gateway.id,
                 Leaf("mesh-gateway", issued.cert_pem, issued.private_key_pem) if issued else None,

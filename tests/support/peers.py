@@ -218,6 +218,11 @@ def haproxy() -> str:
     return _daemon("sbin/haproxy")
 
 
+def squid() -> str:
+    """Returns the path of the HTTP proxy."""
+    return _daemon("sbin/squid")
+
+
 def unbound() -> str:
     """Returns the path of the resolver Unbound."""
     return _daemon("sbin/unbound")

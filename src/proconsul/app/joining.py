@@ -44,7 +44,7 @@ class Joining:
         if self._resolver is None:
             from proconsul.cluster.discovery.resolver import JoinResolver
 
-            self._resolver = JoinResolver()
+            self._resolver = JoinResolver(keeps_gateway_names=bool(self._config.http_proxy_file))
         return self._resolver
 
     async def _join_lan(self, pool: GossipPool) -> None:

@@ -199,4 +199,5 @@ def _environment(agent: Agent, config: AgentConfig) -> ProxyEnvironment:
         host=HostMonitor(),
         configured_target=agent.registrations.targets.of_sidecar,
         node=identity.node_name,
+        http_proxy_file=config.http_proxy_file,
     )

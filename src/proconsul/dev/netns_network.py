@@ -223,7 +223,7 @@ class NetnsNetwork:
             self._insert(self._routers[datacenter], netns_rules.primary_gateway_rules(gateway))
 
     def close_firewall(self) -> None:
-        """Leaves open only what docs/how-to/federation.md asks for, among the present hosts.
+        """Leaves open only what docs/how-to/add-a-site.md asks for, among the present hosts.
 
         By default, clients may also dial the gateways of other datacenters, and gateways have all ports open.
         """

@@ -38,6 +38,7 @@ from proconsul.rpc.table import Empty, Method, RequestT, ResponseT
 from proconsul.runtime.scope import TaskScope
 from proconsul.util.address import Address, host_port
 from proconsul.util.errors import ProconsulError, RemoteError
+from proconsul.util.gourl import Url
 
 CONNECT_S = 5.0
 STAGGER_S = 0.25
@@ -65,20 +66,27 @@ class _Contact(Struct, frozen=True):
     address: Address
     name: str
     """Gateways route by this name, and the server's certificate must contain it."""
+    proxy: Url | None = None
 
 
 async def enrol(
-    line: InvitationLine, applicant: Applicant, via: Sequence[Address] = (), timeout_s: float = 20.0
+    line: InvitationLine,
+    applicant: Applicant,
+    via: Sequence[Address] = (),
+    timeout_s: float = 20.0,
+    *,
+    proxy: Url | None = None,
 ) -> Enrolment:
     """Redeems an invitation. Repeating the call with the same key costs no further use.
 
     `via` has further addresses of servers or gateways. Failures that may pass are retried for `timeout_s`.
+    The primary's gateways are dialled through `proxy`, and the datacenter's own servers directly.
     Raises `EnrolmentRefusedError`, or `ProconsulError` with the last failure at each address, or
     `DomainError` for an invalid response.
     """
     applicant.validate()
     request = RedeemRequest(line.secret, applicant, line.primary_datacenter)
-    failures = dict.fromkeys(_contacts(line, via), _EXPLANATIONS[TimeoutError])
+    failures = dict.fromkeys(_contacts(line, via, proxy), _EXPLANATIONS[TimeoutError])
     outcome: asyncio.Future[Enrolment] = asyncio.get_running_loop().create_future()
     may_be_used = False
     in_flight = 0
@@ -129,13 +137,13 @@ async def enrol(
     )
 
 
-def _contacts(line: InvitationLine, via: Sequence[Address]) -> list[_Contact]:
+def _contacts(line: InvitationLine, via: Sequence[Address], proxy: Url | None) -> list[_Contact]:
     own = server_name(line.datacenter, line.domain)
     primary = server_name(line.primary_datacenter, line.domain)
     return [
-        *(_Contact(address, name) for address in via for name in (own, primary)),
+        *(_Contact(address, *to) for address in via for to in ((own, None), (primary, proxy))),
         *(_Contact(address, own) for address in line.servers),
-        *(_Contact(address, primary) for address in line.gateways),
+        *(_Contact(address, primary, proxy) for address in line.gateways),
     ]
 
 
@@ -158,7 +166,7 @@ async def _call(
 ) -> ResponseT:
     """Makes one call on a new connection. Without `roots`, the peer is not verified."""
     deadline = asyncio.get_running_loop().time() + CONNECT_S
-    stream = await connect(contact.address, deadline)
+    stream = await connect(contact.address, deadline, proxy=contact.proxy)
     try:
         secure = await client_handshake(
             stream,

@@ -20,6 +20,7 @@ _GENERATED = (
     texts.AGENT_FILE,
     texts.ENCRYPT_TO_FILE,
     texts.FIRST_START_FILE,
+    texts.HTTP_PROXY_SETTING_FILE,
     texts.SECRETS_FILE,
     texts.SOCKETS_FILE,
 )

@@ -13,6 +13,7 @@ from pathlib import Path
 from proconsul.host import system as host
 from proconsul.host import texts
 from proconsul.runtime import file_format
+from proconsul.util.address import Address, host_port, parse_host_port
 
 FORMAT_VERSION = 1
 _PREFIX = "# Written by proconsul setup "
@@ -23,11 +24,13 @@ _LINE = re.compile(
     re.MULTILINE,
 )
 _VERSION = re.compile(rf"^# {file_format.KEY} (\d{{1,9}})\b.*\n", re.MULTILINE)
+_LISTENS = "# The gateway also listens at "
+_LISTENERS = re.compile(rf"^{_LISTENS}((?:\S*:\d{{1,5}} ?)+)[ \t\r]*\n", re.MULTILINE)
 
 
 def without_stamp(text: str) -> str:
     """Returns the settings of an `agent.hcl`."""
-    return _VERSION.sub("", text.partition("\n")[2], count=1)
+    return _LISTENERS.sub("", _VERSION.sub("", text.partition("\n")[2], count=1), count=1)
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,6 +45,8 @@ class Stamp:
     """The options that are turned off."""
     origin: str
     """The invitation and the snapshot, by which a repeated command is recognised."""
+    wan_listeners: tuple[Address, ...] = ()
+    """Where the gateway listens besides port 8443 of `address`. An empty host stands for `address`."""
 
     @classmethod
     def read(cls, config: Path) -> Stamp | None:
@@ -61,6 +66,7 @@ class Stamp:
             return None
         datacenter, node, roles, address, wan, declined, origin = found.groups("")
         names = tuple(re.findall(r" -([\w-]+)=", declined))
+        listeners = _LISTENERS.findall(text)
         return cls(
             datacenter=datacenter,
             node=node,
@@ -69,6 +75,7 @@ class Stamp:
             wan_address=wan,
             declined=names,
             origin=origin,
+            wan_listeners=tuple(map(parse_host_port, " ".join(listeners).split())),
         )
 
     @property
@@ -83,4 +90,6 @@ class Stamp:
 
     @property
     def lines(self) -> str:
-        return f"{_PREFIX}{self.options} ({self.origin})\n# {file_format.KEY} {FORMAT_VERSION}"
+        text = f"{_PREFIX}{self.options} ({self.origin})\n# {file_format.KEY} {FORMAT_VERSION}"
+        listeners = " ".join(map(host_port, self.wan_listeners))
+        return f"{text}\n{_LISTENS}{listeners}" if listeners else text

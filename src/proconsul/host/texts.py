@@ -35,6 +35,10 @@ DNS_UNIT = "proconsul-dns"
 SERVICE_TOKEN_PREFIX = "tokens/service-"
 SOCKETS_FILE = "sockets.hcl"
 """It is separate, because a downgrade has to delete it."""
+HTTP_PROXY_SETTING_FILE = "http-proxy.hcl"
+"""It is separate for the same reason."""
+HTTP_PROXY_FILE = Path(f"{defaults.CONFIG_DIRECTORY}-http-proxy")
+"""It has the proxy's URL. It is beside the configuration, which the gateway's user cannot enter."""
 AGENT_SOCKETS = Path(socket_paths.SYSTEM_DIRECTORY, "agent")
 USER_CHARS_MAX = 31
 ENVOY_GROUP = "proconsul-envoy"
@@ -198,6 +202,19 @@ def sockets_config(directory: Path) -> str:
 # Envoys reach the agent here. Any user could listen at its ports while it is stopped.
 unix_sockets {{ directory = {_hcl(str(directory))} }}
 """
+
+
+def proxy_config(url_file: Path) -> str:
+    """Returns the setting by which a server and a gateway reach other datacenters through a proxy."""
+    return f"""\
+# Written by proconsul setup -http-proxy. That file has the proxy's URL and its password.
+http_proxy_file = {_hcl(str(url_file))}
+"""
+
+
+def http_proxy_file(directory: Path | None) -> Path:
+    """Returns the file with the proxy's URL, for `-dir` or for the system."""
+    return config_directory(directory) / "http-proxy" if directory else HTTP_PROXY_FILE
 
 
 def _server_config(datacenter: DatacenterSettings) -> str:

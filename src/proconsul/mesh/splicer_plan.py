@@ -41,13 +41,32 @@ class RelayGateway(NamedTuple):
     host: str
     port: int
     exit_host: str
+    spare_s_max: float = 0.0
+    """If it is not 0, the site replaces a spare connection before it has been idle for this long."""
+
+
+class ProxiedGateway(NamedTuple):
+    """A gateway that this one reaches only through an HTTP proxy."""
+
+    datacenter: str
+    stand_in: str
+    """The loopback address that Envoy dials in its place."""
+    host: str
+    port: int
+    proxy_file: str
+    """The file with the proxy's URL. Envoy's admin interface shows the plan, so it has no password."""
+
+    @property
+    def target(self) -> tuple[str, int]:
+        return self.host, self.port
 
 
 class SplicerPlan(NamedTuple):
-    """All gateways with which this one has tunnels."""
+    """All gateways with which this one has tunnels, or that it dials through a proxy."""
 
     sites: tuple[SiteGateway, ...] = ()
     relays: tuple[RelayGateway, ...] = ()
+    proxied: tuple[ProxiedGateway, ...] = ()
 
     def encode(self) -> bytes:
         """Returns one line of JSON."""
@@ -56,8 +75,10 @@ class SplicerPlan(NamedTuple):
     @classmethod
     def decode(cls, line: bytes) -> SplicerPlan:
         """Ignores the fields of other releases. Raises ValueError or TypeError."""
-        sites, relays, *_ = json.loads(line)
+        sites, relays, *later = json.loads(line)
+        proxied = later[0] if later else ()
         return cls(
             tuple(SiteGateway(*row[: len(SiteGateway._fields)]) for row in sites),
             tuple(RelayGateway(*row[: len(RelayGateway._fields)]) for row in relays),
+            tuple(ProxiedGateway(*row[: len(ProxiedGateway._fields)]) for row in proxied),
         )

@@ -14,13 +14,13 @@ import socket
 import ssl
 import threading
 from collections.abc import Awaitable, Callable
-from contextlib import suppress
 from typing import Any, TypeVar
 
 from proconsul.net import trust
+from proconsul.net.http_proxy import open_tunnel
 from proconsul.runtime.loops import LoopThread
 from proconsul.runtime.workers import WorkerPool
-from proconsul.util.address import host_port, is_ip
+from proconsul.util.address import is_ip
 from proconsul.util.gourl import Url
 
 T = TypeVar("T")
@@ -83,36 +83,20 @@ async def converse(
             asyncio.get_running_loop().set_exception_handler(_report)
         if proxy is None:
             reader, writer = await _connection(host, port, tls, server_name)
-        else:
+        elif tls is None:
             reader, writer = await _connection(proxy.host, proxy.port, None, "")
+        else:
+            tunnel = await open_tunnel(proxy, (host, port), None, await addresses_of(proxy.host))
+            name = (server_name or host).removesuffix(".")
+            reader, writer = await asyncio.open_connection(
+                sock=tunnel, ssl=tls, server_hostname=name
+            )
         try:
-            if proxy is not None and tls is not None:
-                await _open_tunnel(reader, writer, host_port((host, port)), proxy)
-                await writer.start_tls(tls, server_hostname=(server_name or host).removesuffix("."))
             return await exchange(reader, writer)
         finally:
             writer.transport.abort()
 
     return await (connected() if tls is None else _tls_loop().run(connected()))
-
-
-async def _open_tunnel(
-    reader: asyncio.StreamReader, writer: asyncio.StreamWriter, target: str, proxy: Url
-) -> None:
-    credentials = proxy.authorization and f"Proxy-Authorization: {proxy.authorization}\r\n"
-    writer.write(f"CONNECT {target} HTTP/1.1\r\nHost: {target}\r\n{credentials}\r\n".encode())
-    try:
-        head = await reader.readuntil(b"\r\n\r\n")
-    except (asyncio.IncompleteReadError, asyncio.LimitOverrunError):
-        head = b""
-    if head.split()[1:2] != [b"200"]:
-        status = head[:80].partition(b"\r")[0].decode("latin-1") or "no response"
-        raise OSError(f"the proxy refused the tunnel ({status})")
-    # Bytes behind the head would pass for a part of the encrypted response.
-    with suppress(TimeoutError):
-        async with asyncio.timeout(0):
-            await reader.read(1)
-        raise OSError("the proxy sent data before the TLS handshake")
 
 
 async def _connection(

@@ -16,11 +16,13 @@ from typing_extensions import override
 
 from proconsul.net.backlog import SHORT_READ_BYTES, Backlog, Chunker, read_buffer
 from proconsul.net.buffer import ReceiveBuffer, StreamError, WaiterSet
+from proconsul.net.http_proxy import ProxyError, open_tunnel
 from proconsul.net.stream import PeerInfo, Receiver
 from proconsul.runtime import portable
 from proconsul.runtime.loops import EventLoop
 from proconsul.runtime.scheduler import Scheduler, running_scheduler
 from proconsul.util.address import HOST_CHARS_MAX, host_port, is_resolvable
+from proconsul.util.gourl import Url
 
 READ_HIGH_WATER = 256 * 1024
 """With more unread bytes, we stop reading, so that the kernel slows down the peer."""
@@ -423,23 +425,32 @@ async def connect(
     deadline: float,
     local_address: tuple[str, int] | None = None,
     unacked_s_max: float = UNACKED_S_MAX,
+    *,
+    proxy: Url | None = None,
 ) -> TcpStream:
     """Connects to (host, port) before `deadline` (event loop's clock). Raises `ConnectError`.
 
     The connection fails if sent data are not acknowledged within `unacked_s_max` (RFC 5482).
+    With `proxy`, that HTTP proxy resolves the host and connects to it.
     """
     loop = asyncio.get_running_loop()
     host, port = address
     if not is_resolvable(host):
         raise ConnectError(f"dial tcp: lookup {host[:HOST_CHARS_MAX]}: no such host")
     try:
-        async with asyncio.timeout_at(deadline):
-            stream = TcpStream()
-            transport, _ = await loop.create_connection(
-                lambda: stream, host, port, local_addr=local_address
-            )
-            if (sock := transport.get_extra_info("socket")) is not None:
-                portable.set_user_timeout(sock, unacked_s_max)
+        stream = TcpStream()
+        if proxy is None:
+            async with asyncio.timeout_at(deadline):
+                transport, _ = await loop.create_connection(
+                    lambda: stream, host, port, local_addr=local_address
+                )
+        else:
+            tunnel = await open_tunnel(proxy, address, deadline)
+            transport, _ = await loop.create_connection(lambda: stream, sock=tunnel)
+        if (sock := transport.get_extra_info("socket")) is not None:
+            portable.set_user_timeout(sock, unacked_s_max)
+    except ProxyError as error:
+        raise ConnectError(str(error)) from error
     except TimeoutError:
         raise ConnectError(f"dial tcp {host_port((host, port))}: i/o timeout") from None
     except OSError as error:

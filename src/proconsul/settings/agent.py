@@ -122,6 +122,10 @@ class AgentConfig(SettingGroup, frozen=True):
     for the first contact, and when no known gateway works."""
     primary_gateways_interval_s: float = 30.0
     """How often `primary_gateways` is looked up again while it is needed."""
+    http_proxy_file: Annotated[str, Setting(debug="")] = ""
+    """The absolute path of a file with `http://USER:PASSWORD@HOST:PORT`. This server and this agent's mesh
+    gateway then reach the gateways of other datacenters only through that proxy, which resolves their names.
+    Both read the file for each connection. `setup -http-proxy` sets it. Consul lacks this setting."""
     federation_state_prune_interval_s: Annotated[
         float, Setting(rule=positive("Remove it: 1h is the default"), debug="")
     ] = 3600.0

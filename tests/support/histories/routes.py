@@ -1,6 +1,6 @@
 """Relays, spokes and links in a history: what the operator does about them, and what must hold.
 
-The rules are those of docs/how-to/relays.md. They do not use the product's `Topology`, which they check.
+The rules are those of docs/how-to/add-a-site.md. They do not use the product's `Topology`, which they check.
 """
 
 from __future__ import annotations

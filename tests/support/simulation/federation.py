@@ -137,7 +137,7 @@ class Federation:
         return f"198.18.{block}.{host + 1}" if block else f"198.51.100.{host + 1}"
 
     def _firewall(self, source: Machine, target: Machine, address: Address) -> bool:
-        """Has the rules of "The firewall" in docs/how-to/federation.md."""
+        """Has the rules of "The firewall" in docs/how-to/add-a-site.md."""
         if source.datacenter == target.datacenter:
             return address[1] in self.lan_ports
         if not self.has_link(source.datacenter, target.datacenter):
@@ -147,7 +147,7 @@ class Federation:
         )
 
     def has_link(self, source: str, target: str) -> bool:
-        """Returns True unless the link is broken, or closed as in docs/how-to/relays.md."""
+        """Returns True unless the link is broken, or closed as in docs/how-to/add-a-site.md."""
         pair = source, target
         is_open = self.spokes.isdisjoint(pair) or not (self.relays | self.peers).isdisjoint(pair)
         return is_open and pair not in self.broken_links

@@ -97,6 +97,7 @@ READERS = (
         )
     ),
     Reader(f"{_SETUP} -join @{{}}", "invitation.txt", f"{_INVITATION[:40]}\n{_INVITATION[40:]}\n", "dc7"),
+    Reader(f"{_SETUP} -http-proxy @{{}}", "proxy.txt", "http://ada:Zoë@proxy:3128\n", "http-proxy.hcl"),
     Reader("snapshot save -encrypt-to {} new.snap", "keys.txt", f"{_AGE.to_public()}\n", "/snapshot", True),
     *(
         Reader(line, "keys.txt", f"{_AGE}\n", "gzip", True)

@@ -66,7 +66,12 @@ _FOR_OTHER_MACHINES = {"server", "client", "output"}
     string_flag(
         "wan-address",
         "HOST or HOST:PORT at which other datacenters reach this gateway. Default: -address, and"
-        " port 8443.",
+        " port 8443. The gateway listens at 8443, and also at PORT if that is free.",
+    ),
+    string_flag(
+        "http-proxy",
+        "The HTTP proxy through which this machine reaches other datacenters: http://HOST:PORT, @FILE"
+        " with a URL that may have USER:PASSWORD, env for HTTPS_PROXY, or none to remove it.",
     ),
     strings_flag(
         "via",
@@ -93,7 +98,8 @@ _FOR_OTHER_MACHINES = {"server", "client", "output"}
         "force",
         "With -server, replace configuration and unit files that differ, but no keys, tokens or"
         " certificates. With -join, keep a server's data although the invitation has another CA."
-        " With -from-snapshot, go on although no other datacenter accepts this server.",
+        " With -from-snapshot, go on although no other datacenter accepts this server. With"
+        " -http-proxy, go on although no gateway responds through it.",
     ),
     JSON_FLAG,
 )
@@ -116,6 +122,10 @@ def run(parsed: Parsed) -> None:
 
     $ proconsul setup -wan-address 192.0.2.6
     $ proconsul setup -role server -role gateway
+
+    If only an HTTP proxy leads out of the site, give it to each server and gateway:
+
+    $ proconsul setup -join - -role server -role gateway -http-proxy @proxy.txt
 
     An edge serves web sites at the ports 80 and 443. Named alone, this role is added
     to the present ones. To remove it, name those that remain:
@@ -167,6 +177,8 @@ def _check_flags(parsed: Parsed) -> None:
     others = [parsed.args, *(value for name, value in given.items() if name != "join")]
     if LINE_PREFIX in str(others) or (parsed.args and "join" in given):
         raise CommandError("Unexpected arguments: give the invitation as one word after -join")
+    if parsed.args and "http-proxy" in given:
+        raise CommandError("Unexpected arguments: give the proxy as one word after -http-proxy")
     if parsed.args:
         raise CommandError(f"Unexpected arguments: {' '.join(parsed.args)}")
     # An unset shell variable must not turn a join into a new federation.
@@ -182,7 +194,7 @@ def _check_flags(parsed: Parsed) -> None:
                 f"-{min(wrong)} sets this machine up, but -{min(for_others)} writes files for others:"
                 " leave one of them out"
             )
-    elif "force" in given and not given.keys() & {"join", "from-snapshot"}:
+    elif "force" in given and not given.keys() & {"join", "from-snapshot", "http-proxy"}:
         raise CommandError("-force has no effect on a first server: add -join, or leave it out")
     if "decrypt-with" in given and "from-snapshot" not in given:
         raise CommandError("-decrypt-with needs -from-snapshot")

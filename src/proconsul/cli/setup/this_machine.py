@@ -6,6 +6,7 @@ import shlex
 
 from proconsul.cli.command import out, out_result
 from proconsul.cli.machine.support import directory_of
+from proconsul.cli.setup.http_proxy import read_proxy_url
 from proconsul.cli.setup.invitation import read_invitation
 from proconsul.cli.snapshot.keys import read_identities
 from proconsul.config.goflags import Parsed
@@ -55,6 +56,7 @@ def options_from(parsed: Parsed) -> SetupOptions:
         roles=[role for text in parsed["role"] for role in text.split(",")],
         address=parsed["address"],
         wan_address=parsed["wan-address"],
+        proxy_url=read_proxy_url(parsed["http-proxy"]),
         read_invitation=(lambda: read_invitation(source)) if source else None,
         via=parsed["via"],
         snapshot=parsed["from-snapshot"],

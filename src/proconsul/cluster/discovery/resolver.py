@@ -95,8 +95,14 @@ def installed_discover() -> Discover:
 class JoinResolver:
     """Implements `Resolver`. Every call looks all entries up again, concurrently."""
 
-    def __init__(self, discover: Discover | None = None) -> None:
-        """By default, the first `provider=` entry loads the installed providers, which take memory."""
+    def __init__(
+        self, discover: Discover | None = None, *, keeps_gateway_names: bool = False
+    ) -> None:
+        """By default, the first `provider=` entry loads the installed providers, which take memory.
+
+        `keeps_gateway_names` leaves the lookup of gateways to an HTTP proxy.
+        """
+        self._keeps_gateway_names = keeps_gateway_names
         self._discover = discover
         self._complaints: dict[str, str] = {}
 
@@ -127,7 +133,7 @@ class JoinResolver:
     async def _resolve(self, entry: str) -> list[Address]:
         try:
             host, port = split_host_port(entry, GATEWAY_PORT_DEFAULT)
-            if is_ip(host):
+            if is_ip(host) or self._keeps_gateway_names:
                 return [(host, port)]
             found = await lookup_host(host)
         except (DnsError, ValueError) as error:

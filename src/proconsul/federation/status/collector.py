@@ -22,6 +22,7 @@ from proconsul.federation.status.datacenter import DatacenterStatus
 from proconsul.federation.status.failures import is_silent
 from proconsul.federation.status.faults import ROUTING_BANNERS
 from proconsul.federation.status.health.verdict import with_findings_at_their_sites
+from proconsul.federation.status.http_proxy import proxy_failure, with_proxy_failure
 from proconsul.federation.status.probe import GATEWAYS_MAX, FederationProber
 from proconsul.federation.status.probed_route import ProbedRoute
 from proconsul.federation.status.relays import ObservedRoute, RelayDiagnosis
@@ -29,7 +30,7 @@ from proconsul.federation.status.rows import replication_row
 from proconsul.federation.status.silence import with_likely_cause
 from proconsul.federation.status.status_report import FederationStatus
 from proconsul.federation.status.vantage import Vantage, WanServer
-from proconsul.runtime.scope import run_concurrently
+from proconsul.runtime.scope import gather_in_order, run_concurrently
 from proconsul.util.clock import rfc3339
 from proconsul.util.defaults import STATUS_S
 
@@ -51,7 +52,12 @@ async def gather(
     names |= set(server.applicants) - {member.datacenter for member in servers}
     members = _by_datacenter(servers, names)
     covered = {name: members[name] for name in server.covered(members)}
-    probed = await _ProbeRound(server, covered, timeout_s).run()
+    probed: Sequence[ProbedRoute]
+    probed, of_proxy = await gather_in_order(
+        _ProbeRound(server, covered, timeout_s).run(), proxy_failure(server, deadline)
+    )
+    if of_proxy:
+        probed = with_proxy_failure(probed, of_proxy)
     findings = completed(
         probed, server.datacenter, server.node, server.primary_datacenter, server.topology.relays
     )
@@ -110,7 +116,7 @@ class _ProbeRound:
         server = self._server
         deadline = asyncio.get_running_loop().time() + self._timeout_s
         prober = FederationProber(
-            server.domain, server.dialer, server.connect, deadline, server.is_silent
+            server.domain, server.dialer, server.connect, deadline, server.is_silent, server.egress
         )
         return DatacenterStatus(server, prober, name, self._members[name])
 

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import suppress
+from functools import partial
 
 from proconsul.domain.diagnosis.causes import routes
 from proconsul.domain.diagnosis.faults import link_fault
 from proconsul.domain.federation.gateway_banner import BANNER_PREFIX, client_hello
 from proconsul.federation.status.failures import Failure
-from proconsul.net import tcp
+from proconsul.net.egress import DIRECT, Egress
 from proconsul.rpc.dialer import DialStage
 from proconsul.runtime.scope import TaskScope
 from proconsul.util.address import Address
@@ -22,17 +23,18 @@ LEAD_S = 1.0
 RESPONSE_BYTES_MAX = 8192
 
 
-async def drops_large_packets(gateway: Address, name: str, deadline: float) -> bool:
+async def drops_large_packets(
+    gateway: Address, name: str, deadline: float, egress: Egress = DIRECT
+) -> bool:
     """Returns True if only small packets pass between our gateway and the one with the banner `name`."""
+    ask = partial(_ask, egress, gateway, name)
     async with TaskScope("packet-size") as scope:
-        large = [scope.spawn("large", _ask(gateway, name, deadline, is_padded=True))]
+        large = [scope.spawn("large", ask(deadline, is_padded=True))]
         await asyncio.wait(large, timeout=HEDGE_S)
         if large[0].done():
             return False
-        large += [
-            scope.spawn("large", _ask(gateway, name, deadline, is_padded=True)) for _ in range(2)
-        ]
-        if not await _ask(gateway, name, deadline - LEAD_S, is_padded=False):
+        large += [scope.spawn("large", ask(deadline, is_padded=True)) for _ in range(2)]
+        if not await ask(deadline - LEAD_S, is_padded=False):
             return False
         for probe in asyncio.as_completed(large):
             if await probe is not None:
@@ -40,11 +42,13 @@ async def drops_large_packets(gateway: Address, name: str, deadline: float) -> b
     return True
 
 
-async def _ask(gateway: Address, name: str, deadline: float, *, is_padded: bool) -> bool | None:
+async def _ask(
+    egress: Egress, gateway: Address, name: str, deadline: float, *, is_padded: bool
+) -> bool | None:
     """Returns True for a whole banner, None after a timeout, and False for any other end."""
     response = b""
     with suppress(ProconsulError, OSError):
-        stream = await tcp.connect(gateway, deadline)
+        stream = await egress.connect(gateway, deadline)
         try:
             async with asyncio.timeout_at(deadline):
                 await stream.write(client_hello(name, is_padded=is_padded))

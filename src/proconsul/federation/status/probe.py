@@ -34,6 +34,7 @@ from proconsul.federation.status.vantage import Vantage
 from proconsul.federation.transport.dialer import TlsConnect
 from proconsul.federation.transport.locator import Gateway, GatewaySource
 from proconsul.federation.transport.routes import trace_route
+from proconsul.net.egress import DIRECT, Egress
 from proconsul.net.gateway_probes import is_refused, read_banner
 from proconsul.net.stream import PeerInfo, PushStream
 from proconsul.rpc import methods
@@ -105,6 +106,7 @@ class FederationProber:
         connect: TlsConnect | None,
         deadline: float,
         is_silent: Callable[[str], bool],
+        egress: Egress = DIRECT,
     ) -> None:
         """`is_silent(datacenter)` returns True if calls to it are not sent at present."""
         self._domain = domain
@@ -112,6 +114,7 @@ class FederationProber:
         self._connect = connect
         self.deadline = deadline
         self._is_silent = is_silent
+        self._egress = egress
         self._slots = asyncio.Semaphore(PROBES_MAX)
 
     async def server(self, to: Destination, *, reads_clock: bool = False) -> ProbeOutcome:
@@ -183,7 +186,7 @@ class FederationProber:
         name = server_name(datacenter, self._domain, node)
         async with self._slots:
             until = self._until(min(PROBE_S, 2 * self._timeout_s(datacenter)))
-            calls = [drops_large_packets(g.address, name, until) for g in gateways]
+            calls = [drops_large_packets(g.address, name, until, self._egress) for g in gateways]
             return bool(calls) and all(await run_concurrently("federation-status", calls))
 
     async def dial_back(
@@ -240,7 +243,7 @@ class FederationProber:
             )  # it decides the cause
             try:
                 name = server_name(datacenter, self._domain, node)
-                return await read_banner(gateway.address, name, until, protocol)
+                return await read_banner(gateway.address, name, until, protocol, self._egress)
             except (ProconsulError, OSError, ValueError):
                 return ""
 

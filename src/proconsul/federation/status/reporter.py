@@ -36,6 +36,7 @@ from proconsul.federation.status.vantage import Vantage, WanServer
 from proconsul.federation.transport.gateway_connect import GatewayConnect, GatewayTraffic
 from proconsul.federation.transport.gateway_federation import Federation
 from proconsul.gossip.core.serf import MemberStatus
+from proconsul.net.egress import DIRECT
 from proconsul.net.tls_config import TlsContexts
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call
@@ -93,7 +94,9 @@ class StatusReporter:
         self._findings = findings
         self._with_other_gossip_key = with_other_gossip_key
         # It has its own counters, so that a diagnosis does not change the metrics.
-        self._connect = GatewayConnect(tls, GatewayTraffic()) if federation and tls else None
+        self._connect = None
+        if federation and tls:
+            self._connect = GatewayConnect(tls, GatewayTraffic(), egress=federation.egress)
         self._dial_backs: dict[tuple[str, str], SingleFlight[str]] = {}
         self._shared = SingleFlight.of_task(
             "federation-status", self.probe, context.spawn, fresh_s=0.0
@@ -254,6 +257,7 @@ class StatusReporter:
             last_seen=self._last_seen,
             obstacle=self._obstacle,
             silent_since=self._silent_since,
+            egress=federation.egress if federation else DIRECT,
         )
 
     def _servers(self) -> Iterator[WanServer]:

@@ -14,6 +14,7 @@ from proconsul.domain.federation.topology import Topology
 from proconsul.federation.status.reports import Beliefs
 from proconsul.federation.transport.dialer import TlsConnect
 from proconsul.federation.transport.locator import Gateway, GatewayLocator, GatewaySource
+from proconsul.net.egress import DIRECT, Egress
 from proconsul.rpc.caller import RpcCaller
 from proconsul.rpc.dialer import Destination, Dialer
 from proconsul.server.peers.listed_servers import NO_ADDRESS
@@ -89,6 +90,7 @@ class Vantage:
     """When each neighbour last answered one, in Unix seconds."""
     silent_since: Callable[[str], float | None] = lambda _name: None
     """Returns when a site that may be switched off was last heard (Unix seconds, or 0), or else None."""
+    egress: Egress = DIRECT
 
     @property
     def is_branch(self) -> bool:

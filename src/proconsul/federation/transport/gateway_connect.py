@@ -9,8 +9,9 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from proconsul.net.buffer import StreamError
+from proconsul.net.egress import DIRECT, Egress
 from proconsul.net.stream import PushStream
-from proconsul.net.tcp import ConnectError, TcpStream, connect
+from proconsul.net.tcp import ConnectError, TcpStream
 from proconsul.net.tls import client_handshake
 from proconsul.net.tls_config import TlsContexts
 from proconsul.net.tls_errors import TlsAlpnError, TlsEofError, TlsError
@@ -65,18 +66,20 @@ class GatewayConnect:
         tls: TlsContexts,
         traffic: GatewayTraffic,
         on_connect: Callable[[tuple[str, int], str], None] | None = None,
+        egress: Egress = DIRECT,
     ) -> None:
         """`on_connect(gateway, local IP address)` is called before each handshake, in the dialling thread."""
         self._tls = tls
         self._traffic = traffic
         self._on_connect = on_connect
+        self._egress = egress
 
     async def __call__(
         self, gateway: tuple[str, int], server_name: str, alpn: str, deadline: float
     ) -> PushStream:
         """Returns a verified stream. Raises `HopError` without datacenter, which the dialer adds."""
         try:
-            raw = await connect(gateway, deadline, unacked_s_max=UNACKED_S_MAX)
+            raw = await self._egress.connect(gateway, deadline, UNACKED_S_MAX)
         except ConnectError as error:
             raise HopError(DialStage.DIAL, "", str(error)) from error
         self._traffic.follow(raw)

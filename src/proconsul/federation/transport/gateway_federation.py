@@ -24,6 +24,8 @@ from proconsul.federation.transport.routes import RouteMonitor
 from proconsul.federation.transport.source_addresses import SourceAddresses
 from proconsul.federation.transport.wan_transport import WanTransport
 from proconsul.gossip.core.serf import Member, MemberStatus
+from proconsul.net.egress import Egress
+from proconsul.net.http_proxy import read_proxy
 from proconsul.rpc.blocking import next_change
 from proconsul.rpc.dialer import Destination, Dialer, DialStage, HopError, Purpose
 from proconsul.runtime.loops import EventLoop
@@ -83,12 +85,16 @@ class Federation:
         self.routed = RoutedDatacenters(self.locator, self._has_host)
         self.traffic = GatewayTraffic()
         self._sources = SourceAddresses(self.locator)
+        proxy_file = context.config.http_proxy_file
+        self.egress = Egress(
+            partial(read_proxy, proxy_file) if proxy_file else None, self.locator.is_own
+        )
         self.dialer = FederationDialer(
             datacenter=identity.datacenter,
             domain=identity.domain,
             direct=direct,
             locator=self.locator,
-            connect=GatewayConnect(tls, self.traffic, self._sources.connected),
+            connect=GatewayConnect(tls, self.traffic, self._sources.connected, self.egress),
             metrics=context.metrics,
             routed=self.routed,
         )

@@ -212,6 +212,10 @@ class GatewayLocator:
     def _bypasses_local(self) -> bool:
         return self._is_leader and self._replication_failures >= REPLICATION_FAILURES_BEFORE_BYPASS
 
+    def is_own(self, address: Address) -> bool:
+        """Returns True for the address of a present or last gateway of our own datacenter."""
+        return address in self._local or address in self._last_registered.get(self.datacenter, ())
+
     def has_gateways(self, datacenter: str) -> bool:
         """Returns True if any gateway of the datacenter is registered, healthy or not."""
         return datacenter in self._with_gateways

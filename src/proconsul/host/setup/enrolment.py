@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import os
 import time
 from functools import partial
 
@@ -57,7 +58,7 @@ def redeem(spec: MachineSpec, invitation: InvitationLine, gossip_port: int) -> C
         atomic_file.write(pending, agent_ca.new_key())
     key = pending.read_text(encoding="utf-8")
     try:
-        enrolment = asyncio.run(enrol(invitation, _applicant(spec, key, gossip_port), spec.via))
+        enrolment = _enrol(spec, invitation, _applicant(spec, key, gossip_port))
     except (EnrolmentRefusedError, NoServerReachedError):
         if is_new:
             pending.unlink()
@@ -83,7 +84,7 @@ def change_roles(spec: MachineSpec, invitation: InvitationLine, gossip_port: int
         administrator = token_file.read(spec.data).secrets.get(MANAGEMENT)
     applicant = _applicant(spec, key, gossip_port)
     proof = sign_claim(applicant.role_claim(invitation.secret), certificate, key)
-    enrolment = asyncio.run(enrol(invitation, replace(applicant, proof=proof), spec.via))
+    enrolment = _enrol(spec, invitation, replace(applicant, proof=proof))
     founders = (
         0
         if (spec.data / "raft").exists() and enrolment.bootstrap_expect == 1
@@ -96,6 +97,24 @@ def change_roles(spec: MachineSpec, invitation: InvitationLine, gossip_port: int
     if administrator and spec.machine.is_server:
         return credentials.with_administrator(administrator)
     return credentials
+
+
+def _enrol(spec: MachineSpec, invitation: InvitationLine, applicant: Applicant) -> Enrolment:
+    """The environment's proxy is only suggested: it would apply to this command, but not to the units."""
+    try:
+        return asyncio.run(enrol(invitation, applicant, spec.via, proxy=spec.proxy))
+    except NoServerReachedError as error:
+        if spec.proxy or not environment_proxy():
+            raise
+        raise NoServerReachedError(
+            f"{error}\nHTTPS_PROXY is set, but was not used. If only that proxy leads out of this"
+            " network, add `-http-proxy env`"
+        ) from None
+
+
+def environment_proxy() -> str:
+    """Returns the value of `HTTPS_PROXY`, or ""."""
+    return os.environ.get("HTTPS_PROXY") or os.environ.get("https_proxy", "")
 
 
 def _applicant(spec: MachineSpec, key: str, gossip_port: int) -> Applicant:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING
 
 from typing_extensions import override
@@ -17,6 +17,7 @@ from proconsul.domain.enrolment.syntax import require_valid
 from proconsul.host.changes.executor import Executor, HostAction
 from proconsul.host.installed import Installed
 from proconsul.host.setup import enrolment
+from proconsul.host.setup.http_proxy import with_working_via
 from proconsul.host.setup.spec import MachineSpec
 from proconsul.host.texts import PENDING_KEY_FILE
 from proconsul.server.scheduled_snapshots.locations import StoreOptions, open_location
@@ -55,7 +56,8 @@ class Enrol(HostAction):
     @override
     def apply(self, executor: Executor) -> None:
         executor.credentials = enrolment.redeem(self.spec, self.invitation, self.gossip_port)
-        datacenter = executor.credentials.datacenter
+        datacenter = with_working_via(self.spec, executor.credentials.datacenter, executor)
+        executor.credentials = replace(executor.credentials, datacenter=datacenter)
         bootstraps = executor.credentials.is_first_server or datacenter.bootstrap_expect
         if not (datacenter.retry_join or bootstraps or self.was_set_up):
             executor.report(

@@ -54,6 +54,7 @@ from proconsul.host.setup.survivors import (
 )
 from proconsul.host.texts import SECRETS_FILE, DatacenterSettings
 from proconsul.mesh.ca.restore import recorded_commands
+from proconsul.net.egress import DIRECT, Egress
 from proconsul.pki.gossip_keys import new_gossip_key
 from proconsul.rpc.policy import RECOVERY_WAIT_S
 from proconsul.runtime import text_file
@@ -253,7 +254,19 @@ class Rebuild:
             digest="",
             endorsements=record.latest_endorsements(),
         )
-        return Search(identity.tls(), hello, self._domain)
+        return Search(identity.tls(), hello, self._domain, self._egress(record))
+
+    def _egress(self, record: Membership) -> Egress:
+        """An HTTP proxy leads to all but our own servers and gateways."""
+        spec = self._spec
+        if (proxy := spec.proxy) is None:
+            return DIRECT
+        own = {*self._own_servers(), *self._saved.gateways(record, spec.datacenter, wan=False)}
+        return Egress(lambda: proxy, own.__contains__)
+
+    def _own_servers(self) -> list[Address]:
+        line = self._spec.invitation
+        return [*self._saved.servers(), *(line.servers if line else ())]
 
     def _ask_survivors(self, identity: ServerIdentity) -> list[Survivor]:
         spec = self._spec
@@ -280,8 +293,7 @@ class Rebuild:
         """A gateway that has kept running still routes, although its datacenter has no servers."""
         spec = self._spec
         saved = self._saved
-        servers = (*saved.servers(), *(spec.invitation.servers if spec.invitation else ()))
-        routes = {SurvivorRoute(spec.datacenter, address) for address in servers}
+        routes = {SurvivorRoute(spec.datacenter, address) for address in self._own_servers()}
         nearby = (*saved.gateways(record, spec.datacenter, wan=False), *spec.via)
         for name in saved.datacenters(record).union(spec.via_datacenters):
             gateways = (*nearby, *self._gateways_to(name, record))

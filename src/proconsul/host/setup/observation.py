@@ -37,6 +37,7 @@ _CONFIG_FILES = (
     AGENT_FILE,
     FIRST_START_FILE,
     texts.PENDING_KEY_FILE,
+    texts.HTTP_PROXY_SETTING_FILE,
     *(proxy.token_file for proxy in PROXY_ROLES),
 )
 _DATA_FILES = (
@@ -76,6 +77,8 @@ class MachineState:
     paths: frozenset[Path] = frozenset()
     """The files and directories that exist, among those on which a decision depends."""
     sockets_text: str = ""
+    proxy_url: str = field(default="", repr=False)
+    """The HTTP proxy that is in force, or ""."""
     has_recovery_token: bool = False
     has_raft_state: bool = False
     """Observed only if the datacenter is to begin again, because a running server locks its log."""
@@ -100,14 +103,16 @@ def observe_machine(
     was_server = earlier is not None and (has_log or spec.data / FIRST_CA_FILE in paths)
     is_repeated = earlier is not None and earlier.stamp.origin == spec.origin
     begins_again = bool(spec.snapshot) or (spec.starts_empty and not is_repeated)
+    is_proxied = spec.config / texts.HTTP_PROXY_SETTING_FILE in paths
     system = None if spec.directory else observe_system()
     return MachineState(
-        preview=_preview_config(spec, _future_domain(spec, earlier)),
+        preview=_preview_config(spec, _future_datacenter(spec, earlier)),
         current=_current_config(spec) if earlier and system else None,
         secrets_fault=_secrets_fault(spec),
         agent_file=earlier,
         paths=paths,
         sockets_text=host.read(spec.config / texts.SOCKETS_FILE),
+        proxy_url=host.read(spec.proxy_file).strip() if is_proxied else "",
         has_recovery_token=bool(host.read(spec.config / texts.RECOVERY_TOKEN_FILE).strip()),
         has_raft_state=begins_again and has_log and _has_raft_state(spec, is_dry_run=is_dry_run),
         trusts_invitation=was_server and _trusts_invitation(spec),
@@ -145,16 +150,24 @@ def _primary_group(user: str) -> int | None:
         return None
 
 
-def _future_domain(spec: MachineSpec, earlier: AgentFile | None) -> str:
+def _future_datacenter(spec: MachineSpec, earlier: AgentFile | None) -> texts.DatacenterSettings:
+    """Returns the names by which the operator's files are checked, such as its `primary_gateways`."""
+    line = spec.invitation
+    primary = line.primary_datacenter if line else spec.datacenter
+    domain = line.domain if line else defaults.DOMAIN
     if earlier and (spec.invitation is None or earlier.stamp.origin == spec.origin):
         with suppress(ConfigError):  # A snapshot also replaces a damaged file.
-            return earlier.datacenter().domain
-    return spec.invitation.domain if spec.invitation else defaults.DOMAIN
+            written = earlier.datacenter()
+            primary = written.primary
+            domain = written.domain
+    if (
+        spec.snapshot and not line
+    ):  # Only the snapshot knows the primary, and a secondary may have more.
+        primary = "primary" if spec.datacenter != "primary" else "other"
+    return texts.DatacenterSettings(spec.datacenter, primary, domain=domain)
 
 
-def _preview_config(spec: MachineSpec, domain: str) -> AgentConfig:
-    primary = spec.invitation.primary_datacenter if spec.invitation else spec.datacenter
-    datacenter = texts.DatacenterSettings(spec.datacenter, primary, domain=domain)
+def _preview_config(spec: MachineSpec, datacenter: texts.DatacenterSettings) -> AgentConfig:
     existing = spec.config.iterdir() if os.path.lexists(spec.config) else ()
     with tempfile.TemporaryDirectory() as directory:
         draft = Path(directory, AGENT_FILE)

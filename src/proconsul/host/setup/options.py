@@ -7,7 +7,7 @@ import json
 import re
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 
 from proconsul.config import sockaddr, sockaddr_functions
@@ -32,6 +32,7 @@ from proconsul.host.setup.spec import (
 )
 from proconsul.host.stamp import Stamp
 from proconsul.mesh.envoy_process.gateway_addresses import parse_address
+from proconsul.net.http_proxy import parse_proxy
 from proconsul.net.local_addresses import can_bind
 from proconsul.runtime.age import AgeIdentities
 from proconsul.util.address import Address, host_port
@@ -49,6 +50,8 @@ class SetupOptions:
     roles: Sequence[str] = ()
     address: str = ""
     wan_address: str = ""
+    proxy_url: str | None = field(default=None, repr=False)
+    """The empty string removes the HTTP proxy."""
     read_invitation: Callable[[], InvitationLine] | None = None
     """It may prompt the operator, so it is called only after the first checks."""
     via: Sequence[str] = ()
@@ -86,6 +89,7 @@ def resolve_spec(options: SetupOptions, earlier: AgentFile | None) -> MachineSpe
         address_template=host.following_template(address, sockaddr.interfaces()),
         origin=_origin(invitation, options.snapshot, saved),
         wan_address=wan_address if GATEWAY in roles else None,
+        proxy_url=_proxy_url(options),
         edge_hosts=tuple(filter(can_bind, ("0.0.0.0", "::"))) if EDGE in roles else (),
         invitation=invitation,
         via=tuple(_remote_address("-via", text.rpartition("=")[2]) for text in options.via),
@@ -100,6 +104,22 @@ def resolve_spec(options: SetupOptions, earlier: AgentFile | None) -> MachineSpe
         starts_units=options.starts_units,
         wait_s=options.wait_s,
     )
+
+
+def _proxy_url(options: SetupOptions) -> str:
+    url = options.proxy_url
+    source = "-http-proxy"
+    if url is None:
+        if not (texts.config_directory(options.directory) / texts.HTTP_PROXY_SETTING_FILE).exists():
+            return ""
+        path = texts.http_proxy_file(options.directory)
+        url = host.read(path)
+        source = f"{path} is missing or damaged, so give -http-proxy again"
+    elif not url:
+        return ""
+    with error_prefix(source, ValueError):
+        parse_proxy(url)
+    return url.strip()
 
 
 def _node_name(given: str, saved: Stamp | None) -> str:

@@ -30,7 +30,7 @@ from proconsul.host.changes.actions import (
 from proconsul.host.changes.executor import HostAction
 from proconsul.host.changes.unit_files import StopUnit
 from proconsul.host.proxy_roles import PROXY_ROLES, proxies_of
-from proconsul.host.setup import preconditions, startup
+from proconsul.host.setup import http_proxy, preconditions, startup
 from proconsul.host.setup.agent_file import AgentFile
 from proconsul.host.setup.enrolment_actions import (
     ChangeRoles,
@@ -52,7 +52,7 @@ from proconsul.host.setup.file_actions import (
     WriteSettings,
 )
 from proconsul.host.setup.observation import RAFT_DIRECTORY, MachineState
-from proconsul.host.setup.spec import SNAPSHOTS, MachineSpec
+from proconsul.host.setup.spec import GATEWAY_PORT, SNAPSHOTS, MachineSpec
 from proconsul.host.stamp import without_stamp
 from proconsul.server.standing.disk import SET_ASIDE
 from proconsul.util import defaults
@@ -67,7 +67,7 @@ def plan_changes(installed: MachineState, desired: MachineSpec) -> list[HostActi
     """
     preconditions.check_edge_conflicts(installed, desired)
     preconditions.check_separate_users(installed, desired)
-    plan: list[HostAction] = []
+    plan = [*_announce_listeners(installed, desired), *http_proxy.plan_check(installed, desired)]
     earlier = installed.agent_file
     config = installed.preview
     pending_key = desired.config / texts.PENDING_KEY_FILE
@@ -86,7 +86,25 @@ def plan_changes(installed: MachineState, desired: MachineSpec) -> list[HostActi
         config = installed.current or config
     if has_pending_key:
         plan.append(DeleteFile(pending_key))
+    plan += http_proxy.plan_files(installed, desired)
     return [*plan, *startup.plan_startup(installed, desired, config)]
+
+
+def _announce_listeners(installed: MachineState, desired: MachineSpec) -> Iterator[HostAction]:
+    """Says first which ports of the gateway change, also in a dry run."""
+    earlier = installed.agent_file
+    former = {port for _, port in earlier.stamp.wan_listeners} if earlier else set()
+    ports = {port for _, port in desired.wan_listeners}
+    for port in sorted(ports - former - {GATEWAY_PORT}):
+        yield Announce(f"The gateway listens at port {port}, too", in_dry_run=True)
+    for port in sorted(former - ports - {GATEWAY_PORT}):
+        yield Announce(f"The gateway no longer listens at port {port}", in_dry_run=True)
+    if busy := desired.busy_wan_port:
+        yield Announce(
+            f"Warning: the gateway cannot listen at port {busy}, which is in use or needs root. Other"
+            f" datacenters lose it, unless a router or a program forwards that port to {GATEWAY_PORT}",
+            in_dry_run=True,
+        )
 
 
 def _install(installed: MachineState, desired: MachineSpec) -> Iterator[HostAction]:
@@ -180,7 +198,12 @@ def _converge(
             f"Your changes of {', '.join(edits)} in {earlier.path} would be lost: move them"
             " to local.hcl beside it, and repeat the command"
         )
-    yield from preconditions.plan_checks(installed.preview, desired, running=saved.roles)
+    yield from preconditions.plan_checks(
+        installed.preview,
+        desired,
+        running=saved.roles,
+        held={port for _, port in saved.wan_listeners},
+    )
     if installed.system:
         yield CreateUsers(has_gateway=GATEWAY in desired.roles)
     if saved.roles != desired.roles or preconditions.is_readmission(installed, desired):

@@ -19,7 +19,7 @@ from proconsul.host import system as host
 from proconsul.host import unit_access
 from proconsul.host.changes.executor import Executor, HostAction
 from proconsul.host.setup.observation import NODE_ID_FILE, RAFT_DIRECTORY, MachineState
-from proconsul.host.setup.spec import EDGE_READY_PORT, GATEWAY_PORT, MachineSpec
+from proconsul.host.setup.spec import EDGE_READY_PORT, GATEWAY_PORT, WEB_PORTS, MachineSpec
 from proconsul.host.stamp import Stamp
 from proconsul.host.texts import AGENT_FILE
 from proconsul.mesh.envoy_process.bootstrap import find_envoy
@@ -27,8 +27,6 @@ from proconsul.settings.agent import AgentConfig
 from proconsul.util import defaults
 from proconsul.util.address import Address, host_port
 from proconsul.util.command_errors import CommandError
-
-_WEB_PORTS = (defaults.EDGE_HTTP_PORT, defaults.EDGE_HTTPS_PORT)
 
 
 def is_enrolled(installed: MachineState, desired: MachineSpec, saved: Stamp) -> bool:
@@ -115,11 +113,11 @@ def check_overrides(preview: AgentConfig, desired: MachineSpec) -> None:
 
 
 def plan_checks(
-    preview: AgentConfig, desired: MachineSpec, running: Collection[str]
+    preview: AgentConfig, desired: MachineSpec, running: Collection[str], held: Collection[int] = ()
 ) -> list[HostAction]:
     """Plans to look for the usual reasons of a failed start. Raises `CommandError`.
 
-    The ports of the `running` roles may be in use.
+    The ports of the `running` roles may be in use, and so may those `held` by the gateway until its restart.
     """
     listeners = preview.addresses
     if not (listeners.http and listeners.grpc):
@@ -142,7 +140,9 @@ def plan_checks(
         needs_envoy = adds_gateway or adds_edge
         plan.append(CheckCanStart(tuple(addresses), needs_envoy, desired.starts_units))
     if adds_edge:
-        plan.append(CheckWebPorts(desired.edge_hosts))
+        plan.append(
+            CheckWebPorts(desired.edge_hosts, tuple(port for port in WEB_PORTS if port not in held))
+        )
     return plan
 
 
@@ -162,7 +162,7 @@ def check_edge_conflicts(installed: MachineState, desired: MachineSpec) -> None:
     """Raises `CommandError` if the machine's gateway or one of its services is in the way of its edge."""
     if EDGE not in desired.roles:
         return
-    if desired.wan_address and desired.wan_address[1] in _WEB_PORTS:
+    if desired.wan_address and desired.wan_address[1] in WEB_PORTS:
         raise CommandError(
             f"The edge needs the port of -wan-address {host_port(desired.wan_address)}: give the gateway"
             " another port, or set the edge up on another machine"
@@ -177,6 +177,7 @@ def check_edge_conflicts(installed: MachineState, desired: MachineSpec) -> None:
 @dataclass(frozen=True)
 class CheckWebPorts(HostAction):
     hosts: tuple[str, ...]
+    ports: tuple[int, ...] = WEB_PORTS
 
     @override
     def describe(self) -> str:
@@ -188,7 +189,7 @@ class CheckWebPorts(HostAction):
 
     @override
     def check(self, executor: Executor) -> None:
-        for address in product(self.hosts, _WEB_PORTS):
+        for address in product(self.hosts, self.ports):
             host.check_port(
                 address,
                 "The edge needs this port on all addresses, and root's permission to bind it."

@@ -5,6 +5,8 @@ from __future__ import annotations
 import time
 from contextlib import suppress
 
+from msgspec.structs import replace
+
 from proconsul.client import ApiError, Client
 from proconsul.domain.catalog.types import PASSING, SERF_CHECK_ID
 from proconsul.domain.diagnosis.causes import machine as causes
@@ -13,11 +15,14 @@ from proconsul.domain.diagnosis.maintenance import maintenance_cause, maintenanc
 from proconsul.domain.enrolment.machines import (
     GATEWAY_SERVICE,
 )
+from proconsul.domain.federation.remedies import investigate, provided
+from proconsul.federation.status.proxy_causes import PROXY_CAUSES
 from proconsul.federation.status.reports import ProbeReport
 from proconsul.host import texts, units
 from proconsul.host.installed import Installed
 from proconsul.host.progress import Progress
 from proconsul.host.proxy_roles import ProxyRole, proxies_of
+from proconsul.host.setup.http_proxy import configured_gateways, find_responding
 from proconsul.host.setup.reachability import (
     branch_finding,
     choose_witness,
@@ -29,6 +34,7 @@ from proconsul.host.status.advice import remedy_on
 from proconsul.host.status.observations import LocalMachine
 from proconsul.host.status.observer import to_report
 from proconsul.host.status.system import describe_machine
+from proconsul.net.http_proxy import ProxyError
 from proconsul.settings.agent import AgentConfig
 from proconsul.util.address import host_port
 from proconsul.util.command_errors import CommandError
@@ -37,6 +43,14 @@ POLL_S = 0.2
 PROBE_S = 1.0
 INCONCLUSIVE_S = 30.0
 """How long a gateway waits for other datacenters that may be down for their own reasons."""
+_OPEN_UPLINK = (
+    investigate("check that the gateway runs, and let this machine connect to that address")
+    + provided(
+        "only port 443 is open",
+        investigate("run `proconsul setup -wan-address HOST:443` on that gateway"),
+    )
+    + provided("only an HTTP proxy leads out", investigate("add `-http-proxy URL` here"))
+)
 
 
 def wait_until_ready(
@@ -52,7 +66,7 @@ def wait_until_ready(
     deadline = time.monotonic() + wait_s
     while finding := _check_start(machine, client, proxies_of(machine.roles)):
         if time.monotonic() >= deadline:
-            raise _not_ready(machine, finding, wait_s)
+            raise _not_ready(machine, _with_uplink(spec, config, finding), wait_s)
         time.sleep(POLL_S)
     if not spec.wan_address:
         report(f"==> {machine.node} is ready")
@@ -72,6 +86,21 @@ def wait_until_ready(
         report(
             f"==> Not verified: {outcome.reason}\n    What to do: {remedy_on(machine, outcome.remedy)}"
         )
+
+
+def _with_uplink(spec: MachineSpec, config: AgentConfig, finding: Finding) -> Finding:
+    """A secondary's server learns its tokens from the primary, so its route there is the first suspect."""
+    gateways = configured_gateways(config)
+    if finding.cause is not causes.NOT_JOINED or not gateways:
+        return finding
+    try:
+        if find_responding(spec, gateways, config.primary_datacenter, config.domain):
+            return finding
+    except ProxyError as error:
+        if cause := PROXY_CAUSES.get(error.fault):
+            return replace(finding, reason=str(error), remedy=cause.remedy)
+    reason = f"no gateway responds at {' or '.join(map(host_port, gateways))}"
+    return replace(finding, reason=reason, remedy=_OPEN_UPLINK)
 
 
 def _describe_route(machine: LocalMachine, client: Client, address: str) -> str:

@@ -8,13 +8,16 @@ from pathlib import Path
 from proconsul.domain.enrolment.invitations import InvitationLine
 from proconsul.host import texts
 from proconsul.host.stamp import Stamp
+from proconsul.net.http_proxy import parse_proxy
 from proconsul.runtime.age import AgeIdentities
 from proconsul.util.address import Address, host_port
-from proconsul.util.defaults import BACKUP_DIRECTORY
+from proconsul.util.defaults import BACKUP_DIRECTORY, EDGE_HTTP_PORT, EDGE_HTTPS_PORT
+from proconsul.util.gourl import Url
 
 GATEWAY_PORT = 8443
 EDGE_READY_PORT = 8444
 """The edge answers `GET /ready` here, for its own check and for a load balancer."""
+WEB_PORTS = (EDGE_HTTP_PORT, EDGE_HTTPS_PORT)
 HOST_DNS = "host-dns"
 SNAPSHOTS = "snapshots"
 FIRST_SERVER = "first server"
@@ -33,6 +36,12 @@ class MachineSpec:
     """Names the invitation and the snapshot, by which a repeated command is recognised."""
     wan_address: Address | None = None
     """None unless it is a gateway."""
+    wan_listeners: tuple[Address, ...] = ()
+    """Where the gateway listens besides `GATEWAY_PORT`. An empty host stands for the machine's address."""
+    busy_wan_port: int | None = None
+    """The port of `wan_address`, if the gateway was to listen there but cannot."""
+    proxy_url: str = field(default="", repr=False)
+    """The valid URL of the HTTP proxy that leads to other datacenters, with its password, or ""."""
     edge_hosts: tuple[str, ...] = ()
     """The wildcard addresses of the machine's IP versions, if it is an edge."""
     invitation: InvitationLine | None = field(default=None, repr=False)
@@ -64,6 +73,14 @@ class MachineSpec:
         return self.directory / "data" if self.directory else texts.DATA_DIRECTORY
 
     @property
+    def proxy(self) -> Url | None:
+        return parse_proxy(self.proxy_url) if self.proxy_url else None
+
+    @property
+    def proxy_file(self) -> Path:
+        return texts.http_proxy_file(self.directory)
+
+    @property
     def config_mode(self) -> int:
         """The mode of a file of the configuration that the agent has to read."""
         return 0o600 if self.directory else 0o640
@@ -78,6 +95,7 @@ class MachineSpec:
             wan_address=host_port(self.wan_address) if self.wan_address else "",
             declined=self.declined,
             origin=self.origin,
+            wan_listeners=self.wan_listeners,
         )
 
     def agent_config(self, datacenter: texts.DatacenterSettings) -> str:

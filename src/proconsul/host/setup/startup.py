@@ -51,6 +51,8 @@ def plan_startup(
     names = (*own, *(texts.SIDECAR_UNIT + name for name in system.services))
     yield from (StopUnit(unit) for unit in names if unit in installed.unprotected_units)
     yield StartUnits(names)
+    if desired.proxy_url and not installed.proxy_url and system.unit_files.drop_in(GATEWAY_UNIT):
+        yield RestartGateway()
     yield Announce(f"Started {' and '.join(own)}")
     if wants_dns and (system.resolved_is_active or system.unit_files.drop_in(DNS_UNIT)):
         yield StartHostDns()
@@ -115,13 +117,21 @@ def gateway_command(spec: MachineSpec, program: str) -> list[str] | None:
         return None
     lan = host_port((spec.address_template, GATEWAY_PORT))
     is_direct = spec.wan_address == (spec.machine.address, GATEWAY_PORT)
-    return [
+    command = [
         program, "connect", "envoy", "-gateway=mesh", "-register", "-expose-servers",
         # A gateway can be critical while there is no leader, and a running Envoy never registers again.
         "-deregister-after-critical=0s",
         "-address", lan,
         "-wan-address", lan if is_direct else host_port(spec.wan_address),
     ]  # fmt: skip
+    listeners = (("", GATEWAY_PORT), *spec.wan_listeners) if spec.wan_listeners else ()
+    for number, (address, port) in enumerate(listeners):
+        name = f"wan{number}" if number else "lan"
+        command += [
+            "-bind-address",
+            f"{name}={host_port((address or spec.address_template, port))}",
+        ]
+    return command
 
 
 @dataclass(frozen=True)
@@ -135,6 +145,19 @@ class LoadSettings(HostAction):
     @override
     def apply(self, executor: Executor) -> None:
         executor.config = load_config(["-config-dir", str(self.config)]).config
+
+
+@dataclass(frozen=True)
+class RestartGateway(HostAction):
+    """Ends the direct connections. systemd finishes this even if it cuts the operator's SSH session."""
+
+    @override
+    def describe(self) -> str:
+        return f"Restart {GATEWAY_UNIT}, so that all its connections pass the proxy"
+
+    @override
+    def apply(self, executor: Executor) -> None:
+        host.run("systemctl", "try-restart", GATEWAY_UNIT)
 
 
 @dataclass(frozen=True)

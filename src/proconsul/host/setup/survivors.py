@@ -38,6 +38,7 @@ from proconsul.federation.membership.protocol import ExchangeSession, Hello
 from proconsul.federation.membership.summary import Summary
 from proconsul.federation.states.recorded import is_plausible
 from proconsul.federation.transport.gateway_connect import GatewayConnect, GatewayTraffic
+from proconsul.net.egress import DIRECT, Egress
 from proconsul.net.stream import PushStream
 from proconsul.net.tls_config import TlsContexts
 from proconsul.net.tls_errors import TlsUnknownAuthorityError
@@ -160,8 +161,10 @@ def _verified(copy: Membership) -> Membership:
 class Search:
     """Calls servers with the certificate in `tls`, as the server that `hello` describes."""
 
-    def __init__(self, tls: TlsContexts, hello: Hello, domain: str) -> None:
-        self._connect = GatewayConnect(tls, GatewayTraffic())
+    def __init__(
+        self, tls: TlsContexts, hello: Hello, domain: str, egress: Egress = DIRECT
+    ) -> None:
+        self._connect = GatewayConnect(tls, GatewayTraffic(), egress=egress)
         self._hello = hello
         self._domain = domain
         self.failures: dict[SurvivorRoute, str] = {}

@@ -18,6 +18,7 @@ from proconsul.host.setup.options import SetupOptions, resolve_spec
 from proconsul.host.setup.planner import plan_changes
 from proconsul.host.setup.spec import MachineSpec
 from proconsul.host.setup.startup import edge_command, gateway_command
+from proconsul.host.setup.wan_listeners import with_listeners
 from proconsul.settings.agent import AgentConfig
 from proconsul.util.command_errors import CommandError
 
@@ -65,6 +66,12 @@ def set_up(options: SetupOptions, executor: Executor) -> SetupResult | None:
         if AgentFile.observe(config) != earlier:
             raise CommandError(f"{config / texts.AGENT_FILE} has just changed: repeat the command")
         installed = observe_machine(desired, earlier, is_dry_run=executor.is_dry_run)
+        desired = with_listeners(
+            desired,
+            earlier.stamp if earlier else None,
+            installed.preview.ports,
+            is_given=bool(options.wan_address),
+        )
         executor.run(plan_changes(installed, desired))
     if executor.is_dry_run:
         return None

@@ -11,7 +11,7 @@ from envoy.config.endpoint.v3 import endpoint_components_pb2, endpoint_pb2
 from msgspec import Struct
 
 from proconsul.mesh.envoy.resources import XdsResource
-from proconsul.util.address import is_ip
+from proconsul.util.address import Address, is_ip
 
 WEIGHT_MAX = 128
 OVERPROVISIONING_PERCENT = 1_000_000
@@ -29,6 +29,13 @@ class ClusterEndpoint(Struct, frozen=True, order=True, gc=False):
     weight: int = 1
     name: str = ""
     """The host name that the agent has resolved to `host`. Envoy needs it to rewrite `Host`."""
+    behind: Address | tuple[()] = ()
+    """The address of a gateway for which this one stands in, because only an HTTP proxy leads there."""
+
+    @property
+    def registered(self) -> Address:
+        """The host and the port that the catalog has."""
+        return self.behind or (self.name or self.host, self.port)
 
 
 class Priority(Struct, frozen=True):

@@ -129,17 +129,16 @@ def route_clusters(
     priorities = *earlier, structs.replace(last, skips_checks=bool(earlier))
     yield from clusters.with_endpoints(cluster, priorities, is_dns_logical=is_dns_logical)
     addresses = {
-        ((row.name or row.host).lower(), row.port): row.host.lower()
+        banner_node_at(*row.registered): ClusterEndpoint(row.host.lower(), row.port)
         for row in sorted(route.endpoints)
     }
     # Load balancing or a detour would hide one that fails.
     if route.has_banners and (len(addresses) > 1 or len(route.detours) > 1):
-        for (registered, port), host in sorted(addresses.items()):
-            name = f"{banner_node_at(registered, port)}.{route.cluster}"
-            probe = clusters.new_cluster(name, route.connect_timeout_s)
+        for node, endpoint in addresses.items():
+            probe = clusters.new_cluster(f"{node}.{route.cluster}", route.connect_timeout_s)
             probe.ClearField("outlier_detection")
             clusters.limit_segments(probe)
-            yield clusters.with_inline_endpoints(probe, (Priority((ClusterEndpoint(host, port),)),))
+            yield clusters.with_inline_endpoints(probe, (Priority((endpoint,)),))
 
 
 def _add_checks(cluster: Cluster, route: GatewayRoute) -> None:

@@ -47,7 +47,7 @@ from proconsul.mesh.envoy.resources import ResourceSet
 from proconsul.mesh.envoy.settings import Settings
 from proconsul.mesh.envoy.source_filters import Sources
 from proconsul.mesh.envoy.transit import add_transit
-from proconsul.mesh.envoy.tunnel_plan import TunnelPlanner
+from proconsul.mesh.envoy.tunnel_plan import NO_SPLICER, TunnelPlanner
 from proconsul.mesh.envoy.tunnels import GatewayTunnels, TunnelledGateway, add_secrets
 from proconsul.mesh.envoy.uplinks import Uplink, uplink_clusters
 
@@ -151,12 +151,14 @@ class MeshGatewaySnapshot:
     tunnels: GatewayTunnels | None = None
     splicer_directory: str = ""
     """It is empty if the gateway has no splicer, and therefore no `tunnels`."""
+    http_proxy_file: str = ""
+    """If it is set, the gateways of other datacenters are dialled only through that proxy."""
 
 
 def mesh_gateway_resources(snapshot: MeshGatewaySnapshot, assembly: Assembly) -> ResourceSet:
     """Returns all Envoy resources of a mesh gateway. Equal configurations give equal bytes."""
     planner = TunnelPlanner(assembly, snapshot.splicer_directory)
-    snapshot = _add_tunnels(assembly, planner, snapshot)
+    snapshot = _add_tunnels(assembly, planner, _behind_proxy(assembly, planner, snapshot))
     if snapshot.splicer_directory:
         planner.add_plan()
     routes: dict[str, GatewayRoute] = {}
@@ -216,6 +218,37 @@ def mesh_gateway_resources(snapshot: MeshGatewaySnapshot, assembly: Assembly) ->
             limits=snapshot.limits,
         )
     return assembly.finish()
+
+
+def _behind_proxy(
+    assembly: Assembly, planner: TunnelPlanner, snapshot: MeshGatewaySnapshot
+) -> MeshGatewaySnapshot:
+    """Returns the snapshot with stand-ins as the gateways that an HTTP proxy leads to.
+
+    So no route has a case for the proxy, and none can go around it.
+    """
+    if not snapshot.http_proxy_file:
+        return snapshot
+    dialled = {hop for row in snapshot.datacenters for hop in row.next_hops or (row.name,)}
+    stand_ins = {}
+    if snapshot.splicer_directory:
+        gateways = {
+            row.name: row.gateways + row.server_gateways
+            for row in snapshot.datacenters
+            if row.name in dialled
+        }
+        stand_ins = planner.add_proxied(gateways, snapshot.http_proxy_file)
+    else:
+        assembly.leave_out("every route through the HTTP proxy", NO_SPLICER)
+
+    def replaced(gateways: tuple[ClusterEndpoint, ...]) -> tuple[ClusterEndpoint, ...]:
+        return tuple(dict.fromkeys(stand_ins[row] for row in gateways if row in stand_ins))
+
+    datacenters = (
+        replace(row, gateways=replaced(row.gateways), server_gateways=replaced(row.server_gateways))
+        for row in snapshot.datacenters
+    )
+    return replace(snapshot, datacenters=tuple(datacenters))
 
 
 def _add_tunnels(

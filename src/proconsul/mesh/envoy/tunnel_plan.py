@@ -17,14 +17,22 @@ from proconsul.mesh.splicer_plan import (
     PLAN_SOCKET,
     SERVERS_PORT,
     SERVICES_PORT,
+    ProxiedGateway,
     RelayGateway,
     SiteGateway,
     SplicerPlan,
 )
+from proconsul.util.address import Address, host_port
 
+NO_SPLICER = (
+    "this gateway has no splicer, so start it again by `proconsul connect envoy`,"
+    " with Envoy 1.40 or later, and without -bootstrap or a template"
+)
 PLAN_TIMEOUT_S = 5.0
 PLAN_RETRY_S = 1.0
 PLAN_INTERVAL_S = 300.0
+PROXIED_SPARE_S_MAX = 50.0
+"""Many proxies drop a tunnel after an idle minute, and some without a FIN."""
 
 
 class StandInAddresses(NamedTuple):
@@ -42,8 +50,34 @@ class TunnelPlanner:
         self._directory = directory
         self._sites: list[SiteGateway] = []
         self._relays: list[RelayGateway] = []
+        self._proxied: list[ProxiedGateway] = []
         self.entrances: list[bytes] = []
         """The filter chains for the gateway's ordinary listener."""
+
+    def add_proxied(
+        self, datacenters: Mapping[str, Sequence[ClusterEndpoint]], proxy_file: str
+    ) -> dict[ClusterEndpoint, ClusterEndpoint]:
+        """Makes the splicer lead to these gateways through an HTTP proxy. Returns their stand-ins."""
+        names = {
+            name: {f"{name}/{host_port(row.registered)}": row.registered for row in rows}
+            for name, rows in datacenters.items()
+        }
+        # The exit and the stand-ins of sites have the same port, so they need another salt.
+        hosts = tunnels.loopback_hosts(f"{self._directory}/proxy", names)
+        found: dict[Address, ProxiedGateway] = {}
+        for datacenter, addresses in sorted(names.items()):
+            for name in sorted(addresses.keys() & hosts.keys()):
+                gateway = ProxiedGateway(datacenter, hosts[name], *addresses[name], proxy_file)
+                found.setdefault(gateway.target, gateway)
+        self._proxied += found.values()
+        return {
+            row: ClusterEndpoint(
+                known.stand_in, SERVICES_PORT, row.healthy, row.weight, behind=known.target
+            )
+            for rows in datacenters.values()
+            for row in rows
+            if (known := found.get(row.registered))
+        }
 
     def add_spokes(
         self, spokes: Mapping[TunnelPeer, Sequence[TunnelledGateway]]
@@ -83,8 +117,13 @@ class TunnelPlanner:
             digest_of(f"{relay.name}/{row.host}:{row.port}".encode(), 8): row for row in gateways
         }
         for label, row in sorted(by_label.items())[: tunnels.BLOCK_ADDRESSES]:
-            gateway = RelayGateway(relay.name, path, label, row.host, row.port, self._exit.host)
-            self._assembly.add(label, tunnel_spoke.dialling_cluster, gateway, own_id)
+            endpoint = ClusterEndpoint(row.host, row.port)
+            host, port = row.behind or (row.host, row.port)
+            spare_s_max = PROXIED_SPARE_S_MAX if row.behind else 0.0
+            gateway = RelayGateway(
+                relay.name, path, label, host, port, self._exit.host, spare_s_max
+            )
+            self._assembly.add(label, tunnel_spoke.dialling_cluster, gateway, endpoint, own_id)
             self._relays.append(gateway)
 
     def add_exit(self, ordinary: XdsResource) -> None:
@@ -93,7 +132,7 @@ class TunnelPlanner:
 
     def add_plan(self) -> None:
         """Adds the splicer's configuration. An empty one ends its last tunnel."""
-        line = SplicerPlan(tuple(self._sites), tuple(self._relays)).encode()
+        line = SplicerPlan(tuple(self._sites), tuple(self._relays), tuple(self._proxied)).encode()
         self._assembly.add("the splicer's plan", _plan_cluster, self._directory, line)
 
     @property

@@ -49,7 +49,7 @@ def dialling_listener(relay: TunnelPeer, path: str) -> Part:
     yield XdsResource.of(listener.name, listener)
 
 
-def dialling_cluster(gateway: RelayGateway, tunnel_id: str) -> Part:
+def dialling_cluster(gateway: RelayGateway, endpoint: ClusterEndpoint, tunnel_id: str) -> Part:
     """Yields the cluster for one gateway of a relay. `tunnel_id` names our own gateway."""
     cluster = Cluster(
         name=f"{_cluster_prefix(gateway.datacenter)}~{gateway.label}",
@@ -59,7 +59,6 @@ def dialling_cluster(gateway: RelayGateway, tunnel_id: str) -> Part:
         transport_socket=tunnels.calling(gateway.datacenter, tunnels.entrance_name(tunnel_id)),
     )
     cluster.upstream_bind_config.socket_options.extend(clusters.wan_options(KEEPALIVE_IDLE_S))
-    endpoint = ClusterEndpoint(gateway.host, gateway.port)
     yield clusters.with_inline_endpoints(cluster, (Priority((endpoint,)),))
 
 

@@ -49,6 +49,8 @@ class ProxyEnvironment:
     """Returns the target with TLS that the agent's files give a sidecar. Only its files may be read."""
     node: str = ""
     """The name of the agent's node."""
+    http_proxy_file: str = ""
+    """The file that names the HTTP proxy between mesh gateways and other datacenters, if there is one."""
 
     @property
     def has_ipv6(self) -> bool:

@@ -65,7 +65,7 @@ from proconsul.mesh.proxycfg.mesh_instances import (
 from proconsul.mesh.proxycfg.own_addresses import federation_sources, own_addresses
 from proconsul.mesh.proxycfg.peer_routes import collect_peer_routes, stream_servers
 from proconsul.mesh.proxycfg.tunnels import collect_tunnels
-from proconsul.util.address import host_port
+from proconsul.util.address import host_port, is_ip
 from proconsul.util.gocase import go_lower
 from proconsul.util.steps import Steps
 
@@ -116,6 +116,8 @@ def mesh_gateway_snapshot(
     has_branches = any(row.is_branch for row in datacenters.values())
     own = (yield from own_addresses(gateway, inputs)) if has_branches else OwnAddresses()
     of_member = partial(permitted, GATEWAYS)
+    if agent.http_proxy_file:
+        of_member = partial(_unresolved, permitted)
     of_branch = partial(_branch_gateways, permitted, own, inputs)
     tunnels, fault = collect_tunnels(gateway, agent, trust, datacenters.values(), inputs)
     timeout_s = Settings(gateway.proxy.config).seconds("connect_timeout_ms")
@@ -147,9 +149,16 @@ def mesh_gateway_snapshot(
         sources=sources,
         tunnels=tunnels,
         splicer_directory=inputs.splicer_directory,
+        http_proxy_file=agent.http_proxy_file,
         banner=fault,
         cutoffs=min(map(int, inputs.linger("cutoffs", counts, CUTOFF_DELAY_S))),
     )
+
+
+def _unresolved(permitted: DestinationFilter, gateways: Endpoints) -> Endpoints:
+    """Leaves the names of gateways to the HTTP proxy, because the site may have no outside DNS."""
+    named = tuple(row for row in gateways if not is_ip(row.host))
+    return permitted(GATEWAYS, tuple(row for row in gateways if is_ip(row.host))) + named
 
 
 def _branch_gateways(

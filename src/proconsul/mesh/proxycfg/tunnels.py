@@ -13,6 +13,7 @@ from proconsul.domain.mesh.ca.anchors import GATEWAY_NAME
 from proconsul.domain.mesh.ca.spiffe import GatewayId
 from proconsul.mesh.envoy.mesh_gateway import RemoteDatacenter
 from proconsul.mesh.envoy.tls import ProxyTrust
+from proconsul.mesh.envoy.tunnel_plan import NO_SPLICER
 from proconsul.mesh.envoy.tunnels import GatewayTunnels, TunnelPeer, tunnel_id
 from proconsul.mesh.proxycfg.environment import ProxyEnvironment
 from proconsul.mesh.proxycfg.exported import gateway_leaf
@@ -34,11 +35,7 @@ def collect_tunnels(
     if not (spokes or relays):
         return None, None
     if not inputs.splicer_directory:
-        inputs.leave_out(
-            _PART,
-            "this gateway has no splicer, so start it again by `proconsul connect envoy`,"
-            " with Envoy 1.40 or later, and without -bootstrap or a template",
-        )
+        inputs.leave_out(_PART, NO_SPLICER)
         return None, Banner.TUNNELS_UNSUPPORTED
     fault = None
     with inputs.section("the certificate for tunnels") as leaf:

@@ -65,6 +65,18 @@ class Copier:
             if not sending.done():
                 raise ConnectionError("the other splicer has closed before our last frame")
 
+    async def join(self, inner: BareSocket, outer: BareSocket) -> None:
+        """Copies without frames until both directions have ended. After any failure, it resets both."""
+
+        async def copy(source: BareSocket, target: BareSocket) -> None:
+            while count := await _wait_for_data(source):
+                await self.move(source, target, count)
+            target.raw.shutdown(socket.SHUT_WR)
+
+        async with _reset_on_failure(inner, outer), asyncio.TaskGroup() as group:
+            _ = group.create_task(copy(inner, outer))
+            await copy(outer, inner)
+
     async def _send_frames(
         self, call: BareSocket, carrier: BareSocket, handshake: HandshakeProgress | None
     ) -> None:
@@ -115,13 +127,14 @@ class Copier:
 
 
 @asynccontextmanager
-async def _reset_on_failure(call: BareSocket) -> AsyncIterator[None]:
-    """Resets the call if the task group within fails. It suppresses only `OSError`."""
+async def _reset_on_failure(*calls: BareSocket) -> AsyncIterator[None]:
+    """Resets the calls if the task group within fails. It suppresses only `OSError`."""
     try:
         yield
     except ExceptionGroup as errors:  # Within `except*`, Python 3.11.2 would wrap a cancellation.
         await asyncio.sleep(RESET_DELAY_S)  # noqa: ASYNC120 - an eviction resets the call itself
-        call.reset()
+        for call in calls:
+            call.reset()
         if errors.split(OSError)[1]:
             raise
 

@@ -16,14 +16,23 @@ from contextlib import closing, suppress
 from proconsul.mesh.splicer import sockets
 from proconsul.mesh.splicer.budgets import CallBudgets, new_budgets
 from proconsul.mesh.splicer.copying import Copier
+from proconsul.mesh.splicer.forwarding import ProxyForwarder
 from proconsul.mesh.splicer.relay import StandIn
 from proconsul.mesh.splicer.site import RelayDialler
 from proconsul.mesh.splicer.sockets import BareSocket
-from proconsul.mesh.splicer_plan import APPLIED, PLAN_SOCKET, RelayGateway, SiteGateway, SplicerPlan
+from proconsul.mesh.splicer_plan import (
+    APPLIED,
+    PLAN_SOCKET,
+    ProxiedGateway,
+    RelayGateway,
+    SiteGateway,
+    SplicerPlan,
+)
 from proconsul.runtime.scope import TaskScope
 
 log = logging.getLogger("proconsul.splicer")
 
+PlannedGateway = SiteGateway | RelayGateway | ProxiedGateway
 _CAPABILITY_VERSION_3 = 0x20080522
 
 
@@ -34,11 +43,13 @@ class Splicer:
         self._scope = scope
         self._copier = copier
         self._budgets = budgets
-        self.ends: dict[SiteGateway | RelayGateway, StandIn | RelayDialler] = {}
+        self.ends: dict[PlannedGateway, StandIn | RelayDialler | ProxyForwarder] = {}
 
     def apply(self, plan: SplicerPlan) -> bool:
         """Starts and stops only the tunnels that have changed. Returns True if all have started."""
-        wanted: dict[SiteGateway | RelayGateway, None] = dict.fromkeys([*plan.sites, *plan.relays])
+        wanted: dict[PlannedGateway, None] = dict.fromkeys(
+            [*plan.proxied, *plan.sites, *plan.relays]
+        )
         for gateway in [row for row in self.ends if row not in wanted]:
             self.ends.pop(gateway).close()
         for gateway in [row for row in wanted if row not in self.ends]:
@@ -48,7 +59,9 @@ class Splicer:
                 log.warning("cannot listen for a tunnel of %s: %s", gateway.datacenter, error)
         return len(self.ends) == len(wanted)
 
-    def _start(self, gateway: SiteGateway | RelayGateway) -> StandIn | RelayDialler:
+    def _start(self, gateway: PlannedGateway) -> StandIn | RelayDialler | ProxyForwarder:
+        if isinstance(gateway, ProxiedGateway):
+            return ProxyForwarder(gateway, self._scope, self._copier)
         if isinstance(gateway, SiteGateway):
             return StandIn(gateway, self._scope, self._copier, self._budgets)
         return RelayDialler(gateway, self._scope, self._copier)

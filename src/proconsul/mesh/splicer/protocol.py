@@ -5,6 +5,9 @@
     spare connection      site:  SPARE, session ID         after START: ACK, frames
                           relay: RETIRE, or START and frames
 
+A site may send the ACK of a spare early, to have it replaced. A relay then closes the spare if it is idle.
+If `START` was already on its way, the call goes ahead, so no call is lost in that race.
+
 A frame is a length of four bytes and that many bytes of the call. An empty frame ends one direction.
 A site ignores other bytes on the control connection, which leaves them to later releases.
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import os
+import random
 from contextlib import ExitStack, closing, suppress
 
 from proconsul.mesh.splicer import protocol, sockets
@@ -74,16 +75,34 @@ class RelayDialler:
             with suppress(OSError), ExitStack() as stack:
                 spare = stack.enter_context(closing(await sockets.connect(self._gateway.path)))
                 spare.send(self._greeting(protocol.SPARE, session_id))
-                message = await spare.read(len(protocol.START))
+                is_old = await self._expire(spare)
+                if is_old:
+                    backoff.reset()
+                # After an early ACK, a relay that has lost the spare would never close it.
+                async with asyncio.timeout(protocol.SITE_SILENCE_S_MAX if is_old else None):
+                    message = await spare.read(len(protocol.START))
                 if message == protocol.START and not self._scope.closed:
-                    _ = self._scope.spawn("call", self._carry(spare))
+                    _ = self._scope.spawn("call", self._carry(spare, is_acknowledged=is_old))
                     stack.pop_all()
                 return
             await backoff.wait()
 
-    async def _carry(self, carrier: BareSocket) -> None:
+    async def _expire(self, spare: BareSocket) -> bool:
+        """Returns True if the spare has stayed idle for too long, and the relay was asked to close it."""
+        if not (limit_s := self._gateway.spare_s_max):
+            return False
+        with suppress(TimeoutError):
+            # Spares that were dialled together must not all be missing together.
+            async with asyncio.timeout(limit_s * random.uniform(0.75, 1)):
+                await spare.wait_readable()
+            return False
+        spare.send(protocol.ACK)
+        return True
+
+    async def _carry(self, carrier: BareSocket, *, is_acknowledged: bool) -> None:
         with closing(carrier), suppress(OSError):
-            carrier.send(protocol.ACK)
+            if not is_acknowledged:
+                carrier.send(protocol.ACK)
             with closing(await sockets.connect((self._gateway.exit_host, SERVICES_PORT))) as call:
                 await self._copier.carry(call, carrier)
 

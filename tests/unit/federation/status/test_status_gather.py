@@ -35,6 +35,8 @@ from proconsul.federation.status.vantage import Vantage, WanServer
 from proconsul.federation.transport.dialer import FederationDialer
 from proconsul.federation.transport.gateway_connect import GatewayConnect, GatewayTraffic
 from proconsul.federation.transport.locator import GatewayLocator
+from proconsul.net.egress import DIRECT, Egress
+from proconsul.net.http_proxy import parse_proxy
 from proconsul.rpc import methods
 from proconsul.rpc.client.connection import RpcClientStream
 from proconsul.rpc.client.direct_dialer import DirectDialer
@@ -44,6 +46,7 @@ from proconsul.rpc.table import Method
 from proconsul.server.replication.replicator import ReplicationStatus
 from proconsul.telemetry.metrics import Metrics
 from tests.support.certs import CertificateFiles, TestAuthority
+from tests.support.connect_proxy import FORBIDS, PASSED, TLS_ALERT, WANTS_PASSWORD, connect_proxy
 from tests.support.federation_support import (
     SniGateway,
     TestServer,
@@ -87,6 +90,7 @@ class Looker:
     read_fails_with: Exception | None = None
     silent: str = ""
     """The datacenter that calls skip at present."""
+    egress: Egress = DIRECT
     dialer: Dialer = field(init=False)
 
     def __post_init__(self) -> None:
@@ -387,6 +391,30 @@ async def test_no_gateway_of_the_other_datacenter_is_known(authority: TestAuthor
         assert row["Cause"] == "gateway-lacks-route"
         assert "no gateway of dc2 is known" in row["Reason"]
         assert row["FederationState"] is None
+
+
+@pytest.mark.parametrize(
+    ("response", "cause"),
+    [
+        (WANTS_PASSWORD, "proxy-wants-password"),
+        (FORBIDS, "proxy-forbids"),
+        (PASSED, "proxy-decrypts-tls"),
+        (b"HTTP/1.1 503 Down\r\n\r\n", "remote-gateway-unreachable"),
+    ],
+)
+async def test_a_proxy_that_cuts_the_route_is_named(
+    authority: TestAuthority, response: bytes, cause: str
+) -> None:
+    async with world(authority, remote_at=closed_port()) as w, connect_proxy() as proxy:
+        proxy.response = response
+        proxy.greeting = TLS_ALERT
+        looker = w.looker
+        looker.egress = Egress(lambda: parse_proxy(proxy.url), looker.locator.is_own)
+        looker.primary_datacenter = looker.locator.primary = "dc2"
+        looker.locator.update(looker.known_states, looker.locals_)
+        row = await w.row()
+        assert row["Cause"] == cause
+        assert "s3cret" not in str(row)
 
 
 async def test_remote_gateway_refuses(authority: TestAuthority) -> None:

@@ -29,7 +29,8 @@ from proconsul.mesh.envoy.tunnels import loopback_hosts, short_send_queue
 from proconsul.mesh.proxycfg.tunnels import tunnel_peer
 from proconsul.mesh.splicer_plan import SERVICES_PORT, SplicerPlan
 from proconsul.rpc import methods
-from tests.support.proxy_support import chain_of, running_agent, sidecar_row
+from proconsul.runtime.scope import TaskScope
+from tests.support.proxy_support import ENVIRONMENT, Agent, chain_of, running_agent, sidecar_row
 from tests.unit.mesh.proxycfg.test_proxy_isolation import TO_DB, sidecar
 
 PRIVATE = "192.168.1.7"
@@ -99,6 +100,29 @@ async def test_a_gateway_that_cannot_have_tunnels_routes_and_says_why(
     assert "spare-" not in text
     assert (PRIVATE in text) is (fields is AT_SPOKE)
     assert Banner.TUNNELS_UNCERTIFIED in await gateway_text(fields, has_leaf=False)
+
+
+@pytest.mark.virtual_time
+@pytest.mark.parametrize("splicer", ["/run/splicer", ""])
+async def test_behind_a_proxy_only_the_splicer_gets_the_names_of_gateways(splicer: str) -> None:
+    anchors = MeshAnchors(trust_domain="t.consul", federation=AnchorSet((TrustAnchor("root"),)))
+    gateways = routes(**AT_SPOKE)
+    gateways.datacenter_nodes["dc2"].append(sidecar_row("gateway", "hq.invalid", meta=EXPOSING))
+    async with TaskScope("proxies") as scope:
+        agent = Agent(scope, replace(ENVIRONMENT, http_proxy_file="/proxy"))
+        agent.servers.set(methods.CONNECT_CA_ANCHORS, anchors)
+        agent.servers.set(methods.FEDERATION_STATE_LIST_MESH_GATEWAYS, gateways)
+        seen = agent.serve(GATEWAY, splicer_directory=splicer)
+        await asyncio.sleep(10)
+    text = text_of(seen[-1])
+    assert PRIVATE not in text
+    assert "hq.invalid" not in text
+    if splicer:
+        check = Cluster.FromString(seen[-1].of_type(CLUSTER)["splicer"].body).health_checks[0]
+        plan = SplicerPlan.decode(bytes.fromhex(check.tcp_health_check.send.text))
+        assert {row.host for row in plan.proxied} == {PRIVATE, "hq.invalid"}
+        assert all(row.stand_in in text for row in plan.proxied)
+        assert [row.spare_s_max for row in plan.relays] == [50, 50]
 
 
 @pytest.mark.virtual_time

@@ -373,7 +373,7 @@ def test_only_the_directory_of_a_killed_splicer_is_removed() -> None:
 
 
 def test_a_plan_of_a_later_release_is_understood() -> None:
-    plan = SplicerPlan.decode(b'[[["shop", "/a", "127.0.0.2", "", 0, "new"]], [], "new"]')
+    plan = SplicerPlan.decode(b'[[["shop", "/a", "127.0.0.2", "", 0, "new"]], [], [], "new"]')
     assert plan == SplicerPlan((SiteGateway("shop", "/a", "127.0.0.2"),))
 
 

@@ -121,7 +121,7 @@ def test_only_the_proxy_gets_its_credentials(
 
 @pytest.mark.parametrize(
     ("response", "problem"),
-    [(b"HTTP/1.1 407 Who\r\n\r\n", "407 Who"), (OK + OK + b"8", "before the TLS handshake")],
+    [(b"HTTP/1.1 407 Who\r\n\r\n", "407"), (OK + OK + b"8", "before the TLS handshake")],
 )
 def test_a_proxy_cannot_respond_for_its_target(
     response: bytes, problem: str, files: CertificateFiles

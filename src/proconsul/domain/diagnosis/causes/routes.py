@@ -36,6 +36,10 @@ TOKEN_RULES = (
 """The permissions that the replication token needs in the primary."""
 ASK_BOTH_ENDS = investigate("run `proconsul federation status` on a server at both ends")
 _REPAIR_HOP = investigate("repair the link or the gateway that the report names")
+_SET_PROXY = investigate(
+    "write http://USER:PASSWORD@HOST:PORT into a private file, and give `-http-proxy @FILE` to"
+    " `proconsul setup` on each server and gateway of the site"
+)
 
 GOSSIP_KEY = RouteCause(
     "gossip-key",
@@ -277,6 +281,58 @@ TUNNELS_UNCERTIFIED = RouteCause(
     "A gateway needs tunnels, but has no certificate for them. Its other routes work.",
     investigate('give its token `mesh = "write"`, and check that the CA of {datacenter} signs'),
     part="tunnel",
+)
+PROXY_UNREACHABLE = RouteCause(
+    "proxy-unreachable",
+    Component.GATEWAY,
+    Severity.CRITICAL,
+    "The HTTP proxy through which this site reaches the others does not respond.",
+    investigate("ask its administrator whether the proxy runs, and admits this machine")
+    + provided("its address has changed", _SET_PROXY),
+    side=Side.SOURCE,
+    reach=ProbeReach.FIRST_GATEWAY,
+    part="proxy",
+)
+PROXY_WANTS_PASSWORD = RouteCause(
+    "proxy-wants-password",
+    Component.GATEWAY,
+    Severity.CRITICAL,
+    "The site's HTTP proxy wants a password, or refuses the one that it gets.",
+    _SET_PROXY
+    + provided(
+        "the proxy accepts only NTLM or Kerberos",
+        investigate("ask its administrator to admit this machine by its address"),
+    ),
+    side=Side.SOURCE,
+    reach=ProbeReach.FIRST_GATEWAY,
+    part="proxy",
+)
+PROXY_FORBIDS = RouteCause(
+    "proxy-forbids",
+    Component.GATEWAY,
+    Severity.CRITICAL,
+    "The site's HTTP proxy forbids the port or the host of the gateway that the site has to dial.",
+    investigate("ask its administrator to allow CONNECT to that address")
+    + provided(
+        "it allows only port 443",
+        investigate("run `proconsul setup -wan-address HOST:443` on that gateway"),
+    ),
+    side=Side.SOURCE,
+    reach=ProbeReach.FIRST_GATEWAY,
+    part="proxy",
+)
+PROXY_DECRYPTS = RouteCause(
+    "proxy-decrypts-tls",
+    Component.GATEWAY,
+    Severity.CRITICAL,
+    "The site's HTTP proxy decrypts TLS, which the mutual TLS between sites rules out.",
+    investigate("ask its administrator to exempt that address from TLS inspection")
+    + provided(
+        "it is exempt", investigate("check that no web server or load balancer ends TLS there")
+    ),
+    side=Side.SOURCE,
+    reach=ProbeReach.FIRST_GATEWAY,
+    part="proxy",
 )
 ISOLATED = RouteCause(
     "isolated",

@@ -190,7 +190,7 @@ OPERATIONS = (
         handler=relays.read,
         cost=Cost.POINT,
         description=(
-            "Returns the [`Relays` and `Spokes`](../how-to/relays.md) as this datacenter knows "
+            "Returns the [`Relays` and `Spokes`](../how-to/add-a-site.md#relays) as this datacenter knows "
             "them."
         ),
         needs=["operator:read"],
@@ -204,7 +204,7 @@ OPERATIONS = (
         cost=Cost.WRITE,
         description=(
             "Replaces the `Relays` if they are given, and adds and removes the spokes, and the "
-            "[outbound-only and often offline](../how-to/outbound-only.md) datacenters. "
+            "[outbound-only and often offline](../how-to/add-a-site.md#add-a-site-behind-nat) datacenters. "
             "It returns the result, or 409 with the reason and the remedy."
         ),
         needs=["operator:write"],
