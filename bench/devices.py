@@ -3,7 +3,7 @@
     python -m bench.devices [--counts 20 200]
 
 A shell loop adds the devices with `services add -external`, and each command waits until its device works.
-One program plays all devices. Memory is the proportional set size.
+One program plays all devices. Memory is anonymous memory, without mapped files.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ SETTLING_S = 10.0
 
 def _memory_mib(machine: Machine, unit: str) -> float:
     rollup = machine.types(f"cat /proc/$(systemctl show -P MainPID {unit})/smaps_rollup")
-    return int(re.findall(r"(?m)^Pss: +(\d+) kB", rollup)[0]) / 1024
+    return int(re.findall(r"(?m)^Anonymous: +(\d+) kB", rollup)[0]) / 1024
 
 
 def _seconds(machine: Machine, command: str) -> float:

@@ -186,20 +186,32 @@ class Registrations:
         service, checks, token, claims = defined
         before = {check.check_id: check for check in self._state.checks_of(service.id)}
         (self.from_files.add if local else self.from_files.discard)(service.id)
+        earlier = self._state.service(service.id)
         self._state.add_service(self.central.registered(service, token, defaults), token)
+        specs = {
+            check_id: check_spec(check_id, how, token, self._settings, local=local)
+            for check_id, (_, how) in checks.items()
+        }
+        is_reloaded = local and self._state.service(service.id) is earlier
+        changed = [
+            check_id
+            for check_id, spec in specs.items()
+            if not (is_reloaded and self._runs_and_passes(spec, before.get(check_id)))
+        ]
         continued = [
-            _with_status_of(self._with_last_report(check, how), before.get(check_id))
-            for check_id, (check, how) in checks.items()
+            _with_status_of(self._with_last_report(*checks[check_id]), before.get(check_id))
+            for check_id in changed
         ]
         self._state.add_checks(continued, token, now=self._clock.monotonic())
         for claim in claims:
             self._state.capacity.take(claim)
-        for check_id, (_, how) in checks.items():
-            spec = check_spec(check_id, how, token, self._settings, local=local)
-            # A new check probes immediately, so each reload would otherwise connect to all devices.
-            is_passing = check_id in before and before[check_id].status == PASSING
-            if not (local and is_passing and not spec.ttl_s and spec == self._spec(check_id)):
-                self.runner.start(spec)
+        for check_id in changed:
+            self.runner.start(specs[check_id])
+
+    def _runs_and_passes(self, spec: CheckSpec, check: HealthCheck | None) -> bool:
+        """A reload leaves such a check alone. A new one would probe its device, and write to the catalog."""
+        is_passing = check is not None and check.status == PASSING
+        return is_passing and not spec.ttl_s and spec == self._spec(spec.check_id)
 
     def _remove_other_checks(self, defined: Defined) -> None:
         for check in self._state.checks_of(defined.service.id):
