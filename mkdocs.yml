@@ -112,9 +112,8 @@ nav:
           - Log in with JWTs: how-to/logins.md
           - Join clients with a JWT: how-to/auto-config.md
       - Run the mesh:
-          - Add a service: how-to/services.md
+          - Services and devices: how-to/services.md
           - Intentions and routing: how-to/routing.md
-          - Add a database outside the mesh: how-to/external-services.md
           - Extend Envoy: how-to/envoy-extensions.md
           - Publish a web site: how-to/publish.md
           - Deploy and drain: how-to/deploying.md
@@ -182,5 +181,6 @@ nav:
           - Compatibility: design/compatibility.md
           - Replication: design/replication.md
           - The membership record: design/membership-record.md
+          - The shared Envoy: design/shared-envoy.md
       - Decisions: adr/index.md
       - Contributing: contributing.md

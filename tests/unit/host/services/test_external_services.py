@@ -12,6 +12,7 @@ from pathlib import Path
 
 import pytest
 
+from proconsul.host.drain.envoy import of_members, parse_load
 from proconsul.host.services import definition, external
 from proconsul.mesh.envoy.external_target import ExternalTarget
 from proconsul.util.command_errors import CommandError
@@ -82,6 +83,26 @@ def test_a_definition_is_read_back_and_leads_no_older_agent_to_a_tls_port(
     assert definition.parse(definition.encode(document)) == service
     proxy = document["service"]["connect"]["sidecar_service"]["proxy"]
     assert (proxy["local_service_address"] == host) != uses_tls
+
+
+@pytest.mark.parametrize("interval", ["", "5m0s"])
+def test_the_check_and_the_shared_envoy_are_read_back(interval: str) -> None:
+    target = ExternalTarget(host="plc.test", port=502)
+    service = definition.Definition("plc", "plc", 502, "", (), address="plc.test", external=target)
+    service = replace(service, check_interval=interval, shared_envoy="digest")
+    document = service.document()
+    assert definition.parse(definition.encode(document)) == service
+    assert document["service"].get("check", {}).get("interval", "") == interval
+
+
+def test_a_drain_counts_only_the_calls_of_its_member() -> None:
+    statistics = (
+        "cluster.local_agent.upstream_rq_active: 1\n"
+        "cluster.local_app@plc-sidecar-proxy.upstream_rq_active: 2\n"
+        "cluster.local_app@plc2-sidecar-proxy.upstream_rq_active: 4\n"
+    )
+    for members, calls in ((["plc-sidecar-proxy"], 2), (["idle-sidecar-proxy"], 0), ([], 6)):
+        assert parse_load(of_members(statistics, members), is_sidecar=True).calls == calls
 
 
 def test_only_the_unused_copies_of_one_instance_are_deleted(tmp_path: Path) -> None:
