@@ -7,7 +7,15 @@ import json
 from collections.abc import Iterator
 from typing import Any
 
-from playwright.sync_api import Browser, Locator, Page, ViewportSize, expect, sync_playwright
+from playwright.sync_api import (
+    Browser,
+    Locator,
+    Page,
+    Response,
+    ViewportSize,
+    expect,
+    sync_playwright,
+)
 
 from proconsul.dev.waiting import Missing, until
 from tests.support import peers
@@ -79,6 +87,17 @@ class Console:
     def __init__(self, page: Page, url: str) -> None:
         self.page = page
         self._url = url
+        self.faults: list[str] = []
+        self.expected_400: set[str] = set()
+        """The endpoints below `/v1/`, such as "acl/policy", that the test sends bad input to."""
+        page.on("pageerror", lambda error: self.faults.append(error.stack or error.message))
+        page.on("response", self._check_status)
+
+    def _check_status(self, response: Response) -> None:
+        endpoint = response.url.removeprefix(f"{self._url}/v1/").partition("?")[0]
+        is_ours = response.url.startswith(self._url)
+        if response.status == 400 and is_ours and endpoint not in self.expected_400:
+            self.faults.append(f"400 for {response.url} {response.request.post_data_buffer!r}")
 
     def visit(self, address: str) -> None:
         self.page.goto(f"{self._url}/ui/#/{address}")
@@ -135,6 +154,11 @@ class Console:
     def press(self, name: str) -> None:
         self.page.get_by_role("button", name=name, exact=True).click()
 
+    def discard(self) -> None:
+        """Closes a dialog into which something was typed."""
+        self.press("Cancel")
+        self.press("Discard")
+
     def follow(self, name: str) -> None:
         self.page.get_by_role("main").get_by_role("link", name=name, exact=True).click()
 
@@ -153,8 +177,10 @@ class Console:
 
 @contextlib.contextmanager
 def tab(browser: Browser, url: str, token: str | None = None, **options: Any) -> Iterator[Console]:
-    """Opens a tab with an empty cache. Fails if a script throws or violates the security policy."""
-    faults: list[str] = []
+    """Opens a tab with an empty cache.
+
+    Fails if a script throws, violates the security policy, or gets a 400 that is not in `expected_400`.
+    """
     with contextlib.closing(browser.new_context(**{"viewport": DESKTOP, **options})) as context:
         context.set_default_timeout(WAIT_TIMEOUT_MS)
         context.add_init_script(
@@ -165,9 +191,9 @@ def tab(browser: Browser, url: str, token: str | None = None, **options: Any) ->
                 f"if (location.host) sessionStorage['proconsul.token'] ??= {json.dumps(token)}"
             )
         page = context.new_page()
-        page.on("pageerror", lambda error: faults.append(error.stack or error.message))
+        console = Console(page, url)
         with page.expect_event("pageerror"):
             page.evaluate("reportError(new Error('planted'))")
-        assert "planted" in faults.pop()
-        yield Console(page, url)
-    assert faults == []
+        assert "planted" in console.faults.pop()
+        yield console
+    assert console.faults == []

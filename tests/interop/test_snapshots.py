@@ -15,7 +15,7 @@ import pytest
 from proconsul.cli.main import main
 from proconsul.dev.ports import free_port
 from proconsul.dev.world import World
-from tests.e2e.console_browser import Console, chromium
+from tests.e2e.console_browser import chromium, tab
 from tests.interop.acl_support import cli
 from tests.interop.agent_support import OURS, THEIRS, Agents, free_address, ready, until
 from tests.interop.quorum_support import MixedQuorum, insist
@@ -100,14 +100,14 @@ def test_the_console_shows_missing_failing_and_good_snapshots(tmp_path: Path) ->
         listeners = {"client_addr": "127.0.0.1", "ports": {"http": port, "dns": -1}}
         client = agents.client(OURS, "client", server, ui=True, **listeners)
         until(lambda: "agent running" in client.log())
-        console = Console(browser.new_page(), f"http://127.0.0.1:{port}")
-        console.visit("servers")
-        console.shows("No snapshots are scheduled")
-        reload(server, local_storage={"path": "/sys/backups"})
-        console.shows("ReadWritePaths=/sys/backups")
-        console.shows("No good snapshot yet")
-        reload(server, local_storage={})
-        console.shows("Last good snapshot")
+        with tab(browser, f"http://127.0.0.1:{port}") as console:
+            console.visit("servers")
+            console.shows("No snapshots are scheduled")
+            reload(server, local_storage={"path": "/sys/backups"})
+            console.shows("ReadWritePaths=/sys/backups")
+            console.shows("No good snapshot yet")
+            reload(server, local_storage={})
+            console.shows("Last good snapshot")
 
 
 def test_a_server_of_consul_stays_in_the_quorum_and_reads_the_files(tmp_path: Path) -> None:

@@ -1,5 +1,6 @@
 /** The frame around all screens, and the start of the console. docs/how-to/console.md explains how the parts fit. */
 
+import { hasSessionEnded } from "./lib/api.js";
 import { keepDrawing, patch, redraw } from "./lib/draw.js";
 import { html } from "./lib/html.js";
 import { followUsedFeeds, refresh } from "./lib/live.js";
@@ -10,7 +11,8 @@ import { icon, status } from "./parts/icons.js";
 import { isDeciding, mayOpen } from "./parts/permissions.js";
 import { agentFeed } from "./parts/reads.js";
 import { account, askForTokenOnce, finishSignIn } from "./parts/sign-in.js";
-import { answered, statePage } from "./parts/states.js";
+import { answered, sessionEnded, statePage } from "./parts/states.js";
+import { guardUnsaved } from "./parts/unsaved.js";
 import { authMethods } from "./screens/auth-methods.js";
 import { certificates } from "./screens/certificates.js";
 import { configEntries } from "./screens/config-entries.js";
@@ -143,7 +145,7 @@ function frame(screen) {
 
 /** @param {Screen} screen */
 function isOffered({ name }) {
-  return mayOpen(name);
+  return !hasSessionEnded() && mayOpen(name);
 }
 
 /** @param {Screen} screen */
@@ -176,6 +178,7 @@ function connection() {
 
 /** @param {Screen | undefined} screen */
 function content(screen) {
+  if (hasSessionEnded()) return sessionEnded();
   if (!screen) return statePage("search", "There is no such screen", "Choose one from the menu.");
   if (!agentFeed().value) return answered(agentFeed(), "access to `/v1/internal/console`", screen.view);
   try {
@@ -215,6 +218,7 @@ function focusSearch(event) {
 
 document.documentElement.style.colorScheme = localStorage.getItem(THEME_ITEM) ?? "";
 document.addEventListener("visibilitychange", refresh);
+addEventListener("beforeunload", guardUnsaved);
 addEventListener("keydown", focusSearch);
 addEventListener("resize", redraw);
 addEventListener("hashchange", () => {

@@ -5,6 +5,9 @@
 const TOKEN_ITEM = "proconsul.token";
 /** Longer than a blocking query of the console, and than the agent's own wait for a leader. */
 const TIMEOUT_MS = 35_000;
+const OWN_TOKEN = "acl/token/self";
+
+let isTokenGone = false;
 
 export class ApiError extends Error {
   /**
@@ -16,6 +19,7 @@ export class ApiError extends Error {
     this.status = status;
     this.isAgentGone = [0, 502, 504].includes(status);
     this.isDenied = status === 403;
+    this.isTokenUnknown = this.isDenied && message.includes("ACL not found");
     this.isWithoutAcls = status === 401;
   }
 }
@@ -23,6 +27,11 @@ export class ApiError extends Error {
 /** Returns the token, or null if the user has not been asked for one. */
 export function storedToken() {
   return sessionStorage.getItem(TOKEN_ITEM);
+}
+
+/** Returns true if the token of this tab has expired or was deleted. */
+export function hasSessionEnded() {
+  return isTokenGone;
 }
 
 /**
@@ -83,9 +92,19 @@ export async function request(method, endpoint, query, { body, signal, token = s
     if (timeout.aborted) throw new ApiError(503, `There was no answer within ${TIMEOUT_MS / 1000} seconds.${doubt}`);
     throw new ApiError(0, `The agent does not answer.${doubt}`);
   }
-  if (response.status === 404 && method === "GET") return { text: "null", headers: response.headers };
+  const readsOwnToken = endpoint === OWN_TOKEN && !query.dc;
+  // As in Consul, a missing token gets 403.
+  const isMissing =
+    response.status === 404 || (!readsOwnToken && !response.ok && text.startsWith("token does not exist"));
+  if (isMissing && method === "GET") return { text: "null", headers: response.headers };
   if (response.status === 400 && !text) text = "A URL cannot have a name with unprintable characters.";
-  if (!response.ok) throw new ApiError(response.status, text || response.statusText);
+  const error = response.ok ? undefined : new ApiError(response.status, text || response.statusText);
+  if (token && token === storedToken() && (!error || error.isTokenUnknown)) {
+    // Another datacenter may not know a valid token, so only the agent's own can end the session.
+    if (readsOwnToken) isTokenGone = Boolean(error);
+    else if (error && !isTokenGone) await request("GET", OWN_TOKEN, { stale: 1 }, { signal }).catch(() => {});
+  }
+  if (error) throw error;
   return { text, headers: response.headers };
 }
 

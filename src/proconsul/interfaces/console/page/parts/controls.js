@@ -80,13 +80,14 @@ export function picker(label, name, options, value = parameter(name)) {
  * @param {string} label
  * @param {string} name
  * @param {[string, View][]} options
+ * @param {Record<string, string>} others Further parameters that a choice sets.
  */
-export function switcher(label, name, options, chosen = parameter(name)) {
+export function switcher(label, name, options, chosen = parameter(name), others = {}) {
   return html`
     <div class="switcher" role="group" aria-label=${label}>
       ${options.map(
         ([value, text]) => html`
-        <button type="button" aria-pressed=${value === chosen} onclick=${() => choose({ [name]: value })}>
+        <button type="button" aria-pressed=${value === chosen} onclick=${() => choose({ ...others, [name]: value })}>
           ${text}
         </button>`,
       )}

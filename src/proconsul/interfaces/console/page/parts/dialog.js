@@ -1,12 +1,13 @@
 /** The dialog in which changes are entered and confirmed, and the message after a change. */
 
-import { ApiError } from "../lib/api.js";
+import { ApiError, hasSessionEnded } from "../lib/api.js";
 import { redraw } from "../lib/draw.js";
 import { html } from "../lib/html.js";
 import { refresh } from "../lib/live.js";
 import { button, submitted } from "./controls.js";
 import { status } from "./icons.js";
 import { notice, prose } from "./layout.js";
+import { forgetUnsaved, markUnsaved } from "./unsaved.js";
 
 /** @import {View} from "../lib/html.js" */
 
@@ -19,17 +20,33 @@ import { notice, prose } from "./layout.js";
  * @property {string} [exit] The label of the button that closes it. It is "Cancel" by default, and "" omits it.
  * @property {string} [rights] The rules that `submit` needs.
  * @property {boolean} [destroys]
+ * @property {boolean} [isDisposable] Its text is discarded without asking, as is that of a form that destroys.
  */
 
-/** @type {{form: Form, number: number, error: string, isBusy: boolean} | undefined} */
+/**
+ * @typedef {object} State
+ * @property {Form} form
+ * @property {number} number
+ * @property {string} error
+ * @property {boolean} [isBusy]
+ * @property {boolean} [isEdited]
+ * @property {boolean} [isLeaving] The user is asked whether to discard the edits.
+ */
+
+const UNSAVED_NAME = "The open dialog";
+
+/** @type {State | undefined} */
 let current;
 let opened = 0;
+/** @type {Element | null | undefined} */
+let shownNotice;
 let message = { text: "", number: 0 };
 
 /** @param {Form} form */
 export function openDialog(form) {
   opened += 1;
-  current = { form, number: opened, error: "", isBusy: false };
+  forgetUnsaved(UNSAVED_NAME);
+  current = { form, number: opened, error: "" };
   redraw();
 }
 
@@ -39,7 +56,7 @@ export function openDialog(form) {
  * @param {() => View} content
  */
 export function openResult(title, content) {
-  openDialog({ title, content, verb: "Done", exit: "", submit: async () => "" });
+  openDialog({ title, content, verb: "Done", exit: "", isDisposable: true, submit: async () => "" });
 }
 
 /**
@@ -74,6 +91,9 @@ export function announce(text) {
  * @param {string} [rights]
  */
 export function explained(error, rights) {
+  if (error instanceof ApiError && error.isTokenUnknown && hasSessionEnded()) {
+    return "Your session has ended, so nothing was changed. Copy what you have typed, and sign in again.";
+  }
   if (error instanceof ApiError && error.isDenied && rights) return `${error.message}. This needs ${rights}.`;
   return error instanceof Error ? error.message : String(error);
 }
@@ -90,14 +110,19 @@ export function overlays() {
 export function showDialog() {
   const element = document.querySelector("dialog");
   if (element && !element.open) element.showModal();
+  // In a long dialog, a new question would be out of sight.
+  const last = element?.querySelector("form > .notice:has(+ footer)");
+  if (last && last !== shownNotice) last.scrollIntoView({ block: "nearest" });
+  shownNotice = last;
 }
 
 function close() {
   document.querySelector("dialog")?.close();
+  forgetUnsaved(UNSAVED_NAME);
   current = undefined;
 }
 
-/** @param {NonNullable<typeof current>} state */
+/** @param {State} state */
 function dialog(state) {
   const { form } = state;
 
@@ -117,14 +142,33 @@ function dialog(state) {
     redraw();
   }
 
+  function edit() {
+    if (form.destroys || form.isDisposable) return;
+    Object.assign(state, { isEdited: true, isLeaving: false });
+    markUnsaved(UNSAVED_NAME);
+  }
+
+  /** @param {Event} [event] */
+  function leave(event) {
+    event?.preventDefault();
+    if (state.isEdited) state.isLeaving = true;
+    else close();
+  }
+
+  const question = html`
+    <div class="tools">
+      ${button("Keep editing", () => (state.isLeaving = false))}${button("Discard", close, "danger")}
+    </div>`;
+  // The browser closes the dialog at a second Escape in any case. The next drawing opens it again.
   return html`
-    <dialog key=${state.number} aria-labelledby="dialog-title" oncancel=${close}>
-      <form onsubmit=${submit}>
+    <dialog key=${state.number} aria-labelledby="dialog-title" oncancel=${leave} onclose=${redraw}>
+      <form onsubmit=${submit} oninput=${edit}>
         <h2 id="dialog-title">${form.title}</h2>
         ${form.content()}
         ${state.error && notice("bad", prose(state.error))}
+        ${state.isLeaving && notice("warn", "Discard what you have typed?", question)}
         <footer class="tools">
-          ${form.exit !== "" && button(form.exit ?? "Cancel", close)}
+          ${form.exit !== "" && button(form.exit ?? "Cancel", leave)}
           <button class=${form.destroys ? "danger" : "primary"} aria-disabled=${state.isBusy}>
             ${form.verb ?? "Save"}
           </button>

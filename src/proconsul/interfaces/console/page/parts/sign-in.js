@@ -1,6 +1,6 @@
 /** Asks for the token, and shows which one is in use. */
 
-import { ApiError, request, storedToken, storeToken } from "../lib/api.js";
+import { ApiError, hasSessionEnded, request, storedToken, storeToken } from "../lib/api.js";
 import { relative } from "../lib/format.js";
 import { html } from "../lib/html.js";
 import { link } from "../lib/route.js";
@@ -9,6 +9,7 @@ import { explained, openDialog } from "./dialog.js";
 import { icon } from "./icons.js";
 import { notice, prose } from "./layout.js";
 import { ownTokenFeed } from "./reads.js";
+import { hasUnsaved, reloadAndDiscard, unsavedNotice } from "./unsaved.js";
 
 /** Set if this tab got its token by a login. Only then does signing out delete the token. */
 const LOGIN_ITEM = "proconsul.login";
@@ -27,7 +28,9 @@ export function askForToken() {
   openDialog({
     title: "Sign in with a token",
     verb: "Sign in",
+    isDisposable: true,
     content: () => html`
+      ${unsavedNotice()}
       <p>${button("Continue with your provider", () => leaveForProvider("").catch(askForProvider))}</p>
       <p>The console can do what your token may do. The token is kept until you close this tab.</p>
       <p>After <code>proconsul setup</code>, the first server has a token in <code>/etc/proconsul/tokens/management</code>.
@@ -45,6 +48,7 @@ function askForJwt() {
   openDialog({
     title: "Sign in with an auth method",
     verb: "Sign in",
+    isDisposable: true,
     content: () => html`
       ${textField("Auth method", "AuthMethod", "", { required: true })}
       <label class="field">JWT<input name="BearerToken" type="password" required autocomplete="off" /></label>`,
@@ -64,6 +68,7 @@ function askForProvider(error) {
   openDialog({
     title: "Sign in with your provider",
     verb: "Try again",
+    isDisposable: true,
     content: () => html`
       ${notice("bad", prose(explained(error)))}
       ${textField("Auth method", "AuthMethod", "", { hint: "Needed only if there are several" })}`,
@@ -106,6 +111,12 @@ export async function finishSignIn() {
   }
 }
 
+function askToSignOut() {
+  if (!hasUnsaved()) return signOut();
+  const submit = () => signOut().then(() => "");
+  return openDialog({ title: "Sign out?", verb: "Sign out", destroys: true, content: unsavedNotice, submit });
+}
+
 async function signOut() {
   // The tab must forget the token even if no server answers.
   if (sessionStorage.getItem(LOGIN_ITEM)) {
@@ -136,18 +147,18 @@ function switchTo(token, isLogin = false) {
   if (isLogin) sessionStorage.setItem(LOGIN_ITEM, "yes");
   else sessionStorage.removeItem(LOGIN_ITEM);
   storeToken(token);
-  location.reload();
+  reloadAndDiscard();
 }
 
 export function account() {
   const { value, error } = ownTokenFeed();
   if (error?.isWithoutAcls) return html`<span class="wide">${icon("lock")}ACLs are disabled</span>`;
-  if (!storedToken()) return button([icon("token"), "Sign in"], askForToken);
+  if (!storedToken() || hasSessionEnded()) return button([icon("token"), "Sign in"], askForToken);
   const name = error?.isDenied ? "Unknown token" : value?.Description || value?.AccessorID.slice(0, 8);
   return html`
     <a class="wide" href=${link("tokens", { accessor: "self" })} title="What may my token do?">
       ${icon("person")}<span class="clipped">${name}</span>
     </a>
     ${value?.ExpirationTime && html`<span class="wide">${icon("clock")}Expires ${relative(value.ExpirationTime)}</span>`}
-    ${button([icon("token"), "Sign out"], signOut)}`;
+    ${button([icon("token"), "Sign out"], askToSignOut)}`;
 }

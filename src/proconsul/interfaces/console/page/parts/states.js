@@ -1,4 +1,4 @@
-/** The pages for a read without a current answer: loading, empty, refused, agent gone, datacenter unreachable. */
+/** The pages for a read without a current answer: loading, empty, missing, refused, signed out, unreachable. */
 
 import { relative, someNames } from "../lib/format.js";
 import { html } from "../lib/html.js";
@@ -91,11 +91,45 @@ function diagnosis({ query: { dc } }, error) {
  * @param {string} rights The rules that filter the list, such as "`node:read`".
  */
 export function empty(things, advice, rights) {
-  const resources = rights.match(/\w+?(?=s?:read)/g);
-  if (resources?.every((resource) => readsAll(resource, parameter("dc"))))
-    return statePage("search", `No ${things}`, advice);
+  if (hidesNothing(rights)) return statePage("search", `No ${things}`, advice);
   const text = `There are none, or your token lacks ${rights}.`;
   return statePage("lock", `No ${things} that your token may read`, text, button("Use another token", askForToken));
+}
+
+/**
+ * The page for an item that the address names, but that is not there. A screen never shows another item instead.
+ * @param {string} thing Such as "policy".
+ * @param {string} name
+ * @param {{dc?: string, rights?: string}} options `rights` are the rules without which the API hides the item.
+ */
+export function missing(thing, name, { dc, rights } = {}) {
+  const doubt = rights && !hidesNothing(rights) && prose(`, or your token lacks ${rights}`);
+  return html`
+    <div class="state">
+      ${icon("search")}<h2>No such ${thing}</h2><p>${name} does not exist${dc && ` in ${dc}`}${doubt}.</p>
+    </div>`;
+}
+
+/**
+ * Returns the row that the address names, or undefined if it is missing. Without a name, it returns the default.
+ * @template {{Name: string}} Row
+ * @param {Row[]} rows
+ * @returns {Row | undefined}
+ */
+export function chosenRow(rows, name = parameter("name"), byDefault = rows[0]) {
+  return name ? rows.find(({ Name }) => Name === name) : byDefault;
+}
+
+/** The page that replaces every screen after the token has expired or was deleted. */
+export function sessionEnded() {
+  const text = "Your token has expired, or it was deleted.";
+  return statePage("lock", "Your session has ended", text, button("Sign in again", askForToken, "primary"));
+}
+
+/** @param {string} rights */
+function hidesNothing(rights) {
+  const resources = [...rights.matchAll(/(\w+?)s?:read/g)].map(([, resource]) => resource);
+  return resources.length > 0 && resources.every((resource) => readsAll(resource, parameter("dc")));
 }
 
 /** @param {Feed<unknown>} feed */

@@ -9,7 +9,7 @@ import { confirmDeletion, openDialog } from "../parts/dialog.js";
 import { anchor, card, facts, heading, note } from "../parts/layout.js";
 import { may } from "../parts/permissions.js";
 import { ACL_READ, ACL_WRITE } from "../parts/reads.js";
-import { answered, statePage } from "../parts/states.js";
+import { answered, chosenRow, missing, statePage } from "../parts/states.js";
 import { table } from "../parts/table.js";
 
 /** @import {AuthMethod, BindingRule} from "../../types/consul.js" */
@@ -37,16 +37,17 @@ export function authMethods() {
 
 /** @param {AuthMethod[]} all @param {string} dc */
 function methodList(all, dc) {
-  if (!all.length) return statePage("lock", "No auth methods", "With one, programs exchange their JWTs for tokens.");
-  const chosen = all.find(({ Name }) => Name === parameter("name")) ?? all[0];
+  if (!all.length && !parameter("name"))
+    return statePage("lock", "No auth methods", "With one, programs exchange their JWTs for tokens.");
+  const chosen = chosenRow(all);
   const entry = (/** @type {AuthMethod} */ method) => html`
     <a class="entry" href=${linkWith({ name: method.Name })} aria-current=${method === chosen}>${method.Name}</a>`;
-  /** @type {Feed<AuthMethod | null>} */
-  const feed = watch(path`acl/auth-method/${chosen.Name}`, { dc });
+  const cards = (/** @type {AuthMethod | null} */ method) =>
+    method ? methodCards(method, dc) : missing("auth method", parameter("name"), { dc });
   return html`
     <div class="with-index">
       <section class="card">${table("Auth methods", all, [{ name: "Name", cell: entry }])}</section>
-      <div class="stack">${answered(feed, ACL_READ, (method) => method && methodCards(method, dc))}</div>
+      <div class="stack">${chosen ? answered(watch(path`acl/auth-method/${chosen.Name}`, { dc }), ACL_READ, cards) : cards(null)}</div>
     </div>`;
 }
 
@@ -62,7 +63,7 @@ function methodCards(method, dc) {
   ]);
   const remove = () =>
     confirmDeletion(`the auth method ${Name}`, "Its binding rules and all its tokens are deleted too.", ACL_WRITE, () =>
-      send("DELETE", path`acl/auth-method/${Name}`, { dc }),
+      send("DELETE", path`acl/auth-method/${Name}`, { dc }).then(() => choose({ name: "" })),
     );
   /** @type {Feed<BindingRule[]>} */
   const rules = watch("acl/binding-rules", { dc, authmethod: Name });

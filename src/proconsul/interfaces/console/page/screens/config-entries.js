@@ -18,7 +18,7 @@ import { confirmDeletion, openDialog, openResult } from "../parts/dialog.js";
 import { refuseMistakesInEntry } from "../parts/intention-names.js";
 import { anchor, card, heading } from "../parts/layout.js";
 import { may, mayAny, primary } from "../parts/permissions.js";
-import { answered, empty, loading } from "../parts/states.js";
+import { answered, chosenRow, empty, loading, missing } from "../parts/states.js";
 import { table } from "../parts/table.js";
 
 /** @import {ConfigEntry} from "../../types/consul.js" */
@@ -84,11 +84,15 @@ export function configEntries() {
         name,
         kindLabel(name, (name === kind ? feed.value?.length : undefined) ?? counts[at].value),
       ]),
+      parameter("kind"),
+      { name: "" },
     ),
     !parameter("kind")
       ? loading()
       : answered(feed, READ, (all) =>
-          all?.length ? entries(all.map(named)) : empty("entries of this kind", advice, READ),
+          all?.length || parameter("name")
+            ? entries((all ?? []).map(named))
+            : empty("entries of this kind", advice, READ),
         ),
   ];
 }
@@ -123,13 +127,9 @@ function named(entry) {
 
 /** @param {ConfigEntry[]} all */
 function entries(all) {
-  const chosen = all.find(({ Name }) => Name === parameter("name")) ?? all[0];
+  const chosen = chosenRow(all);
   const entryLink = (/** @type {ConfigEntry} */ entry) => html`
     <a class="entry" href=${linkWith({ name: entry.Name })} aria-current=${entry === chosen}>${entry.Name}</a>`;
-  const actions = mayWrite(chosen.Kind, chosen.Name) && [
-    button("Edit", () => edit(chosen)),
-    button("Delete", () => remove(chosen)),
-  ];
   return html`
     <div class="with-index">
       <section class="card">
@@ -141,10 +141,21 @@ function entries(all) {
         )}
       </section>
       <div class="stack">
-        ${card(chosen.Name, html`<pre class="padded">${entryText(chosen)}</pre>`, actions)}
-        ${chosen.Kind.startsWith("service-") && chosen.Name !== "*" && targets(chosen.Name)}
+        ${chosen ? entryCards(chosen) : missing(parameter("kind"), parameter("name"), { rights: READ })}
       </div>
     </div>`;
+}
+
+/** @param {ConfigEntry} entry */
+function entryCards(entry) {
+  const actions = mayWrite(entry.Kind, entry.Name) && [
+    button("Edit", () => edit(entry)),
+    button("Delete", () => remove(entry)),
+  ];
+  return [
+    card(entry.Name, html`<pre class="padded">${entryText(entry)}</pre>`, actions),
+    entry.Kind.startsWith("service-") && entry.Name !== "*" && targets(entry.Name),
+  ];
 }
 
 /** @param {ConfigEntry} entry */
@@ -220,6 +231,7 @@ function remove(entry) {
   confirmDeletion(`${entry.Kind} ${entry.Name}`, consequence, WRITE, async () => {
     const cas = await indexInPrimary(entry);
     if (!(await send("DELETE", path`config/${entry.Kind}/${entry.Name}`, { cas }))) throw new Error(CHANGED);
+    choose({ name: "" });
   });
 }
 

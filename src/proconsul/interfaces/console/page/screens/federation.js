@@ -6,7 +6,7 @@ import { link, parameter } from "../lib/route.js";
 import { marked, status, toneOf } from "../parts/icons.js";
 import { anchor, card, figures, foldedCard, heading, note, notice, prose, remedy, tally } from "../parts/layout.js";
 import { findingsFeed, matrixFeed, OPERATOR_READ } from "../parts/reads.js";
-import { answered } from "../parts/states.js";
+import { answered, chosenRow, missing } from "../parts/states.js";
 import { causes } from "./causes.js";
 import { federationMap } from "./federation-map.js";
 import { peersOf } from "./federation-peers.js";
@@ -37,7 +37,12 @@ function overview(matrix) {
   const findings = findingsFeed();
   const rated = withFindings(matrix, findings.value);
   const all = rated.Datacenters;
-  const chosen = all.find(({ Name }) => Name === (parameter("dc") || matrix.Datacenter)) ?? all[0];
+  const chosen = chosenRow(
+    all,
+    parameter("dc"),
+    all.find(({ Name }) => Name === matrix.Datacenter),
+  );
+  if (!chosen) return [missing("datacenter", parameter("dc")), anchor(link("federation"), "Show all datacenters")];
   const peers = peersOf(matrix);
   if (!grids.has(matrix)) grids.set(matrix, grid(matrix));
   return html`

@@ -10,7 +10,8 @@ import { announce, confirmDeletion, explained, openDialog } from "../parts/dialo
 import { difference } from "../parts/difference.js";
 import { anchor, card, notice, prose } from "../parts/layout.js";
 import { may, mayAny } from "../parts/permissions.js";
-import { answered, statePage } from "../parts/states.js";
+import { answered, missing } from "../parts/states.js";
+import { forgetUnsaved, markUnsaved } from "../parts/unsaved.js";
 import { createSession, sessionFields } from "./sessions.js";
 
 /** @import {KeyEntry} from "../../types/consul.js" */
@@ -26,7 +27,7 @@ const drafts = new Map();
 export function keyEditor(key, dc) {
   return answered(keyFeed(key, dc), "`key:read`", (found) => {
     const draft = drafts.get(`${dc}/${key}`);
-    if (!found && !draft) return statePage("file", "No such key", `${key} does not exist in ${dc}.`);
+    if (!found && !draft) return missing("key", key, { dc });
     const entry = found ?? absent(key);
     return [
       draft && !draft.isSaving && draft.base.ModifyIndex !== entry.ModifyIndex && conflict(draft, entry),
@@ -53,7 +54,10 @@ function editor(entry, dc) {
   const id = `${dc}/${entry.Key}`;
   const draft = drafts.get(id) ?? { base: entry, ...editable(entry.Value), error: "", isSaving: false };
   /** @param {{target: HTMLTextAreaElement}} event */
-  const edit = (event) => drafts.set(id, Object.assign(draft, { text: event.target.value }));
+  function edit(event) {
+    drafts.set(id, Object.assign(draft, { text: event.target.value }));
+    markUnsaved(id, draft.text);
+  }
   const mayWrite = may("key:write", entry.Key, dc);
   const holder = entry.Session && anchor(link("sessions", { dc, q: entry.Session }), entry.Session.slice(0, 8));
   const saveButton = html`
@@ -69,11 +73,17 @@ function editor(entry, dc) {
           Index ${entry.ModifyIndex} · Flags ${entry.Flags}${holder && [" · Locked by session ", holder]}
         </p>
         <div class="tools">
-          ${drafts.has(id) && button("Discard", () => drafts.delete(id))}
+          ${drafts.has(id) && button("Discard", () => dropDraft(id))}
           ${mayWrite && saveButton}
         </div>
       </div>
     </div>`;
+}
+
+/** @param {string} id */
+function dropDraft(id) {
+  drafts.delete(id);
+  forgetUnsaved(id);
 }
 
 /** @param {Draft} draft @param {string} dc */
@@ -81,7 +91,7 @@ async function save(draft, dc) {
   draft.isSaving = true;
   try {
     await writeKey(draft.base, dc, draft.text, draft.encoding);
-    drafts.delete(`${dc}/${draft.base.Key}`);
+    dropDraft(`${dc}/${draft.base.Key}`);
     announce(`Saved ${draft.base.Key}.`);
   } catch (error) {
     Object.assign(draft, { error: explained(error, WRITE), isSaving: false });

@@ -9,7 +9,7 @@ import { chosenDatacenter, datacenterPicker, searchBox, searched, switcher } fro
 import { checkSummary, currentChecks } from "../parts/health.js";
 import { marked } from "../parts/icons.js";
 import { anchor, card, chips, facts, heading, note } from "../parts/layout.js";
-import { answered, empty } from "../parts/states.js";
+import { answered, empty, missing } from "../parts/states.js";
 import { table } from "../parts/table.js";
 
 /** @import {CatalogNode, Check, Coordinate, NodeInfo, Service} from "../../types/consul.js" */
@@ -103,7 +103,7 @@ function node(name, dc) {
   return [
     heading(name, anchor(link("nodes", { dc }), `← All nodes of ${dc}`)),
     answered(feed, RIGHTS, (row) => {
-      if (!row) return empty("nodes of this name", `It is not in the catalog of ${dc}.`, RIGHTS);
+      if (!row) return missing("node", name, { dc, rights: RIGHTS });
       return html`
         <div class="with-aside">
           <div class="stack">

@@ -3,14 +3,14 @@
 import { path, send } from "../lib/api.js";
 import { count, date, relative, sentence, title } from "../lib/format.js";
 import { html } from "../lib/html.js";
-import { linkWith, parameter } from "../lib/route.js";
+import { choose, linkWith, parameter } from "../lib/route.js";
 import { button, chosenDatacenter, codeField, datacenterPicker, textField } from "../parts/controls.js";
 import { confirmDeletion, openDialog, openResult } from "../parts/dialog.js";
 import { marked, status, toneOf } from "../parts/icons.js";
 import { card, chips, facts, heading, prose, remedy } from "../parts/layout.js";
 import { may } from "../parts/permissions.js";
 import { peeringFeed } from "../parts/reads.js";
-import { answered, statePage } from "../parts/states.js";
+import { answered, chosenRow, missing, statePage } from "../parts/states.js";
 import { table } from "../parts/table.js";
 
 /** @import {Peer, PeeringReport} from "../../types/federation.js" */
@@ -39,10 +39,14 @@ export function peers() {
 
 /** @param {PeeringReport} report @param {string} dc */
 function overview({ Peers, Problems }, dc) {
-  const chosen =
-    Peers.find(({ Name }) => Name === parameter("peer")) ?? Peers.find(({ Health }) => Health === "fails") ?? Peers[0];
+  const chosen = chosenRow(
+    Peers,
+    parameter("peer"),
+    Peers.find(({ Health }) => Health === "fails"),
+  );
   const general = Problems.length > 0 && card("Needs attention", Problems.map(causeOf));
-  if (!chosen) return [general, statePage("peers", "No peers", "One side generates a token, and the other uses it.")];
+  if (!chosen && !parameter("peer"))
+    return [general, statePage("peers", "No peers", "One side generates a token, and the other uses it.")];
   const name = (/** @type {Peer} */ row) => html`
     <a href=${linkWith({ peer: row.Name })} aria-current=${row === chosen}>${row.Name}</a>`;
   const list = table("Peers", Peers, [
@@ -51,7 +55,8 @@ function overview({ Peers, Problems }, dc) {
     { name: "Imported", kind: "wide", cell: (row) => count(row.Imported.length, "service") },
     { name: "Exported", kind: "wide", cell: (row) => count(row.Exported.length, "service") },
   ]);
-  return [html`<section class="card">${list}</section>`, details(chosen, dc), general];
+  const shown = chosen ? details(chosen, dc) : missing("peer", parameter("peer"), { dc });
+  return [Peers.length > 0 && html`<section class="card">${list}</section>`, shown, general];
 }
 
 /** @param {Peer} peer @param {string} dc */
@@ -137,5 +142,7 @@ function remove(dc, name) {
     "All calls from and to the peer end, and its services are removed. Peering again takes a new token. " +
     "Its exports and intentions stay, and would apply to a new peer with this name. " +
     `To remove them too, run proconsul peering delete -purge -name ${name} in ${dc}.`;
-  confirmDeletion(`the peering ${name}`, consequence, WRITE, () => send("DELETE", path`peering/${name}`, { dc }));
+  confirmDeletion(`the peering ${name}`, consequence, WRITE, () =>
+    send("DELETE", path`peering/${name}`, { dc }).then(() => choose({ peer: "" })),
+  );
 }

@@ -9,7 +9,7 @@ import { confirmDeletion, openDialog } from "../parts/dialog.js";
 import { anchor, card, chips, facts, heading } from "../parts/layout.js";
 import { may, primary } from "../parts/permissions.js";
 import { ACL_READ, ACL_WRITE } from "../parts/reads.js";
-import { answered, statePage } from "../parts/states.js";
+import { answered, chosenRow, missing, statePage } from "../parts/states.js";
 import { table } from "../parts/table.js";
 import { chosenGrants, grantChips, grantFields, grantNames, listed } from "./grants.js";
 
@@ -36,7 +36,7 @@ function mayWrite() {
 /** @param {Policy[]} unsorted */
 function policyList(unsorted) {
   const all = unsorted.toSorted((a, b) => a.Name.localeCompare(b.Name));
-  const chosen = all.find(({ Name }) => Name === parameter("name")) ?? all[0];
+  const chosen = chosenRow(all);
   const policyLink = (/** @type {Policy} */ policy) => html`
     <a class="entry" href=${linkWith({ name: policy.Name })} aria-current=${policy === chosen}>${policy.Name}</a>`;
   return html`
@@ -49,13 +49,13 @@ function policyList(unsorted) {
           [{ name: "Name", cell: policyLink }],
         )}
       </section>
-      <div class="stack">${chosen && answered(watch(path`acl/policy/${chosen.ID}`), ACL_READ, policyCards)}</div>
+      <div class="stack">${chosen ? answered(watch(path`acl/policy/${chosen.ID}`), ACL_READ, policyCards) : policyCards(null)}</div>
     </div>`;
 }
 
 /** @param {Policy | null} policy */
 function policyCards(policy) {
-  if (!policy) return "";
+  if (!policy) return missing("policy", parameter("name"));
   const properties = facts([
     ["Description", policy.Description],
     ["Valid in", chips(policy.Datacenters, 64) || "All datacenters"],
@@ -146,5 +146,8 @@ function editRole(role) {
 /** @param {"policy" | "role"} kind @param {AclLink} row */
 function remove(kind, { ID, Name }) {
   const consequence = "All tokens that have it lose these rights.";
-  confirmDeletion(`the ${kind} ${Name}`, consequence, ACL_WRITE, () => send("DELETE", path`acl/${kind}/${ID}`));
+  confirmDeletion(`the ${kind} ${Name}`, consequence, ACL_WRITE, async () => {
+    await send("DELETE", path`acl/${kind}/${ID}`);
+    choose({ name: "" });
+  });
 }

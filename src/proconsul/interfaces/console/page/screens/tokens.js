@@ -20,7 +20,7 @@ import { status } from "../parts/icons.js";
 import { anchor, card, chips, facts, heading, note, notice, prose, shortcut } from "../parts/layout.js";
 import { may, primary } from "../parts/permissions.js";
 import { ACL_READ, ACL_WRITE } from "../parts/reads.js";
-import { answered, statePage } from "../parts/states.js";
+import { answered, missing } from "../parts/states.js";
 import { table } from "../parts/table.js";
 import { chosenGrants, grantChips, grantFields, grantNames } from "./grants.js";
 
@@ -109,12 +109,11 @@ function token(accessor, dc) {
   /** @type {Feed<Token | null>} */
   const feed = watch(path`acl/token/${accessor}`, { dc });
   const whose = { dc, accessor: accessor === "self" ? "" : accessor };
+  const title = feed.value ? nameOf(feed.value) : "Token";
+  const head = heading(title, shortcut(link("tokens", { dc }), "← All tokens"), datacenterPicker());
+  if (feed.value === null) return [head, missing("token", accessor === "self" ? "Your token" : accessor, { dc })];
   return [
-    heading(
-      feed.value ? nameOf(feed.value) : "Token",
-      shortcut(link("tokens", { dc }), "← All tokens"),
-      datacenterPicker(),
-    ),
+    head,
     html`
       <div class="with-aside">
         <div class="stack">${trial(whose)}${card(`What it may do in ${dc}`, rules(whose))}</div>
@@ -158,7 +157,7 @@ function rules(whose) {
   /** @type {Feed<Rights | null>} */
   const feed = poll("internal/acl/rights", whose, { everyMs: 5000 });
   return answered(feed, ACL_READ, (rights) => {
-    if (!rights) return statePage("token", "No such token", `${whose.dc} does not know this accessor.`);
+    if (!rights) return missing("token", whose.accessor, whose);
     const access = (/** @type {Rule} */ { Access, Intentions }) =>
       status(Access === "deny" ? "bad" : "good", Intentions ? `${Access}, intentions ${Intentions}` : Access);
     return [
