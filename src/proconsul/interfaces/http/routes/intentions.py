@@ -122,7 +122,7 @@ OPERATIONS = (
             "name. Commands and the console refuse these in a new intention."
         ),
         needs=[],
-        filtered_by=["service:read on the name"],
+        acl_note="It looks up the services with the caller's token.",
         parameters=[
             QueryParameter("source", list[str], "The name of a caller. It may be repeated"),
             QueryParameter(
