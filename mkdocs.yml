@@ -95,7 +95,7 @@ nav:
           - Share data between datacenters: how-to/federation.md
           - Invite machines: how-to/invitations.md
           - List and revoke machines: how-to/machines.md
-          - Add and remove people: how-to/people.md
+          - People and tokens: how-to/people.md
           - Take access away: how-to/take-access-away.md
           - Look up a service in many datacenters: how-to/datacenter-groups.md
           - Read replicas: how-to/read-replicas.md
@@ -107,9 +107,6 @@ nav:
           - Use your own CA: how-to/own-ca.md
           - Run it in containers: how-to/containers.md
           - Run it on Kubernetes: how-to/kubernetes.md
-          - Give read-only access: how-to/read-only-access.md
-          - Let people sign in: how-to/sign-in.md
-          - Log in with JWTs: how-to/logins.md
           - Join clients with a JWT: how-to/auto-config.md
       - Run the mesh:
           - Services and devices: how-to/services.md

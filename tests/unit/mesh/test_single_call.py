@@ -81,6 +81,7 @@ class Mesh:
             "agent/connect/ca/anchors", {"Certificates": FEDERATION.pem, "Branches": branches}
         )
         self.respond("connect/intentions/check", {"Allowed": True})
+        self.respond("internal/intentions/narrowest", "", 404)
         self.respond("health/connect/ssh", [NOBODY])
         self.respond("catalog/services", {})
         self.respond("catalog/datacenters", list(SIGNERS))
