@@ -165,12 +165,15 @@ class Console:
     def row(self, text: str) -> Locator:
         return self.page.get_by_role("row").filter(has_text=text)
 
+    def fill(self, **fields: str) -> None:
+        """Fills the dialog's fields by their labels."""
+        for label, value in fields.items():
+            self.page.get_by_role("dialog").get_by_role("textbox", name=label).fill(value)
+
     def submit(self, verb: str, **fields: str) -> None:
         """Fills the dialog's fields by their labels, presses its button, and waits for the outcome."""
-        dialog = self.page.get_by_role("dialog")
-        for label, value in fields.items():
-            dialog.get_by_role("textbox", name=label).fill(value)
-        dialog.get_by_role("button", name=verb).click()
+        self.fill(**fields)
+        self.page.get_by_role("dialog").get_by_role("button", name=verb, exact=True).click()
         # A blocking query may show the change earlier, while the dialog still takes all keystrokes.
         expect(self.page.locator("dialog:not(:has([role=alert]))")).to_have_count(0)
 

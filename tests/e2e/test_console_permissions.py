@@ -45,8 +45,10 @@ CHANGES = {
     "keys?key=app/color": {"New key", "Lock", "Delete", "Save"},
     "sessions": {"New session", "Delete"},
     "tokens": {"New token"},
-    "tokens?accessor=self": {"Edit", "Delete"},
+    "tokens?accessor=self": {"Edit"},
     "policies?name=web": {"New policy", "Edit", "Delete"},
+    "policies?name=global-management": {"New policy"},
+    "tokens?accessor=00000000-0000-0000-0000-000000000002": {"Edit"},
     "roles": {"New role", "Edit", "Delete"},
     "auth-methods": {"New auth method", "New rule", "Edit", "Delete"},
 }

@@ -1275,6 +1275,19 @@ class AclOperations(ApiGroup[ClientT]):
         )
 
     @operation
+    def check_rules(self, body: bytes | str | IO[bytes]) -> ApiCall[models.RulesCheck]:
+        """Checks the rules of a policy, and stores nothing.
+
+        `Error` says why they cannot be parsed, and `Warning` which of them have no effect. Consul
+        lacks this route.
+
+        Permissions: acl:read.
+        """
+        return ApiCall(
+            "POST", "/v1/internal/acl/check-rules", body=raw_body(body), returns="RulesCheck"
+        )
+
+    @operation
     def create_legacy_token(
         self,
         *,

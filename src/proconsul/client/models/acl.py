@@ -320,6 +320,13 @@ class PolicyTemplateInfo(Model):
     description: str = json_field("Description")
 
 
+class RulesCheck(Model):
+    """An object of `acl.check_rules`."""
+
+    error: str = json_field("Error")
+    warning: str = json_field("Warning")
+
+
 class SignInAddress(Model):
     """An object of `acl.oidc_auth_url`."""
 

@@ -9,8 +9,10 @@ from msgspec.structs import replace
 from proconsul.domain.acl.rules import (
     NO_RULES,
     WRITE,
+    InvalidLevelError,
     PolicyRules,
     Resource,
+    Rule,
     RulesError,
     Syntax,
     is_level,
@@ -48,6 +50,21 @@ def _garbled_name(rules: PolicyRules) -> str:
     return next(filter(_GARBLED.search, names), "")[:_NAME_CHARS_MAX]
 
 
+def _validate_rule(rule: Rule, resource: Resource, noun: str) -> None:
+    is_key = resource is Resource.KEY
+    if not is_level(rule.policy, or_list=is_key):
+        kind, field, level = noun, "policy", rule.policy
+    elif rule.intentions and not is_level(rule.intentions):
+        kind, field, level = f"{noun} intentions", "intentions", rule.intentions
+    else:
+        return
+    levels = "read, list, write or deny" if is_key else "read, write or deny"
+    raise InvalidLevelError(
+        f"Invalid {kind} policy: {rule.shown(resource)}",
+        f"the rule {noun} {go_quote(rule.name)} has {field} = {go_quote(level)}. Write {levels}",
+    )
+
+
 def _validate(rules: PolicyRules, syntax: Syntax) -> None:
     if rules.acl and not is_level(rules.acl):
         raise RulesError(f"Invalid acl policy: {go_quote(rules.acl)}")
@@ -56,10 +73,7 @@ def _validate(rules: PolicyRules, syntax: Syntax) -> None:
             # The legacy syntax has only one keyword, which means prefixes.
             noun = resource.key + ("" if syntax is Syntax.LEGACY else suffix)
             for rule in found.get(resource, ()):
-                if not is_level(rule.policy, or_list=resource is Resource.KEY):
-                    raise RulesError(f"Invalid {noun} policy: {rule.shown(resource)}")
-                if rule.intentions and not is_level(rule.intentions):
-                    raise RulesError(f"Invalid {noun} intentions policy: {rule.shown(resource)}")
+                _validate_rule(rule, resource, noun)
     for noun, policy in rules.levels.items():
         if not is_level(policy):
             raise RulesError(f"Invalid {noun} policy: {go_quote(policy)}")

@@ -40,6 +40,14 @@ class RulesError(ProconsulError):
     """The rules cannot be parsed. The text is Consul's."""
 
 
+class InvalidLevelError(RulesError):
+    """A rule has a level that does not exist. `explanation` says that without Go's notation."""
+
+    def __init__(self, message: str, explanation: str) -> None:
+        super().__init__(message)
+        self.explanation = explanation
+
+
 class Resource(Enum):
     """The subject of a rule: (key in the text, Go's type, Go's field for the name)."""
 

@@ -32,6 +32,7 @@ _TTL_UPDATES = tuple(f"/v1/agent/check/{verb}/" for verb in ("pass", "warn", "fa
 _ROUTINE = (
     *_TTL_UPDATES, "/v1/session/renew/", "/v1/agent/connect/authorize", "/v1/discovery-chain/",
     "/v1/internal/acl/authorize", "/v1/acl/rules/translate", "/v1/acl/templated-policy/preview/",
+    "/v1/internal/acl/check-rules",
 )  # fmt: skip
 """Heartbeats, and reads that use POST."""
 _PUBLIC_PATH = re.compile(

@@ -2,28 +2,16 @@
 
 from __future__ import annotations
 
-import json
 import random
-import shutil
-import subprocess
 from collections import Counter
-from collections.abc import Callable
 from typing import Any
 
 import pytest
 
-from proconsul.interfaces.console.files import PAGE
-from tests.support import peers
+from tests.unit.interfaces.console.conftest import Evaluate
 
 pytestmark = [pytest.mark.peer, pytest.mark.ci]
-Evaluate = Callable[[str, object], Any]
 
-BROWSER = """
-globalThis.requestAnimationFrame = () => {};
-Map.groupBy ??= (items, keyOf) =>
-  [...items].reduce((all, item) => all.set(keyOf(item), [...(all.get(keyOf(item)) ?? []), item]), new Map());
-"""
-"""What browsers have, and Node.js 20 lacks."""
 MERGE = """
 import { withSharedLanes } from "./lib/alike-sites.js";
 const result = input.map(({ lanes, calls }) => {
@@ -47,19 +35,6 @@ OVERVIEW = """
 import { applications } from "./screens/findings.js";
 const result = input.map(([feed, matrix]) => JSON.stringify(applications(feed, matrix)));
 """
-
-
-@pytest.fixture(scope="module")
-def evaluate(tmp_path_factory: pytest.TempPathFactory) -> Evaluate:
-    page = shutil.copytree(PAGE, tmp_path_factory.mktemp("console") / "page")
-    (page / "package.json").write_text('{"type": "module"}')
-
-    def run(script: str, argument: object) -> Any:
-        head = f"const input = {json.dumps(argument)};{BROWSER}"
-        (page / "test.js").write_text(f"{head}{script}console.log(JSON.stringify(result));")
-        return json.loads(subprocess.check_output([peers.node(), page / "test.js"], timeout=60))
-
-    return run
 
 
 def _shops(rng: random.Random) -> tuple[dict[str, Any], Counter[object]]:

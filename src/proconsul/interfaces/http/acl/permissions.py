@@ -1,4 +1,4 @@
-"""`/v1/internal/acl/rights`, which Consul does not have. docs/reference/all-datacenters.md describes it."""
+"""The routes that explain ACL rules, which Consul does not have: those of a token, and those of a text."""
 
 from __future__ import annotations
 
@@ -10,17 +10,39 @@ from proconsul.domain.acl import requests as r
 from proconsul.domain.acl import types as t
 from proconsul.domain.acl.effective import effective_permissions
 from proconsul.domain.acl.enforce import ACLAuthorizationRequest
+from proconsul.domain.acl.parsing import parse_rules
+from proconsul.domain.acl.rules import InvalidLevelError, RulesError
 from proconsul.domain.catalog.validate import is_uuid
+from proconsul.domain.codec.json_view import json_view
 from proconsul.domain.errors import AclNotFoundError, DomainError, PermissionDeniedError
+from proconsul.domain.golang.parse import GoDecodeError, decode_text
 from proconsul.interfaces.http.api import HttpApi
 from proconsul.interfaces.http.errors import HttpError, refused, refusing
 from proconsul.interfaces.http.json_body import Rows
 from proconsul.interfaces.http.query import ApiRequest
+from proconsul.interfaces.http.shapes.acl import RulesCheck
 from proconsul.net.http import Response
 from proconsul.rpc import methods
 from proconsul.rpc.caller import RpcCaller
 from proconsul.runtime.workers import compute
 from proconsul.util.defaults import ANONYMOUS_SECRET
+
+
+async def check_rules(api: HttpApi, req: ApiRequest) -> Response:
+    """Says what is wrong with the rules in the body, and stores nothing."""
+    (await api.agent.access.authorizer(api.token(req))).require("acl:read")
+    with refusing(GoDecodeError):
+        text = decode_text(req.request.body)
+    return api.json(req, json_view(await compute(_checked, text)))
+
+
+def _checked(text: str) -> RulesCheck:
+    try:
+        return RulesCheck(warning=parse_rules(text).warning)
+    except InvalidLevelError as error:
+        return RulesCheck(error=error.explanation)
+    except RulesError as error:
+        return RulesCheck(error=str(error))
 
 
 async def permissions(api: HttpApi, req: ApiRequest) -> Response:

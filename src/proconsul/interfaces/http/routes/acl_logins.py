@@ -19,13 +19,14 @@ from proconsul.interfaces.http.acl import endpoints, logins, permissions, tokens
 from proconsul.interfaces.http.operation import (
     ABSENT,
     NOT_FOUND,
+    TEXT,
     ApiOperation,
     QueryParameter,
     Supports,
     Trait,
 )
 from proconsul.interfaces.http.routes.parameters import CAS, CHANGED
-from proconsul.interfaces.http.shapes.acl import SignInAddress, TokenPermissions
+from proconsul.interfaces.http.shapes.acl import RulesCheck, SignInAddress, TokenPermissions
 from proconsul.rpc.table import Cost
 
 OPERATIONS = (
@@ -279,5 +280,20 @@ OPERATIONS = (
         returns=TokenPermissions,
         statuses=[NOT_FOUND],
         example_query="accessor=$ACCESSOR_ID",
+    ),
+    ApiOperation(
+        id="acl.check_rules",
+        route="POST /v1/internal/acl/check-rules",
+        handler=permissions.check_rules,
+        cost=Cost.WRITE,
+        description=(
+            "Checks the rules of a policy, and stores nothing. `Error` says why they cannot be "
+            "parsed, and `Warning` which of them have no effect. Consul lacks this route."
+        ),
+        needs=["acl:read"],
+        traits=Trait.NEEDS_ACLS,
+        body=TEXT,
+        returns=RulesCheck,
+        example_body='key_prefix "app/" { policy = "read" }',
     ),
 )

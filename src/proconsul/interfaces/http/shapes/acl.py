@@ -44,6 +44,13 @@ class PolicyTemplateInfo(GoStruct, frozen=True):
     description: str
 
 
+class RulesCheck(GoStruct, frozen=True):
+    """What is wrong with the rules of a policy. Each field is a message, or empty."""
+
+    error: str = ""
+    warning: str = ""
+
+
 class TokenPermissions(GoStruct, frozen=True):
     """The effective rules of a token in one datacenter."""
 

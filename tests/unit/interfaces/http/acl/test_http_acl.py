@@ -74,6 +74,22 @@ async def test_a_bootstrap_may_choose_its_secret() -> None:
     assert (await send_request(api, "PUT", "/v1/acl/bootstrap", b"[")).status == 400
 
 
+@pytest.mark.parametrize(
+    ("rules", "field", "message"),
+    [
+        ('key_prefx "a/" { policy = "read" }', "Warning", '"key_prefx". Correct or remove'),
+        ('key "a" { policy = "raed" }', "Error", 'key "a" has policy = "raed". Write read, list,'),
+        ('service "a" { policy = "read", intentions = "all" }', "Error", 'intentions = "all"'),
+        ('key "a" {', "Error", "Failed to parse"),
+    ],
+)
+async def test_rules_are_checked_without_being_stored(rules: str, field: str, message: str) -> None:
+    api, agent = _api()
+    response = await send_request(api, "POST", "/v1/internal/acl/check-rules", rules.encode())
+    assert message in json.loads(response.body)[field]
+    assert agent.calls == []
+
+
 def test_a_token_is_shown_as_go_shows_it() -> None:
     api, agent = _api(TokenRead=r.ACLTokenResponse(token=TOKEN, index=9, known_leader=True))
     response = get(api, "/v1/acl/token/a?dc=dc2", x_consul_token="q")

@@ -1,5 +1,7 @@
 /** Single requests to the agent's HTTP API, with the token of this tab. Reads that stay current are in live.js. */
 
+import { indexIfUnchanged } from "./doubts.js";
+
 /** @typedef {Record<string, string | number | string[] | undefined>} Query */
 
 const TOKEN_ITEM = "proconsul.token";
@@ -121,26 +123,18 @@ export async function send(method, endpoint, query = {}, value) {
 }
 
 /**
- * Returns the index for the check-and-set of an object. Throws if it has changed since the user saw it.
- * The user may have seen a secondary's copy, which has other indexes, so this compares the contents.
+ * Reads an object again, and returns its index for a check-and-set. Asks first if it has changed.
  * @param {string} endpoint
  * @param {object} seen
  * @param {string} dc The datacenter that writes the object.
  * @param {Query} [query] It names the object, if the endpoint does not.
- * @returns {Promise<number>}
  */
 export async function unchangedIndex(endpoint, seen, dc, query = {}) {
-  const contents = (/** @type {object} */ row) => JSON.stringify({ ...row, CreateIndex: 0, ModifyIndex: 0 });
-  const stored = await send("GET", endpoint, { ...query, dc });
-  if (!stored) throw new Error("Somebody else has deleted this, so nothing was written.");
-  if (contents(stored) !== contents(seen)) {
-    throw new Error("Somebody else has changed this, so nothing was written. Copy your changes, and open it again.");
-  }
-  return stored.ModifyIndex;
+  return indexIfUnchanged(seen, await send("GET", endpoint, { ...query, dc }));
 }
 
 /**
- * Replaces an object with check-and-set. Throws if it has changed since the user saw it.
+ * Replaces an object with check-and-set. Asks first if it has changed since the user saw it.
  * @param {string} endpoint
  * @param {object} seen
  * @param {unknown} value
@@ -148,4 +142,15 @@ export async function unchangedIndex(endpoint, seen, dc, query = {}) {
  */
 export async function update(endpoint, seen, value, dc) {
   return send("PUT", endpoint, { dc, cas: await unchangedIndex(endpoint, seen, dc) }, value);
+}
+
+/**
+ * Deletes an ACL object. Asks first if it has changed since the user saw it. The API has no check-and-set for this.
+ * @param {string} endpoint
+ * @param {object} seen
+ * @param {string} dc The datacenter that writes the object.
+ */
+export async function deleteUnchanged(endpoint, seen, dc) {
+  await unchangedIndex(endpoint, seen, dc);
+  await send("DELETE", endpoint, { dc });
 }

@@ -1,6 +1,7 @@
 /** Reads and writes keys. Every write names the version that the user saw, so no other change is lost. */
 
 import { ApiError, path, request, send } from "./api.js";
+import { parseBase64 } from "./input.js";
 import { watch } from "./live.js";
 
 /** @import {KeyEntry} from "../../types/consul.js" */
@@ -29,7 +30,7 @@ export function absent(key) {
  * @returns {{text: string, encoding: Encoding}}
  */
 export function editable(base64) {
-  const bytes = Uint8Array.from(atob(base64 ?? ""), (character) => character.charCodeAt(0));
+  const bytes = parseBase64(base64 ?? "");
   const decoded = new TextDecoder("utf-8", { ignoreBOM: true }).decode(bytes);
   const isCrlf = decoded.includes("\r\n") && !/(?<!\r)\n/.test(decoded);
   const text = isCrlf ? decoded.replaceAll("\r\n", "\n") : decoded;
@@ -39,7 +40,7 @@ export function editable(base64) {
 
 /** @param {string} text @param {Encoding} encoding */
 function bytesOf(text, encoding) {
-  if (encoding === "base64") return Uint8Array.from(atob(text), (character) => character.charCodeAt(0));
+  if (encoding === "base64") return parseBase64(text);
   return new TextEncoder().encode(encoding === "crlf" ? text.replaceAll("\n", "\r\n") : text);
 }
 
@@ -79,7 +80,20 @@ export async function changeLock(verb, { Key, Value, Flags, ModifyIndex }, dc, s
     { KV: { Verb: "check-index", Key, Index: ModifyIndex } },
     { KV: { Verb: verb, Key, Value, Flags, Session: session } },
   ];
-  const body = JSON.stringify(operations).replace(/"Flags":"(\d+)"/, '"Flags":$1');
+  await transact(JSON.stringify(operations).replace(/"Flags":"(\d+)"/, '"Flags":$1'), dc);
+}
+
+/**
+ * Deletes all keys in a folder and below it. Unlike a URL, a transaction names any prefix exactly.
+ * @param {string} folder It ends with a slash.
+ * @param {string} dc
+ */
+export function deleteFolder(folder, dc) {
+  return transact(JSON.stringify([{ KV: { Verb: "delete-tree", Key: folder } }]), dc);
+}
+
+/** @param {string} body @param {string} dc */
+async function transact(body, dc) {
   try {
     await request("PUT", "txn", { dc }, { body });
   } catch (error) {

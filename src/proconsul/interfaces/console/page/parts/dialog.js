@@ -1,10 +1,12 @@
 /** The dialog in which changes are entered and confirmed, and the message after a change. */
 
 import { ApiError, hasSessionEnded } from "../lib/api.js";
+import { Doubt, forgetAcceptedDoubts } from "../lib/doubts.js";
 import { redraw } from "../lib/draw.js";
 import { html } from "../lib/html.js";
 import { refresh } from "../lib/live.js";
 import { button, submitted } from "./controls.js";
+import { difference } from "./difference.js";
 import { status } from "./icons.js";
 import { notice, prose } from "./layout.js";
 import { forgetUnsaved, markUnsaved } from "./unsaved.js";
@@ -28,11 +30,14 @@ import { forgetUnsaved, markUnsaved } from "./unsaved.js";
  * @property {Form} form
  * @property {number} number
  * @property {string} error
+ * @property {Doubt} [doubt]
  * @property {boolean} [isBusy]
  * @property {boolean} [isEdited]
  * @property {boolean} [isLeaving] The user is asked whether to discard the edits.
  */
 
+/** The parts of the API's errors that Consul's clients expect, and that tell a person nothing. */
+const BOILERPLATE = /rpc error making call: |Bad request: |Request decoding failed: |\d+ errors? occurred:\s*\* /g;
 const UNSAVED_NAME = "The open dialog";
 
 /** @type {State | undefined} */
@@ -45,6 +50,7 @@ let message = { text: "", number: 0 };
 /** @param {Form} form */
 export function openDialog(form) {
   opened += 1;
+  forgetAcceptedDoubts();
   forgetUnsaved(UNSAVED_NAME);
   current = { form, number: opened, error: "" };
   redraw();
@@ -94,8 +100,8 @@ export function explained(error, rights) {
   if (error instanceof ApiError && error.isTokenUnknown && hasSessionEnded()) {
     return "Your session has ended, so nothing was changed. Copy what you have typed, and sign in again.";
   }
-  if (error instanceof ApiError && error.isDenied && rights) return `${error.message}. This needs ${rights}.`;
-  return error instanceof Error ? error.message : String(error);
+  const reason = error instanceof Error ? error.message.replace(BOILERPLATE, "").trim() : String(error);
+  return error instanceof ApiError && error.isDenied && rights ? `${reason}. This needs ${rights}.` : reason;
 }
 
 export function overlays() {
@@ -111,7 +117,7 @@ export function showDialog() {
   const element = document.querySelector("dialog");
   if (element && !element.open) element.showModal();
   // In a long dialog, a new question would be out of sight.
-  const last = element?.querySelector("form > .notice:has(+ footer)");
+  const last = element?.querySelector("form > :is(.notice, [role=alert]):has(+ footer)");
   if (last && last !== shownNotice) last.scrollIntoView({ block: "nearest" });
   shownNotice = last;
 }
@@ -122,6 +128,19 @@ function close() {
   current = undefined;
 }
 
+/** Its button is no submit button, so that Enter never accepts a doubt. @param {Doubt} doubt */
+function doubtNotice(doubt, verb = "Save") {
+  function insist() {
+    doubt.accept();
+    document.querySelector("dialog")?.querySelector("form")?.requestSubmit();
+  }
+  const { versions } = doubt;
+  const details = html`
+    ${versions && difference("when you opened it", versions[0], "now", versions[1])}
+    <div class="tools">${button(`${verb} anyway`, insist, "danger")}</div>`;
+  return html`<div role="alert">${notice("warn", prose(doubt.message), details)}</div>`;
+}
+
 /** @param {State} state */
 function dialog(state) {
   const { form } = state;
@@ -130,13 +149,14 @@ function dialog(state) {
   async function submit(event) {
     const fields = submitted(event);
     if (state.isBusy) return;
-    state.isBusy = true;
+    Object.assign(state, { isBusy: true, isLeaving: false, error: "", doubt: undefined });
     try {
       const outcome = await form.submit(fields);
       if (outcome) announce(outcome);
       if (current === state) close();
     } catch (error) {
-      state.error = explained(error, form.rights);
+      if (error instanceof Doubt) state.doubt = error;
+      else state.error = explained(error, form.rights);
     }
     state.isBusy = false;
     redraw();
@@ -166,6 +186,7 @@ function dialog(state) {
         <h2 id="dialog-title">${form.title}</h2>
         ${form.content()}
         ${state.error && notice("bad", prose(state.error))}
+        ${state.doubt && doubtNotice(state.doubt, form.verb)}
         ${state.isLeaving && notice("warn", "Discard what you have typed?", question)}
         <footer class="tools">
           ${form.exit !== "" && button(form.exit ?? "Cancel", leave)}

@@ -5,6 +5,7 @@ import { relative } from "../lib/format.js";
 import { html } from "../lib/html.js";
 import { link } from "../lib/route.js";
 import { button, textField } from "./controls.js";
+import { copyable } from "./copy.js";
 import { explained, openDialog } from "./dialog.js";
 import { icon } from "./icons.js";
 import { notice, prose } from "./layout.js";
@@ -54,8 +55,7 @@ function askForJwt() {
       <label class="field">JWT<input name="BearerToken" type="password" required autocomplete="off" /></label>`,
     async submit(fields) {
       const { text } = await request("POST", "acl/login", {}, { body: JSON.stringify(fields), token: "" });
-      switchTo(JSON.parse(text).SecretID, true);
-      return "Signed in.";
+      return switchTo(JSON.parse(text).SecretID, true);
     },
   });
 }
@@ -104,25 +104,16 @@ export async function finishSignIn() {
     }
     const body = JSON.stringify({ ...pending, Code });
     const { text } = await request("POST", "acl/oidc/callback", {}, { body, token: "" });
-    sessionStorage.setItem(LOGIN_ITEM, "yes");
-    storeToken(JSON.parse(text).SecretID);
+    await switchTo(JSON.parse(text).SecretID, true);
   } catch (error) {
     askForProvider(error);
   }
 }
 
 function askToSignOut() {
-  if (!hasUnsaved()) return signOut();
-  const submit = () => signOut().then(() => "");
+  const submit = () => switchTo("");
+  if (!hasUnsaved()) return submit();
   return openDialog({ title: "Sign out?", verb: "Sign out", destroys: true, content: unsavedNotice, submit });
-}
-
-async function signOut() {
-  // The tab must forget the token even if no server answers.
-  if (sessionStorage.getItem(LOGIN_ITEM)) {
-    await request("POST", "acl/logout", {}, { signal: AbortSignal.timeout(10_000) }).catch(() => {});
-  }
-  switchTo("");
 }
 
 /** @param {string} token */
@@ -135,19 +126,48 @@ async function signIn(token) {
       throw new Error("The servers do not know this token. Enter its secret ID, not its accessor ID.");
     }
   }
-  switchTo(token);
-  return "Signed in.";
+  return switchTo(token);
 }
 
 /**
- * Loads the page anew, to discard everything that the previous token has read.
+ * Replaces the token of this tab, and deletes the previous one if it came from a login.
+ * If that fails, the user chooses between another attempt and leaving it valid.
  * @param {string} token
+ * @returns {Promise<"">} There is nothing to announce, since the page is loaded anew.
  */
-function switchTo(token, isLogin = false) {
-  if (isLogin) sessionStorage.setItem(LOGIN_ITEM, "yes");
-  else sessionStorage.removeItem(LOGIN_ITEM);
-  storeToken(token);
-  reloadAndDiscard();
+async function switchTo(token, isLogin = false) {
+  function finish() {
+    if (isLogin) sessionStorage.setItem(LOGIN_ITEM, "yes");
+    else sessionStorage.removeItem(LOGIN_ITEM);
+    storeToken(token);
+    reloadAndDiscard(); // Nothing may stay that the previous token has read.
+  }
+  if (token && token === storedToken()) return "";
+  try {
+    if (sessionStorage.getItem(LOGIN_ITEM)) await logOut();
+    finish();
+  } catch (error) {
+    const accessor = ownTokenFeed().value?.AccessorID;
+    openDialog({
+      title: "Your token may still be valid",
+      verb: "Try again",
+      content: () => html`
+        ${notice("bad", "The servers have not confirmed that it is deleted", prose(explained(error)))}
+        <p>If this tab only forgets it, it stays valid until it expires or somebody deletes it.</p>
+        ${accessor && copyable(`proconsul acl token delete -accessor-id ${accessor}`)}
+        <p>${button("Only forget it", finish, "danger")}</p>`,
+      submit: () => switchTo(token, isLogin),
+    });
+  }
+  return "";
+}
+
+async function logOut() {
+  try {
+    await request("POST", "acl/logout", {}, { signal: AbortSignal.timeout(10_000) });
+  } catch (error) {
+    if (!(error instanceof ApiError && error.isTokenUnknown)) throw error;
+  }
 }
 
 export function account() {

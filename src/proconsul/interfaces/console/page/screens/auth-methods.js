@@ -1,23 +1,25 @@
 /** The auth methods of one datacenter, and their binding rules. */
 
-import { path, send, update } from "../lib/api.js";
+import { deleteUnchanged, path, send, update } from "../lib/api.js";
 import { html } from "../lib/html.js";
+import { HIDDEN, parseDuration, parseJson, shownJson, unlessHint } from "../lib/input.js";
 import { watch } from "../lib/live.js";
 import { choose, link, linkWith, parameter } from "../lib/route.js";
 import { button, chosenDatacenter, codeField, datacenterPicker, selectField, textField } from "../parts/controls.js";
 import { confirmDeletion, openDialog } from "../parts/dialog.js";
 import { anchor, card, facts, heading, note } from "../parts/layout.js";
-import { may } from "../parts/permissions.js";
+import { may, primary } from "../parts/permissions.js";
 import { ACL_READ, ACL_WRITE } from "../parts/reads.js";
 import { answered, chosenRow, missing, statePage } from "../parts/states.js";
 import { table } from "../parts/table.js";
+import { checkBinding } from "./acl-doubts.js";
 
 /** @import {AuthMethod, BindingRule} from "../../types/consul.js" */
 /** @import {Feed} from "../lib/live.js" */
 
 const EXAMPLE = { JWKSURL: "https://issuer.example/keys", BoundAudiences: ["consul"], ClaimMappings: { sub: "name" } };
 const BIND_TYPES = ["service", "node", "role", "policy", "templated-policy"];
-const HIDDEN = "<hidden>";
+const EVERY_LOGIN = "Every login";
 
 export function authMethods() {
   const dc = chosenDatacenter();
@@ -63,7 +65,7 @@ function methodCards(method, dc) {
   ]);
   const remove = () =>
     confirmDeletion(`the auth method ${Name}`, "Its binding rules and all its tokens are deleted too.", ACL_WRITE, () =>
-      send("DELETE", path`acl/auth-method/${Name}`, { dc }).then(() => choose({ name: "" })),
+      deleteUnchanged(path`acl/auth-method/${Name}`, method, dc).then(() => choose({ name: "" })),
     );
   /** @type {Feed<BindingRule[]>} */
   const rules = watch("acl/binding-rules", { dc, authmethod: Name });
@@ -75,20 +77,8 @@ function methodCards(method, dc) {
       answered(rules, ACL_READ, (all) => ruleList(all, dc)),
       mayWrite && button("New rule", () => editRule({ AuthMethod: Name }, dc)),
     ),
-    card("Configuration", html`<pre class="padded">${configText(method)}</pre>`),
+    card("Configuration", html`<pre class="padded">${shownJson(method.Config)}</pre>`),
   ];
-}
-
-/**
- * Returns the configuration as JSON, without its secret.
- * @param {Partial<AuthMethod>} method
- */
-function configText(method) {
-  return JSON.stringify(
-    method.Config,
-    (key, value) => (/^(service_?account_?jwt|oidc_?client_?secret)$/i.test(key) ? HIDDEN : value),
-    2,
-  );
 }
 
 /**
@@ -96,31 +86,32 @@ function configText(method) {
  * @param {string} dc
  */
 function editMethod(method, dc) {
+  // Only the primary issues global tokens, and the tokens of people are always global.
+  const isPrimary = dc === primary();
+  /** @type {[string, string][]} */
+  const localities = [["local", dc]];
+  if (isPrimary) localities.push(["global", "All datacenters"]);
   openDialog({
     title: method.Name ? "Edit the auth method" : "New auth method",
     rights: ACL_WRITE,
     content: () => [
       !method.Name && textField("Name", "Name", "", { required: true }),
-      !method.Name && selectField("Type", "Type", ["jwt", "kubernetes", "oidc"]),
+      !method.Name && selectField("Type", "Type", ["jwt", "kubernetes", ...(isPrimary ? ["oidc"] : [])]),
       textField("Description", "Description", method.Description),
-      selectField(
-        "Tokens are valid in",
-        "TokenLocality",
-        [
-          ["local", dc],
-          ["global", "All datacenters"],
-        ],
-        method.TokenLocality,
-      ),
+      selectField("Tokens are valid in", "TokenLocality", localities, method.TokenLocality),
       textField("Tokens expire after", "MaxTokenTTL", method.MaxTokenTTL, {
-        hint: "Such as 8h. The default is never, and 12h for oidc",
+        hint: "Such as 8h or 30d. The default is never, and 12h for oidc",
       }),
-      codeField("Configuration", "Config", configText(method), 8),
+      codeField("Configuration", "Config", shownJson(method.Config), 8),
     ],
     async submit(fields) {
-      const Config = JSON.parse(fields.Config, (key, value) => (value === HIDDEN ? method.Config?.[key] : value));
-      const changed = { ...method, ...fields, Config, MaxTokenTTL: fields.MaxTokenTTL || undefined };
-      if (changed.Type === "oidc") changed.TokenLocality = "global"; // The tokens of people always are.
+      const isForPeople = (method.Type ?? fields.Type) === "oidc";
+      const MaxTokenTTL = parseDuration(fields.MaxTokenTTL, "Tokens expire after", { mayBeEndless: !isForPeople });
+      const Config = parseJson(fields.Config, "Configuration", (key, value) =>
+        value === HIDDEN ? method.Config?.[key] : value,
+      );
+      const changed = { ...method, ...fields, Config, MaxTokenTTL };
+      if (isForPeople) changed.TokenLocality = "global";
       const name = method.Name ?? fields.Name;
       const endpoint = path`acl/auth-method/${name}`;
       if (method.Name) await update(endpoint, method, changed, dc);
@@ -135,13 +126,13 @@ function editMethod(method, dc) {
 /** @param {BindingRule[]} all @param {string} dc */
 function ruleList(all, dc) {
   if (!all.length) return note("Without a binding rule, nobody can log in.");
-  const remove = (/** @type {BindingRule} */ { ID }) =>
+  const remove = (/** @type {BindingRule} */ rule) =>
     confirmDeletion("the binding rule", "Tokens of earlier logins keep their permissions.", ACL_WRITE, () =>
-      send("DELETE", path`acl/binding-rule/${ID}`, { dc }),
+      deleteUnchanged(path`acl/binding-rule/${rule.ID}`, rule, dc),
     );
   return table("Binding rules", all, [
     { name: "Grants", cell: (rule) => `${rule.BindType}: ${rule.BindName} ${rule.BindVars?.Name ?? ""}` },
-    { name: "To", cell: (rule) => (rule.Selector ? html`<span class="mono">${rule.Selector}</span>` : "Every login") },
+    { name: "To", cell: (rule) => (rule.Selector ? html`<span class="mono">${rule.Selector}</span>` : EVERY_LOGIN) },
     {
       name: "Actions",
       kind: "actions",
@@ -161,13 +152,15 @@ function editRule(rule, dc) {
     rights: ACL_WRITE,
     content: () => [
       textField("Description", "Description", rule.Description),
-      textField("Selector", "Selector", rule.Selector, { hint: "Every login" }),
+      textField("Selector", "Selector", rule.Selector, { hint: EVERY_LOGIN }),
       selectField("Grants a", "BindType", BIND_TYPES, rule.BindType),
       textField("With the name", "BindName", rule.BindName, { required: true, hint: "${value.name}" }),
       textField("Template variable", "variable", rule.BindVars?.Name, { hint: "Only for a templated policy" }),
     ],
     async submit({ variable, ...fields }) {
-      const changed = { ...rule, ...fields, BindVars: variable ? { Name: variable } : undefined };
+      await checkBinding(fields);
+      const Selector = unlessHint(fields.Selector, EVERY_LOGIN);
+      const changed = { ...rule, ...fields, Selector, BindVars: variable ? { Name: variable } : undefined };
       if (rule.ID) await update(path`acl/binding-rule/${rule.ID}`, rule, changed, dc);
       else await send("PUT", "acl/binding-rule", { dc }, changed);
       return "Saved the binding rule.";

@@ -1,8 +1,10 @@
 /** The config entries of the mesh, as JSON. Writes name the version that the user saw. */
 
 import { path, request, send } from "../lib/api.js";
+import { askFirst, contentOf, indexIfUnchanged } from "../lib/doubts.js";
 import { number, title } from "../lib/format.js";
 import { html } from "../lib/html.js";
+import { parseJson } from "../lib/input.js";
 import { poll, watch } from "../lib/live.js";
 import { choose, link, linkWith, parameter } from "../lib/route.js";
 import {
@@ -29,7 +31,7 @@ import { table } from "../parts/table.js";
 /** @typedef {Record<string, Target & {RoundTripMs?: number}>} Targets */
 /** @typedef {{Nodes: Record<string, {Resolver?: Resolver}>, Targets: Targets}} Chain */
 
-const CHANGED = "Somebody else has changed this entry. Close this dialog to see their version.";
+const CHANGED = "Somebody else has just changed this entry, so nothing was written. Try again to see their change.";
 const COUNTING = { everyMs: 30_000, retryMs: 30_000, decode: (/** @type {string} */ text) => JSON.parse(text).length };
 const READ = "`service:read`";
 const WRITE = '`service:write` for a service, `intentions:write` for intentions, and otherwise `operator = "write"`';
@@ -203,13 +205,14 @@ function inFailoverOrder({ Nodes, Targets }) {
 function edit(entry) {
   openDialog({
     title: entry.ModifyIndex ? `Edit ${entry.Kind} ${entry.Name}` : "New config entry",
-    content: () => codeField("Entry, as JSON", "text", entryText(entry), 18),
+    content: () => codeField("Entry, as JSON", "text", JSON.stringify(contentOf(entry), null, 2), 18),
     rights: WRITE,
     async submit({ text }) {
-      const changed = JSON.parse(text);
+      const changed = parseJson(text, "Entry");
       const isSame = entry.ModifyIndex && changed.Kind === entry.Kind && changed.Name === entry.Name;
+      if (entry.ModifyIndex && !isSame) askFirst(`This creates another entry, and leaves ${entry.Name} as it is.`);
       if (changed.Kind === "service-intentions") await refuseMistakesInEntry(changed, isSame ? entry : {});
-      const cas = isSame ? await indexInPrimary(entry) : 0;
+      const cas = isSame ? await storedIndex(entry) : 0;
       const response = await request("PUT", "config", { cas }, { body: JSON.stringify(changed) });
       if (!JSON.parse(response.text)) throw new Error(isSame ? CHANGED : "This entry exists already.");
       choose({ kind: changed.Kind, name: changed.Name });
@@ -229,7 +232,7 @@ function remove(entry) {
     ? "Peers lose all services of this datacenter."
     : "Proxies in all datacenters follow at once.";
   confirmDeletion(`${entry.Kind} ${entry.Name}`, consequence, WRITE, async () => {
-    const cas = await indexInPrimary(entry);
+    const cas = await storedIndex(entry);
     if (!(await send("DELETE", path`config/${entry.Kind}/${entry.Name}`, { cas }))) throw new Error(CHANGED);
     choose({ name: "" });
   });
@@ -244,17 +247,16 @@ function isLocal({ Kind }) {
 }
 
 /**
- * Returns the index that a write has to name. Writes go to the primary datacenter, whose indexes differ from
- * those of the copy that the user saw. Throws if the entry is different there.
+ * Returns the index that a write has to name, which is the primary's for a replicated entry. Asks first if the
+ * entry has changed.
  * @param {ConfigEntry} seen
- * @returns {Promise<number | undefined>}
  */
-async function indexInPrimary(seen) {
-  if (isLocal(seen)) return seen.ModifyIndex;
-  const { PrimaryDatacenter } = await send("GET", "internal/console");
+async function storedIndex(seen) {
   // The list also has the entries whose names are not allowed in the URL of a read.
-  const all = await send("GET", path`config/${seen.Kind}`, { dc: PrimaryDatacenter });
-  const stored = all.map(named).find((/** @type {ConfigEntry} */ { Name }) => Name === seen.Name);
-  if (!stored || entryText(stored) !== entryText(seen)) throw new Error(CHANGED);
-  return stored.ModifyIndex;
+  /** @type {ConfigEntry[]} */
+  const all = await send("GET", path`config/${seen.Kind}`, { dc: isLocal(seen) ? "" : primary() });
+  return indexIfUnchanged(
+    seen,
+    all.map(named).find(({ Name }) => Name === seen.Name),
+  );
 }

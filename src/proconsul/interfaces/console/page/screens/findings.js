@@ -141,7 +141,7 @@ function groupView(key, group, isOpen) {
         isService &&
         html`
         <p class="links">
-          ${shortcut(link("services", { service: Name, in: Datacenter }), "Instances and checks")}
+          ${shortcut(link("services", { service: Name, dc: Datacenter }), "Instances and checks")}
           ${shortcut(link("traffic", { service: Name }), "Its calls")}
         </p>`
       }

@@ -3,6 +3,7 @@
 import { path, send, unchangedIndex, update } from "../lib/api.js";
 import { count, someNames, title } from "../lib/format.js";
 import { html } from "../lib/html.js";
+import { parseJson } from "../lib/input.js";
 import { poll } from "../lib/live.js";
 import { choose, link, parameter } from "../lib/route.js";
 import {
@@ -205,7 +206,11 @@ export function editIntention(intention) {
       ${action !== "allow" && html`<p>${SPARED}</p>`}
       ${textField("Description", "Description", intention.Description)}`,
     async submit(fields) {
-      const changed = { ...sides, ...fields, Permissions: JSON.parse(fields.Permissions ?? "null") };
+      const changed = {
+        ...sides,
+        ...fields,
+        Permissions: fields.Action ? null : parseJson(fields.Permissions, "Permissions"),
+      };
       await save(intention, changed);
       return `Saved the intention ${changed.SourceName} → ${changed.DestinationName}.`;
     },

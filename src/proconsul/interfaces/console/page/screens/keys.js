@@ -1,8 +1,9 @@
 /** The key-value store as folders. The chosen key is shown by key-editor.js. */
 
 import { path } from "../lib/api.js";
+import { count, someNames } from "../lib/format.js";
 import { html } from "../lib/html.js";
-import { absent, writeKey } from "../lib/kv.js";
+import { absent, deleteFolder, writeKey } from "../lib/kv.js";
 import { watch } from "../lib/live.js";
 import { choose, link, parameter } from "../lib/route.js";
 import {
@@ -12,25 +13,34 @@ import {
   datacenterPicker,
   searchBox,
   searched,
+  selectField,
   textField,
 } from "../parts/controls.js";
 import { openDialog } from "../parts/dialog.js";
 import { icon } from "../parts/icons.js";
 import { anchor, heading } from "../parts/layout.js";
-import { mayAny } from "../parts/permissions.js";
+import { may, mayAny } from "../parts/permissions.js";
 import { answered, empty, statePage } from "../parts/states.js";
 import { table } from "../parts/table.js";
 import { keyEditor } from "./key-editor.js";
 
 /** @import {Feed} from "../lib/live.js" */
 
+/** @type {[string, string][]} */
+const ENCODINGS = [
+  ["text", "Text"],
+  ["base64", "Base64, for binary data"],
+];
+
 export function keys() {
   const [dc, key] = [chosenDatacenter(), parameter("key")];
   const folder = key ? key.slice(0, key.lastIndexOf("/") + 1) : parameter("folder");
   const create = mayAny("key:write", dc) && button("New key", () => createKey(folder, dc), "primary");
+  const isDeletable = !key && folder.endsWith("/") && folderFeed(folder, dc).value && may("key:write", folder, dc);
+  const remove = isDeletable && button("Delete folder", () => removeFolder(folder, dc));
   const invitation = statePage("file", "Choose a key", "You can see its value, and compare it between datacenters.");
   return html`
-    ${heading("Keys", breadcrumbs(folder, dc), [datacenterPicker(), create])}
+    ${heading("Keys", breadcrumbs(folder, dc), [datacenterPicker(), remove, create])}
     <div class="with-index">
       <section class="card"><header>${searchBox("Search this folder")}</header>${listing(folder, dc)}</section>
       <div class="stack">
@@ -46,11 +56,14 @@ function breadcrumbs(folder, dc) {
   return [anchor(link("keys", { dc }), dc), names.map((name, at) => [" / ", anchor(upTo(at), name)])];
 }
 
+/** @param {string} folder @param {string} dc @returns {Feed<string[] | null>} */
+function folderFeed(folder, dc, separator = "/") {
+  return watch(path`kv/${folder}`, { dc, keys: 1, separator });
+}
+
 /** @param {string} folder @param {string} dc */
 function listing(folder, dc) {
-  /** @type {Feed<string[] | null>} */
-  const feed = watch(path`kv/${folder}`, { dc, keys: 1, separator: "/" });
-  return answered(feed, "`key:list` for this folder", (names) => {
+  return answered(folderFeed(folder, dc), "`key:list` for this folder", (names) => {
     if (!names?.length) return empty("keys", "This folder is empty.", "`key:read`");
     const rows = searched(names, (name) => name.slice(folder.length));
     return table("Keys", rows, [{ name: "Name", cell: (name) => entryLink(name, folder, dc) }]);
@@ -73,13 +86,35 @@ function entryLink(name, folder, dc) {
 }
 
 /** @param {string} folder @param {string} dc */
+function removeFolder(folder, dc) {
+  const consequence = (/** @type {string[] | null} */ names) =>
+    html`<p>This deletes ${count(names?.length ?? 0, "key")} in ${dc}: ${someNames(names ?? [])}</p>`;
+  openDialog({
+    title: `Delete the folder ${folder}?`,
+    verb: "Delete",
+    destroys: true,
+    rights: "`key:write` for all keys in it",
+    content: () => answered(folderFeed(folder, dc, ""), "`key:list` for this folder", consequence),
+    async submit() {
+      await deleteFolder(folder, dc);
+      choose({ folder: folder.replace(/[^/]*\/$/, "") });
+      return `Deleted the folder ${folder}.`;
+    },
+  });
+}
+
+/** @param {string} folder @param {string} dc */
 function createKey(folder, dc) {
   openDialog({
     title: `New key in ${dc}`,
-    content: () => [textField("Key", "key", folder, { required: true }), codeField("Value", "value")],
+    content: () => [
+      textField("Key", "key", folder, { required: true }),
+      codeField("Value", "value"),
+      selectField("Encoding", "encoding", ENCODINGS),
+    ],
     rights: "`key:write`",
-    async submit({ key, value }) {
-      await writeKey(absent(key), dc, value, "text");
+    async submit({ key, value, encoding }) {
+      await writeKey(absent(key), dc, value, encoding === "base64" ? encoding : "text");
       choose({ key });
       return `Created ${key}.`;
     },

@@ -4,6 +4,7 @@ import { ApiError, send } from "../lib/api.js";
 import { redraw } from "../lib/draw.js";
 import { count, date } from "../lib/format.js";
 import { html } from "../lib/html.js";
+import { parseDuration } from "../lib/input.js";
 import { chosenDatacenter, datacenterNames, selectField, textField } from "../parts/controls.js";
 import { copyable } from "../parts/copy.js";
 import { explained, openDialog, openResult } from "../parts/dialog.js";
@@ -57,7 +58,7 @@ export function invite() {
         Datacenter: fields.Datacenter.trim(),
         Roles: listed(fields.Roles),
         Services: listed(fields.Services),
-        TTL: fields.TTL.trim() || undefined,
+        TTL: parseDuration(fields.TTL, "Valid for", { mayBeEndless: false }),
         Uses: amount(fields.Uses, "machines"),
         Servers: amount(fields.Servers, "servers"),
         Spoke: Boolean(fields.Spoke),

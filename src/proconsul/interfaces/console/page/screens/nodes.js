@@ -127,8 +127,8 @@ function node(name, dc) {
   ];
 }
 
-/** @param {Check[]} checks */
-function checkList(checks) {
+/** @param {Check[]} checks @param {(check: Check) => string} ownerOf */
+export function checkList(checks, ownerOf = (check) => check.ServiceID) {
   const sorted = currentChecks(checks);
   return html`
     <ul class="rows">
@@ -136,7 +136,7 @@ function checkList(checks) {
         (check) => html`
         <li>
           <div class="spread">
-            <strong>${marked(check.Status, check.Name)}</strong><span class="muted">${check.ServiceID}</span>
+            <strong>${marked(check.Status, check.Name)}</strong><span class="muted">${ownerOf(check)}</span>
           </div>
           ${check.Type === "maintenance" && html`<pre class="output">${check.Notes}</pre>`}
           ${check.Output && html`<pre class="output">${check.Output}</pre>`}

@@ -5,6 +5,7 @@ import { count, date, relative, sentence, title } from "../lib/format.js";
 import { html } from "../lib/html.js";
 import { choose, linkWith, parameter } from "../lib/route.js";
 import { button, chosenDatacenter, codeField, datacenterPicker, textField } from "../parts/controls.js";
+import { copyable } from "../parts/copy.js";
 import { confirmDeletion, openDialog, openResult } from "../parts/dialog.js";
 import { marked, status, toneOf } from "../parts/icons.js";
 import { card, chips, facts, heading, prose, remedy } from "../parts/layout.js";
@@ -114,9 +115,10 @@ function generateToken(dc, name = "") {
     rights: WRITE,
     async submit(fields) {
       const { PeeringToken } = await send("POST", "peering/token", { dc }, fields);
-      openResult(`The token for ${fields.PeerName}`, () =>
-        codeField("Give it to the peer. It is a secret, and is shown only now.", "token", PeeringToken, 8),
-      );
+      openResult(`The token for ${fields.PeerName}`, () => [
+        html`<p>Give it to the peer. It is a secret, and is shown only now.</p>`,
+        copyable(PeeringToken),
+      ]);
       return `Generated a token for ${fields.PeerName}.`;
     },
   });

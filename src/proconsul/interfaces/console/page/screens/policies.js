@@ -1,7 +1,8 @@
 /** Policies, which have the rules, and roles, which bundle policies. Both are the same in all datacenters. */
 
-import { path, send, update } from "../lib/api.js";
+import { deleteUnchanged, path, send, update } from "../lib/api.js";
 import { html } from "../lib/html.js";
+import { unlessHint } from "../lib/input.js";
 import { watch } from "../lib/live.js";
 import { choose, link, linkWith, parameter } from "../lib/route.js";
 import { button, codeField, searchBox, searched, textField } from "../parts/controls.js";
@@ -11,11 +12,15 @@ import { may, primary } from "../parts/permissions.js";
 import { ACL_READ, ACL_WRITE } from "../parts/reads.js";
 import { answered, chosenRow, missing, statePage } from "../parts/states.js";
 import { table } from "../parts/table.js";
+import { checkDatacenters, checkRules, checkRulesThatName } from "./acl-doubts.js";
 import { chosenGrants, grantChips, grantFields, grantNames, listed } from "./grants.js";
 
 /** @import {AclLink, Policy, Role} from "../../types/consul.js" */
 /** @import {Feed} from "../lib/live.js" */
 
+const EVERYWHERE = "All datacenters";
+/** The IDs of global-management and builtin/global-read-only, whose rules nobody can change or delete. */
+const BUILT_IN = /^0{8}-0{4}-0{4}-0{4}-0{11}[12]$/;
 const EXAMPLE_RULES = 'key_prefix "app/" {\n  policy = "read"\n}\n';
 
 export function policies() {
@@ -64,10 +69,9 @@ function policyCards(policy) {
       [anchor(link("tokens", { q: policy.Name }), "Tokens"), " · ", anchor(link("roles", { q: policy.Name }), "Roles")],
     ],
   ]);
-  const actions = mayWrite() && [
-    button("Edit", () => editPolicy(policy)),
-    button("Delete", () => remove("policy", policy)),
-  ];
+  const actions = BUILT_IN.test(policy.ID)
+    ? chips(["Built in"])
+    : mayWrite() && [button("Edit", () => editPolicy(policy)), button("Delete", () => remove("policy", policy))];
   return [
     card(policy.Name, properties, actions),
     card("Rules", html`<pre class="padded">${policy.Rules?.trim()}</pre>`),
@@ -83,10 +87,13 @@ function editPolicy(policy) {
       textField("Name", "Name", policy.Name, { required: true }),
       textField("Description", "Description", policy.Description),
       codeField("Rules", "Rules", policy.Rules),
-      textField("Valid in", "Datacenters", policy.Datacenters?.join(", "), { hint: "All datacenters" }),
+      textField("Valid in", "Datacenters", policy.Datacenters?.join(", "), { hint: EVERYWHERE }),
     ],
     async submit(fields) {
-      const changed = { ...fields, Datacenters: listed(fields.Datacenters) };
+      const changed = { ...fields, Datacenters: listed(unlessHint(fields.Datacenters, EVERYWHERE)) };
+      if (fields.Rules !== policy.Rules) await checkRules(fields.Rules);
+      await checkDatacenters(changed.Datacenters.filter((name) => !policy.Datacenters?.includes(name)));
+      if (policy.Name && policy.Name !== fields.Name) await checkRulesThatName("policy", policy.Name);
       if (policy.ID) await update(path`acl/policy/${policy.ID}`, policy, changed, primary());
       else await send("PUT", "acl/policy", {}, changed);
       choose({ name: fields.Name });
@@ -136,6 +143,7 @@ function editRole(role) {
     async submit(fields) {
       const grants = { ...chosenGrants(fields, role), Roles: undefined };
       const changed = { ...role, Name: fields.Name, Description: fields.Description, ...grants };
+      if (role.Name && role.Name !== fields.Name) await checkRulesThatName("role", role.Name);
       if (role.ID) await update(path`acl/role/${role.ID}`, role, changed, primary());
       else await send("PUT", "acl/role", {}, changed);
       return `Saved the role ${fields.Name}.`;
@@ -144,10 +152,11 @@ function editRole(role) {
 }
 
 /** @param {"policy" | "role"} kind @param {AclLink} row */
-function remove(kind, { ID, Name }) {
+function remove(kind, row) {
   const consequence = "All tokens that have it lose these rights.";
-  confirmDeletion(`the ${kind} ${Name}`, consequence, ACL_WRITE, async () => {
-    await send("DELETE", path`acl/${kind}/${ID}`);
+  confirmDeletion(`the ${kind} ${row.Name}`, consequence, ACL_WRITE, async () => {
+    await checkRulesThatName(kind, row.Name);
+    await deleteUnchanged(path`acl/${kind}/${row.ID}`, row, primary());
     choose({ name: "" });
   });
 }

@@ -2,10 +2,11 @@
 
 import { path } from "../lib/api.js";
 import { html } from "../lib/html.js";
+import { instanceSummary } from "../lib/instances.js";
 import { poll, watch } from "../lib/live.js";
-import { link } from "../lib/route.js";
+import { link, parameter } from "../lib/route.js";
 import { button, chosenDatacenter, MENU_SITES_MAX, sitePicker, switcher } from "../parts/controls.js";
-import { checkSummary, currentChecks } from "../parts/health.js";
+import { checkSummary } from "../parts/health.js";
 import { icon, status, toneOf } from "../parts/icons.js";
 import { anchor, card, chips, heading, note } from "../parts/layout.js";
 import { may, mayOpen, primary } from "../parts/permissions.js";
@@ -13,10 +14,10 @@ import { CATALOG_READ, intentionsFeed, servicesFeed } from "../parts/reads.js";
 import { answered, empty, gapNotices } from "../parts/states.js";
 import { table } from "../parts/table.js";
 import { editIntention, intentionTable } from "./intentions.js";
-import { podColumns } from "./nodes.js";
+import { checkList, podColumns } from "./nodes.js";
 
-/** @import {Check, Instance} from "../../types/consul.js" */
-/** @import {Call} from "../../types/inventory.js" */
+/** @import {Instance} from "../../types/consul.js" */
+/** @import {Call, ServiceRow} from "../../types/inventory.js" */
 /** @import {Finding} from "../../types/finding.js" */
 /** @import {Column} from "../parts/table.js" */
 /** @import {Feed} from "../lib/live.js" */
@@ -30,7 +31,8 @@ export function service(name) {
   const list = servicesFeed().value;
   const row = list?.Services.find(({ Name }) => Name === name);
   const places = [...Object.keys(row?.Instances ?? {}), ...(row?.Unknown ?? [])];
-  const dc = places.includes(chosenDatacenter()) ? chosenDatacenter() : (places[0] ?? chosenDatacenter());
+  const dc = parameter("dc") || (row && firstPlace(row, places)) || chosenDatacenter();
+  if (!places.includes(dc)) places.push(dc);
   /** @type {[string, string][]} */
   const options = places.map((place) => [place, row?.Unknown.includes(place) ? `${place} (unknown)` : place]);
   const create =
@@ -45,6 +47,18 @@ export function service(name) {
     ),
     card("Intentions", intentionsOf(name), create),
   ];
+}
+
+/**
+ * Returns the datacenter to show if the address names none: one where the service fails, or else the agent's.
+ * @param {ServiceRow} row
+ * @param {string[]} places
+ */
+function firstPlace(row, places) {
+  const ownFirst = [...places.filter((place) => place === chosenDatacenter()), ...places];
+  const inState = (/** @type {string} */ state) =>
+    ownFirst.find((place) => instanceSummary(row, place)?.health === state);
+  return inState("critical") ?? inState("warning") ?? ownFirst[0];
 }
 
 /** @param {string} name */
@@ -107,19 +121,14 @@ function instances(name, dc) {
     const pods = podColumns(rows, (row) => row.Service);
     /** @type {Column<Instance>} The ID of a pod's instance only repeats its name. */
     const id = { name: "Instance", kind: "wide", cell: (row) => row.Service.ID };
-    return table("Instances", rows, [
+    const list = table("Instances", rows, [
       ...(rows.every((row) => row.Service.Meta?.["pod-name"]) ? [] : [id]),
       ...pods,
       { name: "Node", cell: ({ Node }) => anchor(link("nodes", { dc, node: Node.Node }), Node.Node) },
       { name: "Address", kind: "wide", cell: (row) => addressOf(row, sidecars) },
       { name: "Checks", cell: (row) => checkSummary(checksOf(row, sidecars)) },
-      {
-        name: "Output",
-        kind: "wide",
-        width: pods.length ? "24%" : "34%",
-        cell: (row) => failingOutput(checksOf(row, sidecars)),
-      },
     ]);
+    return [list, failingChecks(rows, sidecars)];
   });
 }
 
@@ -147,10 +156,15 @@ function sidecarOf({ Node, Service }, sidecars) {
   );
 }
 
-/** @param {Check[]} checks */
-function failingOutput(checks) {
-  const failing = currentChecks(checks).find(({ Status }) => Status !== "passing");
-  return failing && html`<div class="mono clipped" title=${failing.Output}>${failing.Output || failing.Name}</div>`;
+/**
+ * Lists the checks that do not pass, with their whole output. Instances on one node share its checks.
+ * @param {Instance[]} rows
+ * @param {Instance[]} sidecars
+ */
+function failingChecks(rows, sidecars) {
+  const failing = rows.flatMap((row) => checksOf(row, sidecars)).filter(({ Status }) => Status !== "passing");
+  const unique = new Map(failing.map((check) => [JSON.stringify([check.Node, check.CheckID]), check]));
+  return unique.size > 0 && checkList([...unique.values()], ({ Node, ServiceID }) => `${ServiceID} on ${Node}`);
 }
 
 /** @param {string} name */

@@ -107,7 +107,7 @@ function serviceList({ Datacenters, Services }) {
         <span class="muted" role="status">${count(rows.length, isPartial ? "known service" : "service")}</span>
       </header>
       ${table("Services", rows, [
-        { name: "Service", cell: ({ Name }) => anchor(link("services", { service: Name }), Name) },
+        { name: "Service", cell: ({ Name }) => anchor(link("services", { service: Name, dc: place }), Name) },
         { name: "Instances", width: "min(232px, 55vw)", cell: (row) => instances(row, place) },
         { name: "Datacenters", kind: "wide", width: "33%", cell: places },
         { name: "Kind", kind: "wide", width: "110px", cell: (row) => html`<span class="muted">${kindOf(row)}</span>` },

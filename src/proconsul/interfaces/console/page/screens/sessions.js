@@ -3,6 +3,7 @@
 import { path, send } from "../lib/api.js";
 import { count } from "../lib/format.js";
 import { html } from "../lib/html.js";
+import { parseDuration } from "../lib/input.js";
 import { poll, watch } from "../lib/live.js";
 import { link } from "../lib/route.js";
 import {
@@ -112,6 +113,11 @@ export function sessionFields(dc) {
  * @returns {Promise<string>}
  */
 export async function createSession({ Name, Node, TTL }, dc) {
-  const created = await send("PUT", "session/create", { dc }, { Name, Node: Node || undefined, TTL });
+  const created = await send(
+    "PUT",
+    "session/create",
+    { dc },
+    { Name, Node: Node || undefined, TTL: parseDuration(TTL, "Time to live") },
+  );
   return created.ID;
 }

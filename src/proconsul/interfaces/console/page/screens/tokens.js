@@ -1,8 +1,9 @@
 /** Tokens, and the answer to "what may this token do?". */
 
-import { path, send, update } from "../lib/api.js";
+import { deleteUnchanged, path, send, update } from "../lib/api.js";
 import { count, date, relative } from "../lib/format.js";
 import { html } from "../lib/html.js";
+import { parseDuration } from "../lib/input.js";
 import { poll, watch } from "../lib/live.js";
 import { choose, link, parameter } from "../lib/route.js";
 import {
@@ -15,12 +16,13 @@ import {
   submitted,
   textField,
 } from "../parts/controls.js";
-import { confirmDeletion, openDialog } from "../parts/dialog.js";
+import { copyable } from "../parts/copy.js";
+import { confirmDeletion, openDialog, openResult } from "../parts/dialog.js";
 import { status } from "../parts/icons.js";
 import { anchor, card, chips, facts, heading, note, notice, prose, shortcut } from "../parts/layout.js";
 import { may, primary } from "../parts/permissions.js";
-import { ACL_READ, ACL_WRITE } from "../parts/reads.js";
-import { answered, missing } from "../parts/states.js";
+import { ACL_READ, ACL_WRITE, agentFeed, ownTokenFeed } from "../parts/reads.js";
+import { answered, loading, missing } from "../parts/states.js";
 import { table } from "../parts/table.js";
 import { chosenGrants, grantChips, grantFields, grantNames } from "./grants.js";
 
@@ -28,6 +30,7 @@ import { chosenGrants, grantChips, grantFields, grantNames } from "./grants.js";
 /** @import {Rights, Rule} from "../../types/inventory.js" */
 /** @import {Feed} from "../lib/live.js" */
 
+const ANONYMOUS = "00000000-0000-0000-0000-000000000002";
 const COLLATOR = new Intl.Collator("en", { numeric: true });
 const NAMED = ["key", "service", "intention", "node", "session", "agent", "event", "query"];
 const NAMELESS = ["acl", "keyring", "mesh", "operator", "peering"];
@@ -61,7 +64,15 @@ function scopes(dc) {
     ["", "All datacenters"],
     [dc, dc],
   ];
-  return all.filter(([local]) => may("acl:write", "", local || primary()));
+  return all.filter(([local]) => mayWrite(local));
+}
+
+/**
+ * As in Consul, an agent writes only the local tokens of its own datacenter, whatever `?dc=` says.
+ * @param {string} local The datacenter of a local token, or "" for a global one.
+ */
+function mayWrite(local) {
+  return ["", agentFeed().value?.Datacenter].includes(local) && may("acl:write", "", local || primary());
 }
 
 /** @param {Token} row */
@@ -111,6 +122,7 @@ function token(accessor, dc) {
   const whose = { dc, accessor: accessor === "self" ? "" : accessor };
   const title = feed.value ? nameOf(feed.value) : "Token";
   const head = heading(title, shortcut(link("tokens", { dc }), "← All tokens"), datacenterPicker());
+  if (feed.value === undefined && !feed.error) return [head, loading()];
   if (feed.value === null) return [head, missing("token", accessor === "self" ? "Your token" : accessor, { dc })];
   return [
     head,
@@ -125,9 +137,7 @@ function token(accessor, dc) {
 /** @param {Token} row @param {string} dc */
 function properties(row, dc) {
   const secret =
-    revealed === row.AccessorID
-      ? html`<code>${row.SecretID}</code>`
-      : button("Show", () => (revealed = row.AccessorID));
+    revealed === row.AccessorID ? copyable(row.SecretID ?? "") : button("Show", () => (revealed = row.AccessorID));
   const content = facts([
     ["Accessor", html`<code>${row.AccessorID}</code>`],
     ["Secret", row.SecretID !== "<hidden>" && secret],
@@ -135,12 +145,16 @@ function properties(row, dc) {
     ["Valid in", row.Local ? dc : "All datacenters"],
     ["Created", [date(row.CreateTime), row.AuthMethod ? ` by a login with ${row.AuthMethod}` : ""]],
     ["Expires", row.ExpirationTime ? date(row.ExpirationTime) : "Never"],
+    ["To change it", row.Local && dc !== agentFeed().value?.Datacenter && `Open the console of an agent in ${dc}`],
   ]);
-  const mayWrite = may("acl:write", "", row.Local ? dc : primary());
+  const isDeletable = ![ANONYMOUS, ownTokenFeed().value?.AccessorID].includes(row.AccessorID);
   return card(
     "Token",
     content,
-    mayWrite && [button("Edit", () => edit(row, dc)), button("Delete", () => remove(row, dc))],
+    mayWrite(row.Local ? dc : "") && [
+      button("Edit", () => edit(row, dc)),
+      isDeletable && button("Delete", () => remove(row, dc)),
+    ],
   );
 }
 
@@ -209,14 +223,20 @@ function edit(row, dc) {
       textField("Description", "Description", row.Description),
       grantFields(row, ["Policies", "Roles"]),
       !AccessorID && selectField("Valid in", "local", scopes(dc)),
-      !AccessorID && textField("Expires after", "lifetime", "", { hint: "Never, or a duration such as 8h" }),
+      !AccessorID && textField("Expires after", "lifetime", "", { hint: "Never, or a duration such as 8h or 30d" }),
     ],
     async submit(fields) {
-      const base = AccessorID ? row : { Local: Boolean(fields.local), ExpirationTTL: fields.lifetime || undefined };
+      const base = AccessorID
+        ? row
+        : { Local: Boolean(fields.local), ExpirationTTL: parseDuration(fields.lifetime, "Expires after") };
       const changed = { ...base, Description: fields.Description, ...chosenGrants(fields, row) };
       const saved = AccessorID
         ? await update(path`acl/token/${AccessorID}`, row, changed, row.Local ? dc : primary())
-        : await send("PUT", "acl/token", { dc }, changed);
+        : await send("PUT", "acl/token", {}, changed);
+      if (!AccessorID) {
+        const advice = html`<p>Give this secret to the token's user. The token's page shows it again.</p>`;
+        openResult(`The secret of ${nameOf(saved)}`, () => [advice, copyable(saved.SecretID)]);
+      }
       return `Saved ${nameOf(saved)}.`;
     },
   });
@@ -225,7 +245,7 @@ function edit(row, dc) {
 /** @param {Token} row @param {string} dc */
 function remove(row, dc) {
   confirmDeletion(nameOf(row), "Every program that uses this token loses its access.", ACL_WRITE, async () => {
-    await send("DELETE", path`acl/token/${row.AccessorID}`, { dc });
+    await deleteUnchanged(path`acl/token/${row.AccessorID}`, row, row.Local ? dc : primary());
     choose({ accessor: "" });
   });
 }

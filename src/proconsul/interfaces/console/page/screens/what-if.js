@@ -122,7 +122,10 @@ function serviceTable({ Services }) {
   return table("Services", Services, [
     {
       name: "Service",
-      cell: (row) => [anchor(link("services", { service: row.Name }), row.Name), ` in ${row.Datacenter}`],
+      cell: (row) => [
+        anchor(link("services", { service: row.Name, dc: row.Datacenter }), row.Name),
+        ` in ${row.Datacenter}`,
+      ],
     },
     { name: "Healthy", kind: "wide", width: "14%", cell: (row) => `${row.Before} → ${row.After}` },
     { name: "Outcome", cell: (row) => status(...OUTCOMES[row.Outcome]) },

@@ -1,0 +1,69 @@
+/** Parses what users type into fields. Each error says which field is wrong, and what it takes. */
+
+export const HIDDEN = "<hidden>";
+const SECRET_KEY = /^(secretid|service_?account_?jwt|oidc_?client_?secret)$/i;
+const GO_DURATION = /^(0|((\d+\.?\d*|\.\d+)(ns|us|µs|ms|s|m|h))+)$/;
+
+/**
+ * Returns "" for the hint of a field, which says what the empty field means.
+ * @param {string} text
+ * @param {string} hint
+ */
+export function unlessHint(text, hint) {
+  return text.trim().toLowerCase() === hint.toLowerCase() ? "" : text;
+}
+
+/**
+ * Converts the spellings of the command line, such as `30d` or a last day, to a duration of Go.
+ * Returns undefined for an empty field, and for "never" if the empty field means that.
+ * @param {string} text
+ * @param {string} label
+ */
+export function parseDuration(text, label, { mayBeEndless = true, nowMs = Date.now() } = {}) {
+  const typed = text.trim().toLowerCase();
+  if (!typed || (mayBeEndless && ["never", "unlimited"].includes(typed))) return undefined;
+  if (GO_DURATION.test(typed)) return typed;
+  if (/^\d{1,5}d$/.test(typed)) return `${parseInt(typed) * 24}h`;
+  const day = new Date(`${typed}T00:00`);
+  // Browsers turn 30 February into a day of March.
+  if (/^\d{4}-\d\d-\d\d$/.test(typed) && day.getDate() === Number(typed.slice(8))) {
+    const seconds = Math.round((day.setDate(day.getDate() + 1) - nowMs) / 1000);
+    if (seconds > 0) return `${seconds}s`;
+  }
+  const endless = mayBeEndless ? ", or Never" : "";
+  throw new Error(`"${label}" takes a duration such as 8h or 30d, or a future last day as YYYY-MM-DD${endless}.`);
+}
+
+/**
+ * Parses a JSON object or list.
+ * @param {string} text
+ * @param {string} label
+ * @param {(key: string, value: unknown) => unknown} [reviver]
+ */
+export function parseJson(text, label, reviver) {
+  let value;
+  try {
+    value = JSON.parse(text, reviver);
+  } catch (error) {
+    const place = /line \d+ column \d+/.exec(String(error));
+    throw new Error(
+      `"${label}" is not valid JSON${place ? ` at ${place}` : ""}. Check its quotes, commas and brackets.`,
+    );
+  }
+  if (typeof value !== "object" || !value) throw new Error(`"${label}" must be JSON in braces or brackets.`);
+  return value;
+}
+
+/** Returns JSON for people, with `HIDDEN` in place of secrets. @param {unknown} value */
+export function shownJson(value) {
+  return JSON.stringify(value, (key, field) => (SECRET_KEY.test(key) ? HIDDEN : field), 2);
+}
+
+/** @param {string} text */
+export function parseBase64(text) {
+  try {
+    return Uint8Array.from(atob(text), (character) => character.charCodeAt(0));
+  } catch {
+    throw new Error("The value is not valid Base64, which has only letters, digits, + and /, and = at its end.");
+  }
+}

@@ -1,0 +1,408 @@
+"""What the console's buttons do, in the console of a secondary datacenter. All tests share one world."""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Iterator
+from datetime import datetime, timedelta
+from typing import Any
+
+import pytest
+from playwright.sync_api import Browser, Locator, expect
+
+from proconsul.dev.waiting import WAIT_TIMEOUT_S, Missing, until
+from proconsul.domain.mesh.config_entries.kinds import ENTRY_TYPES
+from proconsul.testing.worlds import AclSpec, Api, DatacenterSpec, World, WorldSpec, running_world
+from tests.e2e.console_browser import Console, chromium, tab
+from tests.e2e.console_world import token_with
+from tests.support import peers
+from tests.support.issuer_support import Issuer
+
+pytestmark = [pytest.mark.peer, pytest.mark.timeout(200), pytest.mark.ci]
+
+_LISTENERS = [
+    {"Name": "http", "Port": 80, "Protocol": "http"},
+    {"Name": "tcp", "Port": 81, "Protocol": "tcp"},
+]
+ENTRIES: dict[str, dict[str, Any]] = {
+    "proxy-defaults": {"Name": "global"},
+    "mesh": {"Name": "mesh"},
+    "service-defaults": {"Protocol": "http"},
+    "service-resolver": {"ConnectTimeout": "3s"},
+    "service-failover": {"Name": "*", "Mode": "nearest"},
+    "service-splitter": {"Splits": [{"Weight": 100}]},
+    "service-router": {"Routes": [{"Match": {"HTTP": {"PathPrefix": "/a"}}}]},
+    "service-intentions": {"Sources": [{"Name": "shop", "Action": "allow"}]},
+    "jwt-provider": {"JSONWebKeySet": {"Remote": {"URI": "https://127.0.0.1:1/keys"}}},
+    "exported-services": {"Name": "default"},
+    "ingress-gateway": {"Name": "in", "Listeners": [{"Port": 82, "Services": [{"Name": "db"}]}]},
+    "terminating-gateway": {"Name": "out", "Services": [{"Name": "legacy"}]},
+    "file-system-certificate": {"Certificate": "/etc/web.pem", "PrivateKey": "/etc/web.key"},
+    "api-gateway": {"Name": "edge", "Listeners": _LISTENERS},
+    "http-route": {
+        "Parents": [{"Name": "edge", "SectionName": "http"}],
+        "Rules": [{"Services": [{"Name": "web"}]}],
+    },
+    "tcp-route": {
+        "Parents": [{"Name": "edge", "SectionName": "tcp"}],
+        "Services": [{"Name": "db"}],
+    },
+    "gateway-policy": {"Name": "edge"},
+    "route-policy": {"RateLimit": {"RequestsPerClient": 100}},
+    "datacenter-group": {"Datacenters": ["dc2"]},
+    "shared-keys": {"Prefix": "prices/", "Datacenters": ["*"]},
+    "acme-certificate": {
+        "Name": "ordered",
+        "Hostnames": ["shop.example.com"],
+        "Directory": "https://127.0.0.1:1/directory",
+        "AgreeToTerms": True,
+    },
+}
+"""An entry of each kind that the console edits. The default name is `web`."""
+
+
+@pytest.fixture(scope="module")
+def world() -> Iterator[World]:
+    peers.chromium()
+    datacenters = tuple(DatacenterSpec(name, gateways=0, routed=True) for name in ("dc1", "dc2"))
+    spec = WorldSpec(datacenters, acl=AclSpec(), log_level="INFO", agent_config={"ui": True})
+    with running_world(spec, ready_s=WAIT_TIMEOUT_S) as running:
+        yield running
+
+
+@pytest.fixture(scope="module")
+def browser(world: World) -> Iterator[Browser]:
+    with chromium() as running:
+        yield running
+
+
+@pytest.fixture
+def primary(world: World) -> Api:
+    return world.api(world.servers("dc1")[0], 60.0)
+
+
+@pytest.fixture
+def secondary(world: World) -> Api:
+    return world.api(world.servers("dc2")[0], 60.0)
+
+
+@pytest.fixture
+def url(world: World) -> str:
+    return world.url(world.servers("dc2")[0])
+
+
+@pytest.fixture
+def console(browser: Browser, world: World, url: str) -> Iterator[Console]:
+    with tab(browser, url, world.spec.acl.master) as opened:
+        yield opened
+
+
+def create(api: Api, endpoint: str, **fields: object) -> Any:
+    return json.loads(api.put(f"/v1/acl/{endpoint}", fields))
+
+
+def buttons(console: Console, name: str) -> Locator:
+    return console.page.get_by_role("button", name=name, exact=True)
+
+
+def test_an_intention_that_has_become_a_denial_is_not_deleted_unasked(
+    console: Console, primary: Api
+) -> None:
+    console.visit("intentions")
+    console.shows("The default policy decides all calls")
+    path = "/v1/connect/intentions/exact?source=crawler&destination=search"
+    primary.put(path, {"Action": "allow"})
+    console.press("Delete")
+    primary.put(path, {"Action": "deny"})
+    console.submit("Delete")
+    expect(console.page.locator("dialog ins")).to_contain_text(['"Action": "deny"'])
+    assert [row["Action"] for row in primary.get("/v1/connect/intentions")] == ["deny"]
+    console.submit("Delete anyway")
+    console.shows("Deleted the intention")
+    assert primary.get("/v1/connect/intentions") == []
+
+
+@pytest.mark.nightly
+def test_a_policy_that_has_changed_is_neither_replaced_nor_deleted_unasked(
+    console: Console, primary: Api
+) -> None:
+    path = f"/v1/acl/policy/{create(primary, 'policy', Name='raced')['ID']}"
+    console.visit("policies?name=raced")
+    console.press("Edit")
+    primary.put(path, {"Name": "raced", "Description": "theirs"})
+    console.submit("Save", Description="mine")
+    expect(console.page.locator("dialog ins")).to_contain_text(["theirs"])
+    console.submit("Save anyway")
+    expect(console.page.locator(".facts")).to_contain_text("mine")
+    console.press("Delete")
+    primary.put(path, {"Name": "raced", "Rules": 'operator = "deny"'})
+    console.submit("Delete")
+    console.shows("Somebody else has changed this")
+    assert primary.get(path)["Rules"] == 'operator = "deny"'
+
+
+@pytest.mark.nightly
+def test_a_secondary_edits_every_kind_of_config_entry(
+    console: Console, primary: Api, secondary: Api
+) -> None:
+    assert set(ENTRY_TYPES) - set(ENTRIES) == {"inline-certificate", "bound-api-gateway"}
+
+    def has_status(api: Api, kind: str) -> None:
+        if not any(row["Status"].get("Conditions") for row in api.get(f"/v1/config/{kind}")):
+            raise Missing(kind)
+
+    for kind, fields in ENTRIES.items():
+        owner = secondary if kind == "exported-services" else primary
+        owner.put("/v1/config", {"Kind": kind, "Name": "web", **fields})
+    for api in (primary, secondary):
+        until(lambda api=api: has_status(api, "http-route"), "the route has a status", 60, 0.2)
+    for kind, fields in ENTRIES.items():
+        name = fields.get("Name", "web")
+        console.visit(f"config-entries?kind={kind}&name={name}")
+        console.shows(f'"Kind": "{kind}"')
+        console.press("Edit")
+        shown = json.loads(console.page.get_by_role("textbox", name="Entry").input_value())
+        console.submit("Save", Entry=json.dumps(shown | {"Meta": {"edited": kind}}))
+        console.shows(f"Saved {kind} {name}")
+        console.shows(f'"edited": "{kind}"')
+
+
+@pytest.mark.parametrize(
+    "leave", ["Sign out", pytest.param("Use another token", marks=pytest.mark.nightly)]
+)
+def test_the_token_of_a_login_is_deleted_or_said_to_stay_valid(
+    browser: Browser, world: World, url: str, secondary: Api, leave: str
+) -> None:
+    issuer = Issuer()
+    method = leave.lower().replace(" ", "-")
+    create(secondary, f"auth-method/{method}", Type="jwt", Config=issuer.config())
+    create(secondary, "binding-rule", AuthMethod=method, BindType="service", BindName="web")
+    with tab(browser, url) as console:
+        console.visit("policies")
+        console.press("Use an auth method")
+        with console.page.expect_event("load"):
+            console.submit("Sign in", Auth=method, JWT=issuer.sign())
+        console.page.route("**/acl/logout", lambda route: route.abort(), times=1)
+        console.press(leave)
+        if leave != "Sign out":
+            console.submit("Sign in", Secret=world.spec.acl.master)
+        console.shows("Your token may still be valid")
+        (token,) = secondary.get("/v1/acl/tokens", authmethod=method)
+        with console.page.expect_event("load"):
+            console.press("Try again")
+    assert token["AccessorID"] not in str(secondary.get("/v1/acl/tokens"))
+
+
+@pytest.mark.nightly
+def test_a_removed_person_learns_that_her_session_has_ended_and_keeps_her_text(
+    browser: Browser, world: World, primary: Api
+) -> None:
+    rules = 'key_prefix "" { policy = "write" }'
+    secret = token_with(primary, "ada", rules, Description="person ada")
+    primary.kv_put("diary", "old")
+    with tab(browser, world.url(world.servers("dc1")[0]), secret) as console:
+        console.visit("keys?key=diary")
+        console.page.get_by_label("Value").fill("unsaved")
+        primary.put("/v1/operator/people/remove", name="ada")
+        console.shows("Your session has ended")
+        expect(console.page.locator(".menu a")).to_have_count(0)
+        console.press("Sign in again")
+        expect(console.page.get_by_label("dc1/diary")).to_have_value("unsaved")
+        with console.page.expect_event("load"):
+            console.submit("Sign in", Secret=world.spec.acl.master)
+        expect(console.page.get_by_label("Value")).to_have_value("old")
+
+
+@pytest.mark.nightly
+def test_a_link_to_a_missing_item_shows_no_other_one(console: Console, secondary: Api) -> None:
+    secondary.put("/v1/config", {"Kind": "service-defaults", "Name": "present"})
+    create(secondary, "auth-method/present", Type="jwt", Config=Issuer().config())
+    secondary.post("/v1/peering/token", {"PeerName": "present"})
+    for address, thing in {
+        "config-entries?kind=service-defaults&name=gone": "service-defaults",
+        "policies?name=gone": "policy",
+        "auth-methods?name=gone": "auth method",
+        "peers?peer=gone": "peer",
+        "nodes?node=gone": "node",
+        "keys?key=gone": "key",
+        "federation?dc=gone": "datacenter",
+        "tokens?accessor=11111111-1111-1111-1111-111111111111": "token",
+    }.items():
+        console.visit(address)
+        console.shows(f"No such {thing}")
+        expect(buttons(console, "Delete")).to_have_count(0)
+
+
+@pytest.mark.nightly
+def test_a_failing_row_opens_its_own_instances_with_the_whole_output(
+    console: Console, primary: Api, secondary: Api
+) -> None:
+    output = "dial tcp 10.0.0.1:80: " + "and then " * 30 + "connection refused"
+    for api, status in ((primary, "critical"), (secondary, "passing")):
+        check = {"Name": "answers", "ServiceID": "cart", "Status": status, "Output": output}
+        node = {"Node": status, "Address": "10.0.0.1"}
+        api.put("/v1/catalog/register", {**node, "Service": {"Service": "cart"}, "Check": check})
+    for place, state, node_name in (
+        ("dc1", "1 of 1 critical", "critical"),
+        ("", "1 of 2 critical", "critical"),
+        ("dc2", "1 passing", "passing"),
+    ):
+        console.visit(f"services?q=cart&in={place}")
+        console.shows(state)
+        console.follow("cart")
+        expect(console.page.get_by_role("link", name=node_name, exact=True)).to_be_visible()
+        expect(console.page.locator(".output")).to_have_text([output] * (node_name == "critical"))
+
+
+@pytest.mark.nightly
+def test_a_policy_that_would_grant_nothing_is_saved_only_on_request(
+    console: Console, primary: Api
+) -> None:
+    console.visit("policies")
+    console.press("New policy")
+    console.submit("Save", Name="typo", Rules='key "a" { policy = "raed" }')
+    console.shows('The rule key "a" has policy = "raed". Write read, list, write or deny.')
+    console.submit("Save", Rules='key_prefx "a/" { policy = "read" }', Valid="dc9")
+    console.shows('neither allow nor deny anything: "key_prefx"')
+    console.submit("Save anyway")
+    console.shows("No datacenter dc9 is known")
+    assert "typo" not in [policy["Name"] for policy in primary.get("/v1/acl/policies")]
+    console.submit("Save", Valid="All datacenters")
+    assert not primary.get("/v1/acl/policy/name/typo").get("Datacenters")
+
+
+@pytest.mark.nightly
+def test_a_binding_rule_loses_its_role_only_on_request(console: Console, primary: Api) -> None:
+    create(primary, "role", Name="on-call")
+    create(primary, "auth-method/staff", Type="jwt", Config=Issuer().config())
+    console.visit("roles")
+    console.shows("on-call")
+    console.visit("auth-methods?dc=dc1&name=staff")
+    console.press("New rule")
+    console.page.get_by_role("combobox", name="Grants").select_option("role")
+    console.submit("Save", With="oncall", Selector="Every login")
+    console.shows("No role oncall exists")
+    console.submit("Save", With="on-call")
+    console.shows("role: on-call")
+    console.visit("roles?q=on-call")
+    console.press("Edit")
+    console.submit("Save", Name="pager")
+    console.shows("A binding rule of staff in dc1 names the role on-call")
+    assert [role["Name"] for role in primary.get("/v1/acl/roles")].count("on-call") == 1
+
+
+@pytest.mark.nightly
+def test_typed_text_is_discarded_only_on_request_and_never_stored(
+    console: Console, secondary: Api
+) -> None:
+    page = console.page
+
+    def refuses_reload() -> None:
+        with page.expect_event("dialog") as asked:
+            page.evaluate("setTimeout(() => location.reload())")
+        asked.value.dismiss()
+
+    secondary.kv_put("motto", "old")
+    console.visit("keys?key=motto")
+    console.press("New key")
+    page.keyboard.press("Escape")
+    expect(page.locator("dialog")).to_have_count(0)
+    console.press("New key")
+    console.fill(Value="precious")
+    for _ in range(3):
+        page.keyboard.press("Escape")
+        expect(page.get_by_text("Discard what you have typed?")).to_be_visible()
+    console.press("Keep editing")
+    refuses_reload()
+    expect(page.get_by_role("dialog").get_by_role("textbox", name="Value")).to_have_value(
+        "precious"
+    )
+    console.discard()
+    expect(page.locator("dialog")).to_have_count(0)
+    page.get_by_label("Value").fill("precious")
+    refuses_reload()
+    expect(page.get_by_label("Value")).to_have_value("precious")
+    assert "precious" not in page.evaluate("JSON.stringify([localStorage, sessionStorage])")
+
+
+@pytest.mark.nightly
+def test_a_binary_key_is_created(console: Console, secondary: Api) -> None:
+    console.visit("keys")
+    console.press("New key")
+    console.page.get_by_role("combobox", name="Encoding").select_option("base64")
+    console.submit("Save", Key="blob", Value="not base64!")
+    console.shows("The value is not valid Base64")
+    console.submit("Save", Value="/wAN")
+    assert secondary.get("/v1/kv/blob")[0]["Value"] == "/wAN"
+
+
+def test_deleting_a_folder_spares_its_neighbours(console: Console, secondary: Api) -> None:
+    for key in ("app", "app/a", "app/b/c", "apple"):
+        secondary.kv_put(key, "x")
+    console.visit("keys?folder=app/")
+    console.press("Delete folder")
+    console.shows("This deletes 2 keys in dc2")
+    console.submit("Delete")
+    assert secondary.get("/v1/kv/app", keys=1) == ["app", "apple"]
+
+
+@pytest.mark.nightly
+@pytest.mark.parametrize(("lifetime", "days"), [("Never", None), ("30d", 30)])
+def test_a_new_token_shows_its_secret(
+    console: Console, primary: Api, lifetime: str, days: int | None
+) -> None:
+    console.visit("tokens")
+    console.press("New token")
+    console.fill(Expires=lifetime)
+    console.press("Save")
+    secret = console.page.locator("dialog .copyable code").inner_text()
+    (token,) = [row for row in primary.get("/v1/acl/tokens") if row["SecretID"] == secret]
+    if days is None:
+        assert "ExpirationTime" not in token
+    else:
+        began, ends = (
+            datetime.fromisoformat(token[key]) for key in ("CreateTime", "ExpirationTime")
+        )
+        assert ends - began == timedelta(days=days)
+
+
+@pytest.mark.nightly
+def test_local_tokens_are_written_only_in_their_datacenter(
+    console: Console, primary: Api, secondary: Api
+) -> None:
+    for api, datacenter, offers in ((primary, "dc1", 0), (secondary, "dc2", 1)):
+        accessor = create(api, "token", Local=True)["AccessorID"]
+        console.visit(f"tokens?dc={datacenter}&accessor={accessor}")
+        console.shows(accessor)
+        console.settles()
+        expect(buttons(console, "Delete")).to_have_count(offers)
+    console.visit("tokens?dc=dc1")
+    console.press("New token")
+    expect(console.page.locator("dialog option")).to_have_text(["All datacenters"])
+
+
+@pytest.mark.nightly
+def test_mistakes_in_json_are_explained(console: Console) -> None:
+    console.expected_400.add("config")
+    console.visit("config-entries?kind=service-defaults")
+    console.press("New entry")
+    for text, reason in {
+        "{\n Kind": '"Entry" is not valid JSON',
+        "null": '"Entry" must be JSON in braces',
+        '{"Kind": "service-defaults", "Name": "a", "Protokoll": 1}': "invalid config key",
+    }.items():
+        console.submit("Save", Entry=text)
+        expect(console.page.get_by_role("alert")).to_have_text(re.compile(f"^{reason}"))
+
+
+@pytest.mark.nightly
+def test_an_unexpected_400_fails_a_test(browser: Browser, world: World, url: str) -> None:
+    def send_bad_request() -> None:
+        with tab(browser, url, world.spec.acl.master) as console:
+            console.visit("keys")
+            console.page.evaluate("fetch('/v1/config', {method: 'PUT', body: '['})")
+            console.settles()
+
+    with pytest.raises(AssertionError, match="400 for"):
+        send_bad_request()

@@ -1,0 +1,58 @@
+"""What the console's fields accept, and when it asks before a write, in Node.js."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.unit.interfaces.console.conftest import Evaluate
+
+pytestmark = [pytest.mark.peer, pytest.mark.ci]
+
+ATTEMPT = """
+function attempt(action) {
+  try { return action() ?? null; } catch (error) { return error.message; }
+}
+"""
+
+
+def test_durations_are_spelled_as_on_the_command_line(evaluate: Evaluate) -> None:
+    script = """
+    import { parseDuration } from "./lib/input.js";
+    const nowMs = new Date("2027-01-05T23:00").getTime();
+    const result = input.map(([text, mayBeEndless]) =>
+      attempt(() => parseDuration(text, "TTL", { mayBeEndless, nowMs })));
+    """
+    valid = {"": None, "Never": None, "unlimited": None, " 30d ": "720h", "1h30m": "1h30m"}
+    valid["2027-01-05"] = "3600s"
+    invalid = ["soon", "8", "-1h", "2027-01-04", "2027-02-30", "never"]
+    cases = [(text, True) for text in valid] + [(text, False) for text in invalid]
+    results = evaluate(ATTEMPT + script, cases)
+    assert results[: len(valid)] == list(valid.values())
+    assert all(text.startswith('"TTL" takes a duration') for text in results[len(valid) :])
+
+
+def test_a_binding_rule_names_what_its_variables_can_give(evaluate: Evaluate) -> None:
+    script = """
+    import { canBind } from "./screens/acl-doubts.js";
+    const result = input.filter((pattern) => canBind(pattern, "team-web"));
+    """
+    naming = ["team-web", "Team-Web", "team-${value.name}", "${value.a}-${value.b}"]
+    assert evaluate(script, [*naming, "team", "team.web", "ops-${value.name}", "("]) == naming
+
+
+def test_an_accepted_change_does_not_cover_the_next_one(evaluate: Evaluate) -> None:
+    script = """
+    import { indexIfUnchanged } from "./lib/doubts.js";
+    const result = input.map((stored) => {
+      try { return indexIfUnchanged({ Action: "allow", SecretID: "s", ModifyIndex: 1 }, stored); }
+      catch (doubt) { doubt.accept(); return JSON.parse(doubt.versions[1]); }
+    });
+    """
+    same = {"Action": "allow", "SecretID": "s", "ModifyIndex": 7, "Status": {"Conditions": []}}
+    denial = same | {"Action": "deny", "ModifyIndex": 8}
+    assert evaluate(script, [same, denial, denial, denial | {"Description": "later"}]) == [
+        7,
+        {"Action": "deny", "SecretID": "<hidden>"},
+        8,
+        {"Action": "deny", "SecretID": "<hidden>", "Description": "later"},
+    ]
