@@ -199,4 +199,4 @@ def tab(browser: Browser, url: str, token: str | None = None, **options: Any) ->
             page.evaluate("reportError(new Error('planted'))")
         assert "planted" in console.faults.pop()
         yield console
-    assert console.faults == []
+    assert not console.faults, "\n".join(console.faults)

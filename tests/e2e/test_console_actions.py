@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import re
 from collections.abc import Iterator
 from datetime import datetime, timedelta
 from typing import Any
@@ -393,7 +392,7 @@ def test_mistakes_in_json_are_explained(console: Console) -> None:
         '{"Kind": "service-defaults", "Name": "a", "Protokoll": 1}': "invalid config key",
     }.items():
         console.submit("Save", Entry=text)
-        expect(console.page.get_by_role("alert")).to_have_text(re.compile(f"^{reason}"))
+        expect(console.page.get_by_role("alert")).to_contain_text(reason)
 
 
 @pytest.mark.nightly

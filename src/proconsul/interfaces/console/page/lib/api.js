@@ -21,7 +21,6 @@ export class ApiError extends Error {
     this.status = status;
     this.isAgentGone = [0, 502, 504].includes(status);
     this.isDenied = status === 403;
-    this.isTokenUnknown = this.isDenied && message.includes("ACL not found");
     this.isWithoutAcls = status === 401;
   }
 }
@@ -94,16 +93,12 @@ export async function request(method, endpoint, query, { body, signal, token = s
     if (timeout.aborted) throw new ApiError(503, `There was no answer within ${TIMEOUT_MS / 1000} seconds.${doubt}`);
     throw new ApiError(0, `The agent does not answer.${doubt}`);
   }
-  const readsOwnToken = endpoint === OWN_TOKEN && !query.dc;
-  // As in Consul, a missing token gets 403.
-  const isMissing =
-    response.status === 404 || (!readsOwnToken && !response.ok && text.startsWith("token does not exist"));
-  if (isMissing && method === "GET") return { text: "null", headers: response.headers };
+  if (response.status === 404 && method === "GET") return { text: "null", headers: response.headers };
   if (response.status === 400 && !text) text = "A URL cannot have a name with unprintable characters.";
   const error = response.ok ? undefined : new ApiError(response.status, text || response.statusText);
-  if (token && token === storedToken() && (!error || error.isTokenUnknown)) {
-    // Another datacenter may not know a valid token, so only the agent's own can end the session.
-    if (readsOwnToken) isTokenGone = Boolean(error);
+  if (token && token === storedToken() && (!error || error.isDenied)) {
+    // An unknown token and a missing permission both get 403. A valid token can always read itself at home.
+    if (endpoint === OWN_TOKEN && !query.dc) isTokenGone = Boolean(error);
     else if (error && !isTokenGone) await request("GET", OWN_TOKEN, { stale: 1 }, { signal }).catch(() => {});
   }
   if (error) throw error;

@@ -45,10 +45,7 @@ export function parseJson(text, label, reviver) {
   try {
     value = JSON.parse(text, reviver);
   } catch (error) {
-    const place = /line \d+ column \d+/.exec(String(error));
-    throw new Error(
-      `"${label}" is not valid JSON${place ? ` at ${place}` : ""}. Check its quotes, commas and brackets.`,
-    );
+    throw new Error(`"${label}" is not valid JSON. ${/** @type {SyntaxError} */ (error).message}.`);
   }
   if (typeof value !== "object" || !value) throw new Error(`"${label}" must be JSON in braces or brackets.`);
   return value;

@@ -36,8 +36,6 @@ import { forgetUnsaved, markUnsaved } from "./unsaved.js";
  * @property {boolean} [isLeaving] The user is asked whether to discard the edits.
  */
 
-/** The parts of the API's errors that Consul's clients expect, and that tell a person nothing. */
-const BOILERPLATE = /rpc error making call: |Bad request: |Request decoding failed: |\d+ errors? occurred:\s*\* /g;
 const UNSAVED_NAME = "The open dialog";
 
 /** @type {State | undefined} */
@@ -97,11 +95,11 @@ export function announce(text) {
  * @param {string} [rights]
  */
 export function explained(error, rights) {
-  if (error instanceof ApiError && error.isTokenUnknown && hasSessionEnded()) {
+  if (error instanceof ApiError && error.isDenied && hasSessionEnded()) {
     return "Your session has ended, so nothing was changed. Copy what you have typed, and sign in again.";
   }
-  const reason = error instanceof Error ? error.message.replace(BOILERPLATE, "").trim() : String(error);
-  return error instanceof ApiError && error.isDenied && rights ? `${reason}. This needs ${rights}.` : reason;
+  if (error instanceof ApiError && error.isDenied && rights) return `${error.message}. This needs ${rights}.`;
+  return error instanceof Error ? error.message : String(error);
 }
 
 export function overlays() {

@@ -166,7 +166,7 @@ async function logOut() {
   try {
     await request("POST", "acl/logout", {}, { signal: AbortSignal.timeout(10_000) });
   } catch (error) {
-    if (!(error instanceof ApiError && error.isTokenUnknown)) throw error;
+    if (!hasSessionEnded()) throw error;
   }
 }
 

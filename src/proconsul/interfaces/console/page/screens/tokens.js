@@ -22,7 +22,7 @@ import { status } from "../parts/icons.js";
 import { anchor, card, chips, facts, heading, note, notice, prose, shortcut } from "../parts/layout.js";
 import { may, primary } from "../parts/permissions.js";
 import { ACL_READ, ACL_WRITE, agentFeed, ownTokenFeed } from "../parts/reads.js";
-import { answered, loading, missing } from "../parts/states.js";
+import { answered, missing } from "../parts/states.js";
 import { table } from "../parts/table.js";
 import { chosenGrants, grantChips, grantFields, grantNames } from "./grants.js";
 
@@ -31,6 +31,7 @@ import { chosenGrants, grantChips, grantFields, grantNames } from "./grants.js";
 /** @import {Feed} from "../lib/live.js" */
 
 const ANONYMOUS = "00000000-0000-0000-0000-000000000002";
+const UUID = /^[\da-f]{8}(-[\da-f]{4}){3}-[\da-f]{12}$/i;
 const COLLATOR = new Intl.Collator("en", { numeric: true });
 const NAMED = ["key", "service", "intention", "node", "session", "agent", "event", "query"];
 const NAMELESS = ["acl", "keyring", "mesh", "operator", "peering"];
@@ -122,8 +123,9 @@ function token(accessor, dc) {
   const whose = { dc, accessor: accessor === "self" ? "" : accessor };
   const title = feed.value ? nameOf(feed.value) : "Token";
   const head = heading(title, shortcut(link("tokens", { dc }), "← All tokens"), datacenterPicker());
-  if (feed.value === undefined && !feed.error) return [head, loading()];
-  if (feed.value === null) return [head, missing("token", accessor === "self" ? "Your token" : accessor, { dc })];
+  // As in Consul, reading a missing token gets 403. Only the read of its rules tells that from a refusal.
+  const isMissing = accessor !== "self" && (!UUID.test(accessor) || rulesFeed(whose).value === null);
+  if (isMissing) return [head, missing("token", accessor, { dc })];
   return [
     head,
     html`
@@ -166,12 +168,15 @@ function ruleText({ Resource, Name, Prefix }) {
   return NAMELESS.includes(Resource) ? Resource : `${Resource}${Prefix ? "_prefix" : ""} "${Name}"`;
 }
 
+/** @param {{dc: string, accessor: string}} whose @returns {Feed<Rights | null>} */
+function rulesFeed(whose) {
+  return poll("internal/acl/rights", whose, { everyMs: 5000 });
+}
+
 /** @param {{dc: string, accessor: string}} whose */
 function rules(whose) {
-  /** @type {Feed<Rights | null>} */
-  const feed = poll("internal/acl/rights", whose, { everyMs: 5000 });
-  return answered(feed, ACL_READ, (rights) => {
-    if (!rights) return missing("token", whose.accessor, whose);
+  return answered(rulesFeed(whose), ACL_READ, (rights) => {
+    if (!rights) return "";
     const access = (/** @type {Rule} */ { Access, Intentions }) =>
       status(Access === "deny" ? "bad" : "good", Intentions ? `${Access}, intentions ${Intentions}` : Access);
     return [
