@@ -23,8 +23,6 @@ from proconsul.util.errors import ProconsulError
 
 LOOK_S = 60.0
 _PACKAGE = Path(proconsul.__file__)
-_FIRST_START = {"acl.initial_tokens", "agent_ca.invitation"}
-"""These settings are used only once, and may be deleted afterwards."""
 
 Version = tuple[int, ...]
 
@@ -56,7 +54,7 @@ class RestartNeeds:
             with suppress(ProconsulError):  # A restart would fail, and `status` says why.
                 self._has_new_settings = False
                 changes = reloadable(self._started, load_config(self._started.argv).config)
-                self._has_new_settings = not _FIRST_START.issuperset(changes.needs_restart)
+                self._has_new_settings = bool(changes.needs_restart)
         applies = {
             NEW_RELEASE: installed_release(_PACKAGE) != self._release,
             NEW_SETTINGS: self._has_new_settings,

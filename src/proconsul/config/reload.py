@@ -8,6 +8,9 @@ from msgspec.structs import replace
 
 from proconsul.settings.declare import Group, SettingGroup, declarations
 
+_FIRST_START = {"acl.initial_tokens", "agent_ca.invitation"}
+"""These settings are used only once, and may be deleted afterwards, as `setup` does."""
+
 
 class Changes(NamedTuple):
     """The dotted paths of the changed fields in `AgentConfig`."""
@@ -25,6 +28,8 @@ def reloadable(old: SettingGroup, new: SettingGroup, prefix: str = "") -> Change
         after = getattr(new, field.name)
         # A node ID that is not configured was resolved at the start.
         if before == after or path == "argv" or (path, after) == ("node_id", ""):
+            continue
+        if path in _FIRST_START and not after:
             continue
         if field.is_group:
             nested = reloadable(before, after, f"{path}.")

@@ -112,7 +112,8 @@ class _Parser:
             return Item(keys, self._value())
         if token.kind is TokenKind.LBRACE:
             return Item(keys, self._object(token))
-        names = " ".join(key.text for key in keys)
+        # A quoted key without a value is more likely a value without its key, and may be a secret.
+        names = " ".join('"..."' if key.kind is TokenKind.STRING else key.text for key in keys)
         raise self._fail(
             token, f"key '{names}' expected start of object ('{{') or assignment ('=')"
         )

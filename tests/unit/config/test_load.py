@@ -16,7 +16,9 @@ from proconsul.config.load import Loaded, load_config
 from proconsul.config.node_id import resolve_node_id
 from proconsul.config.reload import reloadable
 from proconsul.config.sockaddr import Interface
+from proconsul.settings.acl import AclSettings
 from proconsul.settings.limits import Rates
+from proconsul.util.errors import ConfigError
 
 
 def interface(name: str, address: str) -> Interface:
@@ -347,6 +349,19 @@ def test_reload_sorts_the_changes() -> None:
          "acl.tokens.replication", "log.level", "checks.discard_output"],
         ["limits.kv_max_value_size", "dns.domain"],
     )  # fmt: skip
+
+
+def test_deleting_a_setting_of_the_first_start_needs_no_restart() -> None:
+    first = AclSettings(initial_tokens={"dns": "secret"})
+    assert reloadable(first, AclSettings(), "acl.") == ([], [])
+    assert reloadable(AclSettings(), first, "acl.") == ([], ["acl.initial_tokens"])
+
+
+def test_a_syntax_error_quotes_no_value_that_lacks_its_key(tmp_path: Path) -> None:
+    (file := tmp_path / "alerts.hcl").write_text('alerts { urls "slack://s3cret" }')
+    with pytest.raises(ConfigError, match="expected start of object") as raised:
+        load_config(["-config-file", str(file)])
+    assert "s3cret" not in str(raised.value)
 
 
 @pytest.mark.parametrize(
