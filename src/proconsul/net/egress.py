@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from proconsul.net import http_proxy, tcp
+from proconsul.net.proxy_refusals import ProxyRefusals
 from proconsul.util.address import Address
 from proconsul.util.gourl import Url
 
@@ -17,18 +18,21 @@ class Egress:
     read_proxy: Callable[[], Url] | None = None
     """Returns the present proxy. It may raise `ProxyError`."""
     is_own: Callable[[Address], bool] = lambda _gateway: False
+    refusals: ProxyRefusals = field(default_factory=ProxyRefusals)
 
     async def connect(
         self, gateway: Address, deadline: float, unacked_s_max: float = tcp.UNACKED_S_MAX
     ) -> tcp.TcpStream:
         """Returns a connection before `deadline` (event loop's clock). Raises `ConnectError`."""
-        proxy = None
-        if self.read_proxy and not self.is_own(gateway):
-            try:
-                proxy = self.read_proxy()
-            except http_proxy.ProxyError as error:
-                raise tcp.ConnectError(str(error)) from error
-        return await tcp.connect(gateway, deadline, unacked_s_max=unacked_s_max, proxy=proxy)
+        if not self.read_proxy or self.is_own(gateway):
+            return await tcp.connect(gateway, deadline, unacked_s_max=unacked_s_max)
+        try:
+            with self.refusals.attempt(proxy := self.read_proxy()):
+                return await tcp.connect(
+                    gateway, deadline, unacked_s_max=unacked_s_max, proxy=proxy
+                )
+        except http_proxy.ProxyError as error:
+            raise tcp.ConnectError(str(error)) from error
 
 
 DIRECT = Egress()

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 
@@ -13,6 +14,7 @@ from proconsul.net import tcp
 from proconsul.net.egress import Egress
 from proconsul.net.gateway_probes import responding_gateways
 from proconsul.net.http_proxy import ProxyError, ProxyFault, parse_proxy, read_proxy
+from proconsul.net.proxy_refusals import ProxyRefusals
 from tests.support.connect_proxy import (
     FORBIDS,
     PASSED,
@@ -87,6 +89,37 @@ def test_a_malformed_url_is_refused_without_quoting_it(url: str) -> None:
     with pytest.raises(ValueError, match="must have the form") as raised:
         parse_proxy(url)
     assert "s3cret" not in str(raised.value)
+
+
+@pytest.mark.virtual_time
+@pytest.mark.parametrize(
+    ("url", "tried_at"),
+    [("ada:old@proxy", [0, 15, 75, 315, 915, 1515]), ("proxy", list(range(0, 1800, 5)))],
+)
+async def test_a_refused_password_is_rarely_repeated(url: str, tried_at: list[int]) -> None:
+    refusals = ProxyRefusals()
+    seen = []
+    for second in range(0, 1800, 5):
+        with suppress(ProxyError), refusals.attempt(parse_proxy(url)):
+            seen.append(second)
+            raise ProxyError(ProxyFault.UNAUTHORIZED, "refused")
+        await asyncio.sleep(5.001)
+    assert seen == tried_at
+
+
+async def test_a_server_repeats_the_refusal_until_it_has_a_new_password(
+    proxy: ConnectProxy,
+) -> None:
+    url = proxy.url
+    egress = Egress(lambda: parse_proxy(url))
+    proxy.response = WANTS_PASSWORD
+    for _ in range(3):
+        with pytest.raises(tcp.ConnectError, match="refuses the user or the password"):
+            await egress.connect(HUB, soon())
+    assert len(proxy.requests) == 1
+    proxy.response = PASSED
+    url = url.replace("s3cret", "new")
+    (await egress.connect(HUB, soon())).abort()
 
 
 async def test_only_our_own_gateways_are_dialled_directly(

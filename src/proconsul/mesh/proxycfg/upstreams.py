@@ -50,6 +50,7 @@ class Upstreams:
         self._permitted = permitted
         self._inputs = inputs
         self._datacenter = agent.datacenter
+        self._is_behind_http_proxy = bool(agent.http_proxy_file)
         self._trust_domain = trust.domain
         self.peers = PeerTargets(inputs, agent, trust, permitted)
         self._other_domains = trust.other_domains
@@ -311,10 +312,13 @@ class Upstreams:
         """Returns the datacenter whose gateways the proxy dials, or "" if it dials the instances.
 
         Neither is dialled in a branch, which chooses their addresses, or in an outbound-only datacenter.
+        Behind an HTTP proxy, only our own gateways can reach those of other datacenters.
         """
         here = self._datacenter
         there = target.datacenter
         through = here if self._is_other_branch(there) else first_gateways(target, here)
+        if through and self._is_behind_http_proxy:
+            return here
         if here not in (there, through) and there in (self._inputs.get(links.outbound_only) or ()):
             return here
         return through

@@ -16,6 +16,7 @@ from proconsul.mesh.splicer.copying import Copier
 from proconsul.mesh.splicer.sockets import BareSocket
 from proconsul.mesh.splicer_plan import SERVICES_PORT, ProxiedGateway
 from proconsul.net import http_proxy
+from proconsul.net.proxy_refusals import ProxyRefusals
 from proconsul.runtime import portable
 from proconsul.runtime.backoff import Backoff
 from proconsul.runtime.scope import TaskScope
@@ -25,6 +26,8 @@ log = logging.getLogger("proconsul.splicer")
 
 CONNECT_S = 7.0
 """It is below Envoy's time for a tunnel's handshake."""
+CONFIRM_S = 1.0
+"""A proxy that fails one tunnel has this long to open another, before the gateway counts as unreachable."""
 RETRY_S = (0.1, 2.0)
 KEEPALIVE = (15, 15, 120)
 """As in Envoy: the idle time, the interval, and the number of probes."""
@@ -36,12 +39,15 @@ class ProxyForwarder:
     Envoy takes an accepted connection for a working gateway. After a refusal, it tries another one.
     """
 
-    def __init__(self, gateway: ProxiedGateway, scope: TaskScope, copier: Copier) -> None:
+    def __init__(
+        self, gateway: ProxiedGateway, scope: TaskScope, copier: Copier, refusals: ProxyRefusals
+    ) -> None:
         """Raises `OSError` if it cannot listen."""
         self._gateway = gateway
         self._name = f"the gateway of {gateway.datacenter} at {host_port(gateway.target)}"
         self._scope = scope
         self._copier = copier
+        self._refusals = refusals
         self._has_failed = asyncio.Event()
         self._listener = self._listen()
         self._task = scope.supervise("proxy", self._follow_failures)
@@ -66,10 +72,11 @@ class ProxyForwarder:
         with closing(outer):
             await self._copier.join(inner, outer)
 
-    async def _open(self) -> BareSocket:
-        deadline = asyncio.get_running_loop().time() + CONNECT_S
+    async def _open(self, timeout_s: float = CONNECT_S) -> BareSocket:
+        deadline = asyncio.get_running_loop().time() + timeout_s
         proxy = http_proxy.read_proxy(self._gateway.proxy_file)
-        raw = await http_proxy.open_tunnel(proxy, self._gateway.target, deadline)
+        with self._refusals.attempt(proxy):
+            raw = await http_proxy.open_tunnel(proxy, self._gateway.target, deadline)
         portable.enable_keepalive(raw, *KEEPALIVE)
         raw.setsockopt(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, sockets.BUFFER_BYTES)
         return BareSocket(raw)
@@ -77,17 +84,26 @@ class ProxyForwarder:
     async def _follow_failures(self) -> None:
         while True:
             await self._has_failed.wait()
-            self._listener.close()
-            await self._wait_for_tunnel()
-            self._listener = self._listen()
+            if not await self._still_works():
+                self._listener.close()
+                await self._listen_again()
             self._has_failed.clear()
 
-    async def _wait_for_tunnel(self) -> None:
+    async def _still_works(self) -> bool:
+        try:
+            (await self._open(CONFIRM_S)).close()
+        except OSError:
+            return False
+        return True
+
+    async def _listen_again(self) -> None:
+        """Waits until the proxy leads to the gateway, and until no other program has the address."""
         backoff = Backoff(*RETRY_S)
         logged = ""
         while True:
             try:
                 (await self._open()).close()
+                self._listener = self._listen()
             except OSError as error:
                 if str(error) != logged:
                     logged = str(error)

@@ -28,6 +28,7 @@ from proconsul.mesh.splicer_plan import (
     SiteGateway,
     SplicerPlan,
 )
+from proconsul.net.proxy_refusals import ProxyRefusals
 from proconsul.runtime.scope import TaskScope
 
 log = logging.getLogger("proconsul.splicer")
@@ -43,6 +44,7 @@ class Splicer:
         self._scope = scope
         self._copier = copier
         self._budgets = budgets
+        self._refusals = ProxyRefusals()
         self.ends: dict[PlannedGateway, StandIn | RelayDialler | ProxyForwarder] = {}
 
     def apply(self, plan: SplicerPlan) -> bool:
@@ -61,7 +63,7 @@ class Splicer:
 
     def _start(self, gateway: PlannedGateway) -> StandIn | RelayDialler | ProxyForwarder:
         if isinstance(gateway, ProxiedGateway):
-            return ProxyForwarder(gateway, self._scope, self._copier)
+            return ProxyForwarder(gateway, self._scope, self._copier, self._refusals)
         if isinstance(gateway, SiteGateway):
             return StandIn(gateway, self._scope, self._copier, self._budgets)
         return RelayDialler(gateway, self._scope, self._copier)

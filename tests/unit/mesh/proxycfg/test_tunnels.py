@@ -212,6 +212,25 @@ async def test_a_sidecar_calls_an_outbound_only_site_through_its_own_gateways(mo
 
 
 @pytest.mark.virtual_time
+async def test_a_sidecar_behind_an_http_proxy_dials_no_remote_gateway() -> None:
+    redirect = from_map(
+        {"Kind": "service-resolver", "Name": "db", "Redirect": {"Datacenter": "dc2"}}
+    )
+    chain = chain_of("db", redirect, mode="remote")
+    own = c.ServiceDump(nodes=[sidecar_row("gateway", "10.0.0.8")])
+    async with TaskScope("proxies") as scope:
+        agent = Agent(scope, replace(ENVIRONMENT, http_proxy_file="/proxy"))
+        agent.servers.set("DiscoveryChain.Get db", DiscoveryChainResponse(chain=chain))
+        agent.servers.set("db.dc2", c.IndexedCheckServiceNodes(nodes=[sidecar_row("db", PRIVATE)]))
+        agent.servers.set(methods.INTERNAL_SERVICE_DUMP, own)
+        agent.servers.set(methods.FEDERATION_STATE_LIST_MESH_GATEWAYS, routes())
+        seen = agent.serve(sidecar(TO_DB))
+        await asyncio.sleep(5)
+    assert PRIVATE not in text_of(seen[-1])
+    assert "10.0.0.8" in text_of(seen[-1])
+
+
+@pytest.mark.virtual_time
 @pytest.mark.parametrize(("fields", "timeout_ms"), [({"is_relay": True}, 5000), (AT_RELAY, 5250)])
 async def test_a_handshake_gets_more_time_in_a_tunnel_than_on_a_near_link(
     fields: dict[str, Any], timeout_ms: int

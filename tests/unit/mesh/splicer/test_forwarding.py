@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import json
+import socket
 import sys
 import tempfile
 from collections.abc import AsyncIterator
-from contextlib import closing
+from contextlib import closing, suppress
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -18,6 +20,7 @@ from proconsul.mesh.splicer.budgets import new_budgets
 from proconsul.mesh.splicer.main import Splicer
 from proconsul.mesh.splicer.sockets import BareSocket
 from proconsul.mesh.splicer_plan import SERVICES_PORT, ProxiedGateway, RelayGateway, SplicerPlan
+from proconsul.net import http_proxy
 from proconsul.runtime.scope import TaskScope
 from tests.support.connect_proxy import PASSED, WANTS_PASSWORD, connect_proxy
 from tests.support.waiting import until
@@ -58,10 +61,39 @@ async def test_envoy_is_refused_until_the_file_has_a_password_that_works(
         assert await call() == proxy.greeting
         proxy.response = WANTS_PASSWORD
         await until(call, accept=lambda result: result is ConnectionRefusedError)
+        await asyncio.sleep(0.1)
+        assert len(proxy.requests) == 2
         file.write_text(f"ada:new@127.0.0.1:{proxy.port}")
         proxy.response = PASSED
         await until(call, accept=lambda result: result == proxy.greeting)
         assert "Basic YWRhOm5ldw==" in proxy.requests[-1]
+
+
+async def test_one_failed_tunnel_refuses_no_other_call(
+    splicer: Splicer, host: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    open_tunnel = http_proxy.open_tunnel
+    attempts = []
+    may_go_on = asyncio.Event()
+
+    async def fail_once(*arguments: Any) -> socket.socket:
+        attempts.append(arguments)
+        if len(attempts) == 1:
+            raise http_proxy.ProxyError(http_proxy.ProxyFault.TARGET_SILENT, "HTTP 503")
+        await may_go_on.wait()
+        return await open_tunnel(*arguments[:2], None)
+
+    monkeypatch.setattr(http_proxy, "open_tunnel", fail_once)
+    async with connect_proxy() as proxy:
+        (file := tmp_path / "proxy").write_text(proxy.url)
+        splicer.apply(SplicerPlan(proxied=(ProxiedGateway("hub", host, "hq", 443, str(file)),)))
+        with suppress(ConnectionResetError):
+            (await sockets.connect((host, SERVICES_PORT))).close()
+        await until(lambda: len(attempts) == 2)
+        with closing(await sockets.connect((host, SERVICES_PORT))) as connection:
+            may_go_on.set()
+            connection.send(b"hello")
+            assert await connection.read(99) == proxy.greeting
 
 
 async def test_a_call_that_crosses_the_renewal_of_its_spare_arrives(
