@@ -51,6 +51,6 @@ def test_a_dial_to_a_shop_works_exactly_if_mesh_why_says_so(federation: Federati
     assert not dials(s1, ssh)
     s1.run("intention create dc:dc1/admin ssh")
     federation.until(lambda: dials(s1, ssh))
-    assert "This holds only for connect dial" in s1.run("mesh why admin ssh.dc3")
+    assert "holds only for `connect dial`" in s1.run("mesh why admin ssh.dc3")
     s1.put("/v1/config", {"Kind": "service-defaults", "Name": "ssh", "Protocol": "http"})
     federation.until(lambda: outcome(s1, ssh) == ("depends", "http-only"))

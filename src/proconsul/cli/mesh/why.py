@@ -180,6 +180,8 @@ def render_paths(report: Report) -> Iterator[str]:
                 rows.append(["", "", "", f"what to do: {hop.advice}"])
         yield columnize([[*map(printable, row)] for row in rows])
     yield ""
+    if report.assumption:
+        yield printable(report.assumption)
     if report.caveat:
         yield "No fault was found in the mesh."
         yield printable(f"  {report.caveat}")

@@ -43,6 +43,7 @@ class CallExplanation(Model):
     problem: models.Hop | None = json_field("Problem")
     paths: list[models.CallPath] = json_field("Paths")
     caveat: str = json_field("Caveat")
+    assumption: str = json_field("Assumption")
 
 
 class CallPath(Model):

@@ -12,7 +12,7 @@ from msgspec.structs import replace
 
 from proconsul.diagnostics.client import FAILURES, PROBE_REPORT_TIMEOUT_S, SiteClient
 from proconsul.diagnostics.explanation.diagnosis import diagnose, place_of
-from proconsul.diagnostics.explanation.dial import dial_caveat, dial_of
+from proconsul.diagnostics.explanation.dial import dial_assumption, dial_caveat, dial_of
 from proconsul.diagnostics.explanation.facts import Fact, Facts
 from proconsul.diagnostics.explanation.handshake import shake_hands
 from proconsul.diagnostics.explanation.names import resolve_names
@@ -56,8 +56,9 @@ async def explain(
     call = call._replace(dial=await collect(dial_of, facts, token, rpc))
     facts.call = call
     report = await diagnose_and_measure(facts, token, rpc)
-    if call.dial and report.verdict is Verdict.WORKS:
-        return replace(report, caveat=dial_caveat(call))
+    if call.dial:
+        caveat = dial_caveat(call) if report.verdict is Verdict.WORKS else ""
+        return replace(report, caveat=caveat, assumption=dial_assumption(facts))
     may_be_indirect = by_any_upstream or call.destination != given.destination
     if not (may_be_indirect and report.problem and report.problem.has_cause(callers.NO_UPSTREAM)):
         return report

@@ -51,8 +51,7 @@ def dial_hop(facts: Facts) -> Hop:
         return hop.fails(callers.DIAL_TO_PEER.found())
     if call.dial is Dial.GIVEN:
         return hop.works(f"{call.source} calls with connect dial, which needs no registration.")
-    plain = facts.instances(call.source, call.datacenter, connect=False).response
-    if plain and plain.nodes:
+    if _is_registered(facts):
         reason = (
             f"{call.source} has no sidecar, so only its calls with connect dial enter the mesh."
         )
@@ -60,15 +59,28 @@ def dial_hop(facts: Facts) -> Hop:
     return hop.works(f"{call.source} is not registered, so this is its call with connect dial.")
 
 
+def dial_assumption(facts: Facts) -> str:
+    """Returns the warning for a source that the catalog lacks, whose name may be misspelt, or else ""."""
+    call = facts.call
+    if call.dial is not Dial.ASSUMED or _is_registered(facts):
+        return ""
+    return (
+        f"{call.source} is not registered in {call.datacenter},"
+        " so the verdict holds only for `connect dial`."
+    )
+
+
 def dial_caveat(call: MeshCall) -> str:
     """Returns what the verdict `works` does not cover."""
     caveat = f"The caller's token needs service:write on {call.source}. No proxy counts such calls."
     if call.dial is Dial.GIVEN:
         return caveat
-    return (
-        f"This holds only for connect dial, because {call.source} is not registered in {call.datacenter}."
-        f" If it should have a sidecar, add it, or name its datacenter with -datacenter. {caveat}"
-    )
+    return f"If {call.source} should have a sidecar, check its name and its datacenter. {caveat}"
+
+
+def _is_registered(facts: Facts) -> bool:
+    plain = facts.instances(facts.call.source, facts.call.datacenter, connect=False).response
+    return bool(plain and plain.nodes)
 
 
 def dialled_targets(

@@ -102,6 +102,8 @@ class Report(Struct, frozen=True, rename="pascal"):
     paths: tuple[Path, ...]
     caveat: str = ""
     """Why real calls do not confirm the verdict `works`. It is empty for the other verdicts."""
+    assumption: str = ""
+    """A sentence that limits any verdict to calls that the user may not have meant. Show it first."""
 
 
 def worst(verdicts: Iterable[Verdict]) -> Verdict:

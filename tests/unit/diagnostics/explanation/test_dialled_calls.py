@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from proconsul.cli.mesh.why import render
 from proconsul.diagnostics.explanation import collector
 from proconsul.diagnostics.explanation.facts import Dial, Facts, MeshCall
 from proconsul.diagnostics.explanation.report import Report
@@ -37,8 +38,27 @@ def test_a_caller_that_is_not_registered_dials_through_its_own_gateways(
 ) -> None:
     report = mesh.why("admin", upstream="dc2")
     assert report.verdict == "works"
-    assert "only for connect dial" in report.caveat
     assert [hop.hop for hop in report.paths[0].hops][2:4] == ["local-gateway", "remote-gateway"]
+
+
+@pytest.mark.parametrize(("action", "verdict"), [("allow", "works"), ("deny", "fails")])
+def test_every_verdict_on_a_misspelt_source_says_that_it_is_not_registered(
+    mesh: TwoDatacenters, action: str, verdict: str
+) -> None:
+    mesh.dc2.intend("*", "api", action)
+    report = mesh.why("shpo", upstream="dc2")
+    assert report.verdict == verdict
+    warning = "shpo is not registered in dc1, so the verdict holds only for `connect dial`."
+    assert report.assumption == warning
+    assert warning in render(report)
+
+
+def test_nothing_is_assumed_about_a_registered_source_or_an_explicit_dial(
+    mesh: TwoDatacenters,
+) -> None:
+    assert explain(mesh, MeshCall("admin", "api.dc2", "dc1", dial=Dial.GIVEN)).assumption == ""
+    mesh.dc1.register("admin")
+    assert mesh.why("admin", upstream="dc2").assumption == ""
 
 
 def test_intentions_decide_about_a_dialled_call(mesh: TwoDatacenters) -> None:
