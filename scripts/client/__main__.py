@@ -1,9 +1,10 @@
-"""Rewrites the generated packages of the client."""
+"""Rewrites the generated packages of the client, and the types of the console."""
 
 from proconsul.interfaces.http.openapi import describe
 from scripts.client.packages import existing_files, generate
+from scripts.client.typescript import API_TYPES, generate_types
 
-files = generate(describe())
+files = generate(describe()) | {API_TYPES: generate_types()}
 for path in existing_files() - files.keys():
     path.unlink()
 for path, text in files.items():

@@ -89,16 +89,17 @@ def generate(document: Json) -> dict[Path, str]:
         for method, operation in operations.items():
             group = operation["operationId"].partition(".")[0]
             methods[group] += render_methods(document["components"], method, path, operation)
-            for name in _reachable(operation, schemas, set()):
+            for name in reachable(operation, schemas, set()):
                 users[name].append(operation["operationId"])
     return _format(_api_package(methods) | _models_package(schemas, users))
 
 
-def _reachable(value: Json, schemas: Json, found: set[str]) -> set[str]:
+def reachable(value: Json, schemas: Json, found: set[str]) -> set[str]:
+    """Adds the names of all schemas to which `value` refers, also indirectly, to `found`. Returns that."""
     for name in re.findall(r"#/components/schemas/(\w+)", json.dumps(value)):
         if name not in found:
             found.add(name)
-            _reachable(schemas[name], schemas, found)
+            reachable(schemas[name], schemas, found)
     return found
 
 

@@ -472,7 +472,7 @@ def test_a_name_never_leads_to_another_object(console: Console, api: Api, name: 
         ("services?service=", "10.6.6.7:666"),
         ("nodes?node=", "Network distance"),
         ("keys?key=", "Flags 666"),
-        ("config-entries?kind=service-defaults&name=", "First choice"),
+        ("config-entries?kind=service-defaults&name=", "All instances"),
     ):
         console.visit(address + quote(name, safe=""))
         console.shows(text)
@@ -638,8 +638,8 @@ def test_enrolled_machines_are_filtered_by_their_state(console: Console) -> None
     listed = msgspec.to_builtins(MachineList(rows, managed=True))  # this world has its own CA
     console.page.route("**/v1/operator/machines*", lambda route: route.fulfill(json=listed))
     console.visit("machines")
-    console.shows("Machines may be missing")
     expect(console.row("dc2/web7")).to_contain_text("Revoked")
+    expect(console.page.get_by_role("main").locator(".notice")).to_have_count(0)
     for name, tone in tones.items():
         expect(console.row(f"dc1/{name}").locator(tone)).to_be_visible()
     console.visit("machines?state=revoked")

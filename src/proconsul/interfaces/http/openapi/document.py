@@ -54,9 +54,12 @@ _INDEX_HEADER = {
 }
 
 
-def describe() -> dict[str, Any]:
-    """Returns the OpenAPI document. It imports the types of all reports, so keep it off the event loop."""
-    builder = SchemaBuilder()
+def describe(*, for_responses: bool = False) -> dict[str, Any]:
+    """Returns the OpenAPI document. It imports the types of all reports, so keep it off the event loop.
+
+    With `for_responses`, the schemas require all fields that every response has, and do not suit requests.
+    """
+    builder = SchemaBuilder(for_responses=for_responses)
     paths: dict[str, dict[str, Any]] = defaultdict(dict)
     for area in AREAS:
         for operation in area.operations:

@@ -57,7 +57,9 @@ _PUBLIC_NAMES = {
 class SchemaBuilder:
     """Converts types, and collects the `components` to which the results refer."""
 
-    def __init__(self) -> None:
+    def __init__(self, *, for_responses: bool = False) -> None:
+        """With `for_responses`, a field is also required if only a request may omit it."""
+        self._for_responses = for_responses
         self.components: dict[str, JsonSchema] = {}
         self._structs: dict[str, type] = {}
 
@@ -108,7 +110,7 @@ class SchemaBuilder:
         if issubclass(struct, WriteRequest):  # handlers replace it by the token of the HTTP request
             fields = [field for field in fields if field.name != "token"]
         properties = {field.encode_name: self._property(struct, field) for field in fields}
-        required = [field.encode_name for field in fields if _is_required(field)]
+        required = [field.encode_name for field in fields if self._is_required(struct, field)]
         if issubclass(struct, ConfigEntry):
             properties["Kind"]["enum"] = [struct.KIND]
             required.append("Kind")
@@ -118,6 +120,12 @@ class SchemaBuilder:
         if struct.__struct_config__.forbid_unknown_fields:
             schema["additionalProperties"] = False
         return schema
+
+    def _is_required(self, struct: type[Struct], field: Field) -> bool:
+        if Tag.OMIT_EMPTY in field.tags or UnsetType in get_args(field.type):
+            return False
+        omits_defaults = struct.__struct_config__.omit_defaults and not issubclass(struct, GoStruct)
+        return not field.has_default or (self._for_responses and not omits_defaults)
 
     def _property(self, struct: type, field: Field) -> JsonSchema:
         if not issubclass(struct, GoStruct):
@@ -149,11 +157,6 @@ def _json_type(field: Field) -> object:
     if field.name.endswith("_ns"):  # requests may have a string where responses have nanoseconds
         return timedelta if field.to_json else int | timedelta
     return field.type
-
-
-def _is_required(field: Field) -> bool:
-    may_be_omitted = Tag.OMIT_EMPTY in field.tags or UnsetType in get_args(field.type)
-    return not (field.has_default or may_be_omitted)
 
 
 def _bounds(annotations: Sequence[object]) -> JsonSchema:

@@ -3,7 +3,7 @@
 import { title } from "./format.js";
 import { combined } from "./service-graph.js";
 
-/** @import {Edge, Picture, Vertex} from "../../types/traffic.js" */
+/** @import {Edge, Picture, Vertex} from "../../types/page.js" */
 
 /** Fewer alike datacenters keep their own lanes. */
 const SHARED_MIN = 3;

@@ -1,6 +1,7 @@
 /** Sums up the instances of a service, for the list of services and for the graph. */
 
-/** @import {InstanceSummary, ServiceRow} from "../../types/inventory.js" */
+/** @import {ServiceRow} from "../../types/api.js" */
+/** @import {InstanceSummary} from "../../types/page.js" */
 
 /**
  * Returns the state of the worst instance and a text, or nothing without instances. A drained one is no fault.

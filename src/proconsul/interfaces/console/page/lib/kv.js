@@ -4,7 +4,7 @@ import { ApiError, path, request, send } from "./api.js";
 import { parseBase64 } from "./input.js";
 import { watch } from "./live.js";
 
-/** @import {KeyEntry} from "../../types/consul.js" */
+/** @import {KeyEntry} from "../../types/page.js" */
 /** @import {Feed} from "./live.js" */
 /** @typedef {"text" | "crlf" | "base64"} Encoding */
 

@@ -6,7 +6,7 @@
  * never overlap. A service has the same column in all lanes, unless it calls itself in another one.
  */
 
-/** @import {Edge, Vertex} from "../../types/traffic.js" */
+/** @import {Edge, Vertex} from "../../types/page.js" */
 /** @typedef {{lane: string, column: number, x: number, y: number, width: number, height: number, linked: Box[]}} Box */
 
 export const NODE = { width: 140, height: 48 };

@@ -7,8 +7,8 @@
 
 import { poll } from "./live.js";
 
-/** @import {ServiceList} from "../../types/inventory.js" */
-/** @import {MeasuredCall, Measures, Sample, TrafficReport} from "../../types/traffic.js" */
+/** @import {FederatedServices} from "../../types/api.js" */
+/** @import {Measures, Sample, SampledCall, SampledTraffic} from "../../types/page.js" */
 /** @import {Feed} from "./live.js" */
 
 const EVERY_MS = 10_000;
@@ -70,8 +70,8 @@ export function samplesFeed(period) {
 /**
  * Returns the samples in the form in which agents report the present traffic.
  * @param {Sample[]} samples
- * @param {ServiceList} list
- * @returns {TrafficReport}
+ * @param {FederatedServices} list
+ * @returns {SampledTraffic}
  */
 export function reportOf(samples, { Services }) {
   const kinds = new Map(Services.map(({ Name, Kind }) => [Name.toLowerCase(), Kind]));
@@ -101,7 +101,7 @@ export function reportOf(samples, { Services }) {
  * Returns a call for each zone of a cluster. Responses that no instance sent stay with the requested target.
  * @param {Sample[]} cluster
  * @param {Map<string, string>} kinds The known services.
- * @returns {MeasuredCall[]}
+ * @returns {SampledCall[]}
  */
 function callsOf(cluster, kinds) {
   const [{ metric: labels }] = cluster;

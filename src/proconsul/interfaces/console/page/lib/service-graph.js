@@ -6,8 +6,8 @@
 
 import { instanceSummary } from "./instances.js";
 
-/** @import {Call, InstanceSummary, ServiceList} from "../../types/inventory.js" */
-/** @import {Edge, MeasuredCall, Measures, TrafficReport, Vertex} from "../../types/traffic.js" */
+/** @import {FederatedServices, ListedCall} from "../../types/api.js" */
+/** @import {Edge, InstanceSummary, Measures, SampledCall, SampledTraffic, Vertex} from "../../types/page.js" */
 
 /** Reports name a peer like a datacenter with this suffix. */
 export const PEER = ".peer";
@@ -30,7 +30,7 @@ export class ServiceGraph {
   #answering;
   #measured;
 
-  /** @param {ServiceList} list @param {Call[]} calls @param {TrafficReport | undefined} report */
+  /** @param {FederatedServices} list @param {ListedCall[]} calls @param {SampledTraffic | undefined} report */
   constructor(list, calls, report) {
     this.#rows = new Map(list.Services.map((row) => [row.Name.toLowerCase(), row]));
     this.#answering = new Set(list.Datacenters.filter(({ Status }) => Status === "ok").map(({ Name }) => Name));
@@ -77,7 +77,7 @@ export class ServiceGraph {
     return edge;
   }
 
-  /** @param {Call} call */
+  /** @param {ListedCall} call */
   #addCall({ Source, Datacenter, Destination, Via, Targets }) {
     const from = this.#vertex(Source, Datacenter);
     const isStranded = !Targets.some(({ Role }) => Role === "used");
@@ -95,7 +95,7 @@ export class ServiceGraph {
     }
   }
 
-  /** @param {MeasuredCall} call */
+  /** @param {SampledCall} call */
   #edgeOf({ Source, SourceDatacenter, Destination, DestinationDatacenter, DestinationPeer, IsQuery = false, Errors }) {
     const from = this.#vertex(Source, SourceDatacenter);
     const peer = DestinationPeer && DestinationPeer + PEER;

@@ -2,24 +2,24 @@
 
 import { status, toneOf } from "./icons.js";
 
-/** @import {Check} from "../../types/consul.js" */
+/** @import {HealthCheck} from "../../types/api.js" */
 
 /** The leader maintains this check from gossip. */
 const AGENT_CHECK = "serfHealth";
 export const WORST_FIRST = ["critical", "warning", "unknown", "drained", "passing"];
 
-/** @param {Check} check */
+/** @param {HealthCheck} check */
 function reportsLostAgent({ CheckID, Status }) {
   return CheckID === AGENT_CHECK && Status !== "passing";
 }
 
 /**
  * Returns the checks of one node or instance, the worst first. Without an agent, a passing one becomes unknown.
- * @param {Check[]} checks
+ * @param {HealthCheck[]} checks
  */
 export function currentChecks(checks) {
   const isLost = checks.some(reportsLostAgent);
-  const rank = (/** @type {Check} */ check) => (reportsLostAgent(check) ? -1 : WORST_FIRST.indexOf(check.Status));
+  const rank = (/** @type {HealthCheck} */ check) => (reportsLostAgent(check) ? -1 : WORST_FIRST.indexOf(check.Status));
   return checks
     .map((check) => (isLost && check.Status === "passing" ? { ...check, Status: "unknown" } : check))
     .sort((a, b) => rank(a) - rank(b));
@@ -27,7 +27,7 @@ export function currentChecks(checks) {
 
 /**
  * Returns the state of the worst checks, and their number. An alias check only repeats another one.
- * @param {Check[]} checks
+ * @param {HealthCheck[]} checks
  */
 export function checkSummary(checks) {
   if (checks.some(reportsLostAgent)) return status("bad", "Unreachable");

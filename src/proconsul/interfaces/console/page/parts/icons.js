@@ -51,9 +51,9 @@ const TONES = {
   offline: "offline",
 };
 
-/** @param {string} state @returns {Tone} */
+/** @param {string | null} state @returns {Tone} */
 export function toneOf(state) {
-  return Object.hasOwn(TONES, state) ? TONES[state] : "unknown";
+  return state && Object.hasOwn(TONES, state) ? TONES[state] : "unknown";
 }
 
 /** @param {IconName} name */
@@ -68,7 +68,7 @@ export function status(tone, text) {
 
 /**
  * Returns a name with the mark of its state, which screen readers speak.
- * @param {string} state
+ * @param {string | null} state
  * @param {View} name
  */
 export function marked(state, name) {

@@ -2,7 +2,7 @@
 
 import { send } from "../lib/api.js";
 
-/** @import {Intention, NameMistake} from "../../types/consul.js" */
+/** @import {Intention, NameMistake} from "../../types/api.js" */
 /** @typedef {{Name?: string, Sources?: {Name: string, Peer?: string}[]}} Entry */
 
 const ALL_BRANCHES = "@branches";

@@ -7,7 +7,9 @@ import { copyable } from "./copy.js";
 import { icon, toneOf } from "./icons.js";
 import { mayOpen } from "./permissions.js";
 
-/** @import {Step} from "../../types/finding.js" */
+/** @import {Step} from "../../types/api.js" */
+/** @typedef {Pick<Step, "Condition" | "What" | "Commands">} Advice */
+/** @typedef {[label: string, value: View, tone?: Tone | false]} Figure */
 /** @import {View} from "../lib/html.js" */
 /** @import {Tone} from "./icons.js" */
 
@@ -42,7 +44,7 @@ export function foldedCard(name, state, content, isOpen) {
 
 /**
  * A row of large figures.
- * @param {[label: string, value: View, tone?: Tone | false][]} entries
+ * @param {Figure[]} entries
  */
 export function figures(entries) {
   return html`
@@ -58,7 +60,7 @@ export function figures(entries) {
  * A figure that counts the parts in the worst state, so that a red number is a number of failures.
  * @param {string} label
  * @param {{State: string}[]} parts
- * @returns {[string, View, Tone | false]}
+ * @returns {Figure}
  */
 export function tally(label, parts) {
   const words = { fails: "failing", degraded: "degraded", unknown: "unknown", works: "healthy", offline: "offline" };
@@ -103,7 +105,7 @@ export function prose(text) {
 
 /**
  * Shows the likeliest step of a remedy, and folds the others.
- * @param {Step[] | undefined} steps Neighbours with the same condition form one alternative.
+ * @param {Advice[] | undefined} steps Neighbours with the same condition form one alternative.
  */
 export function remedy(steps) {
   if (!steps?.length) return "";
@@ -122,7 +124,7 @@ export function remedy(steps) {
 
 /**
  * Shows a sentence with a button for each command. A full stop after a wide box would get a line of its own.
- * @param {Step} step
+ * @param {Advice} step
  * @param {boolean} continues True if it follows a step with the same condition.
  */
 function stepView({ Condition, What, Commands }, continues) {

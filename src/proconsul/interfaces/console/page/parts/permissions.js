@@ -10,7 +10,7 @@ import { redraw } from "../lib/draw.js";
 import { poll } from "../lib/live.js";
 import { agentFeed, ownTokenFeed } from "./reads.js";
 
-/** @import {Rights} from "../../types/inventory.js" */
+/** @import {TokenPermissions} from "../../types/api.js" */
 /** @import {Feed} from "../lib/live.js" */
 /** @typedef {`${string}:${"read" | "write"}`} Permission */
 /** @typedef {boolean | undefined} Decision It is undefined until the agent has decided, or if it cannot. */
@@ -108,7 +108,7 @@ function rulesFor(resource, dc) {
   const remote = unlessOwn(dc);
   if (token.error?.isDenied || (remote && token.value?.Local)) return [];
   if (!token.value) return undefined;
-  /** @type {Feed<Rights>} */
+  /** @type {Feed<TokenPermissions>} */
   const rights = poll("internal/acl/rights", { dc: remote }, { everyMs: CACHED_MS, retryMs: RETRY_MS });
   if (!rights.value) return remote && rights.error ? rulesFor(resource, "") : undefined;
   const isIntention = resource === "intention";

@@ -2,10 +2,7 @@
 
 import { poll, watch } from "../lib/live.js";
 
-/** @import {Intention, Token} from "../../types/consul.js" */
-/** @import {ServiceList} from "../../types/inventory.js" */
-/** @import {Matrix, PeeringReport} from "../../types/federation.js" */
-/** @import {SiteFindings} from "../../types/finding.js" */
+/** @import {ACLToken, ConsoleInfo, FederatedServices, FindingsReport, Intention, MatrixReport, PeeringReport} from "../../types/api.js" */
 /** @import {Feed} from "../lib/live.js" */
 
 export const OPERATOR_READ = '`operator = "read"`';
@@ -15,20 +12,20 @@ export const ACL_WRITE = '`acl = "write"`';
 
 /**
  * The agent answers this without its servers, so it also shows whether the agent is there.
- * @returns {Feed<{Datacenter: string, PrimaryDatacenter: string, HasPrometheus: boolean}>}
+ * @returns {Feed<ConsoleInfo>}
  */
 export function agentFeed() {
   return poll("internal/console", {}, { everyMs: 4000 });
 }
 
-/** @returns {Feed<Token>} */
+/** @returns {Feed<ACLToken>} */
 export function ownTokenFeed() {
   return poll("acl/token/self", { stale: 1 }, { everyMs: 30_000 });
 }
 
 /**
  * The first index avoids waiting for silent datacenters, and the short wait keeps round-trip times fresh.
- * @returns {Feed<Matrix>}
+ * @returns {Feed<MatrixReport>}
  */
 export function matrixFeed() {
   return poll("internal/federation/matrix", { index: 1 }, { wait: "5s" });
@@ -36,7 +33,7 @@ export function matrixFeed() {
 
 /**
  * While this is polled, the server follows the sites, and answers from memory.
- * @returns {Feed<SiteFindings>}
+ * @returns {Feed<FindingsReport>}
  */
 export function findingsFeed() {
   return poll("internal/federation/findings", { follow: 1 }, { everyMs: 3000 });
@@ -47,7 +44,7 @@ export function peeringFeed(dc) {
   return poll("internal/peering-status", { dc }, { everyMs: 4000, retryMs: 10_000 });
 }
 
-/** @returns {Feed<ServiceList>} */
+/** @returns {Feed<FederatedServices>} */
 export function servicesFeed() {
   return poll("internal/federation/services", {}, { wait: "25s" });
 }

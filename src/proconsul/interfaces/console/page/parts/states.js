@@ -10,7 +10,7 @@ import { mayOpen, readsAll } from "./permissions.js";
 import { agentFeed } from "./reads.js";
 import { askForToken } from "./sign-in.js";
 
-/** @import {Finding} from "../../types/finding.js" */
+/** @import {Finding} from "../../types/api.js" */
 /** @import {ApiError} from "../lib/api.js" */
 /** @import {View} from "../lib/html.js" */
 /** @import {Feed} from "../lib/live.js" */

@@ -7,7 +7,7 @@ import { MENU_SITES_MAX } from "../parts/controls.js";
 import { primary } from "../parts/permissions.js";
 import { agentFeed } from "../parts/reads.js";
 
-/** @import {AclLink, BindingRule} from "../../types/consul.js" */
+/** @import {ACLBindingRule, ACLLink} from "../../types/api.js" */
 
 const TIMEOUT_MS = 5000;
 
@@ -43,7 +43,7 @@ export function canBind(bindName, name) {
 export async function checkBinding({ BindType, BindName }) {
   const endpoint = { role: "acl/roles", policy: "acl/policies" }[BindType];
   if (!endpoint) return;
-  /** @type {AclLink[]} */
+  /** @type {ACLLink[]} */
   const existing = await send("GET", endpoint, { stale: 1 });
   if (existing.some(({ Name }) => canBind(BindName, Name))) return;
   askFirst(`No ${BindType} ${BindName} exists, so this rule grants nothing.`);
@@ -78,7 +78,7 @@ async function methodsThatName(kind, name, dc) {
     { dc, stale: 1 },
     { signal: AbortSignal.timeout(TIMEOUT_MS) },
   );
-  /** @type {BindingRule[]} */
+  /** @type {ACLBindingRule[]} */
   const rules = JSON.parse(text);
   const naming = rules.filter(({ BindType, BindName }) => BindType === kind && canBind(BindName, name));
   return [...new Set(naming.map(({ AuthMethod }) => `${AuthMethod} in ${dc}`))];

@@ -14,7 +14,7 @@ import { answered, chosenRow, missing, statePage } from "../parts/states.js";
 import { table } from "../parts/table.js";
 import { checkBinding } from "./acl-doubts.js";
 
-/** @import {AuthMethod, BindingRule} from "../../types/consul.js" */
+/** @import {ACLAuthMethod, ACLBindingRule} from "../../types/api.js" */
 /** @import {Feed} from "../lib/live.js" */
 
 const EXAMPLE = { JWKSURL: "https://issuer.example/keys", BoundAudiences: ["consul"], ClaimMappings: { sub: "name" } };
@@ -23,7 +23,7 @@ const EVERY_LOGIN = "Every login";
 
 export function authMethods() {
   const dc = chosenDatacenter();
-  /** @type {Feed<AuthMethod[]>} */
+  /** @type {Feed<ACLAuthMethod[]>} */
   const feed = watch("acl/auth-methods", { dc });
   const tools = !feed.error?.isWithoutAcls && [
     datacenterPicker(),
@@ -37,14 +37,14 @@ export function authMethods() {
   ];
 }
 
-/** @param {AuthMethod[]} all @param {string} dc */
+/** @param {ACLAuthMethod[]} all @param {string} dc */
 function methodList(all, dc) {
   if (!all.length && !parameter("name"))
     return statePage("lock", "No auth methods", "With one, programs exchange their JWTs for tokens.");
   const chosen = chosenRow(all);
-  const entry = (/** @type {AuthMethod} */ method) => html`
+  const entry = (/** @type {ACLAuthMethod} */ method) => html`
     <a class="entry" href=${linkWith({ name: method.Name })} aria-current=${method === chosen}>${method.Name}</a>`;
-  const cards = (/** @type {AuthMethod | null} */ method) =>
+  const cards = (/** @type {ACLAuthMethod | null} */ method) =>
     method ? methodCards(method, dc) : missing("auth method", parameter("name"), { dc });
   return html`
     <div class="with-index">
@@ -53,7 +53,7 @@ function methodList(all, dc) {
     </div>`;
 }
 
-/** @param {AuthMethod} method @param {string} dc */
+/** @param {ACLAuthMethod} method @param {string} dc */
 function methodCards(method, dc) {
   const { Name } = method;
   const properties = facts([
@@ -67,7 +67,7 @@ function methodCards(method, dc) {
     confirmDeletion(`the auth method ${Name}`, "Its binding rules and all its tokens are deleted too.", ACL_WRITE, () =>
       deleteUnchanged(path`acl/auth-method/${Name}`, method, dc).then(() => choose({ name: "" })),
     );
-  /** @type {Feed<BindingRule[]>} */
+  /** @type {Feed<ACLBindingRule[]>} */
   const rules = watch("acl/binding-rules", { dc, authmethod: Name });
   const mayWrite = may("acl:write", "", dc);
   return [
@@ -82,7 +82,7 @@ function methodCards(method, dc) {
 }
 
 /**
- * @param {Partial<AuthMethod>} method One without a name is created.
+ * @param {Partial<ACLAuthMethod>} method One without a name is created.
  * @param {string} dc
  */
 function editMethod(method, dc) {
@@ -123,10 +123,10 @@ function editMethod(method, dc) {
   });
 }
 
-/** @param {BindingRule[]} all @param {string} dc */
+/** @param {ACLBindingRule[]} all @param {string} dc */
 function ruleList(all, dc) {
   if (!all.length) return note("Without a binding rule, nobody can log in.");
-  const remove = (/** @type {BindingRule} */ rule) =>
+  const remove = (/** @type {ACLBindingRule} */ rule) =>
     confirmDeletion("the binding rule", "Tokens of earlier logins keep their permissions.", ACL_WRITE, () =>
       deleteUnchanged(path`acl/binding-rule/${rule.ID}`, rule, dc),
     );
@@ -143,7 +143,7 @@ function ruleList(all, dc) {
 }
 
 /**
- * @param {Partial<BindingRule>} rule One without an ID is created.
+ * @param {Partial<ACLBindingRule>} rule One without an ID is created.
  * @param {string} dc
  */
 function editRule(rule, dc) {

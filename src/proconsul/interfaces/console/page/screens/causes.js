@@ -9,8 +9,7 @@ import { anchor, card, chips, note, notice, prose, rawError, remedy } from "../p
 import { peeringFeed } from "../parts/reads.js";
 import { peerCause } from "./peers.js";
 
-/** @import {Cause, Matrix} from "../../types/federation.js" */
-/** @import {Impact} from "../../types/inventory.js" */
+/** @import {Impact, MatrixReport, RootCause} from "../../types/api.js" */
 /** @import {Feed} from "../lib/live.js" */
 
 const CAUSES_MAX = 30;
@@ -27,7 +26,7 @@ const asked = new Map();
 /** The ID of the cause that was opened last, which also shows its affected services. */
 let opened = "";
 
-/** @param {Matrix} matrix */
+/** @param {MatrixReport} matrix */
 export function causes({ Causes, Datacenters, State }, detailedMax = DETAILED_MAX) {
   const peered = Datacenters.filter(({ HasPeers }) => HasPeers).map(({ Name }) => Name);
   const ofPeers = peered.flatMap(peerCauses);
@@ -58,7 +57,7 @@ function peerCauses(dc) {
   });
 }
 
-/** @param {Cause} cause @param {boolean} isDetailed */
+/** @param {RootCause} cause @param {boolean} isDetailed */
 function cause({ ID, Title, State, Problem, Symptoms, Links }, isDetailed) {
   /** @param {ToggleEvent} event */
   function toggle({ newState }) {

@@ -11,7 +11,7 @@ import { OPERATOR_READ } from "../parts/reads.js";
 import { answered, gapNotices, statePage } from "../parts/states.js";
 import { table } from "../parts/table.js";
 
-/** @import {Certificate, CertificateList, Rotation} from "../../types/inventory.js" */
+/** @import {CertificatesReport, Expiring, RootRotation} from "../../types/api.js" */
 /** @import {View} from "../lib/html.js" */
 /** @import {Tone} from "../parts/icons.js" */
 
@@ -26,7 +26,7 @@ export function certificates() {
   ];
 }
 
-/** @param {CertificateList} report */
+/** @param {CertificatesReport} report */
 function overview({ Certificates, Rotation, Gaps }) {
   if (!Certificates.length && !Gaps.length)
     return statePage("shield", "Nothing expires", "Neither TLS nor the mesh is in use.");
@@ -51,7 +51,7 @@ function overview({ Certificates, Rotation, Gaps }) {
 
 /**
  * Returns one notice for each kind that needs attention. Tokens are meant to expire.
- * @param {Certificate[]} all
+ * @param {Expiring[]} all
  */
 function warnings(all) {
   const urgent = all.filter((row) => !["ok", "retired"].includes(row.Status) && row.Kind !== "token");
@@ -63,7 +63,7 @@ function warnings(all) {
   });
 }
 
-/** @param {Certificate[]} all */
+/** @param {Expiring[]} all */
 function certificateList(all) {
   const kind = parameter("kind");
   /** @type {[string, string][]} */
@@ -88,19 +88,19 @@ function certificateList(all) {
     </section>`;
 }
 
-/** @param {Certificate} certificate */
+/** @param {Expiring} certificate */
 function expiry({ Status, ValidUntil }) {
   const text = Status === "retired" ? "Retired" : relative(ValidUntil);
   return status(TONES[Status], html`<time datetime=${ValidUntil} title=${date(ValidUntil)}>${text}</time>`);
 }
 
-/** @param {Certificate} certificate */
+/** @param {Expiring} certificate */
 function holders({ Holders, HolderCount, Datacenters }) {
   const names = (HolderCount ? Holders : Datacenters).join(", ");
   return html`<div class="muted clipped" title=${names}>${HolderCount > 1 ? count(HolderCount, "agent") : names}</div>`;
 }
 
-/** @param {Rotation} rotation */
+/** @param {RootRotation} rotation */
 function progress({ Datacenter, ActiveRoot, FollowsPrimary, Leaves, Renewed, Done }) {
   let state = Done ? status("good", "Up to date") : status("warn", "Renewing");
   if (FollowsPrimary === false) state = status("warn", "Has an old root");
@@ -115,7 +115,7 @@ function progress({ Datacenter, ActiveRoot, FollowsPrimary, Leaves, Renewed, Don
 
 /**
  * Returns the authorities that `signer` has signed, each with those below it.
- * @param {Map<string, Certificate[]>} bySigner
+ * @param {Map<string, Expiring[]>} bySigner
  * @param {string} signer It is "" for the roots.
  * @returns {View}
  */

@@ -6,30 +6,18 @@ import { number, title } from "../lib/format.js";
 import { html } from "../lib/html.js";
 import { parseJson } from "../lib/input.js";
 import { poll, watch } from "../lib/live.js";
-import { choose, link, linkWith, parameter } from "../lib/route.js";
-import {
-  button,
-  chosenDatacenter,
-  codeField,
-  datacenterPicker,
-  searchBox,
-  searched,
-  switcher,
-} from "../parts/controls.js";
+import { choose, linkWith, parameter } from "../lib/route.js";
+import { button, codeField, searchBox, searched, switcher } from "../parts/controls.js";
 import { confirmDeletion, openDialog, openResult } from "../parts/dialog.js";
 import { refuseMistakesInEntry } from "../parts/intention-names.js";
-import { anchor, card, heading } from "../parts/layout.js";
+import { card, heading } from "../parts/layout.js";
 import { may, mayAny, primary } from "../parts/permissions.js";
 import { answered, chosenRow, empty, loading, missing } from "../parts/states.js";
 import { table } from "../parts/table.js";
+import { targetsCard } from "./chain-targets.js";
 
-/** @import {ConfigEntry} from "../../types/consul.js" */
+/** @import {ConfigEntry} from "../../types/page.js" */
 /** @import {Feed} from "../lib/live.js" */
-/** @typedef {{Service: string, ServiceSubset?: string, Datacenter: string, Peer?: string}} Place */
-/** @typedef {Place & {MeshGateway: {Mode?: string}}} Target */
-/** @typedef {{Target: string, Failover?: {Targets?: string[], Unreachable?: string[]}}} Resolver */
-/** @typedef {Record<string, Target & {RoundTripMs?: number}>} Targets */
-/** @typedef {{Nodes: Record<string, {Resolver?: Resolver}>, Targets: Targets}} Chain */
 
 const CHANGED = "Somebody else has just changed this entry, so nothing was written. Try again to see their change.";
 const COUNTING = { everyMs: 30_000, retryMs: 30_000, decode: (/** @type {string} */ text) => JSON.parse(text).length };
@@ -156,49 +144,13 @@ function entryCards(entry) {
   ];
   return [
     card(entry.Name, html`<pre class="padded">${entryText(entry)}</pre>`, actions),
-    entry.Kind.startsWith("service-") && entry.Name !== "*" && targets(entry.Name),
+    entry.Kind.startsWith("service-") && entry.Name !== "*" && targetsCard(entry.Name),
   ];
 }
 
 /** @param {ConfigEntry} entry */
 function entryText(entry) {
   return JSON.stringify({ ...entry, CreateIndex: undefined, ModifyIndex: undefined }, null, 2);
-}
-
-/**
- * Shows what all entries together mean for the callers of a service.
- * @param {string} name
- */
-function targets(name) {
-  /** @type {Feed<{Chain: Chain}>} */
-  const feed = watch(path`discovery-chain/${name}`, { dc: chosenDatacenter() });
-  const content = answered(feed, READ, ({ Chain }) =>
-    table("Targets", inFailoverOrder(Chain), [
-      {
-        name: "Service",
-        cell: ({ Service, Peer }) => (Peer ? Service : anchor(link("services", { service: Service }), Service)),
-      },
-      { name: "Subset", cell: (target) => target.ServiceSubset || "All instances" },
-      { name: "Datacenter", cell: ({ Datacenter, Peer }) => (Peer ? `Peer ${Peer}` : Datacenter) },
-      { name: "Order", cell: ({ order, RoundTripMs }) => (RoundTripMs ? `${order}, ${RoundTripMs} ms` : order) },
-      {
-        name: "Gateway mode",
-        kind: "wide",
-        cell: (target) => target.MeshGateway.Mode || (target.Peer ? "remote" : "none"),
-      },
-    ]),
-  );
-  return card("Where calls can go", content, [html`<span class="muted">from</span>`, datacenterPicker()]);
-}
-
-/** @param {Chain} chain */
-function inFailoverOrder({ Nodes, Targets }) {
-  const resolvers = Object.values(Nodes).flatMap((node) => node.Resolver ?? []);
-  return resolvers.flatMap(({ Target, Failover }) => [
-    { ...Targets[Target], order: "First choice" },
-    ...(Failover?.Targets ?? []).map((id, at) => ({ ...Targets[id], order: `Failover ${at + 1}` })),
-    ...(Failover?.Unreachable ?? []).map((id) => ({ ...Targets[id], order: "Unreachable", RoundTripMs: 0 })),
-  ]);
 }
 
 /** @param {ConfigEntry} entry */

@@ -13,9 +13,8 @@ import { answered, gapNotices, statePage } from "../parts/states.js";
 import { table } from "../parts/table.js";
 import { pathReport } from "./path-test.js";
 
-/** @import {EdgeGateway, EdgeListener, EdgeReport, EdgeRoute, SiteCertificate} from "../../types/edge.js" */
-/** @import {Finding} from "../../types/finding.js" */
-/** @import {TrafficReport} from "../../types/traffic.js" */
+/** @import {EdgeReport, Finding, GatewaySummary, ListenerSummary, PublicCertificate, RouteSummary} from "../../types/api.js" */
+/** @import {SampledTraffic} from "../../types/page.js" */
 
 const READ = `${CATALOG_READ} on all names`;
 const NOTICES_MAX = 5;
@@ -40,7 +39,7 @@ export function edge() {
 
 /**
  * Shows the requests that API gateways have answered without calling a service, if there are any.
- * @param {TrafficReport | undefined} report
+ * @param {SampledTraffic | undefined} report
  * @param {string} gateway "" stands for all.
  */
 export function localReplies(report, gateway) {
@@ -90,7 +89,7 @@ function overview(report) {
   ];
 }
 
-/** @param {EdgeGateway} gateway */
+/** @param {GatewaySummary} gateway */
 function gatewayCard({ Name, Datacenter, Instances, Healthy, Listeners }) {
   const partly = Healthy ? "warn" : "bad";
   const health = Instances
@@ -114,7 +113,7 @@ function gatewayCard({ Name, Datacenter, Instances, Healthy, Listeners }) {
   );
 }
 
-/** @param {EdgeListener} listener @param {string} host */
+/** @param {ListenerSummary} listener @param {string} host */
 function hostLink({ Scheme, Port }, host) {
   if (!host) return html`<span class="muted">No routes</span>`;
   if (host === "*") return "Any host";
@@ -159,7 +158,7 @@ function routeTable({ Routes, Problems }) {
   );
 }
 
-/** @param {EdgeRoute} route */
+/** @param {RouteSummary} route */
 function conditions({ Conditions }) {
   return Conditions.map(({ Reason, Parent, IsMet }) => [
     status(IsMet ? "good" : "bad", Parent ? `${Reason}: ${Parent}` : Reason),
@@ -169,7 +168,7 @@ function conditions({ Conditions }) {
 
 /** @param {EdgeReport} report */
 function certificateTable({ Certificates, Problems }) {
-  /** @param {SiteCertificate} certificate */
+  /** @param {PublicCertificate} certificate */
   function expiry({ Kind, Name, ValidUntil }) {
     if (!ValidUntil) return status("unknown", "Not checked");
     const time = new Date(ValidUntil * 1000).toISOString();

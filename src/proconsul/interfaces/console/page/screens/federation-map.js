@@ -6,7 +6,7 @@ import { link } from "../lib/route.js";
 import { PATHS, toneOf } from "../parts/icons.js";
 import { peerBands, peersOf } from "./federation-peers.js";
 
-/** @import {Datacenter, Link, Matrix, Member} from "../../types/federation.js" */
+/** @import {Link, MatrixDatacenter, MatrixGateway, MatrixReport, MatrixServer} from "../../types/api.js" */
 /** @typedef {{x: number, y: number}} Point */
 /** @typedef {{size: Point, box: Point, isDetailed: boolean, hasLabels: boolean}} Layout */
 
@@ -15,7 +15,7 @@ const DETAILED_MAX = 5;
 const MARKS_MAX = 7;
 const PHONE_PX = 760;
 
-/** @param {Matrix} matrix @param {string} chosen */
+/** @param {MatrixReport} matrix @param {string} chosen */
 export function federationMap(matrix, chosen) {
   const total = matrix.Datacenters.length;
   const layout = layoutFor(total);
@@ -67,7 +67,7 @@ function isDetour({ State, Problem }) {
   return State === "degraded" && Problem?.Cause === "detour";
 }
 
-/** @param {Matrix} matrix @param {Datacenter} datacenter */
+/** @param {MatrixReport} matrix @param {MatrixDatacenter} datacenter */
 export function roles({ PrimaryDatacenter, Relays, Spokes, Branches }, { Name }) {
   const all = [
     Name === PrimaryDatacenter && "primary",
@@ -126,7 +126,7 @@ function stretched(values, length, margin) {
   );
 }
 
-/** @param {Datacenter} datacenter @param {string} caption */
+/** @param {MatrixDatacenter} datacenter @param {string} caption */
 function details({ View, LastSeenSeconds, Leader, Servers, Gateways }, caption) {
   const isSilent = ["unreachable", "pending", "denied", "offline"].includes(View);
   const age = LastSeenSeconds === null ? "unknown" : `${duration(LastSeenSeconds)} ago`;
@@ -139,7 +139,7 @@ function details({ View, LastSeenSeconds, Leader, Servers, Gateways }, caption) 
     ${memberRow("Gateways", Gateways, 104)}`;
 }
 
-/** @param {string} label @param {Member[]} members @param {number} y */
+/** @param {string} label @param {(MatrixServer | MatrixGateway)[]} members @param {number} y */
 function memberRow(label, members, y) {
   const working = members.filter(({ State }) => State === "works").length;
   const marks = members.map(

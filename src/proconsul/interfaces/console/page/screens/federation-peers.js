@@ -6,7 +6,7 @@ import { link } from "../lib/route.js";
 import { PATHS, toneOf } from "../parts/icons.js";
 import { peeringFeed } from "../parts/reads.js";
 
-/** @import {Matrix} from "../../types/federation.js" */
+/** @import {MatrixReport} from "../../types/api.js" */
 /** @import {Point} from "./federation-map.js" */
 /** @typedef {{Name: string, Datacenter: string, State: string}} MapPeer */
 
@@ -15,7 +15,7 @@ const CELL = { x: 184, y: 72 };
 
 /**
  * Returns the peers of all datacenters. The state is unknown if the latest read has failed.
- * @param {Matrix} matrix
+ * @param {MatrixReport} matrix
  * @returns {MapPeer[]}
  */
 export function peersOf({ Datacenters }) {

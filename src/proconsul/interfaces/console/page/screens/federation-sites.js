@@ -11,7 +11,7 @@ import { linkText, roles } from "./federation-map.js";
 import { peersOf } from "./federation-peers.js";
 import { headline } from "./findings.js";
 
-/** @import {Datacenter, Link, Matrix} from "../../types/federation.js" */
+/** @import {Link, MatrixDatacenter, MatrixReport} from "../../types/api.js" */
 /** @import {Column} from "../parts/table.js" */
 
 /** The worst state comes first. */
@@ -19,7 +19,7 @@ const STATES = { fails: "Failing", degraded: "Degraded", unknown: "Unknown", off
 /** A larger group has squares instead of names. */
 const NAMED_MAX = 24;
 
-/** @param {Matrix} matrix @param {string} chosen */
+/** @param {MatrixReport} matrix @param {string} chosen */
 export function siteMap(matrix, chosen) {
   const hubs = matrix.Datacenters.filter(
     ({ Name }) => Name === matrix.PrimaryDatacenter || matrix.Relays?.includes(Name),
@@ -43,14 +43,14 @@ export function siteMap(matrix, chosen) {
     </div>`;
 }
 
-/** @param {Datacenter[]} all */
+/** @param {MatrixDatacenter[]} all */
 function byState(all) {
   return Object.entries(STATES)
     .map(([state, label]) => ({ state, label, sites: all.filter(({ State }) => State === state) }))
     .filter(({ sites }) => sites.length);
 }
 
-/** @param {Datacenter} datacenter @param {string} chosen */
+/** @param {MatrixDatacenter} datacenter @param {string} chosen */
 function tile({ Name, State }, chosen, caption = "") {
   return html`
     <a key=${Name} class="site-tile ${toneOf(State)}" href=${link("federation", { dc: Name })} aria-current=${Name === chosen}>
@@ -60,7 +60,7 @@ function tile({ Name, State }, chosen, caption = "") {
 
 /**
  * The Tab key skips the squares, since the list has the same links.
- * @param {Datacenter} datacenter
+ * @param {MatrixDatacenter} datacenter
  * @param {string} chosen
  */
 function square({ Name, State }, chosen) {
@@ -72,7 +72,7 @@ function square({ Name, State }, chosen) {
 /**
  * Lists the datacenters, the worst first, with their links from and to one that is no spoke. Those without
  * a problem appear only on request, or in a search.
- * @param {Matrix} matrix
+ * @param {MatrixReport} matrix
  * @param {string} chosen
  */
 export function siteList(matrix, chosen) {
@@ -82,9 +82,9 @@ export function siteList(matrix, chosen) {
   const groups = byState(
     searched(matrix.Datacenters, (site) => `${site.Name} ${kindOf(matrix, site)} ${site.Problem?.Cause ?? ""}`),
   );
-  const hasBadLink = (/** @type {Datacenter} */ { Name }) =>
+  const hasBadLink = (/** @type {MatrixDatacenter} */ { Name }) =>
     Number([inward, outward].some((links) => links.get(Name)?.Problem));
-  const needsAttention = (/** @type {Datacenter} */ site) =>
+  const needsAttention = (/** @type {MatrixDatacenter} */ site) =>
     site.State !== "offline" && (site.State !== "works" || hasBadLink(site) > 0);
   const wanted = parameter("state");
   const rows = groups
@@ -94,7 +94,7 @@ export function siteList(matrix, chosen) {
   const hidden = matrix.Datacenters.length - rows.length;
   /** @type {[string, string][]} */
   const states = groups.map(({ state, label, sites }) => [state, `${label} ${sites.length}`]);
-  /** @type {Column<Datacenter>[]} */
+  /** @type {Column<MatrixDatacenter>[]} */
   const columns = [
     { name: "Datacenter", cell: ({ Name, State }) => marked(State, anchor(linkWith({ dc: Name }), Name)) },
     { name: "State", width: "min(290px, 55vw)", cell: stateText },
@@ -119,7 +119,7 @@ export function siteList(matrix, chosen) {
     </section>`;
 }
 
-/** @param {Matrix} matrix @param {Datacenter} site */
+/** @param {MatrixReport} matrix @param {MatrixDatacenter} site */
 function kindOf(matrix, site) {
   const kinds = [
     roles(matrix, site),
@@ -129,7 +129,7 @@ function kindOf(matrix, site) {
   return kinds.filter(Boolean).join(", ");
 }
 
-/** @param {Datacenter} datacenter */
+/** @param {MatrixDatacenter} datacenter */
 function stateText({ State, Problem, LastSeenSeconds, Replication }) {
   if (State === "offline" && LastSeenSeconds !== null) return `Offline, last contact ${duration(LastSeenSeconds)} ago`;
   if (Problem) return html`<span title=${Problem.Reason}>${headline(Problem)}</span>`;

@@ -13,7 +13,7 @@ import { peersOf } from "./federation-peers.js";
 import { linkCell, siteList, siteMap } from "./federation-sites.js";
 import { applications, findingsOf, otherFindings, withFindings } from "./findings.js";
 
-/** @import {Datacenter, Matrix, Replication} from "../../types/federation.js" */
+/** @import {MatrixDatacenter, MatrixReplication, MatrixReport} from "../../types/api.js" */
 /** @import {View} from "../lib/html.js" */
 
 /** In a larger federation, only the members of the chosen datacenter are listed. */
@@ -22,7 +22,7 @@ const LISTED_MAX = 4;
 const RING_MAX = 10;
 const GRID_MAX = 64;
 
-/** @type {WeakMap<Matrix, View>} A matrix can have thousands of cells, so it is described once per answer. */
+/** @type {WeakMap<MatrixReport, View>} A matrix can have thousands of cells, so it is described once per answer. */
 const grids = new WeakMap();
 
 export function federation() {
@@ -32,7 +32,7 @@ export function federation() {
   ];
 }
 
-/** @param {Matrix} matrix */
+/** @param {MatrixReport} matrix */
 function overview(matrix) {
   const findings = findingsFeed();
   const rated = withFindings(matrix, findings.value);
@@ -65,7 +65,7 @@ function overview(matrix) {
     ${all.length > RING_MAX && grids.get(matrix)}`;
 }
 
-/** @param {Matrix} matrix @param {Datacenter} chosen @param {View} roundTrips */
+/** @param {MatrixReport} matrix @param {MatrixDatacenter} chosen @param {View} roundTrips */
 function fewSites(matrix, chosen, roundTrips) {
   const all = matrix.Datacenters;
   const listed = all.filter((other) => other === chosen || (!parameter("dc") && all.length <= LISTED_MAX));
@@ -83,7 +83,7 @@ function fewSites(matrix, chosen, roundTrips) {
     </div>`;
 }
 
-/** @param {Matrix} matrix @param {Datacenter} chosen */
+/** @param {MatrixReport} matrix @param {MatrixDatacenter} chosen */
 function manySites(matrix, chosen) {
   const { Problem, Name } = chosen;
   const site = findingsFeed().value?.Sites.find((other) => other.Name === Name);
@@ -102,11 +102,12 @@ function manySites(matrix, chosen) {
     ${siteList(matrix, chosen.Name)}`;
 }
 
-/** @param {Datacenter} datacenter @param {Matrix} matrix @param {View} [problem] */
+/** @param {MatrixDatacenter} datacenter @param {MatrixReport} matrix @param {View} [problem] */
 function members({ Name, State, View, LastSeenSeconds, Servers, Gateways }, { Branches, OutboundOnly }, problem) {
   const rows = [
     ...Servers.toSorted((a, b) => a.Node.localeCompare(b.Node)).map((server) => ({
       ...server,
+      WANAddress: "",
       role: server.Leader ? "Leader" : "Server",
     })),
     ...Gateways.map((gateway) => ({ ...gateway, role: "Gateway" })),
@@ -138,7 +139,7 @@ function members({ Name, State, View, LastSeenSeconds, Servers, Gateways }, { Br
   return foldedCard(Name, marked("works", amounts), [content, html`<p class="padded">${whatIf}</p>`], false);
 }
 
-/** @param {Matrix} matrix */
+/** @param {MatrixReport} matrix */
 function grid(matrix) {
   const all = matrix.Datacenters.map(({ Name }) => Name);
   const names = all.length > RING_MAX ? all.filter((name) => !matrix.Spokes?.includes(name)) : all;
@@ -159,13 +160,13 @@ function grid(matrix) {
 
 /**
  * Shows only the datacenters and kinds that are not up to date. If there are none, the whole table is folded.
- * @param {Datacenter[]} all
+ * @param {MatrixDatacenter[]} all
  */
 function replication(all) {
   const secondaries = all.filter((dc) => dc.Replication.length);
   if (!secondaries.length)
     return foldedCard("Replication lag", "Not reported", note("No datacenter reports replication."), false);
-  const behind = (/** @type {Datacenter} */ dc) =>
+  const behind = (/** @type {MatrixDatacenter} */ dc) =>
     dc.Replication.filter(({ State, LagRows }) => dc.View !== "live" || State !== "works" || LagRows);
   const lagging = secondaries.filter((dc) => behind(dc).length);
   const shown = new Map((lagging.length ? lagging : secondaries).map((dc) => [dc.Name, dc]));
@@ -183,7 +184,7 @@ function replication(all) {
   return foldedCard("Replication lag", status(lagging.length ? "unknown" : "good", current), cells, isOpen);
 }
 
-/** @param {Replication} kind */
+/** @param {MatrixReplication} kind */
 function lagText({ State, LagRows }) {
   if (LagRows === null) return title(State);
   return LagRows ? `${count(LagRows, "row")} behind` : "Up to date";

@@ -6,8 +6,7 @@ import { link } from "../lib/route.js";
 import { marked } from "../parts/icons.js";
 import { anchor, card, notice, prose, rawError, remedy, shortcut } from "../parts/layout.js";
 
-/** @import {Datacenter, Matrix} from "../../types/federation.js" */
-/** @import {Finding, SiteFindings} from "../../types/finding.js" */
+/** @import {Finding, FindingsReport, MatrixDatacenter, MatrixReport} from "../../types/api.js" */
 /** @import {Feed} from "../lib/live.js" */
 
 const GROUPS_MAX = 20;
@@ -23,8 +22,8 @@ const EFFECTS = {
 
 /**
  * Says what is wrong for applications. It is green only if every site that should be online has reported.
- * @param {Feed<SiteFindings>} feed
- * @param {Matrix} matrix
+ * @param {Feed<FindingsReport>} feed
+ * @param {MatrixReport} matrix
  */
 export function applications({ value, error }, matrix) {
   if (error) return notice("unknown", "It is not known whether the applications work", rawError(error));
@@ -58,8 +57,8 @@ export function applications({ value, error }, matrix) {
 
 /**
  * Lists the findings about machines and servers that the causes of the matrix do not have.
- * @param {SiteFindings | undefined} report
- * @param {Matrix} matrix
+ * @param {FindingsReport | undefined} report
+ * @param {MatrixReport} matrix
  */
 export function otherFindings(report, { Causes }) {
   const known = new Set(Causes.map(({ Problem }) => `${Problem.Cause} ${Problem.Datacenter}`));
@@ -72,7 +71,7 @@ export function otherFindings(report, { Causes }) {
 
 /**
  * Lists what one datacenter has reported.
- * @param {SiteFindings | undefined} report
+ * @param {FindingsReport | undefined} report
  * @param {string} name
  */
 export function findingsOf(report, name) {
@@ -82,15 +81,15 @@ export function findingsOf(report, name) {
 
 /**
  * Returns the matrix in which no datacenter looks better than its own findings say.
- * @param {Matrix} matrix
- * @param {SiteFindings | undefined} report
- * @returns {Matrix}
+ * @param {MatrixReport} matrix
+ * @param {FindingsReport | undefined} report
+ * @returns {MatrixReport}
  */
 export function withFindings(matrix, report) {
-  /** @type {Record<string, string>} */
+  /** @type {Record<string, MatrixDatacenter["State"]>} */
   const states = { critical: "fails", warning: "degraded", unknown: "unknown" };
   const sites = new Map(report?.Sites.map((site) => [site.Name, site]));
-  /** @param {Datacenter} datacenter */
+  /** @param {MatrixDatacenter} datacenter */
   function rated(datacenter) {
     const { Severity, Findings = [] } = sites.get(datacenter.Name) ?? {};
     const State = states[Severity ?? ""];
@@ -116,7 +115,7 @@ export function headline({ Cause, Kind, Name }) {
  * @param {number} openMax
  */
 function groups(findings, openMax) {
-  const rank = (/** @type {Finding[]} */ [{ Severity }]) => WORST_FIRST.indexOf(Severity);
+  const rank = (/** @type {Finding[]} */ [{ Severity }]) => WORST_FIRST.indexOf(Severity ?? "");
   const alike = Map.groupBy(findings, (finding) => `${finding.Severity} ${headline(finding)}`);
   const all = [...alike].sort(([, a], [, b]) => rank(a) - rank(b) || b.length - a.length);
   return [

@@ -5,7 +5,13 @@ import { watch } from "../lib/live.js";
 import { textField } from "../parts/controls.js";
 import { chips } from "../parts/layout.js";
 
-/** @import {AclLink, Grants, TemplatedPolicy} from "../../types/consul.js" */
+/** @import {ACLLink, ACLTemplatedPolicy, ACLToken} from "../../types/api.js" */
+/** @import {Grants} from "../../types/page.js" */
+
+/** @param {Pick<ACLToken, "AccessorID" | "Description" | "Name">} token */
+export function tokenName({ Name, Description, AccessorID }) {
+  return Name || Description || `Token ${AccessorID.slice(0, 8)}`;
+}
 
 /** @param {Grants} grants */
 export function grantNames({ Policies, Roles, ServiceIdentities, NodeIdentities, TemplatedPolicies }) {
@@ -18,7 +24,7 @@ export function grantNames({ Policies, Roles, ServiceIdentities, NodeIdentities,
   ];
 }
 
-/** @param {TemplatedPolicy} policy */
+/** @param {ACLTemplatedPolicy} policy */
 function templateText({ TemplateName, TemplateVariables }) {
   return TemplateVariables?.Name ? `${TemplateName}:${TemplateVariables.Name}` : TemplateName;
 }
@@ -47,10 +53,10 @@ export function grantFields(grants, kinds) {
 /**
  * The present links always have a box, so that saving before the list has loaded loses none.
  * @param {string} kind
- * @param {AclLink[]} present
+ * @param {ACLLink[]} present
  */
 function checkboxes(kind, present) {
-  /** @type {AclLink[]} */
+  /** @type {ACLLink[]} */
   const known = watch(`acl/${kind.toLowerCase()}`).value ?? [];
   const others = known.filter(({ ID }) => !present.some((chosen) => chosen.ID === ID));
   const all = [...present, ...others.sort((a, b) => a.Name.localeCompare(b.Name))];

@@ -11,7 +11,7 @@ import { OPERATOR_READ } from "../parts/reads.js";
 import { answered } from "../parts/states.js";
 import { table } from "../parts/table.js";
 
-/** @import {ChangeEntry, History, HistoryEntry, SiteEntries} from "../../types/federation.js" */
+/** @import {ChangeEntry, HistoryEntry, HistoryReport, SiteEntries} from "../../types/api.js" */
 /** @typedef {{fromMs: number, toMs: number}} Period */
 /** @typedef {{Began: string, Until: string}} Span */
 
@@ -42,7 +42,7 @@ export function findingHistory() {
   ];
 }
 
-/** @param {History} history */
+/** @param {HistoryReport} history */
 function overview(history) {
   const sites = history.Sites.filter(({ Name }) => ["", Name].includes(parameter("in")));
   const rows = sites
@@ -70,7 +70,7 @@ function overview(history) {
 
 /**
  * Each line of a difference is a row, because the rows of a long table have only one line.
- * @param {History} history
+ * @param {HistoryReport} history
  */
 function changes({ Datacenter, Changes, ChangesDroppedUntil, ChangesNeedAclRead, RoutineChangesHidden }) {
   const person = parameter("person");
@@ -110,7 +110,7 @@ function changes({ Datacenter, Changes, ChangesDroppedUntil, ChangesNeedAclRead,
 
 /**
  * "Recent" is the last day, or less if the history is younger.
- * @param {History} history
+ * @param {HistoryReport} history
  */
 function periodOf({ Since, Until, Sites }) {
   const [sinceMs, toMs] = [Date.parse(Since), Date.parse(Until)];
@@ -129,7 +129,7 @@ function news({ Entries }) {
   });
 }
 
-/** @param {History} history @param {SiteEntries[]} sites @param {Period} period */
+/** @param {HistoryReport} history @param {SiteEntries[]} sites @param {Period} period */
 function chart({ Datacenter, PrimaryDatacenter }, sites, period) {
   const ranked = ["bad", "warn", "unknown"].flatMap((wanted) =>
     sites.filter(({ Entries }) => Entries.some((entry) => entry.Severity !== "note" && tone(entry) === wanted)),

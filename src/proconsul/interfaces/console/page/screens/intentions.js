@@ -26,7 +26,7 @@ import { answered, empty, loading } from "../parts/states.js";
 import { table } from "../parts/table.js";
 
 /** @import {Feed} from "../lib/live.js" */
-/** @import {Intention, NameMistake} from "../../types/consul.js" */
+/** @import {Intention, NameMistake} from "../../types/api.js" */
 
 const READ = "`intentions:read` for the destination";
 const WRITE = "`intentions:write` for the destination";

@@ -14,7 +14,7 @@ import { answered, missing } from "../parts/states.js";
 import { forgetUnsaved, markUnsaved } from "../parts/unsaved.js";
 import { createSession, sessionFields } from "./sessions.js";
 
-/** @import {KeyEntry} from "../../types/consul.js" */
+/** @import {KeyEntry} from "../../types/page.js" */
 /** @import {Encoding} from "../lib/kv.js" */
 /** @typedef {{base: KeyEntry, text: string, encoding: Encoding, error: string, isSaving: boolean}} Draft */
 

@@ -12,7 +12,7 @@ import { notice, prose } from "../parts/layout.js";
 import { loading } from "../parts/states.js";
 import { listed } from "./grants.js";
 
-/** @import {Invitation, Machine, Revocation} from "../../types/federation.js" */
+/** @import {CreatedInvitation, MachineSummary, RevocationReport} from "../../types/api.js" */
 /** @import {Query} from "../lib/api.js" */
 
 const WRITE = '`operator = "write"` and `acl = "write"`';
@@ -67,7 +67,7 @@ export function invite() {
         OutboundOnly: Boolean(fields.OutboundOnly) || undefined,
         OftenOffline: Boolean(fields.OftenOffline) || undefined,
       };
-      /** @type {Invitation} */
+      /** @type {CreatedInvitation} */
       const invitation = await send("PUT", "operator/federation/invitation", {}, options);
       // Operators paste the line into a terminal of root.
       if (!/^[\w=-]+$/.test(invitation.Line)) throw new Error("The servers have sent an invalid invitation.");
@@ -79,7 +79,7 @@ export function invite() {
 
 /**
  * Shows how to join. The secret is not part of the command, where the shell's history and `ps` would show it.
- * @param {Invitation} invitation
+ * @param {CreatedInvitation} invitation
  * @param {string[]} roles
  */
 function instructions({ ID, Line, Uses, Expires, Services, Warnings, New, Trust, Description }, roles) {
@@ -107,14 +107,14 @@ function checkbox(name, label) {
   return html`<label class="checkbox"><input type="checkbox" name=${name} />${label}</label>`;
 }
 
-/** @param {Query} query @returns {Promise<Revocation>} */
+/** @param {Query} query @returns {Promise<RevocationReport>} */
 function requestRevocation(query) {
   return send("PUT", "operator/machines/revoke", query);
 }
 
 /**
  * Asks for confirmation. Force is offered only if a dry run says that the datacenter needs the machine.
- * @param {Machine} machine
+ * @param {MachineSummary} machine
  */
 export function revoke(machine) {
   const node = `${machine.Datacenter}/${machine.Node}`;
@@ -142,7 +142,7 @@ export function revoke(machine) {
       const query = { node, force: force && "true", "keep-invitation": keep && "true" };
       // A request with a key would skip the agent's refusal to revoke itself, so the key is compared first.
       const holder = (await requestRevocation({ ...query, "dry-run": "true" })).Machine;
-      if (!holder.Keys.includes(machine.Keys[0])) throw new Error("Another machine has this name by now.");
+      if (!holder?.Keys.includes(machine.Keys[0])) throw new Error("Another machine has this name by now.");
       return commit(query);
     },
   });
@@ -160,14 +160,14 @@ async function commit(query) {
   });
   const title = `Revoked ${query.node}`;
   const content = () => outcome(report);
-  const submit = () => commit({ ...query, key: report.Machine.Keys[0] });
+  const submit = () => commit({ ...query, key: report.Machine?.Keys[0] });
   if (Object.keys(report.Unconfirmed ?? {}).length)
     openDialog({ title, content, submit, verb: "Check again", exit: "Close" });
   else openResult(title, content);
   return `${title}.`;
 }
 
-/** @param {Revocation} report */
+/** @param {RevocationReport} report */
 function outcome({ Confirmed, Unconfirmed, ClosedInvitation, Exposures }) {
   return html`
     ${notice("good", `Arrived in ${Confirmed.join(", ") || "no datacenter"}`, ClosedInvitation && `The invitation ${ClosedInvitation} is closed.`)}

@@ -7,14 +7,14 @@ import { link, parameter } from "../lib/route.js";
 import { button, picker, searchBox, searched } from "../parts/controls.js";
 import { openResult } from "../parts/dialog.js";
 import { status } from "../parts/icons.js";
-import { anchor, chips, facts, heading, note, notice, shortcut } from "../parts/layout.js";
+import { anchor, chips, facts, heading, note, shortcut } from "../parts/layout.js";
 import { may, primary } from "../parts/permissions.js";
 import { agentFeed, OPERATOR_READ, ownTokenFeed } from "../parts/reads.js";
 import { answered, statePage } from "../parts/states.js";
 import { table } from "../parts/table.js";
 import { invite, revoke } from "./machine-dialogs.js";
 
-/** @import {Machine, MachineList} from "../../types/federation.js" */
+/** @import {MachineList, MachineSummary} from "../../types/api.js" */
 /** @import {Feed} from "../lib/live.js" */
 /** @import {Tone} from "../parts/icons.js" */
 
@@ -49,7 +49,7 @@ function mayManage(dc = "") {
 }
 
 /** @param {MachineList} list */
-function overview({ Machines, Managed, Complete }) {
+function overview({ Machines, Managed }) {
   if (!Managed) {
     const text = "The servers do not manage the agents' certificates.";
     return statePage("shield", "No machines are enrolled", text, shortcut(link("nodes"), "Show the nodes"));
@@ -60,7 +60,6 @@ function overview({ Machines, Managed, Complete }) {
   const rows = searched(Machines, searchText).filter((row) => !state || row.State === state);
   rows.sort((a, b) => FAULTS.indexOf(b.Contact?.Status ?? "") - FAULTS.indexOf(a.Contact?.Status ?? ""));
   return html`
-    ${!Complete && notice("warn", "Machines may be missing", "Upgrade the servers of all datacenters.")}
     <section class="card">
       <header class="filters">
         ${searchBox("Search names, addresses and versions")}
@@ -85,26 +84,26 @@ function overview({ Machines, Managed, Complete }) {
     </section>`;
 }
 
-/** @param {Machine} row */
+/** @param {MachineSummary} row */
 function searchText(row) {
   const { Status, Address, Version } = row.Contact ?? {};
   const fields = [row.State, row.Invitation, Status, Address, Version, row.Roles, row.Services, row.Keys];
   return [nameOf(row), ...fields].join(" ");
 }
 
-/** @param {Machine} machine */
+/** @param {MachineSummary} machine */
 function nameOf({ Datacenter, Node }) {
   return `${Datacenter}/${Node}`;
 }
 
-/** @param {Machine} row */
+/** @param {MachineSummary} row */
 function nameCell(row) {
   const isInCatalog = ["connected", "unreachable"].includes(row.Contact?.Status ?? "");
   const name = isInCatalog ? anchor(link("nodes", { dc: row.Datacenter, node: row.Node }), nameOf(row)) : nameOf(row);
   return html`<div class="clipped" title=${nameOf(row)}>${name}</div>`;
 }
 
-/** @param {Machine} machine */
+/** @param {MachineSummary} machine */
 function lastContact({ State, Ended, Contact }) {
   if (State !== "active") return status("unknown", [title(State), time(Ended, " ")]);
   if (!Contact) return status("unknown", "Not checked yet");
@@ -113,7 +112,7 @@ function lastContact({ State, Ended, Contact }) {
 
 /**
  * The agent's datacenter commits a revocation, so it is offered while that of the machine is unreachable.
- * @param {Machine} row
+ * @param {MachineSummary} row
  */
 function actions(row) {
   const isInReach = !ownTokenFeed().value?.Local || row.Datacenter === agentFeed().value?.Datacenter;
@@ -123,7 +122,7 @@ function actions(row) {
   ];
 }
 
-/** @param {Machine} row */
+/** @param {MachineSummary} row */
 function details(row) {
   return facts([
     ["Last contact", lastContact(row)],

@@ -12,7 +12,7 @@ import { anchor, card, chips, facts, heading, note } from "../parts/layout.js";
 import { answered, empty, missing } from "../parts/states.js";
 import { table } from "../parts/table.js";
 
-/** @import {CatalogNode, Check, Coordinate, NodeInfo, Service} from "../../types/consul.js" */
+/** @import {HealthCheck, Node, NodeCoordinate, NodeInfo, NodeService} from "../../types/api.js" */
 /** @import {Feed} from "../lib/live.js" */
 
 const RIGHTS = "`node:read`";
@@ -36,7 +36,7 @@ export function nodes() {
  * Returns the columns for instances that consul-k8s has registered, or none if no row is a pod.
  * @template Row
  * @param {Row[]} rows
- * @param {(row: Row) => Service} serviceOf
+ * @param {(row: Row) => NodeService} serviceOf
  */
 export function podColumns(rows, serviceOf) {
   const meta = (/** @type {string} */ key) => (/** @type {Row} */ row) => serviceOf(row).Meta?.[key];
@@ -49,13 +49,13 @@ export function podColumns(rows, serviceOf) {
 
 /**
  * Returns true for the node on which consul-k8s registers pods. It has no agent.
- * @param {CatalogNode} row
+ * @param {Node | NodeInfo} row
  */
 function isSynthetic({ Meta }) {
   return Meta?.["synthetic-node"] === "true";
 }
 
-/** @param {CatalogNode} row */
+/** @param {Node | NodeInfo} row */
 function addressOf(row) {
   if (!isSynthetic(row)) return row.Address;
   const isPlaceholder = row.Address === "127.0.0.1";
@@ -75,7 +75,7 @@ function metadata({ Meta }) {
 /** @param {NodeInfo[]} all @param {string} dc */
 function nodeList(all, dc) {
   let rows = searched(all, (row) => `${row.Node} ${row.Address} ${metadata(row).join(" ")}`);
-  if (parameter("failing")) rows = rows.filter((row) => row.Checks.some(({ Status }) => Status !== "passing"));
+  if (parameter("failing")) rows = rows.filter((row) => row.Checks?.some(({ Status }) => Status !== "passing"));
   return html`
     <section class="card">
       <header class="filters">
@@ -88,9 +88,9 @@ function nodeList(all, dc) {
       </header>
       ${table("Nodes", rows, [
         { name: "Node", cell: ({ Node }) => anchor(link("nodes", { dc, node: Node }), Node) },
-        { name: "Checks", cell: (row) => checkSummary(row.Checks) },
+        { name: "Checks", cell: (row) => checkSummary(row.Checks ?? []) },
         { name: "Address", kind: "wide", cell: addressOf },
-        { name: "Services", kind: "wide", width: "100px", cell: (row) => row.Services.length },
+        { name: "Services", kind: "wide", width: "100px", cell: (row) => row.Services?.length ?? 0 },
         { name: "Metadata", kind: "wide", width: "30%", cell: (row) => chips(metadata(row), 3) },
       ])}
     </section>`;
@@ -107,8 +107,8 @@ function node(name, dc) {
       return html`
         <div class="with-aside">
           <div class="stack">
-            ${card("Checks", checkList(row.Checks), checkSummary(row.Checks))}
-            ${card("Services", serviceTable(row.Services, dc))}
+            ${card("Checks", checkList(row.Checks ?? []), checkSummary(row.Checks ?? []))}
+            ${card("Services", serviceTable(row.Services ?? [], dc))}
           </div>
           <div class="stack">
             ${card(
@@ -127,7 +127,7 @@ function node(name, dc) {
   ];
 }
 
-/** @param {Check[]} checks @param {(check: Check) => string} ownerOf */
+/** @param {HealthCheck[]} checks @param {(check: HealthCheck) => string} ownerOf */
 export function checkList(checks, ownerOf = (check) => check.ServiceID) {
   const sorted = currentChecks(checks);
   return html`
@@ -146,9 +146,9 @@ export function checkList(checks, ownerOf = (check) => check.ServiceID) {
     </ul>`;
 }
 
-/** @param {Service[]} rows @param {string} dc */
+/** @param {NodeService[]} rows @param {string} dc */
 function serviceTable(rows, dc) {
-  const address = (/** @type {Service} */ row) =>
+  const address = (/** @type {NodeService} */ row) =>
     link("services", { dc, service: row.Proxy?.DestinationServiceName || row.Service });
   if (!rows.length) return empty("services", "None is registered on this node.", "`service:read`");
   const pods = podColumns(rows, (row) => row);
@@ -162,7 +162,7 @@ function serviceTable(rows, dc) {
 
 /** @param {string} name @param {string} dc */
 function distances(name, dc) {
-  /** @type {Feed<Coordinate[]>} */
+  /** @type {Feed<NodeCoordinate[]>} */
   const feed = watch("coordinate/nodes", { dc });
   if (feed.error?.status === 401) return note("Network coordinates are disabled by `disable_coordinates`.");
   return answered(feed, RIGHTS, (all) => {
@@ -170,7 +170,8 @@ function distances(name, dc) {
     if (!own || all.length < 2) return note("No distances are known. Only agents measure them, after half a minute.");
     const rows = all
       .filter((other) => other !== own)
-      .map((other) => ({ node: other.Node, ms: roundTripMs(own, other) }));
+      .map((other) => ({ node: other.Node, ms: roundTripMs(own, other) }))
+      .filter(({ ms }) => !Number.isNaN(ms));
     return table(
       "Network distance",
       rows.sort((a, b) => a.ms - b.ms),
@@ -183,12 +184,14 @@ function distances(name, dc) {
 }
 
 /**
- * Estimates from Vivaldi coordinates, as `proconsul rtt` does.
- * @param {Coordinate} from
- * @param {Coordinate} to
+ * Estimates from Vivaldi coordinates, as `proconsul rtt` does. Returns NaN if one of them is missing.
+ * @param {NodeCoordinate} from
+ * @param {NodeCoordinate} to
  */
 function roundTripMs({ Coord: a }, { Coord: b }) {
-  const seconds = Math.hypot(...a.Vec.map((value, at) => value - b.Vec[at])) + a.Height + b.Height;
+  if (!a?.Vec || !b?.Vec) return NaN;
+  const other = b.Vec;
+  const seconds = Math.hypot(...a.Vec.map((value, at) => value - other[at])) + a.Height + b.Height;
   const adjusted = seconds + a.Adjustment + b.Adjustment;
   return 1000 * (adjusted > 0 ? adjusted : seconds);
 }

@@ -10,7 +10,7 @@ import { heading, note, notice, prose, remedy } from "../parts/layout.js";
 import { matrixFeed, OPERATOR_READ, servicesFeed } from "../parts/reads.js";
 import { answered, statePage } from "../parts/states.js";
 
-/** @import {Hop, Path, PathReport} from "../../types/federation.js" */
+/** @import {CallExplanation, CallPath, Hop} from "../../types/api.js" */
 /** @import {Feed} from "../lib/live.js" */
 /** @import {Option} from "../parts/controls.js" */
 /** @typedef {{kind: string, name: string, datacenter: string}} End */
@@ -122,34 +122,42 @@ function result(from, to) {
 
 /**
  * Shows the verdict and the hops of a test.
- * @param {Feed<PathReport>} feed
+ * @param {Feed<CallExplanation>} feed
  * @param {string} rights The rules that the test needs.
  * @param {string} source
  * @param {string} destination
  */
 export function pathReport(feed, rights, source, destination) {
-  return answered(feed, rights, ({ Verdict, Problem, Paths, Caveat }) => {
+  return answered(feed, rights, ({ Verdict, Problem, Paths, Caveat, Assumption }) => {
     const details = Problem
       ? [prose(Problem.Reason), remedy(Problem.Steps)]
       : [`Tested ${relative(feed.answeredAtMs)}. `, prose(Caveat)];
     const unused = Paths.filter(({ Role }) => UNUSED[Role]);
+    const verdict = `${source} ${VERDICTS[Verdict]} ${destination}`;
+    const tone = Assumption && Verdict === "works" ? "warn" : toneOf(Verdict);
     return [
-      notice(toneOf(Verdict), `${source} ${VERDICTS[Verdict]} ${destination}`, details),
-      Paths.filter(({ Role }) => !UNUSED[Role]).map((path, at) => pathCard(path, at, Problem)),
+      notice(tone, Assumption ? [prose(Assumption), ` With it, ${verdict}`] : verdict, details),
+      Paths.filter(({ Role }) => !UNUSED[Role]).map((path, at) => pathCard(path, at, Problem, Assumption !== "")),
       unused.length > 0 &&
         note(`Not used: ${unused.map(({ Target, Role }) => `${Target} (${UNUSED[Role]})`).join(", ")}.`),
     ];
   });
 }
 
-/** @param {Path} path @param {number} position @param {Hop | null} problem Its remedy is shown above. */
-function pathCard({ Target, Verdict, Role, Hops }, position, problem) {
+/**
+ * @param {CallPath} path
+ * @param {number} position
+ * @param {Hop | null} problem Its remedy is shown above.
+ * @param {boolean} isAssumed True if the verdict holds only under the report's assumption.
+ */
+function pathCard({ Target, Verdict, Role, Hops }, position, problem, isAssumed) {
+  const isDoubtful = isAssumed && Verdict === "works";
   return html`
     <details class="card" open=${position === 0 || (Role === "used" && Verdict !== "works")}>
       <summary>
         <h2>To ${Target}</h2>
         ${ROLES[Role] && html`<span class="chip">${ROLES[Role]}</span>`}
-        ${status(toneOf(Verdict), title(Verdict))}
+        ${isDoubtful ? status("warn", "Only with connect dial") : status(toneOf(Verdict), title(Verdict))}
       </summary>
       <ol class="hops">${Hops.map((step) => hop(step, problem))}</ol>
     </details>`;

@@ -14,13 +14,13 @@ import { peeringFeed } from "../parts/reads.js";
 import { answered, chosenRow, missing, statePage } from "../parts/states.js";
 import { table } from "../parts/table.js";
 
-/** @import {Peer, PeeringReport} from "../../types/federation.js" */
-/** @import {Finding} from "../../types/finding.js" */
+/** @import {Finding, PeerRow, PeeringReport} from "../../types/api.js" */
 /** @import {View} from "../lib/html.js" */
 
 const READ = '`peering = "read"`';
 const WRITE = '`peering = "write"`';
 const NAMES_MAX = 40;
+/** @type {Record<string, string>} */
 const ROLES = { dialer: "We dial the peer", acceptor: "The peer dials us" };
 
 export function peers() {
@@ -48,7 +48,7 @@ function overview({ Peers, Problems }, dc) {
   const general = Problems.length > 0 && card("Needs attention", Problems.map(causeOf));
   if (!chosen && !parameter("peer"))
     return [general, statePage("peers", "No peers", "One side generates a token, and the other uses it.")];
-  const name = (/** @type {Peer} */ row) => html`
+  const name = (/** @type {PeerRow} */ row) => html`
     <a href=${linkWith({ peer: row.Name })} aria-current=${row === chosen}>${row.Name}</a>`;
   const list = table("Peers", Peers, [
     { name: "Peer", cell: name },
@@ -60,7 +60,7 @@ function overview({ Peers, Problems }, dc) {
   return [Peers.length > 0 && html`<section class="card">${list}</section>`, shown, general];
 }
 
-/** @param {Peer} peer @param {string} dc */
+/** @param {PeerRow} peer @param {string} dc */
 function details(peer, dc) {
   const { Name, Role, Connected, Health, Since, LastHeartbeat, Addresses, TrustDomain } = peer;
   const renew = Role === "dialer" ? () => establish(dc, Name) : () => generateToken(dc, Name);

@@ -4,18 +4,19 @@ import { deleteUnchanged, path, send, update } from "../lib/api.js";
 import { html } from "../lib/html.js";
 import { unlessHint } from "../lib/input.js";
 import { watch } from "../lib/live.js";
-import { choose, link, linkWith, parameter } from "../lib/route.js";
+import { choose, linkWith, parameter } from "../lib/route.js";
 import { button, codeField, searchBox, searched, textField } from "../parts/controls.js";
 import { confirmDeletion, openDialog } from "../parts/dialog.js";
-import { anchor, card, chips, facts, heading } from "../parts/layout.js";
+import { card, chips, facts, heading } from "../parts/layout.js";
 import { may, primary } from "../parts/permissions.js";
 import { ACL_READ, ACL_WRITE } from "../parts/reads.js";
 import { answered, chosenRow, missing, statePage } from "../parts/states.js";
 import { table } from "../parts/table.js";
 import { checkDatacenters, checkRules, checkRulesThatName } from "./acl-doubts.js";
 import { chosenGrants, grantChips, grantFields, grantNames, listed } from "./grants.js";
+import { holdersCard } from "./policy-holders.js";
 
-/** @import {AclLink, Policy, Role} from "../../types/consul.js" */
+/** @import {ACLLink, ACLPolicy, ACLRole} from "../../types/api.js" */
 /** @import {Feed} from "../lib/live.js" */
 
 const EVERYWHERE = "All datacenters";
@@ -24,7 +25,7 @@ const BUILT_IN = /^0{8}-0{4}-0{4}-0{4}-0{11}[12]$/;
 const EXAMPLE_RULES = 'key_prefix "app/" {\n  policy = "read"\n}\n';
 
 export function policies() {
-  /** @type {Feed<Policy[]>} */
+  /** @type {Feed<ACLPolicy[]>} */
   const feed = watch("acl/policies");
   const create =
     feed.value && mayWrite() && button("New policy", () => editPolicy({ Rules: EXAMPLE_RULES }), "primary");
@@ -38,11 +39,11 @@ function mayWrite() {
   return may("acl:write", "", primary());
 }
 
-/** @param {Policy[]} unsorted */
+/** @param {ACLPolicy[]} unsorted */
 function policyList(unsorted) {
   const all = unsorted.toSorted((a, b) => a.Name.localeCompare(b.Name));
   const chosen = chosenRow(all);
-  const policyLink = (/** @type {Policy} */ policy) => html`
+  const policyLink = (/** @type {ACLPolicy} */ policy) => html`
     <a class="entry" href=${linkWith({ name: policy.Name })} aria-current=${policy === chosen}>${policy.Name}</a>`;
   return html`
     <div class="with-index">
@@ -58,16 +59,12 @@ function policyList(unsorted) {
     </div>`;
 }
 
-/** @param {Policy | null} policy */
+/** @param {ACLPolicy | null} policy */
 function policyCards(policy) {
   if (!policy) return missing("policy", parameter("name"));
   const properties = facts([
     ["Description", policy.Description],
     ["Valid in", chips(policy.Datacenters, 64) || "All datacenters"],
-    [
-      "Used by",
-      [anchor(link("tokens", { q: policy.Name }), "Tokens"), " · ", anchor(link("roles", { q: policy.Name }), "Roles")],
-    ],
   ]);
   const actions = BUILT_IN.test(policy.ID)
     ? chips(["Built in"])
@@ -75,10 +72,11 @@ function policyCards(policy) {
   return [
     card(policy.Name, properties, actions),
     card("Rules", html`<pre class="padded">${policy.Rules?.trim()}</pre>`),
+    holdersCard(policy),
   ];
 }
 
-/** @param {Partial<Policy>} policy One without an ID is created. */
+/** @param {Partial<ACLPolicy>} policy One without an ID is created. */
 function editPolicy(policy) {
   openDialog({
     title: policy.ID ? "Edit the policy" : "New policy",
@@ -103,13 +101,13 @@ function editPolicy(policy) {
 }
 
 export function roles() {
-  /** @type {Feed<Role[]>} */
+  /** @type {Feed<ACLRole[]>} */
   const feed = watch("acl/roles");
   const create = feed.value && mayWrite() && button("New role", () => editRole({}), "primary");
   return [heading("Roles", "Sets of policies that several tokens share.", create), answered(feed, ACL_READ, roleList)];
 }
 
-/** @param {Role[]} all */
+/** @param {ACLRole[]} all */
 function roleList(all) {
   if (!all.length) return statePage("person", "No roles", "A role lets you change the rights of many tokens at once.");
   const rows = searched(all, (role) => `${role.Name} ${role.Description} ${grantNames(role).join(" ")}`);
@@ -130,7 +128,7 @@ function roleList(all) {
     </section>`;
 }
 
-/** @param {Partial<Role>} role One without an ID is created. */
+/** @param {Partial<ACLRole>} role One without an ID is created. */
 function editRole(role) {
   openDialog({
     title: role.ID ? "Edit the role" : "New role",
@@ -151,7 +149,7 @@ function editRole(role) {
   });
 }
 
-/** @param {"policy" | "role"} kind @param {AclLink} row */
+/** @param {"policy" | "role"} kind @param {ACLLink} row */
 function remove(kind, row) {
   const consequence = "All tokens that have it lose these rights.";
   confirmDeletion(`the ${kind} ${row.Name}`, consequence, ACL_WRITE, async () => {

@@ -10,7 +10,7 @@ import { anchor, card, facts, figures, heading, note, notice, prose, remedy, tal
 import { OPERATOR_READ } from "../parts/reads.js";
 import { answered, outageLinks } from "../parts/states.js";
 
-/** @import {Autopilot, Metric, Server, ServersReport} from "../../types/federation.js" */
+/** @import {AutopilotRow, MetricSeries, ServerRow, ServersReport} from "../../types/api.js" */
 
 const CHART_S = 600;
 
@@ -75,7 +75,7 @@ function snapshots({ Snapshots, Advice, Servers }) {
   );
 }
 
-/** @param {Autopilot} settings */
+/** @param {AutopilotRow} settings */
 function autopilot(settings) {
   return facts([
     ["Dead servers", settings.CleanupDeadServers ? "Removed automatically" : "Kept until you remove them"],
@@ -85,7 +85,7 @@ function autopilot(settings) {
   ]);
 }
 
-/** @param {Server} server @param {string} dc @param {boolean} isLive */
+/** @param {ServerRow} server @param {string} dc @param {boolean} isLive */
 function serverCard(server, dc, isLive) {
   const { Node, Health, Raft, Disk, Problem } = server;
   const withoutVote = server.ReadReplica ? "Read replica" : "No vote";
@@ -107,7 +107,7 @@ function serverCard(server, dc, isLive) {
   return card(name, content, html`<span class="chip">${server.Leader ? "Leader" : role}</span>`);
 }
 
-/** @param {NonNullable<Server["Disk"]>} space */
+/** @param {NonNullable<ServerRow["Disk"]>} space */
 function disk({ TotalBytes, FreeBytes, RaftBytes }) {
   return html`
     ${bytes(FreeBytes)} of ${bytes(TotalBytes)} free
@@ -118,17 +118,17 @@ function disk({ TotalBytes, FreeBytes, RaftBytes }) {
 /**
  * Adds the reported points to the earlier ones, and returns all in order.
  * @param {string} id
- * @param {Metric} metric
+ * @param {MetricSeries} metric
  */
 function collected(id, { Points }) {
   const newestS = Points.at(-1)?.[0] ?? Infinity;
   const recent = [...(histories.get(id) ?? [])].filter(([seconds]) => seconds > newestS - CHART_S);
-  const history = new Map([...recent, ...Points]);
+  const history = new Map([...recent, .../** @type {[number, number][]} */ (Points)]);
   histories.set(id, history);
   return [...history];
 }
 
-/** @param {Metric} metric @param {[number, number][]} points */
+/** @param {MetricSeries} metric @param {[number, number][]} points */
 function chart({ Name, Unit }, points) {
   if (!points.length) return "";
   const [[firstS, first], [lastS, last]] = [points[0], points[points.length - 1]];

@@ -16,9 +16,7 @@ import { table } from "../parts/table.js";
 import { editIntention, intentionTable } from "./intentions.js";
 import { checkList, podColumns } from "./nodes.js";
 
-/** @import {Instance} from "../../types/consul.js" */
-/** @import {Call, ServiceRow} from "../../types/inventory.js" */
-/** @import {Finding} from "../../types/finding.js" */
+/** @import {CallsReport, ListedCall, ServiceEntry, ServiceRow} from "../../types/api.js" */
 /** @import {Column} from "../parts/table.js" */
 /** @import {Feed} from "../lib/live.js" */
 
@@ -63,7 +61,7 @@ function firstPlace(row, places) {
 
 /** @param {string} name */
 function calls(name) {
-  /** @type {Feed<{Calls: Call[], Gaps: Finding[]}>} */
+  /** @type {Feed<CallsReport>} */
   const feed = poll("internal/federation/calls", { service: name }, { everyMs: 10_000 });
   return answered(feed, CATALOG_READ, ({ Calls, Gaps }) => {
     const incoming = Calls.filter(({ Source }) => Source !== name);
@@ -78,7 +76,7 @@ function calls(name) {
   });
 }
 
-/** @param {string} label @param {Call[]} all @param {"Source" | "Destination"} side */
+/** @param {string} label @param {ListedCall[]} all @param {"Source" | "Destination"} side */
 function callList(label, all, side) {
   return html`
     <ul class="card rows" aria-label=${label}>
@@ -88,7 +86,7 @@ function callList(label, all, side) {
     </ul>`;
 }
 
-/** @param {Call} call @param {string} other */
+/** @param {ListedCall} call @param {string} other */
 function callItem({ Source, Datacenter, Destination, Targets }, other) {
   const used = Targets.filter(({ Role }) => Role === "used");
   const decisions = [...new Set(used.map(({ Decision }) => Decision))];
@@ -112,14 +110,14 @@ function callItem({ Source, Datacenter, Destination, Targets }, other) {
 
 /** @param {string} name @param {string} dc */
 function instances(name, dc) {
-  /** @type {Feed<Instance[]>} */
+  /** @type {Feed<ServiceEntry[]>} */
   const feed = watch(path`health/service/${name}`, { dc });
-  /** @type {Instance[]} */
+  /** @type {ServiceEntry[]} */
   const sidecars = watch(path`health/connect/${name}`, { dc }).value ?? [];
   return answered(feed, CATALOG_READ, (rows) => {
     if (!rows?.length) return empty("instances", `The service is not registered in ${dc}.`, CATALOG_READ);
     const pods = podColumns(rows, (row) => row.Service);
-    /** @type {Column<Instance>} The ID of a pod's instance only repeats its name. */
+    /** @type {Column<ServiceEntry>} The ID of a pod's instance only repeats its name. */
     const id = { name: "Instance", kind: "wide", cell: (row) => row.Service.ID };
     const list = table("Instances", rows, [
       ...(rows.every((row) => row.Service.Meta?.["pod-name"]) ? [] : [id]),
@@ -134,14 +132,17 @@ function instances(name, dc) {
 
 /**
  * Returns the checks of an instance, its node and its sidecar.
- * @param {Instance} instance
- * @param {Instance[]} sidecars
+ * @param {ServiceEntry} instance
+ * @param {ServiceEntry[]} sidecars
  */
 function checksOf(instance, sidecars) {
-  return [...instance.Checks, ...(sidecarOf(instance, sidecars)?.Checks.filter(({ ServiceID }) => ServiceID) ?? [])];
+  return [
+    ...(instance.Checks ?? []),
+    ...(sidecarOf(instance, sidecars)?.Checks?.filter(({ ServiceID }) => ServiceID) ?? []),
+  ];
 }
 
-/** @param {Instance} instance @param {Instance[]} sidecars */
+/** @param {ServiceEntry} instance @param {ServiceEntry[]} sidecars */
 function addressOf(instance, sidecars) {
   const { Node, Service } = instance;
   if (Service.Meta?.["outbound-only"] === "true") return html`<span class="muted">Only makes calls</span>`;
@@ -149,7 +150,7 @@ function addressOf(instance, sidecars) {
   return external ? `${external}:${Service.Port} (external)` : `${Service.Address || Node.Address}:${Service.Port}`;
 }
 
-/** @param {Instance} instance @param {Instance[]} sidecars */
+/** @param {ServiceEntry} instance @param {ServiceEntry[]} sidecars */
 function sidecarOf({ Node, Service }, sidecars) {
   return sidecars.find(
     (proxy) => proxy.Node.Node === Node.Node && proxy.Service.Proxy?.DestinationServiceID === Service.ID,
@@ -158,8 +159,8 @@ function sidecarOf({ Node, Service }, sidecars) {
 
 /**
  * Lists the checks that do not pass, with their whole output. Instances on one node share its checks.
- * @param {Instance[]} rows
- * @param {Instance[]} sidecars
+ * @param {ServiceEntry[]} rows
+ * @param {ServiceEntry[]} sidecars
  */
 function failingChecks(rows, sidecars) {
   const failing = rows.flatMap((row) => checksOf(row, sidecars)).filter(({ Status }) => Status !== "passing");

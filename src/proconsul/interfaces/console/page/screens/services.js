@@ -13,7 +13,7 @@ import { answered, empty, offlineNotice, outageLinks } from "../parts/states.js"
 import { table } from "../parts/table.js";
 import { service } from "./service.js";
 
-/** @import {ServiceList, ServiceRow} from "../../types/inventory.js" */
+/** @import {FederatedServices, ServiceRow} from "../../types/api.js" */
 
 const PLACES_MAX = 3;
 
@@ -35,7 +35,7 @@ export function services() {
   ];
 }
 
-/** @param {ServiceList["Datacenters"]} group They have the same status. @param {ServiceRow[]} all */
+/** @param {FederatedServices["Datacenters"]} group They have the same status. @param {ServiceRow[]} all */
 function datacenterNotice(group, all) {
   const [{ Name, Status, Error, LastContact }] = group;
   const names = group.map((datacenter) => datacenter.Name);
@@ -60,7 +60,7 @@ function datacenterNotice(group, all) {
   ]);
 }
 
-/** @param {ServiceRow[]} all @param {ServiceList["Datacenters"]} datacenters */
+/** @param {ServiceRow[]} all @param {FederatedServices["Datacenters"]} datacenters */
 function select(all, datacenters) {
   const [place, kind] = [parameter("in"), parameter("kind")];
   const away = new Set(datacenters.filter(({ Status }) => Status === "offline").map(({ Name }) => Name));
@@ -81,7 +81,7 @@ function select(all, datacenters) {
   return { all, address: location.hash, matching, byHealth };
 }
 
-/** @param {ServiceList} list */
+/** @param {FederatedServices} list */
 function serviceList({ Datacenters, Services }) {
   if (selection?.all !== Services || selection.address !== location.hash) selection = select(Services, Datacenters);
   const { matching, byHealth } = selection;

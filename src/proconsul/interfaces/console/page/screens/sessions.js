@@ -21,7 +21,7 @@ import { may, mayAny } from "../parts/permissions.js";
 import { answered, empty } from "../parts/states.js";
 import { table } from "../parts/table.js";
 
-/** @import {Check, Session} from "../../types/consul.js" */
+/** @import {HealthCheck, Session} from "../../types/api.js" */
 /** @import {Feed} from "../lib/live.js" */
 
 const READ = "`session:read`";
@@ -96,7 +96,7 @@ function newSession(dc) {
  * @param {string} dc
  */
 export function sessionFields(dc) {
-  /** @type {Feed<Check[]>} */
+  /** @type {Feed<HealthCheck[]>} */
   const feed = poll("health/state/passing", { dc, filter: "CheckID == serfHealth" }, { everyMs: 30_000 });
   const living = feed.value?.map(({ Node }) => Node).filter((node) => may("session:write", node, dc)) ?? [];
   return [

@@ -24,10 +24,9 @@ import { may, primary } from "../parts/permissions.js";
 import { ACL_READ, ACL_WRITE, agentFeed, ownTokenFeed } from "../parts/reads.js";
 import { answered, missing } from "../parts/states.js";
 import { table } from "../parts/table.js";
-import { chosenGrants, grantChips, grantFields, grantNames } from "./grants.js";
+import { chosenGrants, grantChips, grantFields, grantNames, tokenName } from "./grants.js";
 
-/** @import {Token} from "../../types/consul.js" */
-/** @import {Rights, Rule} from "../../types/inventory.js" */
+/** @import {ACLRole, ACLToken, EffectiveRule, TokenPermissions} from "../../types/api.js" */
 /** @import {Feed} from "../lib/live.js" */
 
 const ANONYMOUS = "00000000-0000-0000-0000-000000000002";
@@ -42,7 +41,7 @@ let revealed = "";
 export function tokens() {
   const dc = chosenDatacenter();
   if (parameter("accessor")) return token(parameter("accessor"), dc);
-  /** @type {Feed<Token[]>} */
+  /** @type {Feed<ACLToken[]>} */
   const feed = watch("acl/tokens", { dc }, { decode: (text) => JSON.parse(text).sort(byName) });
   const tools = !feed.error?.isWithoutAcls && [
     html`<a href=${link("tokens", { dc, accessor: "self" })}>What may my token do?</a>`,
@@ -76,23 +75,20 @@ function mayWrite(local) {
   return ["", agentFeed().value?.Datacenter].includes(local) && may("acl:write", "", local || primary());
 }
 
-/** @param {Token} row */
-function nameOf(row) {
-  return row.Name || row.Description || `Token ${row.AccessorID.slice(0, 8)}`;
-}
-
-/** @param {Token} a @param {Token} b */
+/** @param {ACLToken} a @param {ACLToken} b */
 function byName(a, b) {
-  return COLLATOR.compare(nameOf(a), nameOf(b)) || COLLATOR.compare(a.AccessorID, b.AccessorID);
+  return COLLATOR.compare(tokenName(a), tokenName(b)) || COLLATOR.compare(a.AccessorID, b.AccessorID);
 }
 
-/** @param {Token[]} all @param {string} dc */
+/** @param {ACLToken[]} all @param {string} dc */
 function tokenList(all, dc) {
-  const rows = searched(
-    all,
-    (row) =>
-      `${row.AccessorID} ${row.Name ?? ""} ${row.Description} ${row.AuthMethod ?? ""} ${grantNames(row).join(" ")}`,
-  );
+  /** @type {ACLRole[]} */
+  const roles = watch("acl/roles").value ?? [];
+  const ofRoles = new Map(roles.map((role) => [role.ID, grantNames(role)]));
+  const rows = searched(all, (row) => {
+    const inherited = row.Roles?.map(({ ID }) => ofRoles.get(ID));
+    return [row.AccessorID, row.Name, row.Description, row.AuthMethod, grantNames(row), inherited].flat(2).join(" ");
+  });
   return html`
     <section class="card">
       <header class="filters">
@@ -100,7 +96,7 @@ function tokenList(all, dc) {
         <span class="muted" role="status">${count(rows.length, "token")}</span>
       </header>
       ${table("Tokens", rows, [
-        { name: "Token", cell: (row) => anchor(link("tokens", { dc, accessor: row.AccessorID }), nameOf(row)) },
+        { name: "Token", cell: (row) => anchor(link("tokens", { dc, accessor: row.AccessorID }), tokenName(row)) },
         { name: "Permissions from", cell: grantChips },
         { name: "Valid in", kind: "wide", width: "16%", cell: (row) => (row.Local ? dc : "All datacenters") },
         {
@@ -118,10 +114,10 @@ function tokenList(all, dc) {
  * @param {string} dc
  */
 function token(accessor, dc) {
-  /** @type {Feed<Token | null>} */
+  /** @type {Feed<ACLToken | null>} */
   const feed = watch(path`acl/token/${accessor}`, { dc });
   const whose = { dc, accessor: accessor === "self" ? "" : accessor };
-  const title = feed.value ? nameOf(feed.value) : "Token";
+  const title = feed.value ? tokenName(feed.value) : "Token";
   const head = heading(title, shortcut(link("tokens", { dc }), "← All tokens"), datacenterPicker());
   // As in Consul, reading a missing token gets 403. Only the read of its rules tells that from a refusal.
   const isMissing = accessor !== "self" && (!UUID.test(accessor) || rulesFeed(whose).value === null);
@@ -136,7 +132,7 @@ function token(accessor, dc) {
   ];
 }
 
-/** @param {Token} row @param {string} dc */
+/** @param {ACLToken} row @param {string} dc */
 function properties(row, dc) {
   const secret =
     revealed === row.AccessorID ? copyable(row.SecretID ?? "") : button("Show", () => (revealed = row.AccessorID));
@@ -162,13 +158,13 @@ function properties(row, dc) {
 
 /**
  * Returns the head of a rule as it is written in a policy.
- * @param {Rule} rule
+ * @param {EffectiveRule} rule
  */
 function ruleText({ Resource, Name, Prefix }) {
   return NAMELESS.includes(Resource) ? Resource : `${Resource}${Prefix ? "_prefix" : ""} "${Name}"`;
 }
 
-/** @param {{dc: string, accessor: string}} whose @returns {Feed<Rights | null>} */
+/** @param {{dc: string, accessor: string}} whose @returns {Feed<TokenPermissions | null>} */
 function rulesFeed(whose) {
   return poll("internal/acl/rights", whose, { everyMs: 5000 });
 }
@@ -177,7 +173,7 @@ function rulesFeed(whose) {
 function rules(whose) {
   return answered(rulesFeed(whose), ACL_READ, (rights) => {
     if (!rights) return "";
-    const access = (/** @type {Rule} */ { Access, Intentions }) =>
+    const access = (/** @type {EffectiveRule} */ { Access, Intentions }) =>
       status(Access === "deny" ? "bad" : "good", Intentions ? `${Access}, intentions ${Intentions}` : Access);
     return [
       rights.Rules.length > 0 &&
@@ -205,7 +201,7 @@ function trial(whose) {
     ${resource && answered(poll("internal/acl/rights", query, { everyMs: 5000 }), ACL_READ, verdict)}`;
 }
 
-/** @param {Rights | null} rights */
+/** @param {TokenPermissions | null} rights */
 function verdict(rights) {
   if (!rights?.Trial) return "";
   const { Allow, Rule } = rights.Trial;
@@ -216,7 +212,7 @@ function verdict(rights) {
 }
 
 /**
- * @param {Partial<Token>} row One without an accessor is created.
+ * @param {Partial<ACLToken>} row One without an accessor is created.
  * @param {string} dc
  */
 function edit(row, dc) {
@@ -240,16 +236,16 @@ function edit(row, dc) {
         : await send("PUT", "acl/token", {}, changed);
       if (!AccessorID) {
         const advice = html`<p>Give this secret to the token's user. The token's page shows it again.</p>`;
-        openResult(`The secret of ${nameOf(saved)}`, () => [advice, copyable(saved.SecretID)]);
+        openResult(`The secret of ${tokenName(saved)}`, () => [advice, copyable(saved.SecretID)]);
       }
-      return `Saved ${nameOf(saved)}.`;
+      return `Saved ${tokenName(saved)}.`;
     },
   });
 }
 
-/** @param {Token} row @param {string} dc */
+/** @param {ACLToken} row @param {string} dc */
 function remove(row, dc) {
-  confirmDeletion(nameOf(row), "Every program that uses this token loses its access.", ACL_WRITE, async () => {
+  confirmDeletion(tokenName(row), "Every program that uses this token loses its access.", ACL_WRITE, async () => {
     await deleteUnchanged(path`acl/token/${row.AccessorID}`, row, row.Local ? dc : primary());
     choose({ accessor: "" });
   });

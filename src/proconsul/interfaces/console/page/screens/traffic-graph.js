@@ -7,12 +7,12 @@ import { link, linkWith, parameter } from "../lib/route.js";
 import { PATHS, toneOf } from "../parts/icons.js";
 import { mayOpen } from "../parts/permissions.js";
 
-/** @import {Edge, Picture, Vertex} from "../../types/traffic.js" */
+/** @import {Edge, Picture, Vertex} from "../../types/page.js" */
 /** @import {Box} from "../lib/layered-layout.js" */
 /** @import {Tone} from "../parts/icons.js" */
 
 /** The shares of failed calls from which an edge is degraded or failing, and of 4xx from which it is degraded. */
-const SHARES = { degraded: 0.001, failing: 0.05, rejected: 0.2 };
+export const SHARES = { degraded: 0.001, failing: 0.05, rejected: 0.2 };
 /** A wider graph scrolls, so that its text stays legible. */
 const SCALE_MIN = 0.78;
 const TIP_PX = 8;

@@ -15,14 +15,14 @@ import { agentFeed, CATALOG_READ, servicesFeed } from "../parts/reads.js";
 import { answered, empty, gapNotices } from "../parts/states.js";
 import { table } from "../parts/table.js";
 import { localReplies } from "./edge.js";
-import { drawing, errorTone, percent, stateOf, testLink } from "./traffic-graph.js";
+import { drawing, percent, stateOf, testLink } from "./traffic-graph.js";
+import { totalFigures } from "./traffic-totals.js";
 
-/** @import {Call, ServiceList} from "../../types/inventory.js" */
-/** @import {Finding} from "../../types/finding.js" */
-/** @import {Edge, Measures, Picture, Sample, TrafficReport, Vertex} from "../../types/traffic.js" */
+/** @import {CallsReport, FederatedServices, Finding, ListedCall} from "../../types/api.js" */
+/** @import {Edge, Measures, Picture, Sample, SampledTraffic, Vertex} from "../../types/page.js" */
 /** @import {Feed} from "../lib/live.js" */
 /** @import {Column} from "../parts/table.js" */
-/** @typedef {TrafficReport | Sample[]} Metrics The present from the agents, or the past from Prometheus. */
+/** @typedef {SampledTraffic | Sample[]} Metrics The present from the agents, or the past from Prometheus. */
 
 /** More edges cannot be read in one picture. The table has all of them. */
 const DRAWN_MAX = 30;
@@ -41,7 +41,7 @@ const PERIODS = [
 ];
 const GUIDE = "The guide “See the traffic between services” (`docs/how-to/traffic.md`) has all steps.";
 
-/** @type {{inputs: unknown[], calls: Call[], graph: ServiceGraph} | undefined} It is kept until an input changes. */
+/** @type {{inputs: unknown[], calls: ListedCall[], graph: ServiceGraph} | undefined} It is kept until an input changes. */
 let latest;
 
 export function traffic() {
@@ -50,7 +50,7 @@ export function traffic() {
   const [period] = PERIODS.find(([value]) => hasHistory && value === parameter("period")) ?? PERIODS[0];
   /** @type {Feed<Metrics>} The agents read their proxies only while this is polled. */
   const metrics = period ? samplesFeed(period) : poll("internal/mesh/traffic");
-  /** @type {Feed<{Calls: Call[], Gaps: Finding[]}>} */
+  /** @type {Feed<CallsReport>} */
   const calls = poll("internal/federation/calls", {}, { everyMs: CALLS_EVERY_MS, retryMs: CALLS_EVERY_MS });
   const summary = focus
     ? anchor(linkWith({ service: "", reach: "" }), "← All traffic")
@@ -108,8 +108,8 @@ function distinctGaps(gaps) {
 
 /**
  * A datacenter that stops answering keeps the calls that this tab has last seen.
- * @param {ServiceList} list
- * @param {Call[] | undefined} reported
+ * @param {FederatedServices} list
+ * @param {ListedCall[] | undefined} reported
  * @param {Metrics | undefined} metrics
  */
 function graphOf(list, reported, metrics) {
@@ -203,7 +203,7 @@ function chosenEdges(all) {
   return searched(edges, ({ from, to }) => `${from.id} ${to.id}`);
 }
 
-/** @param {ServiceGraph} graph @param {ServiceList} list */
+/** @param {ServiceGraph} graph @param {FederatedServices} list */
 function content(graph, list) {
   const edges = chosenEdges(graph.edges);
   const hasMetrics = graph.edges.some(({ isMeasured }) => isMeasured);
@@ -222,7 +222,7 @@ function content(graph, list) {
     : "";
   const cut = `The graph has the ${DRAWN_MAX} worst and busiest of ${number(whole.edges.length)} lines.`;
   return html`
-    ${hasMetrics && totals(edges)}
+    ${hasMetrics && figures(totalFigures(edges))}
     <section class="card">
       <header class="filters">
         ${searchBox("Search services")}
@@ -245,7 +245,7 @@ function content(graph, list) {
  * Returns all these calls, the datacenters that do not respond, and their services. Alike sites are merged.
  * @param {ServiceGraph} graph
  * @param {Edge[]} edges
- * @param {ServiceList} list
+ * @param {FederatedServices} list
  */
 function pictureOf(graph, edges, { Datacenters }) {
   const ends = edges.flatMap(({ from, to }) => [from, to]);
@@ -296,36 +296,6 @@ function mostUrgent(picture) {
   const used = new Set(vertices.map(({ datacenter }) => datacenter));
   const lanes = new Map([...picture.lanes].filter(([name, remark]) => remark || used.has(name)));
   return { vertices, edges, lanes };
-}
-
-/** @param {Edge[]} edges */
-function totals(edges) {
-  /** @param {Edge[]} some @param {"Rate" | "Errors" | "Open" | "Bytes"} figure */
-  const sum = (some, figure) => some.reduce((total, { measures }) => total + (measures?.[figure] ?? 0), 0);
-  const http = edges.filter(({ measures }) => measures?.Protocol !== "tcp");
-  const tcp = edges.filter(({ measures }) => measures?.Protocol === "tcp");
-  const remote = http.filter(({ from, to }) => from.datacenter !== to.datacenter);
-  const rate = sum(http, "Rate");
-  const errors = sum(http, "Errors");
-  if (!rate && tcp.length) {
-    const opened = sum(tcp, "Rate");
-    const failed = sum(tcp, "Errors");
-    return figures([
-      ["TCP connections", html`${rounded(opened)}<small>per second</small>`],
-      ["Failed connections", percent(failed, opened), opened > 0 && errorTone(failed, opened)],
-      ["Open connections", number(sum(tcp, "Open"))],
-      ["Data", html`${bytes(sum(tcp, "Bytes"))}<small>per second</small>`],
-      ["Requests and latency", html`<small>need <code>-protocol http</code></small>`],
-    ]);
-  }
-  const slowest = Math.max(0, ...http.map(({ measures }) => measures?.P95 ?? 0));
-  return figures([
-    ["Requests", html`${rounded(rate)}<small>per second</small>`],
-    ["Failed requests", percent(errors, rate), rate > 0 && errorTone(errors, rate)],
-    ["Highest latency", slowest ? html`${milliseconds(slowest)}<small>p95</small>` : "–"],
-    ["Between datacenters", html`${percent(sum(remote, "Rate"), rate)}<small>of requests</small>`],
-    ["TCP connections", html`${rounded(sum(tcp, "Rate"))}<small>per second</small>`],
-  ]);
 }
 
 /** @param {Edge[]} edges @param {boolean} hasMetrics */

@@ -11,8 +11,7 @@ import { matrixFeed, OPERATOR_READ } from "../parts/reads.js";
 import { answered, gapNotices, statePage } from "../parts/states.js";
 import { table } from "../parts/table.js";
 
-/** @import {LinkRoute, Prediction, Target} from "../../types/inventory.js" */
-/** @import {Datacenter, Matrix} from "../../types/federation.js" */
+/** @import {LinkRoute, MatrixDatacenter, MatrixReport, Place, Prediction} from "../../types/api.js" */
 /** @import {Tone} from "../parts/icons.js" */
 
 const SYMBOLS = /** @type {const} */ ({ datacenter: "federation", server: "server", gateway: "arrows", link: "path" });
@@ -51,7 +50,7 @@ export function whatIf() {
 
 /**
  * Of many datacenters, it offers those with a loss, and the first that match the search.
- * @param {Matrix} matrix
+ * @param {MatrixReport} matrix
  */
 function takeAway(matrix) {
   const all = matrix.Datacenters;
@@ -59,7 +58,7 @@ function takeAway(matrix) {
   const lost = Object.keys(SYMBOLS)
     .flatMap(parameterList)
     .flatMap((value) => value.split("/"));
-  const isSpoke = (/** @type {Datacenter} */ { Name }) => Number(matrix.Spokes?.includes(Name) ?? false);
+  const isSpoke = (/** @type {MatrixDatacenter} */ { Name }) => Number(matrix.Spokes?.includes(Name) ?? false);
   const found = searched(all, ({ Name }) => Name).toSorted((a, b) => isSpoke(a) - isSpoke(b));
   const shown = isLarge
     ? [...new Set([...found.slice(0, FOUND_MAX), ...all.filter(({ Name }) => lost.includes(Name))])]
@@ -68,7 +67,7 @@ function takeAway(matrix) {
   return card("Take away", list, isLarge && searchBox(`Search ${all.length} datacenters`));
 }
 
-/** @param {Datacenter} datacenter @param {Matrix} matrix */
+/** @param {MatrixDatacenter} datacenter @param {MatrixReport} matrix */
 function choices({ Name, Servers, Gateways }, { Links, Relays, Spokes = [] }) {
   // A link is listed once, and under its spoke if it has one.
   const isListed = (/** @type {string} */ to) =>
@@ -112,7 +111,7 @@ function prediction() {
   ]);
 }
 
-/** @param {Target} target */
+/** @param {Place} target */
 function targetText({ Service, Subset, Datacenter }) {
   return `${Service}${Subset && ` (${Subset})`} in ${Datacenter}`;
 }
