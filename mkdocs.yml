@@ -140,6 +140,7 @@ nav:
           - Certificates by ACME: reference/acme.md
           - Envoy extensions: reference/envoy-extensions.md
           - ACL rules: reference/acl-rules.md
+          - Auth methods: reference/auth-methods.md
           - Metrics: reference/metrics.md
           - Causes: reference/causes.md
           - Requests of a branch: reference/branch-requests.md
