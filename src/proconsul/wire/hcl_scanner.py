@@ -66,6 +66,8 @@ _NUMBER = re.compile(
 )
 _PLAIN_STRING = re.compile(r'"((?:[^"\\\n$]++|\$(?!\{)){0,4096}+)"')
 _ESCAPE = re.compile(r'\\(?:[abfnrtv\\"]|[0-7]{3}|x[0-9a-fA-F]{2}|u[0-9a-fA-F]{4}|U[0-9a-fA-F]{8})')
+_HIGH_BYTES = re.compile(r"(?:\\[23][0-7]{2}|\\x[89a-fA-F][0-9a-fA-F])+")
+_LATIN_1 = {0xDC00 + byte: byte for byte in range(0x80, 0x100)}
 _ESCAPED = {"a": "\a", "b": "\b", "f": "\f", "n": "\n", "r": "\r", "t": "\t", "v": "\v"}
 _ANCHOR = re.compile(r"<<(-?\w++)\r?\n")
 _WORD_LINE = re.compile(r"^[ \t\r\f\v]*+(\w++)\r*+\n", re.MULTILINE)
@@ -168,6 +170,10 @@ class HclScanner:
                 )
             if char == '"' and not braces:
                 return self._made(TokenKind.STRING, offset + 1, start, at, "".join(parts))
+            if char == "\\" and not braces and (run := _HIGH_BYTES.match(text, offset)):
+                parts.append(_decoded(run[0]))
+                offset = run.end()
+                continue
             if char == "\\":
                 escape = _ESCAPE.match(text, offset)
                 if escape is None:
@@ -213,6 +219,15 @@ def _unescaped(escape: str) -> str:
         return code
     number = int(escape[1:], 8) if code in "01234567" else int(escape[2:], 16)
     return chr(number) if number < 0x110000 else "\ufffd"
+
+
+def _decoded(escapes: str) -> str:
+    """Reads escaped bytes as UTF-8, as Go does.
+
+    Any other byte is the character with its number, because stored rules deny "büro" as `b\\xfcro`.
+    """
+    data = "".join(map(_unescaped, _ESCAPE.findall(escapes))).encode("latin-1")
+    return data.decode(errors="surrogateescape").translate(_LATIN_1)
 
 
 def _unindented(body: str, last: str) -> str:

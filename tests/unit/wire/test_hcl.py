@@ -6,6 +6,7 @@ from typing import Any
 
 import pytest
 
+from proconsul.domain.acl.parsing import parse_rules
 from proconsul.wire.hcl import DEPTH_MAX, TEXT_CHARS_MAX, HclError, HclNode, Items, Literal, parse
 
 
@@ -78,3 +79,23 @@ def test_errors(text: str, error: str) -> None:
 
 def test_a_value_that_is_missing_at_the_end_is_none_at_all() -> None:
     assert parse("a =").items == ()  # so it is in Go
+
+
+@pytest.mark.parametrize(
+    ("written", "value"),
+    [
+        (r"b\xc3\xbcro", "büro"),
+        (r"b\303\274ro\xE2\202\xac\x41", "büro€A"),
+        (r"b\xfcro \xc3\xbc\xfc", "büro üü"),
+        (r"\\xc3\u00c3\u00bc", "\\xc3Ã¼"),
+        (r"${\xc3\xbc}", r"${\xc3\xbc}"),
+    ],
+)
+def test_escaped_bytes_are_utf_8(written: str, value: str) -> None:
+    assert parse(f'key "{written}" {{}}').items[0].keys[1].value == value
+
+
+@pytest.mark.parametrize("escape", [r"\ud800", r"\udcfc", r"\uFFFD", r"\U00110000"])
+def test_an_escape_that_is_no_character_garbles_a_rule(escape: str) -> None:
+    assert parse_rules(f'key_prefix "b{escape}ro/" {{ policy = "deny" }}').garbled
+    assert not parse_rules(r'key_prefix "\U0001F600" { policy = "deny" }').garbled

@@ -22,6 +22,8 @@ from proconsul.util.goquote import go_quote
 
 _GARBLED = re.compile("[\ud800-\udfff\ufffd]")
 """Bytes that are not UTF-8, and the character by which Go's clients and agents replace them."""
+_ESCAPED = re.compile(r"\\(?:U|u(?i:d[89a-f]|fffd))")
+"""The escapes that may stand for them."""
 _NAME_CHARS_MAX = 64
 
 
@@ -41,7 +43,7 @@ def parse_rules(text: str, syntax: Syntax = Syntax.CURRENT) -> PolicyRules:
 
 def may_be_garbled(text: str) -> bool:
     """Returns False if rules have no garbled name, which is much faster than parsing them."""
-    return not text.isascii() and _GARBLED.search(text) is not None
+    return bool((not text.isascii() and _GARBLED.search(text)) or _ESCAPED.search(text))
 
 
 def _garbled_name(rules: PolicyRules) -> str:
