@@ -53,12 +53,15 @@ _CAUSES = {
 class S3Store:
     """Implements `SnapshotStore`. One PUT with a checksum is atomic, and holds up to 5 GB.
 
-    A snapshot that could not be read back gets an empty object `FILE.unverified` beside it. Retention counts
-    such a snapshot only after it has been downloaded once.
+    An empty object `FILE.unverified` exists from before the upload until the snapshot has been read back, so
+    no failure in between lets it count for retention. Retention downloads a snapshot that has this marker, or
+    that lacks our metadata.
     """
 
-    def __init__(self, settings: S3Settings) -> None:
+    def __init__(self, settings: S3Settings, *, is_pruned: bool = True) -> None:
+        """Unless it `is_pruned`, a bucket may refuse deletions, so it gets neither markers nor metadata."""
         self._settings = settings
+        self._is_pruned = is_pruned
         self._location = SnapshotSchedule(s3=settings).location
         self._prefix = f"{settings.s3_key_prefix.strip('/')}/".lstrip("/")
         self._secrets = list[str]()
@@ -87,17 +90,22 @@ class S3Store:
 
     def save(self, name: SnapshotName, archive: IO[bytes], sha256: str) -> None:
         size = archive.seek(0, os.SEEK_END)
-        self._put(name.file, archive, {"snapshot": f"{name.digest}-{size}"})
+        metadata = {}
+        if self._is_pruned:
+            self._put(name.file + UNVERIFIED, io.BytesIO(), {})
+            metadata["snapshot"] = f"{name.digest}-{size}"
+        self._put(name.file, archive, metadata)
         try:
             stored_sha256 = self._sha256(name)
         except StoreError as error:
-            with suppress(StoreError):
-                self._put(name.file + UNVERIFIED, io.BytesIO(), {})
             reason = f"{name.file} is stored, not verified: {error.finding.reason}"
             raise UnverifiedError(replace(error.finding, reason=reason)) from None
+        with suppress(StoreError):  # A marker that stays costs one download.
+            if stored_sha256 != sha256:
+                self._delete(name.file)
+            if self._is_pruned:
+                self._delete(name.file + UNVERIFIED)
         if stored_sha256 != sha256:
-            with suppress(StoreError):
-                self.delete(name)
             raise corruption_in(self._location)
 
     def is_intact(self, name: SnapshotName) -> bool:
@@ -108,12 +116,20 @@ class S3Store:
         # Objects are immutable, and one that replaces ours lacks the metadata. This saves the download.
         with self._errors("read from"):
             head = self._client.head_object(**self._object(name.file))
-            return f"{name.digest}-{head['ContentLength']}" in head["Metadata"].values()
+            if f"{name.digest}-{head['ContentLength']}" in head["Metadata"].values():
+                return True
+        return self._sha256(name).startswith(name.digest)
 
     def delete(self, name: SnapshotName) -> bool:
         is_freed = self._delete(name.file)
-        if name.file + UNVERIFIED in self._listed:
-            self._delete(name.file + UNVERIFIED)
+        # An upload that has failed leaves a marker without a snapshot.
+        for marker in [file for file in self._listed if file.endswith(UNVERIFIED)]:
+            marked = parse_name(marker.removesuffix(UNVERIFIED))
+            if marked and (
+                marked == name or (marked.is_before(name) and marked.file not in self._listed)
+            ):
+                self._delete(marker)
+                self._listed.remove(marker)
         return is_freed
 
     def download(self, file: str, into: IO[bytes]) -> None:

@@ -40,7 +40,7 @@ def open_store(schedule: SnapshotSchedule, data_dir: str = "") -> SnapshotStore:
         return DirectoryStore(Path(schedule.path), data_dir)
     from proconsul.server.scheduled_snapshots.s3 import S3Store
 
-    return S3Store(schedule.s3)
+    return S3Store(schedule.s3, is_pruned=bool(schedule.retain))
 
 
 def work(job: SnapshotJob, archive: BinaryIO) -> Iterator[JobResult]:

@@ -213,7 +213,7 @@ def test_an_object_that_reads_back_differently_is_deleted() -> None:
         "",
         "s3://bucket returned other bytes than were written",
     )
-    assert [method for method, _ in requests] == ["PUT", "GET", "DELETE"]
+    assert [method for method, _ in requests] == ["PUT", "PUT", "GET", "DELETE", "DELETE"]
     assert "x-amz-server-side-encryption-aws-kms-key-id: k" in requests[0][1]
 
 

@@ -32,6 +32,7 @@ class Bucket(HTTPServer):
         self.may_decrypt = True
         self.is_versioned = False
         self.deletions: list[str] = []
+        self.writes_left = 1000
 
     def save(self, taken_s: int, retain: int) -> JobResult:
         archive = io.BytesIO()
@@ -59,6 +60,10 @@ class Handler(BaseHTTPRequestHandler):
 
     def do_PUT(self) -> None:
         body = self.rfile.read(int(self.headers["Content-Length"]))
+        self.server.writes_left -= 1
+        if self.server.writes_left < 0:
+            self.respond(403, DENIED)
+            return
         self.server.objects[self.path[3:]] = body, self.headers["x-amz-meta-snapshot"] or ""
         self.respond(200)
 
@@ -78,7 +83,8 @@ class Handler(BaseHTTPRequestHandler):
     do_HEAD = do_GET
 
     def do_DELETE(self) -> None:
-        self.server.deletions.append(self.path[3:])
+        if not self.path.endswith(".unverified"):
+            self.server.deletions.append(self.path[3:])
         del self.server.objects[self.path[3:]]
         self.respond(204, **({"x_amz_delete_marker": "true"} if self.server.is_versioned else {}))
 
@@ -109,7 +115,27 @@ def test_an_upload_that_cannot_be_read_stays_and_displaces_nothing(bucket: Bucke
 
     bucket.objects[unverified] = content, metadata
     bucket.save(4, retain=3)
-    assert bucket.deletions == [f"{unverified}.unverified", verified]
+    assert bucket.deletions == [verified]
+    assert sorted(bucket.objects) == bucket.snapshots()
+
+
+@pytest.mark.parametrize(("retain", "writes"), [(2, 1), (2, 2), (0, 1)])
+def test_an_outage_during_an_upload_displaces_nothing(
+    bucket: Bucket, retain: int, writes: int
+) -> None:
+    verified = bucket.save(1, retain).file
+    bucket.may_decrypt, bucket.writes_left = False, writes
+    assert not bucket.save(2, retain).file
+    for file in bucket.snapshots()[1:]:
+        content, metadata = bucket.objects[file]
+        bucket.objects[file] = content[::-1], metadata
+
+    bucket.may_decrypt, bucket.writes_left = True, 1000
+    bucket.save(3, retain=2)
+    assert verified in bucket.snapshots()
+
+    kept = [bucket.save(taken_s, retain=2).file for taken_s in (4, 5)]
+    assert sorted(bucket.objects) == kept
 
 
 @pytest.mark.parametrize("is_versioned", [False, True])
