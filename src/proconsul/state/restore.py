@@ -25,6 +25,7 @@ from proconsul.domain.kv.types import DirEntry
 from proconsul.domain.log.guard import Guard
 from proconsul.domain.log.messages import MessageType, explain_type
 from proconsul.domain.mesh.ca.types import CAConfiguration, CAConsulProviderState, CARoot
+from proconsul.domain.mesh.config_entries.messages import wrapped_parts
 from proconsul.domain.mesh.virtual_ips import FreeVirtualIP, ServiceVirtualIP
 from proconsul.domain.operator.types import AutopilotConfig
 from proconsul.state import (
@@ -59,13 +60,15 @@ from proconsul.state.tables import (
 from proconsul.state.transaction import Transaction
 from proconsul.util.errors import NewerDataError, WireError
 from proconsul.util.gocase import go_lower
-from proconsul.util.nesting import VALUES_MAX
+from proconsul.util.nesting import MAP_VALUES_MIN, VALUES_MAX
 from proconsul.wire.msgpack_depth import cut_deep_values, limit_values
 
 _BATCH_RECORDS = 1024
 """The records of one transaction. This bounds its undo log."""
 ROW_VALUES_MAX = 8 * VALUES_MAX
 """The limit for a row in a user's snapshot. Rows exceed one request only by growing, as intentions do."""
+_PROTOBUF_BYTES_MAX = 4 * ROW_VALUES_MAX
+"""Protobuf's values cannot be counted without decoding them. Real rows have a few certificates."""
 
 
 def load(chunks: Iterable[bytes]) -> tuple[Tables, ChunkAssembler]:
@@ -118,7 +121,23 @@ def split_supplied(chunks: Iterable[bytes]) -> Iterator[list[bytes]]:
 
     A server's own snapshots and its leader's have no limit, since it must load whatever was committed.
     """
-    return split_records(chunks, partial(limit_values, values_max=ROW_VALUES_MAX))
+    for records in split_records(chunks, partial(limit_values, values_max=ROW_VALUES_MAX)):
+        for record in records:
+            if len(record) * MAP_VALUES_MIN > ROW_VALUES_MAX:
+                _limit_wrapped(record)
+        yield records
+
+
+def _limit_wrapped(record: bytes) -> None:
+    """Applies the limit to values that a record has inside a byte field. Raises `WireError`."""
+    if record[0] == MessageType.SYSTEM_METADATA:
+        record = original_record(record)
+        limit_values(record, ROW_VALUES_MAX)
+    if record[0] == MessageType.CONFIG_ENTRY:
+        for part in wrapped_parts(record[1:]):
+            limit_values(part, ROW_VALUES_MAX)
+    elif record[0] in peerings.ROW_TYPES and len(record) > _PROTOBUF_BYTES_MAX:
+        raise WireError(f"a peering has more than {_PROTOBUF_BYTES_MAX} bytes, which is the limit")
 
 
 def split_records(

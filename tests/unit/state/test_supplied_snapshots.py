@@ -12,6 +12,7 @@ import pytest
 from proconsul.cli.main import main
 from proconsul.domain.base import encode
 from proconsul.domain.log.messages import MessageType
+from proconsul.domain.mesh.config_entries.messages import snapshot_record
 from proconsul.raft.snapshot_archive import ArchiveMeta, write_archive
 from proconsul.state.errors import FsmError
 from proconsul.state.portability import examine
@@ -29,6 +30,37 @@ TOO_MANY = f"more than {ROW_VALUES_MAX} values"
 
 def empty_maps(count: int) -> bytes:
     return b"\xdd" + count.to_bytes(4, "big") + b"\x80" * count
+
+
+def entry_with(sources: int) -> bytes:
+    entry = b"\x82" + pack("Name") + pack("web") + pack("Sources") + empty_maps(sources)
+    return bytes([MessageType.CONFIG_ENTRY]) + snapshot_record("service-intentions", entry)
+
+
+def carrying(record: bytes) -> bytes:
+    return bytes([MessageType.SYSTEM_METADATA]) + pack({"Original": record})
+
+
+@pytest.mark.parametrize(
+    "record",
+    [
+        pytest.param(entry_with(ROW_VALUES_MAX // 16), id="entry"),
+        pytest.param(carrying(b"\0" + empty_maps(ROW_VALUES_MAX)), id="carried"),
+        pytest.param(carrying(entry_with(ROW_VALUES_MAX)), id="carried entry"),
+        pytest.param(
+            bytes([MessageType.CONFIG_ENTRY])
+            + snapshot_record("proxy-defaults", empty_maps(ROW_VALUES_MAX)),
+            id="wrapped twice",
+        ),
+        pytest.param(
+            bytes([MessageType.PEERING_TRUST_BUNDLE_WRITE]) + pack(b"\x22\0" * 2 * ROW_VALUES_MAX),
+            id="protobuf",
+        ),
+    ],
+)
+def test_a_byte_field_hides_no_huge_row(record: bytes) -> None:
+    with pytest.raises(FsmError, match="which is the limit"):
+        examine([encode(SnapshotHeader()) + record])
 
 
 @pytest.mark.parametrize(
@@ -64,3 +96,11 @@ def test_a_row_with_more_values_than_a_request_may_have_is_restored() -> None:
     service = {"ID": "web", "Service": "web", "Tags": ["t"] * (VALUES_MAX + 1)}
     tables, _ = examine([BEGINNING + pack({"Node": "n", "Address": "::1", "Service": service})])
     assert len(tables.services["n"]["web"].tags) == VALUES_MAX + 1
+
+
+@pytest.mark.parametrize("kind", ["service-defaults", "proxy-defaults"])
+def test_a_large_entry_is_restored(kind: str) -> None:
+    entry = pack({"Kind": kind, "Name": "global", "Meta": {"a": "b" * VALUES_MAX}})
+    record = bytes([MessageType.CONFIG_ENTRY]) + snapshot_record(kind, entry)
+    tables, _ = examine([encode(SnapshotHeader()) + record])
+    assert [len(row.meta["a"]) for row in tables.config_entries.values()] == [VALUES_MAX]

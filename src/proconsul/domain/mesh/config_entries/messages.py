@@ -7,6 +7,7 @@ more.
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from typing import Any, Self
 
 import msgspec
@@ -200,6 +201,15 @@ def count_request_values(data: bytes) -> int:
     """Does the same as `count_values` for a request, whose msgpack is wrapped in byte fields."""
     outer = count_values(b"\x92" + view_of(data))  # the kind and the body as a list
     return max(outer, count_values(open_request(data)[2]))
+
+
+def wrapped_parts(data: bytes) -> Iterator[bytes]:
+    """Yields the msgpack in a request's byte fields, each before it is decoded. Raises `WireError`."""
+    yield bytes(view_of(data))
+    values = _Values(data)
+    values.string()
+    if not _is_map(entry := decode(values.raw(), _RequestBody).Entry):
+        yield bytes_of(entry)
 
 
 def snapshot_record(kind: str, struct: bytes) -> bytes:
