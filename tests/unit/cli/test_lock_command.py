@@ -116,3 +116,15 @@ def test_an_interactive_job_keeps_its_terminal(agent: DevAgent, flags: list[str]
         for typed in (b"one", b"\x1atwo", b"three"):  # Ctrl-Z must not leave a stopped job.
             screen.write(typed + b"\n")
             assert any(b"got-" + typed.lstrip(b"\x1a") in line for line in screen)
+
+
+def test_the_job_ends_although_nobody_reads_the_steps(agent: DevAgent) -> None:
+    key = uuid.uuid4().hex
+    command = lock_command(agent, key, "-verbose", "echo $$ >&2; exec sleep 20")
+    with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE) as holder:
+        pid = int(holder.stderr.readline())
+        holder.stdout.close()
+        agent.client.kv.delete(key, recurse=True)
+        assert holder.wait(30) != 0
+        assert not is_running(pid)
+        assert b"is lost" in holder.stderr.read()

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import signal
 import threading
-from contextlib import ExitStack, closing
+from contextlib import ExitStack, closing, suppress
 from types import FrameType
 
 from proconsul.cli.children import exit_problem
@@ -43,7 +43,10 @@ class _Runner:
     def say(self, text: str) -> None:
         """Prints text only with -verbose."""
         if self._parsed["verbose"]:
-            out(text)
+            with suppress(
+                OSError
+            ):  # A closed pipe or terminal must not keep us from ending the job.
+                out(text)
 
     def signalled(self, number: int, _frame: FrameType | None) -> None:
         """Handles a signal, and forwards it to the job."""
