@@ -105,7 +105,7 @@ def _refusal_of_client(error: RemoteApiError) -> str:
     found = _OAUTH_ERROR.search(error.body) if error.status // 100 == 4 else None
     code = found[1].decode() if found else ""
     reason = ": ".join(dict.fromkeys(filter(None, (code, error.explanation))))
-    if code in _CLIENT_ERRORS or error.status == 401:
+    if code in _CLIENT_ERRORS or (error.status == 401 and code != "invalid_grant"):
         return reason or "status 401"
     if code:
         raise PermissionDeniedError(

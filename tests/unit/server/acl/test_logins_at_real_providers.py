@@ -159,6 +159,27 @@ async def test_a_failed_exchange_is_explained_and_never_repeated(staff: Staff) -
     assert fetch.call_count == 1
 
 
+@pytest.mark.parametrize(
+    "outcome",
+    [
+        ConnectionResetError("reset"),
+        TimeoutError(),
+        response(200, "{"),
+        response(302, ""),
+        response(500, '{"error": "invalid_client"}'),
+        response(401, '{"error": "invalid_grant"}'),
+    ],
+)
+async def test_a_code_that_may_be_used_is_not_sent_again(staff: Staff, outcome: object) -> None:
+    await staff.begin()
+    with (
+        mock.patch.object(json_client, "fetch", side_effect=[outcome] * 2) as fetch,
+        pytest.raises(ProconsulError, match=r"error calling the provider|sign in again"),
+    ):
+        await staff.sign_in()
+    assert fetch.call_count == 1
+
+
 async def test_signed_user_info_counts_only_if_it_verifies(staff: Staff) -> None:
     issuer = staff.provider.issuer
     issuer.documents["/me"] = response(200, issuer.sign(**ADA, exp=None, iat=None))
