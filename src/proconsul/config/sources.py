@@ -42,21 +42,31 @@ class ConfigSource(Struct, frozen=True):
     tree: Tree
 
 
-def _ignore(_key: str) -> None:
-    """Lets the last value of a repeated key count, as Consul does."""
+def _ignore(_found: str) -> None:
+    """Accepts what Consul accepts, so that no agent stops starting."""
+
+
+def _refuse_half(half: str) -> None:
+    raise ValueError(f"the escape {half!a} is not valid Unicode")
 
 
 def parse_text(text: str, format_: str, name: str) -> ConfigSource:
     """Parses HCL or JSON. `name` is used in errors. Raises SettingError."""
-    return ConfigSource(name, decode(parse_object(text, format_, name), ROOT, name))
+    raw = parse_object(text, format_, name, on_half_character=_ignore)
+    return ConfigSource(name, decode(raw, ROOT, name))
 
 
 def parse_object(
-    text: str, format_: str, name: str, on_repeated: Callable[[str], None] = _ignore
+    text: str,
+    format_: str,
+    name: str,
+    on_repeated: Callable[[str], None] = _ignore,
+    on_half_character: Callable[[str], None] = _refuse_half,
 ) -> dict[str, Any]:
     """Parses HCL or JSON without checking the keys. Raises SettingError.
 
-    `on_repeated` gets each key that an object of JSON has twice.
+    `on_repeated` gets each key that an object of JSON has twice. `on_half_character` gets the first
+    surrogate that an escape has made. If it returns, they all become U+FFFD, as in Go.
     """
     if not text.strip():
         return {}
@@ -66,6 +76,10 @@ def parse_object(
             if format_ == "json"
             else _parse_hcl(text, on_repeated)
         )
+        written = json.dumps(raw, ensure_ascii=False) if "\\" in text else ""
+        if half := _HALF_CHARACTER.search(written):
+            on_half_character(half[0])
+            raw = json.loads(_HALF_CHARACTER.sub("\N{REPLACEMENT CHARACTER}", written))
     except (ValueError, RecursionError, HclError) as error:
         raise SettingError(
             f"failed to parse {name}: {error}", remedy=f"Correct the {format_.upper()} syntax"
@@ -75,8 +89,6 @@ def parse_object(
             f"failed to parse {name}: the top level must be an object",
             remedy="Enclose the settings in { ... }",
         )
-    if "\\" in text and (half := _HALF_CHARACTER.search(json.dumps(raw, ensure_ascii=False))):
-        raise SettingError(f"failed to parse {name}: the escape {half[0]!a} is not valid Unicode")
     return raw
 
 
@@ -177,8 +189,14 @@ def _read(file: Path, format_: str, warnings: list[str]) -> ConfigSource:
     def warn(key: str) -> None:
         warnings.append(f"{file} has {go_quote(key)} twice in one object, and only the last counts")
 
+    def warn_of_half(half: str) -> None:
+        warnings.append(
+            f"{file} has the escape {half!a}, which is not valid Unicode and is replaced"
+        )
+
     name = str(file)
-    return ConfigSource(name, decode(parse_object(text, format_, name, warn), ROOT, name))
+    raw = parse_object(text, format_, name, warn, warn_of_half)
+    return ConfigSource(name, decode(raw, ROOT, name))
 
 
 def _unreadable(path: Path, error: OSError) -> SettingError:

@@ -11,6 +11,7 @@ import termios
 import textwrap
 from collections.abc import Iterator
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
@@ -167,3 +168,27 @@ def test_a_part_of_an_invitation_is_refused(keyboard: int, monkeypatch: pytest.M
     os.write(keyboard, f"{LINES[0]}\n".encode())
     with pytest.raises(DomainError, match="damaged or incomplete"):
         invitation.read_invitation("-")
+
+
+@pytest.mark.parametrize(
+    "mistake", ["x\x7f", "ü\b", f"\x15{LINES[0]}"], ids=["DEL", "BS", "Ctrl-U"]
+)
+def test_a_mistake_at_the_prompt_can_be_erased(
+    keyboard: int, mistake: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    typed = f"{LINES[0]}{mistake}{''.join(LINES[1:])}\n"
+    prompt = Mock(**{"flush.side_effect": lambda: os.write(keyboard, typed.encode())})
+    monkeypatch.setattr(sys, "stderr", prompt)
+    assert invitation.read_invitation("-") == INVITATION
+
+
+@pytest.mark.parametrize(
+    ("name", "text"),
+    [("a.hcl", r'node_meta { a = "x\ud800" }'), ("a.json", r'{"node_meta": {"a": "x\ud800"}}')],
+)
+def test_half_a_character_does_not_stop_an_agent(name: str, text: str, tmp_path: Path) -> None:
+    (tmp_path / name).write_text(text, encoding="ascii")
+    warnings: list[str] = []
+    (source,) = read_paths([str(tmp_path)], "", warnings)
+    assert source.tree["node_meta"] == {"a": "x\ufffd"}
+    assert "not valid Unicode" in warnings[0]

@@ -7,6 +7,7 @@ import select
 import sys
 import termios
 import tty
+from collections.abc import Sequence
 from contextlib import suppress
 
 from proconsul.domain.enrolment.invitations import LINE_PREFIX, InvitationLine
@@ -17,6 +18,8 @@ from proconsul.util.command_errors import file_errors
 PAUSE_S = 2.0
 """How long the rest of a paste may take to arrive after the end of a line."""
 _END_OF_INPUT = b"\x04"
+_CONTINUATIONS = bytes(range(0x80, 0xC0))
+"""The bytes after the first one of a character in UTF-8."""
 
 
 def read_invitation(source: str) -> InvitationLine:
@@ -38,7 +41,7 @@ def _from_terminal(terminal: int) -> InvitationLine:
         print("Paste the invitation (it is not shown): ", end="", file=sys.stderr, flush=True)
         pasted = b""
         while chunk := os.read(terminal, 4096).removesuffix(_END_OF_INPUT):
-            pasted += chunk
+            pasted = _edited(pasted, chunk, before[tty.CC])
             if pasted.endswith((b"\r", b"\n")):
                 with suppress(DomainError):
                     return _parse(pasted)
@@ -48,6 +51,19 @@ def _from_terminal(terminal: int) -> InvitationLine:
     finally:
         termios.tcsetattr(terminal, termios.TCSAFLUSH, before)  # The shell must not get the rest.
         print(file=sys.stderr)
+
+
+def _edited(pasted: bytes, typed: bytes, keys: Sequence[bytes]) -> bytes:
+    """Applies backspace and Ctrl-U. The terminal's own editing would cut off a long line."""
+    text = bytearray(pasted)
+    for byte in typed:
+        if byte in keys[termios.VERASE] + b"\b":
+            text = text.rstrip(_CONTINUATIONS)[:-1]
+        elif byte in keys[termios.VKILL]:
+            text.clear()
+        else:
+            text.append(byte)
+    return bytes(text)
 
 
 def _parse(pasted: bytes) -> InvitationLine:
