@@ -14,7 +14,7 @@ from proconsul.cluster.identity import Identity
 from proconsul.compat import capabilities
 from proconsul.diagnostics.explanation.facts import MeshCall
 from proconsul.diagnostics.explanation.observed import with_observed_calls
-from proconsul.diagnostics.explanation.report import Path, Report, Verdict
+from proconsul.diagnostics.explanation.report import Hop, Path, Report, Verdict
 from proconsul.domain.catalog import types as c
 from proconsul.domain.mesh.traffic import Callee, TrafficRequest
 from proconsul.gossip.core.serf import MemberStatus
@@ -90,9 +90,9 @@ class Fleet:
         await asyncio.sleep(2)
         return {(row.service, row.node, row.sample.gap) for row in (await self.rates(rules)).unread}
 
-    async def why(self, role: str = "used") -> Report:
+    async def why(self, role: str = "used", hops: tuple[Hop, ...] = ()) -> Report:
         await asyncio.sleep(2)
-        paths = (Path("api in dc2", Verdict.WORKS, (), role),)
+        paths = (Path("api in dc2", Verdict.WORKS, hops, role),)
         report = Report("web", "api", "dc1", Verdict.WORKS, None, paths)
         return await with_observed_calls(
             report, MeshCall("web", "api", "dc1"), EVERYTHING, self.rpc

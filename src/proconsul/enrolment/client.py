@@ -19,6 +19,7 @@ from proconsul.domain.enrolment.machines import Applicant, Enrolment
 from proconsul.domain.errors import EnrolmentRefusedError
 from proconsul.domain.federation.server_names import server_name
 from proconsul.enrolment.validation import check_enrolment
+from proconsul.net.http_proxy import proxy_name
 from proconsul.net.tcp import connect
 from proconsul.net.tls import client_handshake
 from proconsul.net.tls_config import TlsConfig, TlsContexts
@@ -129,10 +130,12 @@ async def enrol(
     if refusals:
         raise ProconsulError(str(refusals[0]))
     lines = [f"  {host_port(to.address)} ({to.name}): {why}\n" for to, why in failures.items()]
+    route = f", the latter through {proxy_name(proxy)}" if proxy else ""
+    obstacle = "-http-proxy is right" if proxy else "the firewall allows it"
     raise (ProconsulError if may_be_used else NoServerReachedError)(
         f"no server has enrolled this machine:\n{''.join(lines)}"
-        f"It must reach a server of {line.datacenter} or a gateway of {line.primary_datacenter}. Check"
-        " that one runs and that the firewall allows it, or name one with -via HOST:PORT. Then repeat"
+        f"It must reach a server of {line.datacenter} or a gateway of {line.primary_datacenter}{route}."
+        f" Check that one runs and that {obstacle}, or name one with -via HOST:PORT. Then repeat"
         " the command"
     )
 

@@ -214,7 +214,7 @@ http_proxy_file = {_hcl(str(url_file))}
 
 def http_proxy_file(directory: Path | None) -> Path:
     """Returns the file with the proxy's URL, for `-dir` or for the system."""
-    return config_directory(directory) / "http-proxy" if directory else HTTP_PROXY_FILE
+    return config_directory(directory) / "tokens/http-proxy" if directory else HTTP_PROXY_FILE
 
 
 def _server_config(datacenter: DatacenterSettings) -> str:

@@ -22,6 +22,7 @@ NUMBERS = [
     ("after 0.1 s, doubling to 1 s", "agent.checks.runner:FIRST_RETRY_S", 0.1),
     ("after 0.1 s, doubling to 1 s", "agent.checks.runner:FIRST_RETRY_S_MAX", 1),
     ("its first minute of being critical", "agent.checks.runner:QUICK_RETRIES_S", 60),
+    ("and then at least every 60 s", "agent.checks.runner:LATER_RETRY_S_MAX", 60),
     ("A command above 8 MB", "server.context:COMMAND_BYTES_MAX", 8 * MIB),
     ("is written 50 times", "telemetry.logs:LINES_MAX", 50),
     ("is written once in 30 s", "telemetry.logs:REPEAT_S", 30),

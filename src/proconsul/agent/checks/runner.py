@@ -2,7 +2,8 @@
 
 Statuses and outputs follow Consul's `agent/checks`. Two things differ (docs/reference/divergence.md): the
 first probe of a check runs immediately, and one that fails is probed again after 0.1 s, doubling up to 1 s,
-for its first minute of failing. A gateway is thus usable when its Envoy listens, not ten seconds later.
+for its first minute of failing, and then at least each minute. A gateway is thus usable when its Envoy
+listens, not ten seconds later, and a repaired device does not wait for its daily check.
 """
 
 from __future__ import annotations
@@ -28,6 +29,7 @@ INTERVAL_S_MIN = 1.0
 FIRST_RETRY_S = 0.1
 FIRST_RETRY_S_MAX = 1.0
 QUICK_RETRIES_S = 60.0
+LATER_RETRY_S_MAX = 60.0
 
 Update = Callable[[str, str, str], None]
 """(check id, status, output)."""
@@ -147,6 +149,7 @@ class _Probing:
     async def run(self) -> None:
         spec = self._spec
         interval = max(spec.interval_s, INTERVAL_S_MIN)
+        later_retry_s = interval if spec.how.script_args else min(interval, LATER_RETRY_S_MAX)
         clock = asyncio.get_running_loop().time
         failing_since: float | None = None
         backoff = Backoff(FIRST_RETRY_S, FIRST_RETRY_S_MAX, jitter=0)
@@ -164,7 +167,7 @@ class _Probing:
             if clock() - failing_since < QUICK_RETRIES_S and not spec.how.script_args:
                 await asyncio.sleep(min(backoff.fail(), interval))
             else:
-                await asyncio.sleep(interval * self._rng.uniform(0.9, 1))
+                await asyncio.sleep(later_retry_s * self._rng.uniform(0.9, 1))
 
     def _report(self, status: str, output: str) -> None:
         """Report a result, unless `success_before_passing` or `failures_before_...` hold it back."""

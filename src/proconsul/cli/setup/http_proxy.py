@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import os
+
 from proconsul.host.setup.enrolment import environment_proxy
 from proconsul.runtime import text_file
 from proconsul.util.command_errors import CommandError, file_errors
@@ -16,6 +18,8 @@ def read_proxy_url(source: str) -> str | None:
             "Other users can see a password in a command line: put the URL into a file, and give"
             " -http-proxy @FILE"
         )
+    if source != "env" and os.path.isfile(source):
+        raise CommandError(f"-http-proxy: {source} is a file. To read it, give @{source}")
     url = environment_proxy() if source == "env" else source
     if source.startswith("@"):
         with file_errors("Cannot read the proxy", source[1:]):

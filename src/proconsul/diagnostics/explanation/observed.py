@@ -47,11 +47,11 @@ async def with_observed_calls(report: Report, call: MeshCall, token: str, rpc: R
         totals = await compute(_by_target, report, [(ProxySample(), row) for row in first.values()])
         has_failures = any(tally.errors or tally.rejected for tally in totals.values())
         if not (has_failures or await compute(_has_unanswered, report, first.values())):
-            caveat = await compute(_caveat, call, list(first.values()), totals)
+            caveat = await compute(_caveat, report, list(first.values()), totals)
             return _with_caveat(_with_hops(report, call, totals, {}), caveat)
         if pairs := await _watch(first, request, rpc):
             recent = await compute(_by_target, report, pairs)
-            caveat = await compute(_caveat, call, list(first.values()), recent)
+            caveat = await compute(_caveat, report, list(first.values()), recent)
             return _with_caveat(_with_hops(report, call, totals, recent), caveat)
         reason = "Calls have failed earlier, and the proxies could not be read a second time."
         finding = traffic.JUST_CONNECTED.found(reason)
@@ -68,22 +68,31 @@ def _with_caveat(report: Report, caveat: Refusal | None) -> Report:
 
 
 def _caveat(
-    call: MeshCall, samples: list[ProxySample], seen: dict[str, CallTally]
+    report: Report, samples: list[ProxySample], seen: dict[str, CallTally]
 ) -> Refusal | None:
     """Returns why the calls that were `seen` cannot show that the application responds well, or None."""
     if not samples or any(sample.gap for sample in samples):
-        return Refusal(f"A proxy of {call.source} could not be measured: see `proconsul mesh top`.")
+        return Refusal(
+            f"A proxy of {report.source} could not be measured: see `proconsul mesh top`."
+        )
     if not seen:
         return Refusal(
-            f"No recent call has ended. If {call.source} is making calls, they may be hanging."
+            f"No recent call has ended. If {report.source} is making calls, they may be hanging."
         )
     clusters = (cluster for sample in samples for cluster in sample.clusters())
     if any(cluster.protocol == "tcp" and _name(cluster.callee) in seen for cluster in clusters):
         return Refusal(
-            f"Connections succeed, but TCP hides the errors of {call.destination}."
-            " If it is a web server, add it with -protocol http."
+            f"Connections succeed, but TCP hides the errors of {report.destination}."
+            f" {_way_to_http(report)}"
         )
     return None
+
+
+def _way_to_http(report: Report) -> str:
+    """With the hop `protocol`, only the caller uses TCP, as after `-protocol http` in a branch."""
+    if any(hop.hop == "protocol" for path in report.paths for hop in path.hops):
+        return "To see them, also set its Protocol in the primary's service-defaults."
+    return "If it is a web server, add it with -protocol http."
 
 
 async def _watch(

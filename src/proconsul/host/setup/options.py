@@ -250,6 +250,8 @@ def _own_address(text: str) -> str:
 
 def _remote_address(flag: str, text: str) -> Address:
     """Parses a name or an IP address with an optional port."""
+    if "://" in text:
+        raise CommandError(f"{flag} takes no URL: give HOST or HOST:PORT, as in hq.example.com:443")
     has_port = text.count(":") == 1 or "]:" in text
     with error_prefix(flag, ValueError):
         parsed = parse_address(text if has_port else host_port((text.strip("[]"), GATEWAY_PORT)))

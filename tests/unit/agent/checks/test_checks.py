@@ -110,8 +110,9 @@ async def test_a_probe_that_breaks_does_not_stop_its_check(monkeypatch: pytest.M
     await test.scope.aclose()
 
 
-async def test_a_failing_probe_is_repeated_soon_in_its_first_minute(
-    monkeypatch: pytest.MonkeyPatch,
+@pytest.mark.parametrize(("interval_s", "later_s"), [(10.0, 10.0), (86400.0, 60.0)])
+async def test_a_failing_probe_is_repeated_soon_at_first_and_then_at_least_each_minute(
+    monkeypatch: pytest.MonkeyPatch, interval_s: float, later_s: float
 ) -> None:
     waits: list[float] = []
     now = [0.0]
@@ -132,7 +133,7 @@ async def test_a_failing_probe_is_repeated_soon_in_its_first_minute(
     async def refuse(*_: object) -> None:
         raise probes.ProbeError("refused")
 
-    spec = check_spec("c", tcp="127.0.0.1:80", interval_s=10.0)
+    spec = check_spec("c", tcp="127.0.0.1:80", interval_s=interval_s)
     probing = checks._Probing(spec, Probes(), lambda *_: None, random.Random(0))
     monkeypatch.setattr(check_probes, "tcp_probe", refuse)
     monkeypatch.setattr(checks, "checkpoint", checkpoint)
@@ -143,7 +144,7 @@ async def test_a_failing_probe_is_repeated_soon_in_its_first_minute(
     monkeypatch.undo()
     assert waits[:6] == [0.1, 0.2, 0.4, 0.8, 1.0, 1.0], "the first probe ran immediately"
     assert set(waits[5:-2]) == {1.0}
-    assert 9.0 <= waits[-1] <= 10.0, "after a minute by its interval"
+    assert 0.9 * later_s <= waits[-1] <= later_s
 
 
 async def test_malformed_targets_are_critical_with_a_reason() -> None:

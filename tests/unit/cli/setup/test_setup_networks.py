@@ -120,9 +120,9 @@ async def test_a_machine_joins_through_the_proxy_and_keeps_its_password_in_one_p
     assert await join() == 0
     assert await asyncio.to_thread(set_up) == 0
     assert "s3cret" not in str(capsys.readouterr())
-    assert await asyncio.to_thread(files_with_password) == {CONFIG / "http-proxy": 0o600}
+    assert await asyncio.to_thread(files_with_password) == {CONFIG / "tokens/http-proxy": 0o600}
     config = load_config(["-config-dir", str(CONFIG)]).config
-    assert config.http_proxy_file.endswith("here/config/http-proxy")
+    assert config.http_proxy_file.endswith("here/config/tokens/http-proxy")
 
 
 def files_with_password() -> dict[Path, int]:
@@ -138,7 +138,10 @@ async def test_a_failed_join_suggests_the_proxy_of_the_environment(
     with monkeypatch.context() as patch:
         patch.setattr(enrolment, "enrol", partial(enrol, timeout_s=0.05))
         assert await asyncio.to_thread(set_up, "-join", line.encode()) == 1
-    error = capsys.readouterr().err
+        error = capsys.readouterr().err
+        wrong = ("-http-proxy", f"127.0.0.1:{free_port()}")
+        assert await asyncio.to_thread(set_up, "-join", line.encode(), *wrong) == 1
+    assert "that -http-proxy is right" in capsys.readouterr().err
     assert "add `-http-proxy env`" in error
     assert "s3cret" not in error
     assert await asyncio.to_thread(set_up, "-join", line.encode(), "-http-proxy", "env") == 0
@@ -169,3 +172,9 @@ def test_a_password_in_the_command_line_is_refused(words: list[str], capsys: Out
     assert set_up("-http-proxy", *words) == 1
     assert "s3cret" not in str(capsys.readouterr())
     assert not (CONFIG / "agent.hcl").exists()
+
+
+def test_a_file_without_its_at_sign_is_not_taken_for_a_host(capsys: Output) -> None:
+    Path("proxy.txt").write_text("http://proxy:3128")
+    assert set_up("-http-proxy", "proxy.txt") == 1
+    assert "give @proxy.txt" in capsys.readouterr().err

@@ -187,7 +187,7 @@ def test_an_agent_of_other_origin_is_not_touched(path: Path, capsys: Output) -> 
         (["-address", "{{ Nonsense }}"], "-address"),
         (["-wan-address", "192.0.2.1"], "Only a gateway"),
         (["-role", "server,gateway", "-wan-address", "0.0.0.0"], "must name a machine"),
-        (["-role", "server,gateway", "-wan-address", "http://a.example"], "-wan-address"),
+        (["-role", "server,gateway", "-wan-address", "http://a.example"], "takes no URL"),
         (["-role", "server,gateway", "-wan-address", "a.example:1:2"], "must name a machine"),
         (["-server", "a=10.0.0.1"], "writes files for others"),
         (["-force"], "no effect on a first server"),

@@ -9,6 +9,7 @@ import pytest
 
 from proconsul.agent.traffic_reporter import within_limits
 from proconsul.cli.mesh.why import render
+from proconsul.diagnostics.explanation.report import Hop
 from proconsul.diagnostics.traffic.exposition import expose_samples
 from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.mesh.traffic import QUERY, Callee, NodeSamples, ProxySample
@@ -176,6 +177,8 @@ async def test_mesh_why_says_that_calls_work_only_if_it_has_seen_that() -> None:
         assert await conclusion() == "Calls work."
         fleet.web.protocol = "tcp"
         assert "-protocol http" in await conclusion()
+        served_as_http = await fleet.why(hops=(Hop("protocol", "dc2"),))
+        assert "the primary's service-defaults" in served_as_http.caveat
         fleet.web.protocol = "http"
         fleet.web.rate = 0
         fleet.web.in_flight = 1
