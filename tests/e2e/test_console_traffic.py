@@ -140,6 +140,7 @@ def test_a_gap_shows_one_step_to_copy_and_folds_the_rest(console: Console) -> No
 
 @pytest.mark.nightly
 def test_a_raw_error_is_folded_and_the_topology_stays(console: Console) -> None:
+    console.expected_400.add("internal/mesh/traffic")
     console.page.route(TRAFFIC, lambda route: route.fulfill(status=400, body="Bad request: no way"))
     console.visit("traffic")
     console.shows("The traffic cannot be measured")
