@@ -260,8 +260,8 @@ def test_a_policy_that_would_grant_nothing_is_saved_only_on_request(
 ) -> None:
     console.visit("policies")
     console.press("New policy")
-    console.submit("Save", Name="typo", Rules='key "a" { policy = "raed" }')
-    console.shows('The rule key "a" has policy = "raed". Write read, list, write or deny.')
+    console.submit("Save", Name="typo", Rules='key "a" { policy = "allow" }')
+    console.shows('The rule key "a" has policy = "allow". Write read, list, write or deny.')
     console.submit("Save", Rules='key_prefx "a/" { policy = "read" }', Valid="dc9")
     console.shows('neither allow nor deny anything: "key_prefx"')
     console.submit("Save anyway")

@@ -55,16 +55,17 @@ def _garbled_name(rules: PolicyRules) -> str:
 def _validate_rule(rule: Rule, resource: Resource, noun: str) -> None:
     is_key = resource is Resource.KEY
     if not is_level(rule.policy, or_list=is_key):
-        kind, field, level = noun, "policy", rule.policy
-    elif rule.intentions and not is_level(rule.intentions):
-        kind, field, level = f"{noun} intentions", "intentions", rule.intentions
-    else:
-        return
-    levels = "read, list, write or deny" if is_key else "read, write or deny"
-    raise InvalidLevelError(
-        f"Invalid {kind} policy: {rule.shown(resource)}",
-        f"the rule {noun} {go_quote(rule.name)} has {field} = {go_quote(level)}. Write {levels}",
-    )
+        levels = "read, list, write or deny" if is_key else "read, write or deny"
+        raise InvalidLevelError(
+            f"Invalid {noun} policy: {rule.shown(resource)}",
+            f"the rule {noun} {go_quote(rule.name)} has policy = {go_quote(rule.policy)}. Write {levels}",
+        )
+    if rule.intentions and not is_level(rule.intentions):
+        raise InvalidLevelError(
+            f"Invalid {noun} intentions policy: {rule.shown(resource)}",
+            f"the rule {noun} {go_quote(rule.name)} has intentions = {go_quote(rule.intentions)}."
+            " Write read, write or deny",
+        )
 
 
 def _validate(rules: PolicyRules, syntax: Syntax) -> None:

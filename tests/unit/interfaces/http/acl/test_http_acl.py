@@ -78,7 +78,11 @@ async def test_a_bootstrap_may_choose_its_secret() -> None:
     ("rules", "field", "message"),
     [
         ('key_prefx "a/" { policy = "read" }', "Warning", '"key_prefx". Correct or remove'),
-        ('key "a" { policy = "raed" }', "Error", 'key "a" has policy = "raed". Write read, list,'),
+        (
+            'key "a" { policy = "allow" }',
+            "Error",
+            'key "a" has policy = "allow". Write read, list,',
+        ),
         ('service "a" { policy = "read", intentions = "all" }', "Error", 'intentions = "all"'),
         ('key "a" {', "Error", "Failed to parse"),
     ],
