@@ -16,6 +16,7 @@ from proconsul.dev.mesh import Mesh, upstream
 from proconsul.dev.waiting import WAIT_TIMEOUT_S
 from proconsul.testing.worlds import AclSpec, DatacenterSpec, WorldSpec, running_world
 from tests.e2e.console_browser import Console, chromium, tab
+from tests.e2e.console_world import token_with
 from tests.support import peers
 
 pytestmark = [pytest.mark.peer, pytest.mark.timeout(400), pytest.mark.nightly]
@@ -96,9 +97,30 @@ def test_a_split_with_the_weight_0_gets_no_calls(console: Console, mesh: Mesh) -
     mesh.configure("service-router", "shop", Routes=[route])
     console.visit("config-entries?kind=service-splitter&name=shop")
     rows = console.page.get_by_role("table", name="Targets").locator("tbody tr")
-    expected = (
-        r"/beta\*\s*shop-v2.*dc1100%",
-        r"others\s*shop-v2.*dc10%",
-        r"others\s*shop\s.*dc1100%",
+    for column, texts in (
+        (1, ["/beta*", "All others", "All others"]),
+        (4, ["100%", "0%, no calls", "100%"]),
+    ):
+        expect(rows.locator(f"td:nth-child({column})")).to_have_text(texts)
+    expect(rows.get_by_role("link")).to_have_text(["shop-v2", "shop-v2", "shop"])
+
+
+def test_a_narrow_token_is_not_told_that_hidden_things_are_absent(
+    browser: Browser, mesh: Mesh
+) -> None:
+    rules = (
+        'operator = "read"\nservice "api" { policy = "read" }\nnode_prefix "" { policy = "read" }'
     )
-    expect(rows).to_have_text([re.compile(text, re.DOTALL) for text in expected])
+    token = token_with(mesh.primary, "team", rules)
+    with tab(browser, mesh.world.url(mesh.world.servers()[0]), token) as console:
+        console.visit("services")
+        console.shows("Only the services and instances that your token may read")
+        expect(console.row("api")).to_contain_text("Unknown")
+        console.follow("api")
+        console.shows("The answer for dc1 is incomplete")
+        console.shows("No calls are known")
+        console.visit("certificates")
+        console.shows("Not all leaves are known")
+        console.visit("config-entries")
+        console.shows("Service defaults 1")
+        expect(console.page.get_by_role("main")).not_to_contain_text("Service router 0")

@@ -169,11 +169,13 @@ export function gapNotices(gaps) {
   const alike = Map.groupBy(gaps, ({ Cause, Reason }) => (Cause === "unreachable" ? Cause : Reason));
   return [...alike.values()].map((group) => {
     const [gap] = group;
-    const names = group.map(({ Datacenter }) => Datacenter);
+    const names = [...new Set(group.map(({ Datacenter }) => Datacenter))];
+    // Each permission that the token lacks has a gap of its own.
+    const steps = gap.Cause === "denied" ? group.flatMap(({ Steps }) => Steps) : gap.Steps;
     if (gap.Cause === "offline") return offlineNotice(names);
     return notice(gap.Cause === "denied" ? "unknown" : "warn", `The answer for ${someNames(names)} is incomplete`, [
       gap.Cause === "unreachable" ? `${names.length > 1 ? "Their" : "Its"} servers do not answer.` : prose(gap.Reason),
-      remedy(gap.Steps),
+      remedy([...new Map(steps.map((step) => [step.What, step])).values()]),
       gap.Cause === "unreachable" && [outageLinks(gap.Datacenter), rawError({ message: gap.Reason })],
     ]);
   });

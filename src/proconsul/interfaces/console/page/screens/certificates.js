@@ -103,6 +103,7 @@ function holders({ Holders, HolderCount, Datacenters }) {
 /** @param {RootRotation} rotation */
 function progress({ Datacenter, ActiveRoot, FollowsPrimary, Leaves, Renewed, Done }) {
   let state = Done ? status("good", "Up to date") : status("warn", "Renewing");
+  if (!Done && Renewed === Leaves) state = status("unknown", "Not all leaves are known");
   if (FollowsPrimary === false) state = status("warn", "Has an old root");
   if (FollowsPrimary === null) state = status("unknown", "Primary is silent");
   return html`

@@ -38,7 +38,7 @@ export function targetsCard(name) {
 function serviceCell({ Service, ServiceSubset, Peer }) {
   return html`
     ${Peer ? Service : anchor(link("services", { service: Service }), Service)}
-    <p class="muted">${ServiceSubset ? `Subset ${ServiceSubset}` : "All instances"}</p>`;
+    <p class=${ServiceSubset ? "muted" : "muted wide"}>${ServiceSubset ? `Subset ${ServiceSubset}` : "All instances"}</p>`;
 }
 
 /**

@@ -11,7 +11,7 @@ import { button, codeField, searchBox, searched, switcher } from "../parts/contr
 import { confirmDeletion, openDialog, openResult } from "../parts/dialog.js";
 import { refuseMistakesInEntry } from "../parts/intention-names.js";
 import { card, heading } from "../parts/layout.js";
-import { may, mayAny, primary } from "../parts/permissions.js";
+import { may, mayAny, primary, readsAll } from "../parts/permissions.js";
 import { answered, chosenRow, empty, loading, missing } from "../parts/states.js";
 import { table } from "../parts/table.js";
 import { targetsCard } from "./chain-targets.js";
@@ -104,7 +104,8 @@ function mayWrite(kind, name) {
 
 /** @param {string} kind @param {number | undefined} amount */
 function kindLabel(kind, amount) {
-  return [title(kind), " ", amount ? html`<b>${number(amount)}</b>` : amount];
+  const isZeroCertain = readsAll("service") && readsAll("intention") && may("operator:read");
+  return [title(kind), " ", amount ? html`<b>${number(amount)}</b>` : isZeroCertain && amount];
 }
 
 /**

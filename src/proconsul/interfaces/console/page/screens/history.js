@@ -54,10 +54,10 @@ function overview(history) {
     [
       {
         name: "Began",
-        width: "140px",
+        width: "min(140px, 22vw)",
         cell: (row) => html`<span class="muted">${moment(Date.parse(row.Began))}</span>`,
       },
-      { name: "Datacenter", kind: "wide", width: "150px", cell: (row) => row.site },
+      { name: "Datacenter", width: "min(150px, 24vw)", cell: (row) => row.site },
       { name: "Finding", cell: (row) => status(tone(row), sentence(row)) },
       { name: "Lasted", kind: "wide", width: "190px", cell: (row) => row.Cause !== "promotion" && lasted(row) },
     ],

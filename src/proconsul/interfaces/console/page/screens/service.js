@@ -72,7 +72,8 @@ function calls(name) {
         <div class="subject"><strong>${icon("service")}${name}</strong></div>
         ${callList("Upstreams", outgoing, "Destination")}
       </div>`;
-    return [gapNotices(Gaps), Calls.length ? diagram : note("No sidecar has an upstream from or to this service.")];
+    const none = Gaps.length ? "No calls are known." : "No sidecar has an upstream from or to this service.";
+    return [gapNotices(Gaps), Calls.length ? diagram : note(none)];
   });
 }
 

@@ -8,6 +8,7 @@ import { picker, searchBox, searched, sitePicker, switcher } from "../parts/cont
 import { WORST_FIRST } from "../parts/health.js";
 import { marked, status, toneOf } from "../parts/icons.js";
 import { anchor, chips, heading, notice } from "../parts/layout.js";
+import { readsAll } from "../parts/permissions.js";
 import { CATALOG_READ, servicesFeed } from "../parts/reads.js";
 import { answered, empty, offlineNotice, outageLinks } from "../parts/states.js";
 import { table } from "../parts/table.js";
@@ -23,7 +24,10 @@ let selection;
 export function services() {
   if (parameter("service")) return service(parameter("service"));
   return [
-    heading("Services", "Every service of every datacenter."),
+    heading(
+      "Services",
+      hidesSome() ? "Only the services and instances that your token may read." : "Every service of every datacenter.",
+    ),
     answered(servicesFeed(), CATALOG_READ, (list) => [
       [...Map.groupBy(list.Datacenters, ({ Status }) => Status).values()]
         .sort(([a], [b]) => Number(a.Status === "offline") - Number(b.Status === "offline"))
@@ -109,9 +113,9 @@ function serviceList({ Datacenters, Services }) {
       ${table("Services", rows, [
         { name: "Service", cell: ({ Name }) => anchor(link("services", { service: Name, dc: place }), Name) },
         { name: "Instances", width: "min(232px, 55vw)", cell: (row) => instances(row, place) },
-        { name: "Datacenters", kind: "wide", width: "33%", cell: places },
+        { name: "Datacenters", kind: "wide", width: "30%", cell: places },
         { name: "Kind", kind: "wide", width: "110px", cell: (row) => html`<span class="muted">${kindOf(row)}</span>` },
-        { name: "Tags", kind: "wide", cell: (row) => chips(row.Tags, 3) },
+        { name: "Tags", kind: "wide", width: "14%", cell: (row) => chips(row.Tags, 3) },
       ])}
     </section>`;
 }
@@ -120,7 +124,12 @@ function serviceList({ Datacenters, Services }) {
 function kindOf({ Kind, InMesh, Instances }) {
   if (Kind) return Kind.endsWith("gateway") ? "Gateway" : "Proxy";
   if (InMesh) return "In the mesh";
-  return Object.keys(Instances).length ? "Plain" : "Unknown";
+  // The token may only be unable to see the sidecar.
+  return Object.keys(Instances).length && readsAll("service") !== false ? "Plain" : "Unknown";
+}
+
+function hidesSome() {
+  return readsAll("service") === false || readsAll("node") === false;
 }
 
 /** @param {ServiceRow} row @param {string} place */

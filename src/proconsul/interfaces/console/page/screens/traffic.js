@@ -102,7 +102,9 @@ function distinctGaps(gaps) {
   const relevant = gaps.filter(({ Kind }) => Kind !== "query");
   return [...Map.groupBy(relevant, ({ Datacenter }) => Datacenter).values()].flatMap(
     (own) =>
-      own.find(({ Cause }) => Cause === "unreachable") ?? [...new Map(own.map((gap) => [gap.Reason, gap])).values()],
+      own.find(({ Cause }) => Cause === "unreachable") ?? [
+        ...new Map(own.map((gap) => [JSON.stringify([gap.Reason, gap.Steps]), gap])).values(),
+      ],
   );
 }
 
