@@ -492,9 +492,7 @@ def test_config_entries_are_counted_and_open_on_a_kind_that_has_some(
         console.visit("config-entries")
         expect(console.page.get_by_role("button", pressed=True)).to_have_text("Service resolver 1")
         defaults = console.page.get_by_role("button", name="Service defaults")
-        expect(defaults).to_have_text(
-            "Service defaults"
-        )  # ACLs may hide entries, so there is no 0.
+        expect(defaults).to_have_text("Service defaults")  # ACLs may hide some, so no 0.
 
 
 @pytest.mark.nightly
