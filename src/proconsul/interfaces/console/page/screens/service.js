@@ -160,11 +160,18 @@ function sidecarOf({ Node, Service }, sidecars) {
 
 /**
  * Lists the checks that do not pass, with their whole output. Instances on one node share its checks.
+ * An alias check only repeats another one, and maintenance is no fault.
  * @param {ServiceEntry[]} rows
  * @param {ServiceEntry[]} sidecars
  */
 function failingChecks(rows, sidecars) {
-  const failing = rows.flatMap((row) => checksOf(row, sidecars)).filter(({ Status }) => Status !== "passing");
+  const failing = rows.flatMap((row) => {
+    const checks = checksOf(row, sidecars).filter(({ Status }) => Status !== "passing");
+    const causes = checks.filter(({ Type }) => Type !== "alias");
+    return (causes.length ? causes : checks).map((check) =>
+      check.Type === "maintenance" ? { ...check, Status: "drained" } : check,
+    );
+  });
   const unique = new Map(failing.map((check) => [JSON.stringify([check.Node, check.CheckID]), check]));
   return unique.size > 0 && checkList([...unique.values()], ({ Node, ServiceID }) => `${ServiceID} on ${Node}`);
 }
