@@ -24,6 +24,7 @@ from functools import partial
 
 from msgspec import Struct
 
+from proconsul.domain.mesh.shared_envoy import SEPARATOR, member_of
 from proconsul.mesh.envoy.resources import (
     CLUSTER,
     DESTINATIONS,
@@ -48,6 +49,8 @@ ENTRANCE_WAIT_S_MAX = 1.0
 """How long listeners and routes wait for their destinations."""
 NEW_CLUSTER_WAIT_S_MAX = 15.0
 """They wait this long while Envoy is still building a new cluster, since calls for it would fail."""
+REBIND_S = 15.0
+"""How often the shared Envoy retries a port that is in use. A restart would cut the calls of all members."""
 _REFERRED = frozenset(SENDING_ORDER) - ROOTS
 
 
@@ -98,6 +101,9 @@ class Subscriptions:
         self._entrances_wait_since = 0.0
         self._in_grace: dict[str, float | None] = {}
         """Clusters that have left the target, with the end of their grace period once that has begun."""
+        self._unbound: set[str] = set()
+        """The listeners of members whose ports are in use."""
+        self._rebind_at: float | None = None
 
     def update(self, target: ResourceSet) -> None:
         """Sets the resources that the proxy should have from now on."""
@@ -135,6 +141,7 @@ class Subscriptions:
         found = set(self._target.problems if self._target else ())
         for url in self._refused_versions:
             found.update(*(resource.problems for resource in self._types[url].target.values()))
+        found.update(f"another program has the port of {member_of(name)}" for name in self._unbound)
         return sorted(found)
 
     @property
@@ -193,6 +200,8 @@ class Subscriptions:
         if request.error is None:
             state.refused.difference_update(names)
             state.unaccepted.difference_update(names)
+            if request.type_url == LISTENER:
+                self._unbound.difference_update(names)
             return None
         state.refused.update(name for name in names if name in state.sent)
         if request.repeated:
@@ -200,7 +209,9 @@ class Subscriptions:
         if (middle := len(names) // 2) and len(state.halves) < HALVES_MAX:
             state.halves += (names[middle:], names[:middle])
         alone = state.target.get(names[0]) if len(names) == 1 else None
-        if alone and alone.fallback and self._target is not None:
+        if alone and SEPARATOR in alone.name and "Address already in use" in request.error:
+            self._unbound.add(alone.name)
+        elif alone and alone.fallback and self._target is not None:
             refused = self._refused_versions.setdefault(request.type_url, set())
             refused.add(state.sent.get(names[0], ""))
             self.update(self._target)
@@ -208,7 +219,7 @@ class Subscriptions:
 
     def get_timer(self) -> float | None:
         """Returns when `poll` has to be called again even if nothing happens."""
-        deadlines = (self._entrance_deadline, *self._in_grace.values())
+        deadlines = (self._entrance_deadline, self._rebind_at, *self._in_grace.values())
         return min((deadline for deadline in deadlines if deadline is not None), default=None)
 
     def poll(self, now: float) -> list[DeltaResponse]:
@@ -222,6 +233,7 @@ class Subscriptions:
             for name, end in self._in_grace.items()
             if end is None or now < end
         }
+        self._rebind(target, now)
         offers = [self._offer(url) for url in DESTINATIONS if url in unsent]
         if self._entrances_may_go(target, now):
             # A listener may take over the address of one that goes, so both are in one response.
@@ -233,6 +245,19 @@ class Subscriptions:
             offers.append(self._offer(url, removals=True))
         self._unsent = {url for url in unsent if self._types[url].has_more()}
         return [response for response in offers if response is not None]
+
+    def _rebind(self, target: ResourceSet, now: float) -> None:
+        """Repeats each listener whose port was in use, once per `REBIND_S`."""
+        self._unbound = {name for name in self._unbound if name in target.of_type(LISTENER)}
+        if not self._unbound:
+            self._rebind_at = None
+        elif self._rebind_at is None:
+            self._rebind_at = now + REBIND_S
+        elif now >= self._rebind_at:
+            self._rebind_at = now + REBIND_S
+            halves = self._types[LISTENER].halves
+            halves += sorted({(name,) for name in self._unbound}.difference(halves))
+            self._unsent.add(LISTENER)
 
     def _offer(self, type_url: str, *, removals: bool = False) -> DeltaResponse | None:
         """Returns the next response of a type, which is then in flight, or None."""

@@ -14,7 +14,15 @@ from proconsul.domain.catalog import types as c
 from proconsul.domain.errors import AclNotFoundError
 from proconsul.domain.mesh.shared_envoy import SECRET_DIGEST, digest_of_secret, member_of
 from proconsul.mesh.envoy.errors import TokenRefusedError
-from proconsul.mesh.envoy.resources import CLUSTER, FILTER, LISTENER, ROUTE, SECRET, ResourceSet
+from proconsul.mesh.envoy.resources import (
+    CLUSTER,
+    FILTER,
+    LISTENER,
+    ROUTE,
+    SECRET,
+    ResourceSet,
+    XdsResource,
+)
 from proconsul.mesh.proxycfg.queries import OWN_READER
 from proconsul.mesh.proxycfg.shared_envoy import SharedEnvoys, merge
 from proconsul.mesh.proxycfg.source import ProxySource
@@ -175,3 +183,21 @@ def test_a_reconnecting_envoy_keeps_the_listeners_of_members_that_are_not_known_
     stream.handle(DeltaRequest(LISTENER, nonce=response.nonce))
     stream.update(merge({"late": ResourceSet(), "refused": ResourceSet(is_partial=True)}))
     assert [row.removed for row in stream.poll(1)] == [("public@late",)]
+
+
+def test_a_port_in_use_is_reported_and_tried_again_until_it_is_free() -> None:
+    listener = XdsResource.of("public@plc", Listener(name="public@plc"))
+    stream = Subscriptions()
+    stream.handle(DeltaRequest(LISTENER))
+    stream.update(ResourceSet({LISTENER: {listener.name: listener}}))
+    (response,) = stream.poll(0)
+    for now in (0, 15):
+        error = "cannot bind '0.0.0.0:21000': Address already in use"
+        stream.handle(DeltaRequest(LISTENER, nonce=response.nonce, error=error))
+        assert stream.poll(now) == []
+        assert stream.problems() == ["another program has the port of plc"]
+        assert stream.get_timer() == now + 15
+        (response,) = stream.poll(now + 15)
+        assert response.resources == (listener,)
+    stream.handle(DeltaRequest(LISTENER, nonce=response.nonce))
+    assert (stream.poll(45), stream.problems(), stream.get_timer()) == ([], [], None)
