@@ -163,7 +163,10 @@ def test_a_failing_receiver_is_a_finding_and_later_gets_only_the_difference(
 def test_after_a_promotion_only_the_new_primary_alerts(federation: Federation) -> None:
     with receiving() as receiver:
         configure(federation["s1"], receiver, "old")
+        plan = partial(federation["s1"].run, "federation promote -dry-run dc4")
+        assert "alerts will stop, because dc4 has no receivers on v1" in plan()
         configure(federation["v1"], receiver, "new")
+        assert "alerts" not in plan()
         federation.set_relays("dc1", "dc4")
         set_device(federation["t1"], "critical")
         assert news(federation, receiver, 100) == ["Problem: in dc2, plc is down"]

@@ -64,6 +64,8 @@ class ServerFacts(GoStruct, frozen=True):
     shared_prefixes: tuple[str, ...] = ()
     """The prefixes of shared keys of which its datacenter has a complete copy."""
     replication_token_hash: str = ""
+    sends_alerts: bool = False
+    """True if it has the settings for alerts."""
 
 
 class PromotionPlan(GoStruct, frozen=True):

@@ -97,6 +97,7 @@ class Planner:
             is_token_untested=fault is not None and fault.is_untested,
             shared_prefixes=tuple(self._context.store.tables.shared_prefixes),
             replication_token_hash=token_hash(config.replication_token()),
+            sends_alerts=config.alerts.is_enabled,
         )
 
     async def replication_tokens(self, token: str) -> set[str]:
@@ -134,6 +135,7 @@ class Planner:
         findings.update(_unverified_consul(self._gossip.unverified_servers()))
         findings.update(_declarations(roles, request))
         findings.update(self._suspensions(request.target, responses))
+        findings.update(_lost_alerts(request.target, responses))
         return PromotionPlan(
             primary=primary,
             target=request.target,
@@ -353,6 +355,20 @@ class Planner:
                 and dict(facts.replicated).get(kind, 0) > status.committed_index
             )
             yield f"{text}; a later index was copied by {', '.join(ahead)}" if ahead else text
+
+
+def _lost_alerts(
+    target: str, responses: Mapping[Destination, ServerFacts | RemoteError | None]
+) -> Iterator[tuple[str, bool]]:
+    """Yields a warning if any server has receivers of alerts, and one of the target's has none."""
+    sends = {to: row.sends_alerts for to, row in responses.items() if isinstance(row, ServerFacts)}
+    quiet = sorted(to.node for to in sends if to.datacenter == target and not sends[to])
+    if quiet and any(sends.values()):
+        yield (
+            f"alerts will stop, because {target} has no receivers on {', '.join(quiet)}:"
+            " copy the file with the settings for alerts there, and reload",
+            False,
+        )
 
 
 def _declarations(roles: Roles, request: PromoteRequest) -> Iterator[tuple[str, bool]]:
