@@ -32,7 +32,7 @@ CHECK_INTERVAL = "5s"
 NO_CHECK = "none"
 CHECK_INTERVAL_KEY = "proconsul-check-interval"
 """In the `meta` of a declaration, it has another interval, or `NO_CHECK`. A new field is not possible,
-because the servers of 0.4.0 would drop it, and then reject the machine's signature."""
+because older servers would drop it, and then reject the machine's signature."""
 ALL_OPTIONS = "options"
 ESSENTIAL = frozenset({"-address", "-external", "-tls-ca-file", "-tls-cert-file", ALL_OPTIONS})
 """Without one of these, the calls would go elsewhere or be less secure."""
