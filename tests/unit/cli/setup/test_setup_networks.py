@@ -69,7 +69,8 @@ def become_secondary(*gateways: str) -> None:
 
 
 def test_the_gateway_also_listens_at_the_port_of_its_wan_address(capsys: Output) -> None:
-    first, second = free_port(), free_port()
+    first = free_port()
+    second = free_port()
     assert bound_ports(capsys, *GATEWAY, "-wan-address", "192.0.2.5") == []
     assert bound_ports(capsys, "-wan-address", f"192.0.2.5:{first}") == [8443, first]
     with socket.create_server((ADDRESS, first)):  # The gateway itself has the port now.
