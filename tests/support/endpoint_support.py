@@ -15,7 +15,7 @@ from proconsul.cluster.router import Router
 from proconsul.compat.releases import CONSUL_1_8, THIS_BUILD
 from proconsul.compat.servers import ServerRelease, ServerSet
 from proconsul.domain.acl.authorizer import AllowAll, Authorizer, authorizer
-from proconsul.domain.acl.names import Scope
+from proconsul.domain.acl.names import NameScope
 from proconsul.domain.acl.parsing import parse_rules
 from proconsul.domain.catalog import types as c
 from proconsul.domain.log.messages import IGNORE_UNKNOWN_TYPE_FLAG, MessageType, encode_command
@@ -62,8 +62,8 @@ class Only:
             return lambda *_prefix: True
         return lambda *names: bool(names) and names[0].startswith("ok")
 
-    def key_scopes(self, prefix: str) -> list[Scope]:
-        return [Scope(prefix, is_prefix=True)]
+    def key_scopes(self, prefix: str) -> list[NameScope]:
+        return [NameScope(prefix, is_prefix=True)]
 
 
 class RaftInMemory:

@@ -12,7 +12,7 @@ from itertools import chain, islice
 
 from msgspec.structs import replace
 
-from proconsul.domain.acl.names import Scope
+from proconsul.domain.acl.names import NameScope
 from proconsul.domain.base import has_same_bytes
 from proconsul.domain.errors import DomainError
 from proconsul.domain.kv.sharing import SHARED_PREFIXES, SharedPrefix
@@ -250,7 +250,7 @@ class KvQueries:
         return max(row.modify_index if row else t.max_index(KVS, TOMBSTONES), 1)
 
     def entries(
-        self, prefix: str, scopes: Sequence[Scope] | None = None
+        self, prefix: str, scopes: Sequence[NameScope] | None = None
     ) -> Steps[QueryResult[list[DirEntry]]]:
         """All rows whose key starts with `prefix`, in order of keys; of these, those in `scopes`.
 
@@ -265,7 +265,7 @@ class KvQueries:
         prefix: str,
         separator: str = "",
         readable: Callable[[str], bool] | None = None,
-        scopes: Sequence[Scope] | None = None,
+        scopes: Sequence[NameScope] | None = None,
     ) -> Steps[QueryResult[list[str]]]:
         """Keys with `prefix`; with a separator, only up to its first occurrence after it.
 
@@ -291,11 +291,11 @@ class KvQueries:
         return QueryResult(index, found, watch)
 
     def _selected(
-        self, prefix: str, scopes: Sequence[Scope] | None
+        self, prefix: str, scopes: Sequence[NameScope] | None
     ) -> Steps[QueryResult[list[_Part]]]:
         """Returns the rows below `prefix` that are in `scopes`. They may be read while the table changes."""
         if scopes is None:
-            scopes = [Scope(prefix, is_prefix=True)]
+            scopes = [NameScope(prefix, is_prefix=True)]
         t = self._tables()
         watch = self._watch(prefix, scopes)
         kvs = t.kvs
@@ -318,7 +318,7 @@ class KvQueries:
                 parts.append({scope.name: row})
         return QueryResult(max(index, cut_at) if index else index_of_all or 1, parts, watch)
 
-    def _watch(self, prefix: str, scopes: Sequence[Scope]) -> Watch:
+    def _watch(self, prefix: str, scopes: Sequence[NameScope]) -> Watch:
         if len(scopes) > SCOPES_WATCHED_MAX:  # keys outside of the scopes then wake the query, too
             return Watch(self._watches, (kv_prefix_key(prefix),))
         watched = [kv_prefix_key(name) if is_prefix else kv_key(name) for name, is_prefix in scopes]
@@ -338,7 +338,9 @@ class KvQueries:
         return Watch(self._watches, tuple(watched), index_now if is_cheap else None)
 
 
-def _tree_delete_index(kvs: SortedRows[DirEntry], tombstones: SortedRows[int], scope: Scope) -> int:
+def _tree_delete_index(
+    kvs: SortedRows[DirEntry], tombstones: SortedRows[int], scope: NameScope
+) -> int:
     """Returns the index at which a tree around an empty scope was last deleted, or 0.
 
     The only tombstone of such a tree is outside of the scope. Rows in the scope are newer than it.
@@ -348,7 +350,7 @@ def _tree_delete_index(kvs: SortedRows[DirEntry], tombstones: SortedRows[int], s
     return 0 if has_rows else max(tombstones.ancestors(name), default=0)
 
 
-def _index_in(kvs: SortedRows[DirEntry], tombstones: SortedRows[int], scope: Scope) -> int:
+def _index_in(kvs: SortedRows[DirEntry], tombstones: SortedRows[int], scope: NameScope) -> int:
     """Returns the index of the last change in a scope; 0 if there was none, or if it is the whole table."""
     name, is_prefix = scope
     if not is_prefix:

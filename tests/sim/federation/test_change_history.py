@@ -202,7 +202,8 @@ def test_routine_lines_are_hidden_but_no_first_certificate_and_no_expiry(
         s1.get("/v1/agent/connect/ca/leaf/people?renew", ada)
         federation.sleep(15)
     federation.sleep(30)
-    short, whole = s1.run("federation history"), s1.run("federation history -all")
+    short = s1.run("federation history")
+    whole = s1.run("federation history -all")
     assert [text.count("op=add-signer") for text in (short, whole)] == [0, 1]
     assert short.count("got a certificate") == 1 < whole.count("got a certificate")
     assert "op=remove-person person=ada" in short

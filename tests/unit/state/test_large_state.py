@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from proconsul.domain.acl.names import Scope
+from proconsul.domain.acl.names import NameScope
 from proconsul.domain.base import encode
 from proconsul.domain.kv.types import DirEntry, KVSRequest
 from proconsul.domain.log.messages import MessageType, encode_command
@@ -60,7 +60,7 @@ def test_a_list_of_very_many_keys_shows_the_state_of_its_first_step() -> None:
 def test_a_list_for_a_token_with_hundreds_of_rules_takes_many_steps_and_shows_one_state() -> None:
     fsm = Fsm()
     fsm.restore(_chunks())
-    scopes = [Scope(f"k{number:04}", is_prefix=True) for number in range(0, 1000, 2)]
+    scopes = [NameScope(f"k{number:04}", is_prefix=True) for number in range(0, 1000, 2)]
     expected = [f"k{number:06}" for number in range(KEYS) if number // 100 % 2 == 0]
     names = fsm.store.kv.keys("k", scopes=scopes)
     next(names)

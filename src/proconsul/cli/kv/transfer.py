@@ -85,7 +85,7 @@ def _data(parsed: Parsed) -> str:
     usage="[DATA]",
 )
 def import_keys(parsed: Parsed) -> None:
-    """Writes the keys and values that `kv export` or /v1/kv/?recurse printed. DATA is the
+    """Writes the keys and values from `kv export`, or from the API with ?recurse. DATA is the
     JSON itself, @ and the name of a file, or - for standard input. Other keys stay as
     they are. If an entry is invalid, nothing is written.
 

@@ -21,7 +21,7 @@ from proconsul.domain.acl.names import (
     MAY_WRITE,
     NO_RULE,
     Names,
-    Scope,
+    NameScope,
     level_of,
 )
 from proconsul.domain.acl.rules import (
@@ -184,7 +184,7 @@ class Authorizer:
         """Returns True if any key below `prefix` may be readable."""
         return self._keys.has_scopes(prefix, default_allow=self._default)
 
-    def key_scopes(self, prefix: str) -> list[Scope]:
+    def key_scopes(self, prefix: str) -> list[NameScope]:
         """Returns the parts below `prefix` that may have readable keys, in order and without overlap.
 
         Each key must still be checked with `key_read`.

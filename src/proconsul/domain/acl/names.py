@@ -36,7 +36,7 @@ NO_RULE = 0
 """No rule applies, so the default policy decides."""
 
 
-class Scope(NamedTuple):
+class NameScope(NamedTuple):
     """A name, or all names that begin with it."""
 
     name: str
@@ -89,7 +89,7 @@ class Names:
                 covering.append(prefix)
                 yield prefix, self._prefix[prefix]
 
-    def _nest_scopes(self, names: Iterable[str]) -> Iterator[tuple[Scope, int]]:
+    def _nest_scopes(self, names: Iterable[str]) -> Iterator[tuple[NameScope, int]]:
         """Yields the items of `_readable` for the sorted names of the rules that allow reading."""
         covering: list[str] = []
         for name in names:
@@ -97,7 +97,7 @@ class Names:
                 covering.pop()
             # A name with both kinds of rules occurs twice. The first one is the prefix rule.
             is_prefix = self._prefix.get(name, NO_RULE) >= MAY_READ and covering[-1:] != [name]
-            yield Scope(name, is_prefix), len(covering[-1]) if covering else -1
+            yield NameScope(name, is_prefix), len(covering[-1]) if covering else -1
             if is_prefix:
                 covering.append(name)
 
@@ -132,7 +132,7 @@ class Names:
         first = bisect_left(self._readable, prefix, key=lambda row: row[0].name)
         return first < len(self._readable) and self._readable[first][0].name.startswith(prefix)
 
-    def scopes(self, prefix: str, *, default_allow: bool) -> list[Scope]:
+    def scopes(self, prefix: str, *, default_allow: bool) -> list[NameScope]:
         """Returns the outermost parts below `prefix` that may be read.
 
         Stricter rules within them still apply. If the longest prefix rule for `prefix`, or else the default
@@ -141,7 +141,7 @@ class Names:
         prefix has the one part `app/` if the default policy denies.
         """
         if self._is_readable(prefix, default_allow):
-            return [Scope(prefix, is_prefix=True)]
+            return [NameScope(prefix, is_prefix=True)]
         rows = self._readable
         length = len(prefix)
         start = bisect_left(rows, prefix, key=lambda row: row[0].name)

@@ -108,7 +108,7 @@ class ServiceDeclaration(GoStruct, frozen=True, omit_defaults=True):
         return {part for part, is_valid in verdicts.items() if not is_valid}
 
     @property
-    def check_interval(self) -> str | None:
+    def interval(self) -> str | None:
         """A duration, "" for no check, or None for the default, which also replaces an invalid value."""
         text = (self.meta or {}).get(CHECK_INTERVAL_KEY, "")
         if text == NO_CHECK:
@@ -153,8 +153,8 @@ class ServiceDeclaration(GoStruct, frozen=True, omit_defaults=True):
             "-external": self.external_host and host_port((self.external_host, self.port)),
             "-tls-server-name": self.tls_server_name,
             "-address": self.address,
-            "-check": NO_CHECK if self.check_interval == "" else self.check,
-            "-check-interval": self.check_interval,
+            "-check": NO_CHECK if self.interval == "" else self.check,
+            "-check-interval": self.interval,
             "-name-port": self.name_port if self.name_port != self.port else 0,
             "-protocol": self.protocol,
             "-timeout": self.timeout_ms and f"{self.timeout_ms}ms",

@@ -92,7 +92,7 @@ def request_for(declared: ServiceDeclaration) -> InstanceRequest:
         port=None if external.host else declared.port,
         address="" if external.host else declared.address,
         check_path=declared.check,
-        check_interval=declared.check_interval if declared.port else None,
+        check_interval=declared.interval if declared.port else None,
         upstreams=tuple(upstreams),
         upstream_bind=declared.upstream_bind,
         tags=declared.tags,

@@ -15,7 +15,7 @@ from proconsul.domain.acl.authorizer import (
 )
 from proconsul.domain.acl.gateways import require_gateway_certificate
 from proconsul.domain.acl.identities import embedded_policy, has_links, is_of_service
-from proconsul.domain.acl.names import Names, Scope
+from proconsul.domain.acl.names import Names, NameScope
 from proconsul.domain.acl.parsing import parse_rules
 from proconsul.domain.acl.raw_envoy import authorize_raw_settings, raw_settings
 from proconsul.domain.acl.rules import NO_RULES, Rule
@@ -194,7 +194,7 @@ def test_registering_gateways_gives_their_certificate_only_with_the_managed_ca()
 
 def test_the_scopes_below_a_prefix_are_those_of_its_own_rules() -> None:
     names = Names([Rule("b/x", "read")], [Rule("b/x", "read")])
-    assert names.scopes("b/", default_allow=False) == [Scope("b/x", is_prefix=True)]
+    assert names.scopes("b/", default_allow=False) == [NameScope("b/x", is_prefix=True)]
     assert names.has_scopes("b/", default_allow=False)
     assert not names.has_scopes("a/", default_allow=False)
 

@@ -16,7 +16,7 @@ from proconsul.acl.remote_rows import Environment
 from proconsul.acl.resolver import TokenResolver
 from proconsul.domain.acl import requests as r
 from proconsul.domain.acl import types as t
-from proconsul.domain.acl.names import Scope
+from proconsul.domain.acl.names import NameScope
 from proconsul.domain.log.messages import MessageType, encode_command
 from proconsul.server.acl.source import StoreSource
 from proconsul.settings.acl import AclSettings
@@ -126,7 +126,7 @@ def test_queries_about_all_names_do_not_walk_the_rules() -> None:
 def test_the_scopes_are_the_outermost_readable_rules_below_the_prefix(seed: int) -> None:
     rng = random.Random(seed)
     names = ["".join(chars) for size in range(4) for chars in itertools.product("ab", repeat=size)]
-    rules = rng.sample([Scope(name, kind) for name in names for kind in (True, False)], 14)
+    rules = rng.sample([NameScope(name, kind) for name in names for kind in (True, False)], 14)
     readable = sorted(rules[:9], key=lambda scope: (scope.name, not scope.is_prefix))
     permissions = authorizer_for(
         "".join(
@@ -142,7 +142,7 @@ def test_the_scopes_are_the_outermost_readable_rules_below_the_prefix(seed: int)
             for at, scope in enumerate(below)
             if not any(over.is_prefix and scope.name.startswith(over.name) for over in below[:at])
         ]
-        whole = [Scope(prefix, is_prefix=True)]
+        whole = [NameScope(prefix, is_prefix=True)]
         assert permissions.key_scopes(prefix) == (
             whole if permissions.key_read(f"{prefix}x") else outermost
         )

@@ -124,13 +124,15 @@ def test_an_outage_during_an_upload_displaces_nothing(
     bucket: Bucket, retain: int, writes: int
 ) -> None:
     verified = bucket.save(1, retain).file
-    bucket.may_decrypt, bucket.writes_left = False, writes
+    bucket.may_decrypt = False
+    bucket.writes_left = writes
     assert not bucket.save(2, retain).file
     for file in bucket.snapshots()[1:]:
         content, metadata = bucket.objects[file]
         bucket.objects[file] = content[::-1], metadata
 
-    bucket.may_decrypt, bucket.writes_left = True, 1000
+    bucket.may_decrypt = True
+    bucket.writes_left = 1000
     bucket.save(3, retain=2)
     assert verified in bucket.snapshots()
 
