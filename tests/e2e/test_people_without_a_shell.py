@@ -154,6 +154,7 @@ def test_a_contractor_reaches_one_device_in_one_factory_until_a_date(company: Co
     _reach_the_device(company)
     _reach_no_other_service(company)
     _get_nothing_else_from_sshd(company)
+    _gain_nothing_from_the_operators_settings(company)
     _sign_in_as_a_colleague(company)
     _share_no_port(company)
     _log_in_to_a_factory(company)
@@ -221,6 +222,36 @@ def _get_nothing_else_from_sshd(company: Company) -> None:
     variables = "-o 'SetEnv=LD_PRELOAD=/missing.so CONSUL_HTTP_ADDR=127.0.0.1:7000'"
     output = laptop.run(f"echo ping | ssh {variables} {CARL} plc.factory1")
     assert output == "factory1 ping"
+
+
+def _gain_nothing_from_the_operators_settings(company: Company) -> None:
+    hub, laptop = company.hub, company.laptop
+    assert int(hub.run("id -u carl")) >= 1000, "the firewall trusts system users"
+    laptop.run("for key in ca other; do ssh-keygen -q -t ed25519 -N '' -f $key; done")
+    laptop.run("ssh-keygen -q -s ca -I other -n carl,root other.pub")
+    hub.run(f"echo {laptop.run('cat ca.pub')} > /etc/ssh/ca.pub")
+    hub.run(f"printf '#!/bin/sh\\necho %s\\n' '{laptop.run('cat other.pub')}' > /etc/ssh/keys")
+    hub.run(
+        "chmod 755 /etc/ssh/keys; printf '%s\\n' 'TrustedUserCAKeys /etc/ssh/ca.pub'"
+        " 'AuthorizedKeysCommand /etc/ssh/keys' 'AuthorizedKeysCommandUser nobody'"
+        " 'Match Address 10.0.0.0/8' 'AllowTcpForwarding yes' 'AllowStreamLocalForwarding yes'"
+        " 'PermitOpen any' 'PermitListen any' > /etc/ssh/sshd_config.d/00-office.conf;"
+        " kill -HUP $(cat /run/sshd.pid)"
+    )
+    other = "ssh -n -o IdentitiesOnly=yes -i other"
+    laptop.until(f"{other} root@{HUB} echo admitted as '$USER'", "admitted as root")
+    assert "Permission denied" in company.refused(f"{other} {CARL} plc.factory1")
+    strict = "timeout 20 ssh -N -o ExitOnForwardFailure=yes"
+    socket = "/var/lib/proconsul-people/carl/private/socket"
+    assert "forwarding failed" in company.refused(f"{strict} -R {socket}:localhost:1 {CARL}")
+    # If the operator's block does come first, the options of his key still confine him.
+    hub.run("mv /etc/ssh/sshd_config.d/{00-office,0-first}.conf; kill -HUP $(cat /run/sshd.pid)")
+    laptop.until(f"echo ping | ssh {CARL} plc.factory1", "factory1 ping")
+    assert "administratively prohibited" in company.refused(f"ssh -W 127.0.0.1:7000 {CARL}")
+    for listener in "7001", "0", "127.0.0.1:1":
+        assert "forwarding failed" in company.refused(f"{strict} -R {listener}:localhost:1 {CARL}")
+    hub.run("rm /etc/ssh/sshd_config.d/0-first.conf; kill -HUP $(cat /run/sshd.pid)")
+    laptop.until(f"echo ping | ssh {CARL} plc.factory1", "factory1 ping")
 
 
 def _sign_in_as_a_colleague(company: Company) -> None:

@@ -67,6 +67,7 @@ class Hub:
             self.firewall = stdin or self.firewall
             return ""
         if program == "useradd":
+            assert "--system" not in arguments, "she could call every upstream of this machine"
             self.homes[arguments[-1]] = arguments[-2].removeprefix("--home-dir=")
             return ""
         user = arguments[-1].partition(",")[0].removeprefix("user=")
@@ -74,7 +75,7 @@ class Hub:
         return self.overrides + "\n".join(map(str.strip, lines))
 
     def block(self, user: str) -> Path:
-        return sshd.CONFIG_DIRECTORY / f"00-proconsul-{user}.conf"
+        return sshd.CONFIG_DIRECTORY / f"0-proconsul-{user}.conf"
 
     def run(self, *arguments: str) -> str:
         """Returns the output, which begins with `failed` after an error."""
@@ -158,7 +159,9 @@ def test_an_account_is_confined_and_keeps_her_token_to_itself(hub: Hub) -> None:
     assert account.token_file.read_text() == "first-secret"
     assert account.token_file.parent.stat().st_mode & 0o077 == 0
     (line,) = account.keys_file.read_text().splitlines()
-    assert line.startswith('restrict,port-forwarding,permitopen="127.0.0.1:61001",expiry-time="')
+    assert line.startswith(
+        'restrict,port-forwarding,permitopen="127.0.0.1:61001",permitlisten="127.0.0.1:1",expiry-time="'
+    )
     assert line.endswith(f'people ssh-command carl 61001" {KEY}')
     assert {
         "Match User carl", "AllowTcpForwarding local", "PermitOpen 127.0.0.1:61001", "PermitTunnel no",
@@ -167,7 +170,13 @@ def test_an_account_is_confined_and_keeps_her_token_to_itself(hub: Hub) -> None:
     } <= set(map(str.strip, hub.block("carl").read_text().splitlines()))  # fmt: skip
 
 
-@pytest.mark.parametrize("line", ["permitopen any", "acceptenv *", "allowtcpforwarding yes"])
+@pytest.mark.parametrize(
+    "line",
+    [
+        "permitopen any", "acceptenv *", "allowtcpforwarding yes",
+        "authorizedkeyscommand /usr/bin/directory-keys", "trustedusercakeys /etc/ssh/ca.pub",
+    ],
+)  # fmt: skip
 def test_nobody_is_admitted_if_sshd_would_allow_more(hub: Hub, line: str) -> None:
     hub.overrides = f"{line}\n"
     assert "sshd would not apply" in hub.add("carl")

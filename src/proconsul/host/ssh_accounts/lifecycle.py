@@ -26,6 +26,15 @@ from proconsul.util.command_errors import CommandError, error_prefix
 
 FIRST_PORT = 61001
 """Linux gives programs no port above 60999 unless they ask for it."""
+_USER_OPTIONS = (
+    "--user-group", "--no-create-home", "--shell=/bin/sh", "--password=*",
+    "--expiredate=", "--key=PASS_MAX_DAYS=-1",
+)  # fmt: skip
+"""She is a login user, because the firewall lets system users call every upstream and application.
+
+sshd runs a forced command with the login shell. No password matches `*`, and unlike the default `!`, it does
+not lock the keys out. Nor may its age.
+"""
 
 
 class PreparedAccount(NamedTuple):
@@ -141,10 +150,7 @@ def _create_user(account: SshAccount) -> None:
     try:
         user = pwd.getpwnam(account.user)
     except KeyError:
-        # sshd runs a forced command with the login shell. No password matches `*`, and unlike the
-        # default `!`, it does not lock the keys out.
-        options = "--system", "--user-group", "--no-create-home", "--shell=/bin/sh", "--password=*"
-        system.run("useradd", *options, f"--home-dir={account.home}", account.user)
+        system.run("useradd", *_USER_OPTIONS, f"--home-dir={account.home}", account.user)
         user = pwd.getpwnam(account.user)
     account.token_file.parent.mkdir(0o700, exist_ok=True)
     os.chown(account.token_file.parent, user.pw_uid, user.pw_gid)

@@ -70,6 +70,9 @@ def restrictions(account: SshAccount, program: str) -> dict[str, str]:
         "AuthenticationMethods": "publickey",
         "PubkeyAuthentication": "yes",
         "AuthorizedKeysFile": str(account.keys_file),
+        # A directory or a CA of the operator may know somebody else by her user name.
+        "AuthorizedKeysCommand": "none",
+        "TrustedUserCAKeys": "none",
         "ForceCommand": forced_command(account, program),
         "AllowTcpForwarding": "local",
         "PermitOpen": f"{LOOPBACK}:{account.port}",
@@ -89,12 +92,15 @@ def restrictions(account: SshAccount, program: str) -> dict[str, str]:
 
 
 def authorized_keys(account: SshAccount, program: str, keys: Iterable[str], until_s: float) -> str:
-    """Returns the file of her keys. Its options still hold if somebody later overrides her block."""
+    """Returns the file of her keys. Its options still hold if another block overrides hers.
+
+    `permitlisten` cannot be `none` here, so it names a port that sshd opens only for root.
+    """
     command = forced_command(account, program).replace('"', '\\"')
     expiry = time.strftime("%Y%m%d%H%M", time.gmtime(until_s + KEY_GRACE_S))
     options = (
         f'restrict,port-forwarding,permitopen="{LOOPBACK}:{account.port}",'
-        f'expiry-time="{expiry}",command="{command}"'
+        f'permitlisten="{LOOPBACK}:1",expiry-time="{expiry}",command="{command}"'
     )
     return "".join(f"{options} {key}\n" for key in keys)
 
@@ -112,8 +118,9 @@ def confine(account: SshAccount, program: str) -> bool:
     Returns False if no running sshd was found.
     """
     wanted = restrictions(account, program)
-    # The first value of a setting wins, so the file must come before those of the operator.
-    path = CONFIG_DIRECTORY / f"00-proconsul-{account.user}.conf"
+    # The first value of a setting wins, so the file must come before the operator's, even before `00-`.
+    # The check below would miss a block of theirs that is only for some addresses.
+    path = CONFIG_DIRECTORY / f"0-proconsul-{account.user}.conf"
     lines = (f"    {name} {value}\n" for name, value in wanted.items())
     head = f"# Written by `proconsul people add`.\nMatch User {account.user}\n"
     atomic_file.write(path, head + "".join(lines), 0o644)
