@@ -303,6 +303,27 @@ async def test_a_failure_names_its_cause(
     assert cause in await mesh.call(CalledService("ssh", datacenter, is_pinned=True))
 
 
+@pytest.mark.parametrize(
+    ("datacenter", "action", "succeeds"),
+    [("dc1", "allow", True), ("dc1", "deny", False), ("", "allow", False), ("dc9", "allow", False)],
+)
+async def test_in_a_branch_silence_is_success_only_if_its_own_intentions_allow_the_call(
+    mesh: Mesh, datacenter: str, action: str, succeeds: bool
+) -> None:
+    async def only_receive(stream: PushStream) -> None:
+        while await stream.read():
+            pass
+
+    mesh.application = only_receive
+    mesh.leads_to("dc2")
+    mesh.answers_as("dc2")
+    mesh.respond("connect/intentions/check", "a branch cannot tell", 400)
+    rule = {"SourceNS": "default", "SourceName": "admin", "SourceDatacenter": datacenter}
+    mesh.respond("connect/intentions/match", {"ssh": [rule | {"Action": action}]})
+    result = await mesh.call()
+    assert result == "" if succeeds else "the input may be lost. A branch cannot tell" in result
+
+
 async def test_a_cut_connection_and_unreadable_input_are_errors(mesh: Mesh, tmp_path: Path) -> None:
     async def cut(stream: PushStream) -> None:
         await stream.write(b"a part")

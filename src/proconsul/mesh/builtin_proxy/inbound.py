@@ -18,7 +18,7 @@ from msgspec import convert
 from proconsul.client import calls, models
 from proconsul.domain.federation.remedies import command_word
 from proconsul.domain.mesh.ca.spiffe import DEFAULT_NAMESPACE, SpiffeServiceId
-from proconsul.domain.mesh.config_entries.disconnects import disconnects_of, resolved_for
+from proconsul.domain.mesh.config_entries.disconnects import disconnects_of
 from proconsul.domain.mesh.config_entries.extensions.scope import inbound_guards
 from proconsul.domain.mesh.intentions.types import WILDCARD, BySource, Intention, of_local_sources
 from proconsul.mesh.builtin_proxy.agent_api import AgentApi
@@ -62,11 +62,7 @@ class InboundListener:
 
     async def take_intentions(self, matches: Mapping[str, list[models.Intention]]) -> None:
         """Enforces the intentions that match the service, which are in the order of precedence."""
-        documents = (intention.raw for intention in matches.get(self._service, ()))
-        rows = (
-            convert({key: fields[key] for key in fields.keys() - _BINARY_FIELDS}, Intention)
-            for fields in documents
-        )
+        rows = map(as_stored, matches.get(self._service, ()))
         intentions = BySource(of_local_sources(rows))
         if WILDCARD not in intentions.named:
             self._allows_unmatched = await self._default_allows()
@@ -99,11 +95,9 @@ class InboundListener:
     async def take_mesh(self, entries: list[dict[str, Any]]) -> None:
         """Closes the connections that new requests of `intention disconnect` in the entry `mesh` name.
 
-        Only the list of that kind has the requests. The token need not read groups, so any may include us.
+        Only the list of that kind has the requests.
         """
-        stored = next(iter(entries), {}).get("Meta") or {}
-        meta = resolved_for(stored, self._certificates.datacenter, lambda _group: True)
-        requests = disconnects_of(meta, self._service)
+        requests = disconnects_of(next(iter(entries), {}).get("Meta"), self._service)
         new = [row for row in requests if row.generation > self._disconnect_generation]
         self._disconnect_generation = max((row.generation for row in requests), default=0)
         for task, source in self._sources.items():
@@ -167,3 +161,9 @@ class InboundListener:
         if response.reason.startswith("Matched"):
             raise ProconsulError("an intention for all sources has just changed")
         return response.authorized
+
+
+def as_stored(intention: models.Intention) -> Intention:
+    """Returns an intention of the client as the servers represent it."""
+    fields = intention.raw
+    return convert({key: fields[key] for key in fields.keys() - _BINARY_FIELDS}, Intention)

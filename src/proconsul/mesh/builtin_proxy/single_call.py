@@ -76,6 +76,7 @@ class SingleCall:
         self._has_outcome = asyncio.Event()
         self._warn = warn
         self._opening = CallerOpening()
+        self._has_sent_all = False
         self._source = source
         own = settings._replace(datacenter="", timeout_s=REQUEST_S, keep_alive=False)
         self._agent = _Agent(Client(own))
@@ -164,6 +165,7 @@ class SingleCall:
             """Returns its error, because the other direction may still deliver the reason."""
             try:
                 await stdio.send_input(self._input, stream, self._opening.note)
+                self._has_sent_all = True
             except StreamError as error:
                 return error
             except OSError as error:
@@ -270,6 +272,9 @@ class SingleCall:
         if (has_answered or not entries) and (doubt := await self._doubt(route)):
             if not entries:
                 return f"this branch sees no instance. {doubt}"
+            # A service that only receives closes as a refusing proxy does.
+            if not (await self._is_probably_allowed(route) and self._has_sent_all):
+                return f"it has closed without sending anything, so the input may be lost. {doubt}"
             self._warn(f"Warning: {_name(route)} has sent nothing. {doubt}")
         if entries or has_answered:
             return None
@@ -296,6 +301,19 @@ class SingleCall:
                     f" {await self._remedy(route)} at the centre."
                 )
         return None
+
+    async def _is_probably_allowed(self, route: DialRoute) -> bool:
+        """Returns True if the intentions that this branch has would admit its call in another datacenter."""
+        from proconsul.domain.mesh.caller_sites import CallerSite
+        from proconsul.mesh.builtin_proxy.inbound import as_stored
+
+        site = CallerSite(self._certificates.datacenter, is_branch=True, is_confined=True)
+        with suppress(ApiError):
+            call = calls.intention.match(by="destination", name=[route.service], stale=True)
+            rows = (await self._agent.execute(call)).get(route.service) or ()
+            deciding = site.deciding(map(as_stored, rows), self._source)
+            return deciding is not None and deciding.allows_everything
+        return False
 
     def _sides(self, route: DialRoute) -> tuple[str, str]:
         """A local call names no site, because checking it then needs only `service:read`."""
