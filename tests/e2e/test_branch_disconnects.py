@@ -71,6 +71,16 @@ def test_a_disconnect_closes_a_session_into_a_shop(tmp_path: Path) -> None:
         shop2.until("test -e closed")
         _assert_open(hub)
 
+        group = '{"Kind": "datacenter-group", "Name": "eu", "Datacenters": ["%s"]}'
+        hub.run(f"echo '{group % 'shop2'}' | proconsul config write -")
+        hub.run("proconsul intention disconnect -wait 60s dc:dc1/admin dc:shop2/ssh")
+        _assert_open(hub)
+        hub.run(f"echo '{group % 'shop1'}' | proconsul config write -")
+        for destination in "dc:shop1/ssh", "group:eu/ssh":
+            hub.run(f"proconsul intention disconnect admin {destination}")
+            hub.until("test -e closed")
+            _open_session(hub)
+
         _open_session(shop2)
         hub.run("proconsul intention create -deny admin ssh")
         for caller in (hub, shop2):

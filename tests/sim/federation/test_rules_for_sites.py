@@ -132,6 +132,36 @@ def test_commands_list_the_sites_of_a_rule_and_a_branch_cannot_tell_for_others(
 
 
 @starts_from(hub_and_branch)
+def test_a_denial_warns_of_exactly_the_rivals_that_beat_it(federation: Federation) -> None:
+    s1 = federation["s1"]
+    for name in "eu", "us":
+        s1.put("/v1/config", group("dc1") | {"Name": name})
+    s1.run("intention create tech group:eu/ssh")
+    assert "outranks" not in s1.run("intention create -deny tech group:us/ssh")
+    assert "Denied" in refusal(s1, "intention check tech ssh")
+    s1.run("intention create dc:dc2/* dc:dc1/plc")
+    assert "dc:dc2/* => dc:dc1/plc outranks it" in s1.run("intention create -deny dc:dc2/* plc")
+    assert "Allowed" in s1.run("intention check dc:dc2/till plc")
+
+
+@starts_from(hub_and_branch)
+def test_the_spelling_of_commands_is_refused_as_a_name(
+    federation: Federation, tmp_path: Path
+) -> None:
+    s1 = federation["s1"]
+    callers = "dc:dc1/tech", "branches:tech", "peer:acme/tech"
+    documents = [entry(name, "tech") for name in ("dc:dc2/plc", "group:eu/plc")]
+    for document in (*documents, *(entry("plc", name) for name in callers)):
+        file = write(tmp_path / "plc.json", document)
+        for command in f"write {file}", f"apply {tmp_path}":
+            assert "would match nothing" in refusal(s1, f"config {command}")
+    denial = {"SourceName": "a", "DestinationName": "group:eu/plc"}
+    file = write(tmp_path / "plc.json", denial | {"Action": "deny"})
+    assert "would match nothing" in refusal(s1, f"intention create -file {file}")
+    assert s1.get("/v1/connect/intentions") == []
+
+
+@starts_from(hub_and_branch)
 def test_a_directory_keeps_the_sites_and_says_what_a_new_member_opens(
     federation: Federation, tmp_path: Path
 ) -> None:
@@ -214,7 +244,10 @@ def test_only_the_proxies_of_the_named_sites_get_a_request_to_disconnect(
         machine = federation[name]
         query = entry_query("mesh", "mesh", datacenter=machine.datacenter)
         found = machine.wait(machine.agent.rpc(methods.CONFIG_ENTRY_GET, query), unit="agent").entry
-        return [request.source for request in disconnects_of(found and found.meta, "plc")]
+        requests = disconnects_of(found and found.meta, "plc")
+        (listed,) = machine.get("/v1/config/mesh")
+        assert disconnects_of(listed["Meta"], "plc") == requests, "built-in proxies get the same"
+        return [request.source for request in requests]
 
     for sides in (
         "all plc",

@@ -43,21 +43,30 @@ def request_disconnect(client: Client, peer: str, source: str, destination: str)
         )
 
 
-def require_scope(client: Client, scope: Scope) -> None:
-    """Raises `CommandError` unless the proxies of a datacenter or group would follow a request for it."""
+def followed_scope(client: Client, scope: Scope) -> Scope:
+    """Returns the scope for a request to a datacenter or group. Raises `CommandError` if it would be ignored.
+
+    The only datacenter needs none, so its servers may be of any release.
+    """
     primary = in_primary(client)
     sites = primary.catalog.datacenters()
-    if scope.group and not primary.config.get("datacenter-group", scope.group):
-        raise CommandError(f"there is no group {scope.group}")
+    members = [scope.datacenter]
+    if scope.group:
+        if not (group := primary.config.get("datacenter-group", scope.group)):
+            raise CommandError(f"there is no group {scope.group}")
+        members = group.get("Datacenters") or []
     if scope.datacenter and scope.datacenter not in sites:
         raise CommandError(f"no datacenter {scope.datacenter} is known")
+    if len(sites) == 1:
+        return scope if {"*", *sites}.isdisjoint(members) else Scope()
     # Older servers would pass the request on unresolved, and their proxies would ignore it.
     rule = client.intention.narrowest(source="*", destination="*")
-    if len(sites) > 1 and not rule.destination.startswith(SCOPE_PREFIXES):
+    if not rule.destination.startswith(SCOPE_PREFIXES):
         raise CommandError(
             "a full member runs Consul or an older release, which cannot limit this to a site:"
             " upgrade it, or name the service in all datacenters"
         )
+    return scope
 
 
 def note_spared(sources: list[str], destination: str) -> None:

@@ -20,7 +20,7 @@ from proconsul.cli.command import (
     pairs,
 )
 from proconsul.cli.mesh import entry_sources
-from proconsul.cli.mesh.disconnect import note_spared, request_disconnect, require_scope
+from proconsul.cli.mesh.disconnect import followed_scope, note_spared, request_disconnect
 from proconsul.cli.mesh.intention_mistakes import refuse_mistakes_in_rule
 from proconsul.cli.mesh.intention_names import (
     Finder,
@@ -380,7 +380,7 @@ def disconnect(parsed: Parsed) -> int:
         client = connect(parsed)
         refuse_mistakes_in_rule(client, intention, unless_stored=False)
         if scope := scope_of(intention):
-            require_scope(client, scope)
+            scope = followed_scope(client, scope)
         request_disconnect(client, place, names[0], with_scope(scope, names[1]))
     return arrival.conclude(
         parsed,

@@ -50,10 +50,16 @@ def note_exceptions(client: Client, changed: Intention, *, is_deleted: bool = Fa
     rows = stored_for(in_primary(client), changed.destination_name)
     sides = source_of(changed), destination_of(changed)
     own = next((row for row in rows if (source_of(row), destination_of(row)) == sides), changed)
-    for row in rows:  # They are in the order of precedence.
-        if row is own:
-            return
-        if row.action != "deny" and _overlaps(own, row):
+    is_before = True  # The rows are in the order of precedence.
+    for row in rows:
+        is_before &= row is not own
+        wins = is_before
+        if not is_deleted and (source_of(row), row.destination_name) == (
+            source_of(own),
+            own.destination_name,
+        ):  # Between rivals, only the scope counts, and a denial wins a tie.
+            wins = scope_of(row).breadth < scope_of(own).breadth
+        if wins and row.action != "deny" and _overlaps(own, row):
             arguments = " ".join(map(command_word, (source_of(row), destination_of(row))))
             verb = "remains" if is_deleted else "outranks it"
             err(

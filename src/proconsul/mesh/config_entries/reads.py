@@ -80,11 +80,7 @@ class ConfigEntryReads:
             # The stored entry may spell the name differently.
             require(entry is None or entry.can_read(call.authorizer))
             if entry is not None and entry.KIND == c.MESH:  # Proxies read it with this call.
-                context = self._context
-                find_group = context.store.config_entries.group
-                entry = entry_resolved_for(
-                    entry, context.datacenter, find_group, is_branch=context.is_branch
-                )
+                entry = self._for_proxies(entry)
             is_misread = entry is not None and _is_misread(entry, _known_to(request))
             return ce.ConfigEntryResponse(entry=None if is_misread else entry)
 
@@ -94,6 +90,19 @@ class ConfigEntryReads:
             request.kind,
         )
         return await read(self._context, request, query, build, until_changed=True)
+
+    def _for_proxies(self, mesh: c.ConfigEntry) -> c.ConfigEntry:
+        """Returns the entry `mesh` with the requests of `intention disconnect` that apply here."""
+        context = self._context
+        find_group = context.store.config_entries.group
+        return entry_resolved_for(mesh, context.datacenter, find_group, is_branch=context.is_branch)
+
+    def _listed(self, mesh: c.ConfigEntry) -> c.ConfigEntry:
+        """Built-in proxies list `mesh`, and so does the command, which must see every generation.
+
+        So the requests for other sites stay, and match no service. A write cannot change a stored one.
+        """
+        return replace(mesh, meta=mesh.meta and mesh.meta | (self._for_proxies(mesh).meta or {}))
 
     async def list(self, request: m.ConfigEntryQuery, call: Call) -> ce.IndexedConfigEntries:
         kind = request.kind
@@ -119,6 +128,8 @@ class ConfigEntryReads:
                         entry.KIND not in hidden and acl.note(entry.can_read(call.authorizer))
                     ),
                 )
+            if kind == c.MESH:
+                shown = [*map(self._listed, shown)]
             if known != THIS_BUILD.capabilities and kind in _EDGE_KINDS:
                 shown = yield from readable_entries(shown, known)
             response = ce.IndexedConfigEntries(kind=kind, entries=tuple(shown))

@@ -7,6 +7,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from proconsul.domain.diagnosis.causes import peering as causes
 from proconsul.domain.diagnosis.findings import Finding, FindingRow
 from proconsul.domain.diagnosis.ordering import root_causes_first
+from proconsul.domain.mesh.destination_names import with_scope
 from proconsul.domain.peering import remedies
 from proconsul.peering.status.facts import (
     Connection,
@@ -148,6 +149,7 @@ def _of_exports(local: LocalSide, peer: str, services: Services) -> Iterator[Fin
             datacenter=here,
             peer=peer,
             service=names[0],
+            values={"destination": with_scope(local.scope, names[0])},
         )
     if names := services.unexported:
         yield causes.NOT_EXPORTED.found(

@@ -13,6 +13,7 @@ from proconsul.domain.catalog.types import CONNECT_PROXY, CheckServiceNode, conn
 from proconsul.domain.diagnosis.findings import Finding
 from proconsul.domain.mesh.called_sites import enforced_in, with_coverage
 from proconsul.domain.mesh.config_entries import kinds
+from proconsul.domain.mesh.destination_names import Scope
 from proconsul.domain.mesh.discovery_chain.types import ChainEntries
 from proconsul.domain.mesh.intentions.types import DEFAULT_NAMESPACE, MATCH_DESTINATION, Intention
 from proconsul.domain.mesh.requests import IntentionMatchEntry
@@ -45,6 +46,8 @@ class LocalSide:
     """Where peers should dial us."""
     rotated_ns: int = 0
     """When the mesh's CA last got a new root."""
+    scope: Scope = field(default_factory=Scope)
+    """That of a proposed intention: this datacenter, if there are others and all could enforce that."""
 
 
 class StreamReport(ReportRecord, frozen=True):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import dataclasses
 from contextlib import suppress
 
 import msgspec
@@ -22,9 +23,12 @@ from proconsul.domain.mesh.config_entries.exported_services import (
     EXPORTS_NAME,
     ExportedServicesConfigEntry,
 )
+from proconsul.domain.mesh.destination_names import Scope
+from proconsul.domain.mesh.intentions.types import MATCH_DESTINATION
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.domain.peering.requests import PeeringQuery
 from proconsul.domain.peering.types import ACTIVE
+from proconsul.mesh.config_entries.intentions import nameable_sides
 from proconsul.peering.status import facts
 from proconsul.peering.status.diagnosis import diagnose, same_identities, unknown_peers
 from proconsul.peering.status.report import PeeringReport
@@ -140,9 +144,10 @@ class PeeringReporter:
 
     def local_side(self) -> facts.LocalSide:
         """Returns our side of all peerings."""
-        return facts.read_local_side(
-            self._store, self._context.datacenter, self._context.unix_ns() / 1e9
-        )
+        context = self._context
+        local = facts.read_local_side(self._store, context.datacenter, context.unix_ns() / 1e9)
+        names_site = MATCH_DESTINATION in nameable_sides(context)
+        return dataclasses.replace(local, scope=Scope(context.datacenter)) if names_site else local
 
     def _diagnose(self, streams: Streams, authorizer: Authorizer) -> Steps[PeeringReport]:
         store = self._store

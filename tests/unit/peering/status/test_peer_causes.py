@@ -195,6 +195,19 @@ def test_an_exported_service_needs_a_gateway_and_an_intention_for_the_peer() -> 
     assert side.causes() == "works"
 
 
+def test_among_several_sites_the_intention_for_a_peer_opens_only_this_one(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(
+        "proconsul.peering.status.reporter.nameable_sides", lambda _: ["destination"]
+    )
+    side = Peered()
+    side.server.sidecar("api")
+    side.gateway()
+    side.export("api")
+    assert "'peer:acme/<its service>' dc:dc1/api" in side.remedy()
+
+
 def test_an_intention_without_an_export_and_an_export_without_a_peer_are_warnings() -> None:
     side = Peered()
     side.intend("api", ("web", "acme", "allow"))

@@ -289,7 +289,7 @@ NO_INTENTION = Cause(
     Component.SERVICES,
     Severity.WARNING,
     "No service of the peer may call an exported service.",
-    remedies.allow(DATACENTER, "<its service>", PEER, SERVICE),
+    remedies.allow(DATACENTER, "<its service>", PEER, "{destination}"),
 )
 UNKNOWN_PEER = PlainCause(
     "unknown-peer",

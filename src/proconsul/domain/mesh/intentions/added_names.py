@@ -6,6 +6,7 @@ possible to rewrite, delete, replicate and restore.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable
 
 from proconsul.domain.mesh.config_entries.kinds import (
@@ -14,8 +15,11 @@ from proconsul.domain.mesh.config_entries.kinds import (
     SourceIntention,
 )
 from proconsul.domain.mesh.intentions.types import Intention
+from proconsul.util.goquote import go_quote
 from proconsul.util.invisible import hidden_characters
 from proconsul.util.refusal import Refusal
+
+_OF_COMMANDS = re.compile(r"(dc|group|peer):[^/]+/|branches:")
 
 
 def names_of(intention: Intention) -> tuple[str, ...]:
@@ -41,13 +45,13 @@ def added_destination(entry: ConfigEntry, stored: ConfigEntry | None) -> str:
 
 
 def hidden_in_entry(entry: ConfigEntry, stored: ConfigEntry | None) -> Refusal | None:
-    """Refuses an entry that adds a name with hidden characters."""
+    """Refuses an entry that adds a name with hidden characters, or with a site's prefix."""
     names = (name for source in added_sources(entry, stored) for name in (source.peer, source.name))
     return _first_hidden((added_destination(entry, stored), *names))
 
 
 def hidden_in_intention(new: Intention, old: Intention | None) -> Refusal | None:
-    """Refuses an intention that has a name with hidden characters, unless the one that it replaces has."""
+    """Refuses an intention that has such a name, unless the one that it replaces has."""
     known = names_of(old or Intention())
     return _first_hidden(
         name for name, was in zip(names_of(new), known, strict=True) if name != was
@@ -55,7 +59,17 @@ def hidden_in_intention(new: Intention, old: Intention | None) -> Refusal | None
 
 
 def _first_hidden(names: Iterable[str]) -> Refusal | None:
-    return next(filter(None, map(hidden_characters, names)), None)
+    return next(filter(None, (hidden_characters(name) or _prefixed(name) for name in names)), None)
+
+
+def _prefixed(name: str) -> Refusal | None:
+    if not _OF_COMMANDS.match(name):
+        return None
+    return Refusal(
+        f"{go_quote(name)} is how commands name a site or a peer, and as a name it would match nothing."
+        " In a service-intentions entry, write only the service, and give the source a Datacenter,"
+        " Peer, DestinationDatacenter or DestinationGroup"
+    )
 
 
 def _sources(entry: ConfigEntry | None) -> list[SourceIntention]:
