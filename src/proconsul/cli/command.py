@@ -6,6 +6,7 @@ than most commands take to run.
 
 from __future__ import annotations
 
+import os
 import sys
 import textwrap
 from collections.abc import Callable, Sequence
@@ -251,6 +252,8 @@ def load_text(argument: str, prefix: str = "Error! ", *, lossy: bool = False) ->
     name = text_file.STANDARD_INPUT if argument == "-" else "the argument"
     if argument.startswith("@"):
         name = argument[1:]
+    elif argument != "-" and os.path.isfile(argument):
+        err(f"Warning: {argument} is taken as text. To read that file, write '@{argument}'.")
     with error_prefix(f"{prefix}Failed to read text", text_file.NotTextError):
         return text_file.decode(load_data(argument, prefix), name, lossy=lossy)
 

@@ -215,9 +215,14 @@ def _mismatch(path: str, expected: str, value: Any, source: str) -> SettingError
     got = {
         str: "string", bool: "bool", int: "int", float: "float64", list: "list", dict: "map",
     }.get(type(value), type(value).__name__)  # fmt: skip
+    remedy = _EXAMPLES.get(expected, "Write it as { ... }")
+    # HCL reads a repeated block as a list.
+    is_repeated = got == "list" and len(value) > 1 and all(isinstance(v, Mapping) for v in value)
+    if is_repeated and expected == "block":
+        remedy = f"The file has this block {len(value)} times. Merge them into one"
     return SettingError(
         f"'{path}' expected type '{expected}', got '{got}'",
         key=path,
         source=source,
-        remedy=_EXAMPLES.get(expected, "Write it as { ... }"),
+        remedy=remedy,
     )

@@ -177,7 +177,7 @@ class HclScanner:
             if char == "\\":
                 escape = _ESCAPE.match(text, offset)
                 if escape is None:
-                    raise self._fail(offset + 1, "illegal char escape")
+                    raise self._fail(offset + 1, r"illegal char escape: write a backslash as \\")
                 # An interpolation is kept unchanged.
                 parts.append(escape[0] if braces else _unescaped(escape[0]))
                 offset = escape.end()

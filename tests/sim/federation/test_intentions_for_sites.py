@@ -155,3 +155,31 @@ def test_calls_checks_and_explanations_agree_with_the_model(
             why = s1.try_run(f"mesh why -datacenter {origin} {name} db.{site}")
             assert ("Calls fail." not in why.output) == expected, (case, why.output)
             assert ("allows the call" in why.output) == expected, (case, why.output)
+
+
+@pytest.mark.ci
+@starts_from(members_and_shops)
+def test_mesh_why_names_the_rule_by_which_a_lagging_branch_still_decides(
+    federation: Federation,
+) -> None:
+    s1 = federation["s1"]
+    added(federation, "shop1", "db")
+    s1.run("intention create -wait 30s dc:dc1/web db")
+    federation.until(lambda: "=> db allows" in s1.try_run("mesh why web db.shop1").output)
+    # Replication pauses between rounds, so the last of these writes arrives late.
+    for caller in ("one", "two", "three", "four", "web"):
+        s1.run(f"intention create -deny dc:dc1/{caller} dc:shop1/db")
+    assert "dc:shop1/db allows" not in s1.try_run("mesh why web db.shop1").output
+    federation.until(lambda: "dc:shop1/db denies" in s1.try_run("mesh why web db.shop1").output)
+
+
+@pytest.mark.ci
+@starts_from(members_and_shops)
+def test_the_remedy_for_an_outranked_denial_closes_only_its_site(federation: Federation) -> None:
+    s1 = federation["s1"]
+    s1.run("intention create dc:dc1/web db")
+    warning = s1.run("intention create -deny web dc:shop1/db")
+    assert "outranks it" in warning
+    s1.run(warning.partition("`proconsul ")[2].partition("`")[0])
+    allowed = [site for site in SITES if s1.try_run(f"intention check web dc:{site}/db")]
+    assert allowed == ["dc1", "dc2", "shop12"]

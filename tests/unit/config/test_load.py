@@ -386,6 +386,12 @@ def test_a_named_file_without_a_known_extension_is_not_skipped(tmp_path: Path) -
         hcl("", f"-config-file={tmp_path}/acl.conf")
 
 
+def test_a_repeated_block_is_refused_with_the_advice_to_merge_it() -> None:
+    with pytest.raises(SettingError) as caught:
+        hcl("snapshot_agent { snapshot { retain = 3 } } snapshot_agent { local_storage {} }")
+    assert caught.value.remedy == "The file has this block 2 times. Merge them into one"
+
+
 def test_all_malformed_values_of_a_file_are_reported_together() -> None:
     """Consul #11918."""
     with pytest.raises(SettingError, match=r"retry_interval.*\n.*node_ttl.*\n.*max_stale"):

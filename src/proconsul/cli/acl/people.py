@@ -109,6 +109,7 @@ def add(parsed: Parsed) -> int:
         err(f"==> {name} has the role {role_names}.")
     if not has_account:
         err("==> She can sign in to the console with this token, or set CONSUL_HTTP_TOKEN to it.")
+        ssh_accounts.note_unchanged_account(name)
     end = datetime.fromtimestamp(time.time() + expires_ns / 1e9).astimezone()
     err(
         f"==> It lasts until {end:%Y-%m-%d %H:%M %Z}. To end her access earlier, run"

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 
 from proconsul.cli.command import err, out_result
 from proconsul.client import Client
 from proconsul.config.goflags import Parsed, string_flag
 from proconsul.domain.acl import oidc
 from proconsul.domain.acl.ready_roles import DEFAULT_IDENTITY
-from proconsul.host.ssh_accounts.account import LOOPBACK, SshAccount
+from proconsul.host.ssh_accounts.account import LOOPBACK, SshAccount, all_accounts
 from proconsul.runtime import text_file
 from proconsul.util.command_errors import (
     CommandError,
@@ -90,6 +91,17 @@ def _check_agent(client: Client, method: str) -> None:
     providers = [row.name for row in client.acl.auth_methods(dc=primary) if row.type == oidc.TYPE]
     if method and method not in providers:
         raise CommandError(f"{method} is no auth method of the type oidc")
+
+
+def note_unchanged_account(person: str) -> None:
+    """Warns if she has an account on this machine, because a printed token does not renew it."""
+    with suppress(OSError, CommandError):  # Only root may be able to read the accounts.
+        for account in all_accounts():
+            if account.person == person and account.keys_file.exists():
+                err(
+                    f"Warning: Her SSH account {account.user} is NOT renewed. For that, repeat this"
+                    " with -ssh-key."
+                )
 
 
 def close_account(person: str) -> Iterator[str]:

@@ -140,13 +140,16 @@ def _forward(account: SshAccount, callee: CalledService) -> None:
         address, callee.name, datacenter=callee.datacenter, is_pinned=callee.is_pinned
     )
     logs.setup(Logging("WARN"))
+    # sshd does not tell us where her -L points, and her port changes with her keys.
+    target = ".".join(filter(None, (callee.name, callee.datacenter)))
+    ready = f"Ready: -L PORT:{LOOPBACK}:{account.port} leads to {target}. Ctrl-C ends it."
     serving = process.run(
         ProxyConfig(account.identity, None, (upstream,)),
         settings,
         definition=None,
         pprof=None,
         read_secret=lambda: _secret(account),
-        started=lambda: out(f"Ready: your local port leads to {callee.name}. Ctrl-C ends it."),
+        started=lambda: out(ready),
     )
     with suppress(asyncio.CancelledError):  # by a signal
         asyncio.run(serving)

@@ -174,6 +174,8 @@ def run(parsed: Parsed) -> int:
         raise CommandError("Lock holder limit must be positive")
     if len(parsed.args) < 2:
         raise CommandError("Key prefix and child command must be specified")
+    if parsed.args[1].startswith("-"):
+        raise CommandError(f"{parsed.args[1]} is no command: put options before the prefix")
     if parsed["timeout"] < 0:
         raise CommandError("Timeout must be positive")
     if parsed["monitor-retry"] < 0:

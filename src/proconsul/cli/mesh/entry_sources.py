@@ -34,7 +34,7 @@ def remove(primary: Client, intention: Intention) -> SourceIntention:
     """Removes and returns the source. The entry goes with its last one. Raises `CommandError`."""
     entry, others = _read(primary, intention)
     if others == entry.sources:
-        raise CommandError("it does not exist")
+        raise CommandError("it does not exist. Write both sides as `intention list` shows them")
     # The entry is deleted with its last source, so a source that is added later would need no JWT.
     if not others and entry.jwt and entry.jwt.providers:
         raise CommandError("the entry would lose its JWT: if you want that, use `config delete`")
@@ -97,7 +97,7 @@ def _read(
 ) -> tuple[ServiceIntentionsConfigEntry, list[SourceIntention]]:
     """Returns the primary's entry, and its sources without this one."""
     if {intention.source_namespace, intention.destination_namespace} - {"", "default"}:
-        raise CommandError("namespaces need Consul Enterprise")
+        raise CommandError("namespaces need Consul Enterprise. For a site, write dc:SITE/SERVICE")
     name = intention.destination_name
     entry = ServiceIntentionsConfigEntry(kind=_KIND, name=name)
     entry.raw.update(primary.config.get(_KIND, name) or {})

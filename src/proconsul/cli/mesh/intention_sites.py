@@ -60,12 +60,21 @@ def note_exceptions(client: Client, changed: Intention, *, is_deleted: bool = Fa
         ):  # Between rivals, only the scope counts, and a denial wins a tie.
             wins = scope_of(row).breadth < scope_of(own).breadth
         if wins and row.action != "deny" and _overlaps(own, row):
-            arguments = " ".join(map(command_word, (source_of(row), destination_of(row))))
+            action, called = "delete", destination_of(row)
+            if not is_deleted and _is_broader(row, own):
+                action, called = "create -replace -deny", destination_of(own)
+            arguments = " ".join(map(command_word, (source_of(row), called)))
             verb = "remains" if is_deleted else "outranks it"
             err(
                 f"Warning: {shown(source_of(row))} => {shown(destination_of(row))} {verb}, and allows"
-                f" calls. To end those, run `proconsul intention delete {arguments}`."
+                f" calls. To end those, run `proconsul intention {action} {arguments}`."
             )
+
+
+def _is_broader(first: Intention, second: Intention) -> bool:
+    """Returns True if deleting the first would also end calls to sites that the second leaves out."""
+    scope = scope_of(second)
+    return bool(scope) and scope != scope_of(first) and not first.destination_datacenter
 
 
 def _overlaps(first: Intention, second: Intention) -> bool:

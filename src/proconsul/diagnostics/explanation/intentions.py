@@ -152,6 +152,11 @@ def _with_scope(
     original = of_centre.response and _deciding(facts, of_centre, site, branch)
     if not (copy and original and copy.sides == original.sides):
         return copy
+    # A branch that lags behind may still decide by another intention between the same services.
+    if not (
+        copy.action == original.action or copy.description == WITHHELD or copy.unsupported_condition
+    ):
+        return copy
     return replace(
         copy,
         source_type=copy.source_type if copy.unsupported_condition else original.source_type,

@@ -7,6 +7,7 @@ discovery chain for TCP, which has redirects, subsets and failover, but neither 
 from __future__ import annotations
 
 import asyncio
+import re
 from collections.abc import Sequence
 from typing import NamedTuple, Protocol, Self, TypeVar
 
@@ -51,6 +52,8 @@ class CalledService(NamedTuple):
         A call to a named datacenter is pinned. Raises ValueError.
         """
         name = text
+        if not datacenter and (scoped := re.fullmatch("dc:([^/]+)/(.+)", text)):
+            raise ValueError(f'"{text}" is for intentions: write {scoped[2]}.{scoped[1]} here')
         if "." in text and not datacenter:
             name, _, datacenter = text.rpartition(".")
         if not name or text.endswith("."):

@@ -1,0 +1,50 @@
+"""A command that is nearly right gets the spelling that was meant."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from proconsul.cli.main import main
+from tests.unit.cli.cli_support import fake_agent
+from tests.unit.host.test_people_ssh_accounts import Hub, hub
+
+__all__ = ["hub"]
+
+
+@pytest.mark.parametrize(
+    ("line", "advice"),
+    [
+        ("kv import saved.json", "write '@saved.json'"),
+        ("acl policy create -name p -rules saved.json", "write '@saved.json'"),
+        ("connect dial -service admin dc:factory1/plc", "write plc.factory1"),
+        ("intention create dc:main/admin factory1/plc", "write dc:SITE/SERVICE"),
+        ("lock backup -n=2 ./backup.sh", "put options before the prefix"),
+        ("validate windows.hcl", r"write a backslash as \\"),
+    ],
+)
+def test_a_slip_is_refused_with_the_right_spelling(
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    capsys: pytest.CaptureFixture[str],
+    line: str,
+    advice: str,
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    Path("saved.json").write_text("[]")
+    Path("windows.hcl").write_text(r'data_dir = "C:\proconsul"')
+    with fake_agent(monkeypatch) as agent:
+        agent.responses["/v1/agent/self"] = 200, {"Config": {}}
+        agent.responses["/v1/acl/replication"] = 200, {}
+        agent.responses["/v1/acl/policy"] = 500, "Failed to parse ACL rules"
+        assert main(line.split()) == 1
+    assert advice in capsys.readouterr().err
+
+
+def test_a_new_token_says_that_it_does_not_renew_an_open_ssh_account(hub: Hub) -> None:
+    assert "NOT renewed" not in hub.add("carl")
+    assert "account carl is NOT renewed" in hub.run("add", "-role", "dial", "carl")
+    assert "NOT renewed" not in hub.run("add", "-role", "dial", "ada")
+    hub.run("remove", "carl")
+    assert "NOT renewed" not in hub.run("add", "-role", "dial", "carl")
