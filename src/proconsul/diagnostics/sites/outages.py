@@ -44,6 +44,8 @@ class Outage(NamedTuple):
         site = self.site
         if not may_read(site, self.service):
             reason = f"a service that the token may not read has no healthy instance in {site}"
+            if self.cause is services.DEVICE_FAILS:
+                reason = f"a device of a service that the token may not read fails in {site}"
             remedy = investigate("ask again with a global token that reads all services")
             return self.cause.found(reason, datacenter=site, remedy=remedy)
         caller = self.caller if self.caller and may_read(self.caller_site, self.caller) else ""
@@ -62,12 +64,18 @@ class Outage(NamedTuple):
         if self.down.address and self.down.part == FailedPart.APPLICATION:
             names["address"] = self.down.address
             state, action = _OF_DEVICE
+        elif self.down.address and self.down.part == FailedPart.SIDECAR:
+            action = (
+                "restart the sidecar of the devices on"  # They share one, so this is one remedy.
+            )
         effect = {
             services.DOWN: f", so {calls} fail",
             services.FAILED_OVER: f", so {calls} fail over",
         }
         count = self.down.instances
-        if count > 1:
+        if self.cause is services.DEVICE_FAILS:
+            lack = f"{service} works without {count} of its devices"
+        elif count > 1:
             lack = f"none of the {count} instances of {service} is healthy"
         else:
             lack = f"{service} has no healthy instance"
@@ -125,6 +133,11 @@ def find_outages(
         Outage(services.UNHEALTHY, site, row.name, row)
         for (site, _), row in down.items()
         if row.part != FailedPart.MAINTENANCE
+    )
+    found += (
+        Outage(services.DEVICE_FAILS, site, row.name, row)
+        for site, report in reports.items()
+        for row in report.weakened
     )
     first: dict[tuple[str, str, bool], Outage] = {}
     for outage in found:

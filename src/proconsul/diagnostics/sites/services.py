@@ -15,7 +15,7 @@ from proconsul.domain.acl.authorizer import EVERYTHING
 from proconsul.domain.catalog import types as catalog
 from proconsul.domain.diagnosis.site_report import CallPath, DownService, FailedPart, SiteReport
 from proconsul.domain.mesh.config_entries.kinds import WILDCARD
-from proconsul.mesh.envoy.external_target import ExternalTarget
+from proconsul.mesh.envoy.external_target import device_of
 from proconsul.util.gocase import go_lower
 
 _ENTRANCES = catalog.API_GATEWAY, catalog.INGRESS_GATEWAY
@@ -24,11 +24,12 @@ _NOT_APPLICATIONS = catalog.CONNECT_PROXY, catalog.MESH_GATEWAY
 
 
 def summarise_services(facts: DatacenterFacts, *, default_allows: bool) -> SiteReport:
-    """Returns a report with `down`, `paths` and `serving`. `default_allows` is the default of intentions."""
+    """Returns a report about services and calls. `default_allows` is the default of intentions."""
     inventory = Inventory({facts.name: facts}, facts.name, EVERYTHING, default_allows, [])
     routes = Routes(inventory)
     now = Situation(inventory, Loss())
-    down = {go_lower(row.name): row for row in _down_services(facts)}
+    dead, weakened = _failing_services(facts)
+    down = {go_lower(row.name): row for row in dead}
     called = routes.of_proxies(facts)
     allowed = {
         destination
@@ -47,36 +48,37 @@ def summarise_services(facts: DatacenterFacts, *, default_allows: bool) -> SiteR
     )
     return SiteReport(
         down=tuple(down[name] for name in sorted(down)),
+        weakened=tuple(sorted(weakened, key=lambda row: row.name)),
         paths=tuple(sorted(paths, key=lambda p: (p.service, p.caller, p.targets, p.has_fallback))),
         serving=tuple(sorted(serving)),
     )
 
 
-def _down_services(facts: DatacenterFacts) -> Iterator[DownService]:
-    """An instance is healthy if neither it nor its sidecar is critical."""
+def _failing_services(facts: DatacenterFacts) -> tuple[list[DownService], list[DownService]]:
+    """Returns a report's `down` and `weakened`. An instance fails if it or its sidecar is critical."""
     sidecars = {
         (row.node.node, row.service.proxy.destination_service_id): row
         for row in facts.kinds.get(catalog.CONNECT_PROXY, ())
     }
+    down = []
+    weakened = []
     for name, rows in facts.services.items():
         if name == catalog.CONSUL_SERVICE or rows[0].service.kind in _NOT_APPLICATIONS:
             continue
-        instances = [[row, sidecars.get((row.node.node, row.service.id), row)] for row in rows]
-        if all(any(part.is_critical for part in parts) for parts in instances):
-            failures = (
-                (_failed_part(parts), parts[0].node.node, _device_address(parts[1].service))
-                for parts in instances
-            )
-            part, node, address = min(
-                failures, key=lambda row: (row[0] == FailedPart.MAINTENANCE, row)
-            )
-            yield DownService(rows[0].service.service, node, part, len(rows), address)
-
-
-def _device_address(sidecar: catalog.NodeService) -> str:
-    """Returns "" unless the sidecar stands for a service outside the mesh."""
-    target = ExternalTarget.from_config(sidecar.proxy.config, sidecar.proxy.local_service_port)
-    return target.address if target else ""
+        instances = ([row, sidecars.get((row.node.node, row.service.id), row)] for row in rows)
+        failures = sorted(
+            (_failed_part(parts), parts[0].node.node, device_of(parts[1].service))
+            for parts in instances
+            if any(part.is_critical for part in parts)
+        )
+        devices = [row for row in failures if row[0] == FailedPart.APPLICATION and row[2]]
+        if len(failures) == len(rows):
+            part, node, address = min(failures, key=lambda row: row[0] == FailedPart.MAINTENANCE)
+            down.append(DownService(rows[0].service.service, node, part, len(rows), address))
+        elif devices:
+            part, node, address = devices[0]
+            weakened.append(DownService(rows[0].service.service, node, part, len(devices), address))
+    return down, weakened
 
 
 def _failed_part(parts: InstanceList) -> FailedPart:

@@ -116,13 +116,15 @@ class SiteReport(GoStruct, frozen=True):
     out of its report is too old."""
     sends_alerts: bool | UnsetType = UNSET
     """In the response to `only_server`, True if that server has the settings for alerts."""
+    weakened: tuple[DownService, ...] = ()
+    """The services that still work although a device of theirs fails. `instances` counts the failing ones."""
 
     def bounded(self, limits: ReportLimits) -> SiteReport:
         """Returns the report within the limits. If a list is cut, a finding says so."""
         findings = self.findings
         if (
             len(findings) > limits.findings
-            or len(self.down) > limits.down
+            or max(len(self.down), len(self.weakened)) > limits.down
             or len(self.paths) > limits.paths
         ):
             cut = health.UNCHECKED.found("it has more faults or calls than a report can list")
@@ -131,6 +133,7 @@ class SiteReport(GoStruct, frozen=True):
             self,
             findings=findings,
             down=self.down[: limits.down],
+            weakened=self.weakened[: limits.down],
             paths=self.paths[: limits.paths],
             serving=self.serving if len(self.serving or ()) <= limits.serving else None,
         )
@@ -139,7 +142,7 @@ class SiteReport(GoStruct, frozen=True):
         """Returns the report with a digest as its index. Reasons do not count, since some contain times."""
         findings = sorted((row.cause, str(row.severity), row.node) for row in self.findings)
         others = sorted((row.datacenter, row.cause, row.node) for row in self.about_others)
-        services = self.down, self.paths, self.serving
+        services = self.down, self.weakened, self.paths, self.serving
         content = ascii((findings, others, services, self.default_allow, self.leader))
         return replace(
             self, index=int.from_bytes(hashlib.sha256(content.encode()).digest()[:6]) or 1

@@ -40,20 +40,11 @@ def quoted_reason(branch: str, reason: str) -> str:
 def checked_site_report(report: SiteReport, branch: str) -> SiteReport:
     """Returns the report within its limits, with plain names, and with findings only about the branch."""
     report = report.bounded(BRANCH_LIMITS)
-    down = (
-        DownService(
-            plain_name(row.name),
-            plain_name(row.node),
-            plain_name(row.part),
-            min(row.instances, INSTANCES_MAX),
-            plain_name(row.address),
-        )
-        for row in report.down
-    )
     return replace(
         report,
         findings=tuple(dict.fromkeys(_checked_finding(row, branch) for row in report.findings)),
-        down=tuple(down),
+        down=tuple(map(_checked_service, report.down)),
+        weakened=tuple(map(_checked_service, report.weakened)),
         paths=tuple(map(_checked_path, report.paths)),
         serving=report.serving and tuple(map(plain_name, report.serving)),
         about_others=(),
@@ -109,6 +100,16 @@ def _checked_finding(row: FindingRow, branch: str) -> FindingRow:
         severity=row.severity,
     )
     return FindingRow.of(finding)
+
+
+def _checked_service(row: DownService) -> DownService:
+    return DownService(
+        plain_name(row.name),
+        plain_name(row.node),
+        plain_name(row.part),
+        min(row.instances, INSTANCES_MAX),
+        plain_name(row.address),
+    )
 
 
 def _checked_path(path: CallPath) -> CallPath:

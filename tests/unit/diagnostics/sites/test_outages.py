@@ -19,6 +19,7 @@ from proconsul.domain.diagnosis.catalog import CAUSES
 from proconsul.domain.diagnosis.findings import FindingRow, Severity
 from proconsul.domain.federation.remedies import Action, run
 from proconsul.rpc import methods
+from proconsul.rpc.to_branch.findings import checked_site_report
 from proconsul.rpc.to_branch.responses import checked_response
 from tests.unit.diagnostics.inventory.test_what_if import NAMES, Federation
 
@@ -118,6 +119,26 @@ def test_an_upstream_at_a_peer_does_not_name_the_local_service_of_that_name() ->
     assert ("service-missing", "dc1", "till") not in outages(federation)
 
 
+@pytest.mark.parametrize("config", [{"external_host": "10.0.0.5"}, {}])
+def test_only_a_device_is_reported_while_another_instance_works(config: dict[str, str]) -> None:
+    federation = Federation()
+    add(federation, "dc2", "plc", "passing")
+    check = catalog.HealthCheck(check_id="service:plc", service_id="plc", status="critical")
+    service = catalog.NodeService(id="plc", service="plc")
+    failing = catalog.CheckServiceNode(catalog.Node(node="n2"), service, [check])
+    federation.facts["dc2"].fill([failing], (), (), ())
+    proxy = catalog.ConnectProxyConfig("plc", "plc", local_service_port=502, config=config)
+    federation.register("dc2", "plc-proxy", "n2", kind=catalog.CONNECT_PROXY, proxy=proxy)
+    report = summarise_services(federation.facts["dc2"], default_allows=False)
+    found = find_outages({"dc2": checked_site_report(report, "dc2")}, lambda _: True, ())
+    reason = "plc works without 1 of its devices: the device at 10.0.0.5:502 fails the check from n2 in dc2"
+    findings = [outage.finding(lambda *_: True) for outage in found]
+    assert [(row.cause.code, row.reason) for row in findings] == [("device-fails", reason)] * len(
+        config
+    )
+    assert "plc" in (report.serving or ())
+
+
 def test_no_service_is_missing_in_a_silent_site() -> None:
     assert outages(Federation(), "dc1") == set()
 
@@ -154,6 +175,7 @@ def test_a_branch_blames_only_itself_and_supplies_no_command(
         (),
         default_allow=True,
         about_others=(finding,),
+        weakened=(down,),
     )
     body = checked_response(methods.STATUS_FINDINGS, sr.SiteReportRequest(), encode(sent), "shop")
     report = decode(body, sr.SiteReport)

@@ -1,4 +1,4 @@
-"""Services without a healthy instance.
+"""Services without a healthy instance, and devices that fail.
 
 A server finds these by comparing the instances and the calls that the sites report. A service counts as
 called if an upstream or a gateway leads to it, or if an intention allows a call to its name.
@@ -42,6 +42,15 @@ UNHEALTHY = Cause(
     Component.SERVICES,
     Severity.WARNING,
     "A service has no healthy instance. No caller is known, but callers that use DNS cannot be seen.",
+    _REPAIR,
+    follows_from=DOWN.follows_from,
+    same_node=True,
+)
+DEVICE_FAILS = Cause(
+    "device-fails",
+    Component.SERVICES,
+    Severity.WARNING,
+    "A device fails its check, but its service has another healthy instance.",
     _REPAIR,
     follows_from=DOWN.follows_from,
     same_node=True,
