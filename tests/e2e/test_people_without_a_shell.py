@@ -164,7 +164,8 @@ def test_a_contractor_reaches_one_device_in_one_factory_until_a_date(company: Co
 
 
 def _reach_the_device(company: Company) -> None:
-    hub, laptop = company.hub, company.laptop
+    hub = company.hub
+    laptop = company.laptop
     printed = company.add_carl(f"{datetime.now(UTC) + timedelta(days=2):%Y-%m-%d}")
     assert "ssh -L 5020:127.0.0.1:61001 carl@HUB forward" in printed
     assert "No running sshd" not in printed
@@ -203,7 +204,8 @@ def _reach_no_other_service(company: Company) -> None:
 
 
 def _get_nothing_else_from_sshd(company: Company) -> None:
-    hub, laptop = company.hub, company.laptop
+    hub = company.hub
+    laptop = company.laptop
     hub.run(f"(umask 0; {_ECHO} hub /run/echo.sock & {_ECHO} hub 0.0.0.0 7000 &)")
     hub.until(_tool(7000), "hub ping")
     for request in "", "'id -u'", "'plc.factory1; id'", "-- -token=x", "'forward -help'", "'$(id)'":
@@ -225,7 +227,8 @@ def _get_nothing_else_from_sshd(company: Company) -> None:
 
 
 def _gain_nothing_from_the_operators_settings(company: Company) -> None:
-    hub, laptop = company.hub, company.laptop
+    hub = company.hub
+    laptop = company.laptop
     assert int(hub.run("id -u carl")) >= 1000, "the firewall trusts system users"
     laptop.run("for key in ca other; do ssh-keygen -q -t ed25519 -N '' -f $key; done")
     laptop.run("ssh-keygen -q -s ca -I other -n carl,root other.pub")
@@ -255,7 +258,8 @@ def _gain_nothing_from_the_operators_settings(company: Company) -> None:
 
 
 def _sign_in_as_a_colleague(company: Company) -> None:
-    hub, laptop = company.hub, company.laptop
+    hub = company.hub
+    laptop = company.laptop
     vault = company.start_provider()
     config = configure_vault(vault, [CALLBACK])
     (hub.shell.directory / "staff.json").write_text(json.dumps(config))
@@ -282,7 +286,8 @@ def _sign_in_as_a_colleague(company: Company) -> None:
 
 
 def _share_no_port(company: Company) -> None:
-    hub, laptop = company.hub, company.laptop
+    hub = company.hub
+    laptop = company.laptop
     hub.run(f"{_ECHO} squatter 127.0.0.1 61001 & squatter=$!; disown")
     hub.until("ss -ltn", "127.0.0.1:61001")
     assert "tell an administrator" in company.refused(company.step("forward"))

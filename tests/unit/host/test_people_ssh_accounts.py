@@ -32,7 +32,8 @@ def new_key() -> str:
     return public.public_bytes(s.Encoding.OpenSSH, s.PublicFormat.OpenSSH).decode()
 
 
-KEY, OTHER_KEY = new_key(), new_key()
+KEY = new_key()
+OTHER_KEY = new_key()
 
 
 class Hub:

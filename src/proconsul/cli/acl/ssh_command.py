@@ -135,7 +135,7 @@ def _forward(account: SshAccount, callee: CalledService) -> None:
     settings = _own_settings(account)
     call = SingleCall(account.identity, settings, (_INPUT, _OUTPUT))
     if denial := asyncio.run(call.foresee_denial(callee)):
-        err(f"Warning: {denial}")
+        err(f"Warning: {denial.reason}")
     upstream = UpstreamListener(
         address, callee.name, datacenter=callee.datacenter, is_pinned=callee.is_pinned
     )

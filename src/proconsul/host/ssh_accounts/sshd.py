@@ -20,7 +20,7 @@ from cryptography.hazmat.primitives.serialization import load_ssh_public_key
 
 from proconsul.host import system
 from proconsul.host.ssh_accounts.account import LOOPBACK, SshAccount
-from proconsul.runtime import atomic_file
+from proconsul.runtime import atomic_file, portable
 from proconsul.util.command_errors import CommandError
 
 CONFIG_DIRECTORY = Path("/etc/ssh/sshd_config.d")
@@ -150,7 +150,7 @@ def _reload(pid_file: Path) -> bool:
     """Open connections stay. The name is checked because a stale ID may belong to another process."""
     with suppress(OSError, ValueError):
         pid = int(pid_file.read_bytes())
-        if Path(f"/proc/{pid}/comm").read_bytes() == b"sshd\n":
+        if Path(portable.PROC, str(pid), "comm").read_bytes() == b"sshd\n":
             os.kill(pid, signal.SIGHUP)
             return True
     return False

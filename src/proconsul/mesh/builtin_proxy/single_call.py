@@ -103,11 +103,12 @@ class SingleCall:
         if failure:
             raise failure
 
-    async def foresee_denial(self, callee: CalledService) -> str | None:
+    async def foresee_denial(self, callee: CalledService) -> Refusal | None:
         """Returns why the intentions would deny a call, without making it. Raises `CommandError`."""
         await self._load_certificates()
         datacenter = callee.datacenter or self._certificates.datacenter
-        return await self._denial(DialRoute(callee.name, datacenter, ()))
+        denial = await self._denial(DialRoute(callee.name, datacenter, ()))
+        return Refusal(denial) if denial else None
 
     def _settle(self, outcome: CallOutcome) -> None:
         """Only the first outcome counts, because a call has one line in the history."""
