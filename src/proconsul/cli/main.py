@@ -198,6 +198,7 @@ COMMANDS: dict[str, tuple[str, str]] = {
     "people roles": (".acl.people:create_roles", "Creates the ready roles of people"),
     "people ssh-command": (".acl.ssh_command:run", "Serves a person's SSH session, run by sshd"),
     "reload": (".agent.membership:reload", "Triggers the agent to reload configuration files"),
+    "reset": (".machine.reset:run", "Takes this machine out, and keeps its data aside"),
     "rtt": (".catalog.rtt:run", "Estimates network round trip time between nodes"),
     "services add": (".machine.services:add", "Puts an application of this machine into the mesh"),
     "services deregister": (

@@ -14,7 +14,7 @@ TASKS: dict[str, tuple[str, ...]] = {
         "setup",
     ),
     "Run applications": ("services", "intention", "config", "kv", "catalog", "connect", "maint"),
-    "Manage sites and machines": ("federation", "machines", "peering", "members"),
+    "Manage sites and machines": ("federation", "machines", "peering", "members", "reset"),
     "Control access": (
         "people",
         "acl",

@@ -27,6 +27,7 @@ TESTS = Path(__file__).resolve().parents[2]
 ELSEWHERE = {
     "dev": "smoke/test_federation_on_loopback.py",
     "migrate check": "unit/migration/test_migrate_findings.py",
+    "reset": "sim/federation/test_machine_reset.py",
     "services firewall": "unit/host/firewall/test_callers.py",
     "services publish": "unit/publishing/test_publish_commands.py",
     "services unpublish": "unit/publishing/test_publish_commands.py",

@@ -39,6 +39,7 @@ _NOT_ALONE = (
     "troubleshoot ports",
     "validate",
     "setup",
+    "reset",
     "services add",
     "services firewall",
     "services names",

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 
@@ -133,6 +133,26 @@ class UnitFiles:
         path = units.drop_in(unit)
         plan: list[HostAction] = [DisableUnit(unit)] if self.runs_systemd else []
         return [*plan, DeleteFile(path), DeleteEmptyDirectory(path.parent)]
+
+    def plan_disabling(self, names: Iterable[str]) -> list[HostAction]:
+        """Plans to stop and disable those units that are installed, with or without our drop-in."""
+
+        def is_installed(own: Path) -> bool:
+            return own in self.contents or host.PACKAGED_UNIT_DIRECTORY / own.name in self.contents
+
+        installed = (unit for unit in names if is_installed(_own_file(unit)))
+        return [DisableUnit(unit) for unit in installed if self.runs_systemd]
+
+    def plan_deletion(self, names: Sequence[str]) -> list[HostAction]:
+        """Plans to delete our files of disabled units. An edited unit is renamed, and other drop-ins stay."""
+        plan: list[HostAction] = []
+        for path in filter(self.contents.__contains__, map(units.drop_in, names)):
+            plan += [DeleteFile(path), DeleteEmptyDirectory(path.parent)]
+        for own in filter(self.contents.__contains__, dict.fromkeys(map(_own_file, names))):
+            is_ours = self.contents[own] == texts.units(self.program)[own.stem]
+            saved = own.with_suffix(".service.previous")
+            plan.append(DeleteFile(own) if is_ours else RenameFile(own, saved))
+        return plan
 
 
 def _own_file(unit: str) -> Path:

@@ -89,8 +89,24 @@ def install(chain: FilterChain, rules: Sequence[FilterRule]) -> None:
         if jumps or wanted != [line for line in present if line.startswith(f"-A {chain.name} ")]:
             # A jump comes first, because most firewalls accept all packets on loopback.
             lines = [f":{chain.name} - [0:0]", *wanted, *(f"-I OUTPUT {jump}" for jump in jumps)]
-            script = "\n".join(["*filter", *lines, "COMMIT\n"])
-            host.run(f"{program}-restore", "--wait", "--noflush", stdin=script)
+            _apply(program, lines)
+
+
+def remove(chain: FilterChain) -> None:
+    """Deletes a chain and the jumps to it. A version of IP without a working iptables has none."""
+    for program in _PROGRAMS.values():
+        try:
+            present = _listing(program)
+        except (CommandError, OSError):
+            continue
+        if f"-N {chain.name}" in present:
+            jumps = (line for line in present if line.endswith(f" -j {chain.name}"))
+            lines = [
+                *("-D" + line.removeprefix("-A") for line in jumps),
+                f"-F {chain.name}",
+                f"-X {chain.name}",
+            ]
+            _apply(program, lines)
 
 
 def are_in_force(chain: FilterChain, rules: Sequence[FilterRule]) -> bool:
@@ -101,6 +117,11 @@ def are_in_force(chain: FilterChain, rules: Sequence[FilterRule]) -> bool:
         if not wanted.issubset(_listing(_PROGRAMS[version])):
             return False
     return True
+
+
+def _apply(program: str, lines: Sequence[str]) -> None:
+    script = "\n".join(["*filter", *lines, "COMMIT\n"])
+    host.run(f"{program}-restore", "--wait", "--noflush", stdin=script)
 
 
 def _listing(program: str) -> list[str]:

@@ -90,20 +90,30 @@ def named_calls(folder: Path, leaving_id: str = "") -> dict[str, NamedCall]:
 def publish(directory: Path | None, leaving_id: str = "") -> dict[str, NamedCall]:
     """Brings the file up to date, and returns the calls by host name. Raises `OSError`."""
     folder = config_directory(directory)
-    path = path_of(directory)
     with locked(folder / "tokens"):
         calls = named_calls(folder, leaving_id)
-        before = path.read_bytes() if path.exists() else b""
-        after = with_entries(before, {name: call.address for name, call in calls.items()})
-        if directory and not after:
-            path.unlink(missing_ok=True)
-        elif after != before:
-            try:
-                _overwrite(path, after)
-            except OSError:
-                _overwrite(path, before)  # A full disk may have cut a name short.
-                raise
+        _store(directory, {name: call.address for name, call in calls.items()})
     return calls
+
+
+def withdraw(directory: Path | None) -> None:
+    """Removes all our lines. Raises `OSError`."""
+    with locked(config_directory(directory) / "tokens"):
+        _store(directory, {})
+
+
+def _store(directory: Path | None, addresses: Mapping[str, str]) -> None:
+    path = path_of(directory)
+    before = path.read_bytes() if path.exists() else b""
+    after = with_entries(before, addresses)
+    if directory and not after:
+        path.unlink(missing_ok=True)
+    elif after != before:
+        try:
+            _overwrite(path, after)
+        except OSError:
+            _overwrite(path, before)  # A full disk may have cut a name short.
+            raise
 
 
 def with_entries(content: bytes, addresses: Mapping[str, str]) -> bytes:

@@ -66,9 +66,13 @@ def check_former_agent(installed: MachineState, desired: MachineSpec) -> None:
         if desired.via and not (desired.invitation or desired.snapshot):
             raise CommandError("-via has no effect on a first server: add -join, or leave it out")
         return
-    anew = f"To start anew, stop the agent and move {desired.config} and {desired.data} away"
     if installed.agent_file is None:
-        raise CommandError(f"This machine has an agent that was set up in another way. {anew}")
+        raise CommandError(
+            "This machine has an agent that was set up in another way. To start anew, stop the agent and"
+            f" its proxies, and move {desired.config} and {desired.data} away"
+        )
+    option = f" -dir {desired.directory}" if desired.directory else ""
+    anew = f"To start anew, first run `proconsul reset{option}`"
     saved = installed.agent_file.stamp
     if desired.invitation and saved.datacenter != desired.datacenter:
         raise CommandError(

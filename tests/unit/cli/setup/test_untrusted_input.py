@@ -208,6 +208,7 @@ def test_no_command_trusts_a_directory_that_others_can_change(
         "setup",
         "status",
         "acl recover",
+        "reset -yes -force",
         "services add web",
         "services names",
         "services remove web",

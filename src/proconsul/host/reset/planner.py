@@ -1,0 +1,91 @@
+"""Plans `reset`: it undoes what `setup`, `services add` and `people add` have installed.
+
+The order matters. Proxies drain while their agent still runs, the agent leaves before its unit stops, and
+the files move last, so that an interrupted command can be repeated.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterator
+from pathlib import Path
+
+from proconsul.host import system as host
+from proconsul.host import texts
+from proconsul.host.changes.actions import Announce, CreateDirectory, WriteFile
+from proconsul.host.changes.executor import HostAction
+from proconsul.host.changes.unit_files import UnitFiles
+from proconsul.host.firewall import agent_ports
+from proconsul.host.installed import Installed
+from proconsul.host.reset import actions
+from proconsul.host.services import callers
+from proconsul.host.ssh_accounts import ports
+from proconsul.host.ssh_accounts.account import all_accounts
+from proconsul.util.command_errors import CommandError
+from proconsul.util.defaults import BACKUP_DIRECTORY
+
+BACKUPS = Path(BACKUP_DIRECTORY)
+
+
+def places_aside(machine: Installed) -> list[Path]:
+    """Returns the new directories for the old files, that of the configuration last. Raises `CommandError`.
+
+    Scheduled snapshots are among them, because a later agent would delete them as its own oldest ones.
+    """
+    data = machine.directory / "data" if machine.directory else texts.DATA_DIRECTORY
+    if Path(machine.config.data_dir).resolve() != data.resolve():
+        raise CommandError(
+            f"Its data_dir is not {data}, so `setup` has not made this agent. Run `proconsul leave`, and"
+            " move its files away yourself"
+        )
+    name = actions.SET_ASIDE + time.strftime("%Y%m%dT%H%M%SZ", time.gmtime(time.time()))
+    parents = [data, *([] if machine.directory else [BACKUPS]), machine.folder]
+    places = [parent / name for parent in parents if parent.is_dir() and any(parent.iterdir())]
+    if any(place.exists() for place in places):
+        raise CommandError("This machine was reset within the last second: repeat the command")
+    return places
+
+
+def plan_reset(machine: Installed, places: list[Path]) -> list[HostAction]:
+    """Returns all steps. `places` is the result of `places_aside`. Raises `CommandError` and `OSError`."""
+    leave = actions.LeaveDatacenter(machine)
+    plan = [leave] if machine.directory else list(_of_system(leave, places[-1]))
+    plan += [actions.WithdrawHostNames(machine.directory), *map(actions.SetAside, places)]
+    if not machine.has_units:
+        plan.append(Announce("Stop its gateway and its sidecars, if they still run"))
+    return plan
+
+
+def _of_system(leave: HostAction, aside: Path) -> Iterator[HostAction]:
+    proxies = [*_sidecar_units(), texts.EDGE_UNIT, texts.GATEWAY_UNIT]
+    others = [texts.AGENT_UNIT, texts.DNS_UNIT]
+    files = UnitFiles.observe([*proxies, *others, texts.SIDECAR_UNIT])
+    yield from files.plan_disabling(proxies)
+    yield leave
+    yield from files.plan_disabling(others)
+    yield from files.plan_deletion([*proxies, *others, texts.SIDECAR_UNIT])
+    if files.runs_systemd:
+        yield actions.ReloadUnits()
+    yield CreateDirectory(aside)
+    accounts = all_accounts()
+    for account in accounts:
+        if keys := host.read(account.keys_file):
+            yield WriteFile(aside / f"authorized_keys-{account.user}", keys, 0o600)
+            yield actions.CloseSshAccount(account.person)
+    # An SSH connection that is still open may reach its port, so nobody else may listen there.
+    yield actions.RemoveChains(
+        [agent_ports.CHAIN, callers.CHAIN, *([] if accounts else [ports.CHAIN])]
+    )
+    if texts.HTTP_PROXY_FILE.exists():
+        yield actions.MoveFile(texts.HTTP_PROXY_FILE, aside / texts.HTTP_PROXY_FILE.name)
+
+
+def _sidecar_units() -> list[str]:
+    """Includes the shared Envoy of devices, and sidecars whose services' files are gone."""
+    pattern = f"{texts.SIDECAR_UNIT}?*.service"
+    paths = (
+        path
+        for glob in (f"{pattern}.d", f"*.wants/{pattern}")
+        for path in host.UNIT_DIRECTORY.glob(glob)
+    )
+    return sorted({path.name.rpartition(".service")[0] for path in paths})

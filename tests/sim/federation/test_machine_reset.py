@@ -1,0 +1,96 @@
+"""`reset` takes a machine out, keeps its data, and refuses if others need the machine."""
+
+from __future__ import annotations
+
+import json
+import re
+
+import pytest
+
+from tests.sim.federation.layouts import (
+    client_in_secondary,
+    server_and_client,
+    starts_from,
+    three_servers,
+    two_datacenters,
+)
+from tests.support.simulation.federation import Federation
+from tests.support.simulation.machine import Machine
+from tests.support.simulation.services import AddedService
+
+
+def refusal(machine: Machine, command: str = "reset -yes") -> str:
+    result = machine.as_root(command)
+    assert (result.status, "Nothing was changed" in result.output) == (1, True), result.output
+    assert not list(machine.directory.rglob("set-aside-*"))
+    return result.output
+
+
+def reset(machine: Machine, options: str = "") -> str:
+    """Returns the command that revokes the machine."""
+    result = machine.as_root(f"reset -yes -format=json {options}")
+    assert result, result.output
+    machine.stop(*machine.units)
+    machine.units.clear()
+    return str(json.loads(result.stdout)["Revoke"]).removeprefix("proconsul ")
+
+
+@starts_from(server_and_client)
+def test_a_machine_keeps_its_files_and_rejoins_under_another_name(federation: Federation) -> None:
+    s1, c1 = federation.machines.values()
+    AddedService(c1, "web", ["api.dc1"])
+    assert "would lose the last server of dc1" in refusal(s1)
+    assert "add -yes" in refusal(c1, "reset")
+    assert "Move the content of" in c1.as_root("reset -dry-run").output
+    assert f"`proconsul reset -dir {c1.directory}`" in c1.as_root("setup -node c9").output
+    files = {path.relative_to(c1.config): path.read_bytes() for path in c1.config.rglob("*.*")}
+    node_id = (c1.data / "node-id").read_text()
+    revocation = reset(c1)
+    (config,) = c1.config.iterdir()
+    (data,) = c1.data.iterdir()
+    assert {name: (config / name).read_bytes() for name in files} == files
+    assert (data / "node-id").read_text() == node_id
+    assert not (c1.directory / "hosts").exists()
+    assert "has no agent" in c1.as_root("status").output
+    assert revocation == "machines revoke -keep-connections dc1/c1"
+    s1.run(revocation)
+    c1.name = "c9"
+    federation.join(c1)
+    federation.until(c1.is_ready)
+    federation.until(s1.status)
+    assert "web" not in c1.as_root("status").output
+    assert (data / "node-id").read_text() == node_id
+
+
+@starts_from(three_servers)
+def test_a_server_stays_while_the_others_need_its_vote(federation: Federation) -> None:
+    s1, s2, s3 = federation.machines.values()
+    s3.stop("agent")
+    assert "dc1 would lose its quorum: first start s3" in refusal(s2)
+    assert "cannot tell whether others need it" in refusal(s3)
+    s3.start("agent")
+    federation.sleep(15)
+    s1.run(reset(s2))
+    assert re.findall(r"^s\d", s1.run("operator raft list-peers"), re.MULTILINE) == ["s1", "s3"]
+    s1.run("kv put after reset")
+
+
+@pytest.mark.ci
+@starts_from(client_in_secondary)
+def test_the_primary_stays_and_so_does_the_server_of_a_client(federation: Federation) -> None:
+    assert "dc2 would lose the primary" in refusal(federation["s1"])
+    assert "c2 would lose the last server of dc2" in refusal(federation["t1"])
+
+
+@pytest.mark.ci
+@starts_from(two_datacenters)
+def test_the_only_machine_of_a_site_names_the_removal_of_that_site(federation: Federation) -> None:
+    s1, t1 = federation.machines.values()
+    s2 = federation.add("dc1", "s2", "server")
+    federation.until(lambda: federation.has_all_voters("dc1"))
+    assert "dc1 has no other working gateway" in refusal(s1)
+    assert reset(s2) == "machines revoke -keep-connections dc1/s2"
+    revocation = reset(t1)
+    assert revocation == "federation remove -keep-connections dc2"
+    s1.run(revocation)
+    assert reset(s1) == ""

@@ -1,0 +1,139 @@
+"""What `reset` refuses, and what it does to a system. No test here runs systemctl or iptables."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+from unittest.mock import Mock
+
+import msgspec
+import pytest
+
+from proconsul.host import system as host
+from proconsul.host import texts, units
+from proconsul.host.changes.executor import Executor
+from proconsul.host.installed import Installed
+from proconsul.host.reset import actions, planner
+from proconsul.host.reset.dependents import Dependents
+from proconsul.host.services import hosts_file
+from proconsul.host.ssh_accounts import account as accounts
+from proconsul.runtime import atomic_file
+from proconsul.util.command_errors import CommandError
+
+ONE = frozenset({"a"})
+TWO = frozenset({"a", "b"})
+SERVER = Dependents(datacenter="dc2", is_voter=True)
+RULES = """\
+-N PROCONSUL_AGENT
+-N PROCONSUL_PEOPLE
+-N PROCONSUL_UPSTREAMS
+-A OUTPUT -p udp -j PROCONSUL_AGENT
+-A OUTPUT -p udp -j THEIRS"""
+
+
+@pytest.mark.parametrize(
+    ("facts", "reason"),
+    [
+        ({"datacenters": ONE, "is_last_gateway": True}, ""),
+        ({"is_primary": True}, ""),
+        ({"is_primary": True, "datacenters": ONE}, "a would lose the primary"),
+        ({"spokes": ONE}, "a would lose the only relay"),
+        ({"machines": ONE}, "a would lose the last server"),
+        ({"voters": ONE, "responding": ONE, "is_primary": True, "datacenters": ONE}, ""),
+        ({"voters": ONE, "responding": ONE, "has_leader": False}, "until it has a leader"),
+        ({"voters": TWO, "responding": ONE}, "lose its quorum: first start b"),
+        ({"voters": TWO | {"c"}, "responding": TWO}, ""),
+        ({"voters": TWO | {"c", "d"}, "responding": TWO}, "lose its quorum"),
+        ({"is_voter": False, "voters": TWO}, ""),
+        ({"is_voter": False, "is_last_gateway": True, "machines": ONE}, ""),
+        (
+            {"is_voter": False, "is_last_gateway": True, "machines": ONE, "datacenters": ONE},
+            "no other working gateway",
+        ),
+    ],
+)
+def test_it_is_refused_only_if_others_lose_something(facts: dict[str, Any], reason: str) -> None:
+    refusal = replace(SERVER, **facts).refusal()
+    assert reason in refusal.reason if refusal and reason else not (refusal or reason)
+
+
+@pytest.fixture
+def system(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Installed:
+    """A machine whose directories are all below `tmp_path`."""
+    for module, name in (
+        (host, "UNIT_DIRECTORY"),
+        (host, "PACKAGED_UNIT_DIRECTORY"),
+        (texts, "CONFIG_DIRECTORY"),
+        (texts, "DATA_DIRECTORY"),
+        (texts, "HTTP_PROXY_FILE"),
+        (planner, "BACKUPS"),
+        (hosts_file, "SYSTEM_FILE"),
+        (accounts, "HOMES"),
+    ):
+        monkeypatch.setattr(module, name, tmp_path / name)
+    monkeypatch.setattr(host, "runs_systemd", lambda: True)
+    return Installed(None, Mock(data_dir=str(texts.DATA_DIRECTORY)), None)
+
+
+def test_a_data_directory_that_setup_has_not_chosen_is_not_moved(system: Installed) -> None:
+    with pytest.raises(CommandError, match="has not made this agent"):
+        planner.places_aside(replace(system, config=Mock(data_dir="/srv")))
+
+
+def test_all_units_and_rules_go_and_all_data_stays(
+    system: Installed, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    ada = accounts.SshAccount("ada", "ada", "people", 61001, "")
+    wants = host.UNIT_DIRECTORY / "multi-user.target.wants"
+    override = units.drop_in("proconsul").with_name("override.conf")
+    edited = host.UNIT_DIRECTORY / "proconsul-edge.service"
+    data = {
+        texts.CONFIG_DIRECTORY / "agent.hcl": "settings",
+        texts.DATA_DIRECTORY / "raft/data.mdb": "state",
+        planner.BACKUPS / "old.snap": "snapshot",
+        texts.HTTP_PROXY_FILE: "password",
+        ada.keys_file: "her key",
+    }
+    files = {
+        **{
+            host.UNIT_DIRECTORY / f"{name}.service": text
+            for name, text in texts.units(host.program()).items()
+        },
+        **dict.fromkeys(
+            map(units.drop_in, ("proconsul", "proconsul-sidecar@_external")), "[Service]"
+        ),
+        **dict.fromkeys((override, edited, wants / "proconsul-sidecar@orphan.service"), "theirs"),
+        hosts_file.SYSTEM_FILE: "127.0.0.1 localhost\n127.128.0.1 api.mesh # proconsul\n",
+        ada.record_file: msgspec.json.encode(ada).decode(),
+        ada.token_file: "her token",
+    }
+    for path, text in (files | data).items():
+        atomic_file.write(path, text)
+    calls: list[str] = []
+
+    def run(*command: str, stdin: str = "") -> str:
+        calls.append(stdin or " ".join(command))
+        return RULES if command[0] == "iptables" else ""
+
+    monkeypatch.setattr(host, "run", run)
+    monkeypatch.setattr(actions.LeaveDatacenter, "apply", lambda *_: calls.append("disable leave"))
+    places = planner.places_aside(system)
+    Executor(print, print).run(planner.plan_reset(system, places))
+
+    assert [call.split()[-1].removeprefix("proconsul-") for call in calls if "disable" in call] == [
+        *("sidecar@_external", "sidecar@orphan", "edge", "gateway", "leave", "proconsul", "dns")
+    ]
+    left = {
+        path for path in host.UNIT_DIRECTORY.rglob("*") if path.is_file() and path.parent != wants
+    }
+    assert left == {override, edited.with_suffix(".service.previous")}
+    assert [call.splitlines()[1:-1] for call in calls if call.startswith("*filter")] == [
+        ["-D OUTPUT -p udp -j PROCONSUL_AGENT", "-F PROCONSUL_AGENT", "-X PROCONSUL_AGENT"],
+        ["-F PROCONSUL_UPSTREAMS", "-X PROCONSUL_UPSTREAMS"],
+    ]
+    assert hosts_file.SYSTEM_FILE.read_text() == "127.0.0.1 localhost\n"
+    assert (ada.token_file.read_text(), any(map(Path.exists, data))) == ("", False)
+    kept = (path.read_text() for place in places for path in place.rglob("*") if path.is_file())
+    assert sorted(kept) == sorted(data.values())
+    assert {place.stat().st_mode & 0o777 for place in places} == {0o700}
