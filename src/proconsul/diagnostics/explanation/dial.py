@@ -16,7 +16,7 @@ from msgspec.structs import replace
 from proconsul.diagnostics.explanation.facts import Dial, Facts, MeshCall
 from proconsul.diagnostics.explanation.instances import are_pods, catalog_gateways
 from proconsul.diagnostics.explanation.report import Hop, Verdict
-from proconsul.domain.catalog.types import MeshGatewayConfig
+from proconsul.domain.catalog.types import CONNECT_PROXY, CheckServiceNode, MeshGatewayConfig
 from proconsul.domain.diagnosis.causes import callers
 from proconsul.domain.federation.states import exposed
 from proconsul.domain.mesh.discovery_chain.types import DiscoveryTarget
@@ -29,10 +29,14 @@ def dial_of(facts: Facts) -> Dial:
     Pods and calls to peers need a sidecar.
     """
     call = facts.call
-    has_local_sidecar = bool(facts.sidecars) and facts.home == call.datacenter
-    if call.dial or call.source_peer or call.upstream_peer or has_local_sidecar:
+    if call.dial or call.source_peer or call.upstream_peer:
         return call.dial
     proxies = facts.instances(call.source, call.datacenter, connect=True).response
+    local = set(facts.sidecars) if facts.home == call.datacenter else set()
+    if proxies and proxies.nodes and all(map(has_upstreams_in_flags, proxies.nodes)):
+        return Dial.NO if local - {row.service.id for row in proxies.nodes} else Dial.PROXY
+    if local:
+        return Dial.NO
     plain = facts.instances(call.source, call.datacenter, connect=False).response
     if proxies is None or plain is None or proxies.nodes:
         return Dial.NO
@@ -43,6 +47,14 @@ def dial_of(facts: Facts) -> Dial:
     return Dial.ASSUMED if absence.verdict is Verdict.FAILS else Dial.NO
 
 
+def has_upstreams_in_flags(proxy: CheckServiceNode) -> bool:
+    """Recognises `connect proxy -register` by its heartbeat, which Consul's command names alike."""
+    service = proxy.service
+    has_heartbeat = any(check.check_id == f"{service.id}-ttl" for check in proxy.checks or ())
+    is_sidecar = service.proxy.upstreams or service.proxy.destination_service_id
+    return service.kind == CONNECT_PROXY and has_heartbeat and not is_sidecar
+
+
 def dial_hop(facts: Facts) -> Hop:
     """Evaluates the source of a dialled call."""
     call = facts.call
@@ -51,6 +63,8 @@ def dial_hop(facts: Facts) -> Hop:
         return hop.fails(callers.DIAL_TO_PEER.found())
     if call.dial is Dial.GIVEN:
         return hop.works(f"{call.source} calls with connect dial, which needs no registration.")
+    if call.dial is Dial.PROXY:
+        return hop.works(f"{call.source} calls with connect proxy, which registers no upstreams.")
     if _is_registered(facts):
         reason = (
             f"{call.source} has no sidecar, so only its calls with connect dial enter the mesh."
@@ -75,6 +89,8 @@ def dial_caveat(call: MeshCall) -> str:
     caveat = f"The caller's token needs service:write on {call.source}. No proxy counts such calls."
     if call.dial is Dial.GIVEN:
         return caveat
+    if call.dial is Dial.PROXY:
+        return f"Its connect proxy needs an -upstream for {call.destination}. {caveat}"
     return f"If {call.source} should have a sidecar, check its name and its datacenter. {caveat}"
 
 

@@ -32,12 +32,14 @@ CATALOG_PERMISSIONS = "service:read and node:read on all names"
 
 
 class Dial(StrEnum):
-    """Whether the source calls with `connect dial` or `connect proxy`, which register no proxy."""
+    """Whether the source calls with `connect dial` or `connect proxy`, which register no upstream."""
 
     NO = ""
     GIVEN = "given"
     ASSUMED = "assumed"
     """The source has no proxy, so it cannot enter the mesh otherwise."""
+    PROXY = "proxy"
+    """All its proxies are those of `connect proxy -register`, whose upstreams are only in its flags."""
 
 
 class MeshCall(NamedTuple):

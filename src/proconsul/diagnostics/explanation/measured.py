@@ -294,9 +294,10 @@ def _server_name(facts: Facts, service: str, datacenter: str, subset: str = "") 
 
 
 def answers_now(facts: Facts, proxy: CheckServiceNode) -> bool:
-    """Returns True if a proxy of the source shows a valid certificate to this agent.
+    """Returns True if a proxy of the source accepts this agent's connection.
 
-    The result of its health check is up to one interval old, so it may have started since.
+    The result of its health check is up to one interval old, so it may have started since. Envoy closes
+    the connection before the handshake if its application only makes calls.
     """
     here = facts.call.datacenter
     roots = trusted_roots(facts, here) if facts.can_measure and facts.home == here else None
@@ -305,7 +306,7 @@ def answers_now(facts: Facts, proxy: CheckServiceNode) -> bool:
     pem = "\n".join(root.root_cert for root in roots.roots)
     name = _server_name(facts, facts.call.source, here)
     result = facts.handshake(Handshake(proxy.best_address(wan=False), name, pem)).response
-    return result is not None and result.reach is Reach.VERIFIED
+    return result is not None and result.reach in (Reach.VERIFIED, Reach.CLOSED)
 
 
 def _dial(

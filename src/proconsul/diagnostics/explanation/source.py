@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from proconsul.diagnostics.explanation.dial import dial_hop
+from proconsul.diagnostics.explanation.dial import dial_hop, has_upstreams_in_flags
 from proconsul.diagnostics.explanation.facts import Facts, MeshCall
 from proconsul.diagnostics.explanation.instances import (
     InstanceRows,
@@ -77,6 +77,7 @@ def entrances(facts: Facts) -> list[Entrance]:
     sidecars = [
         row for row in proxies.response.nodes or () if row.service.kind == catalog.CONNECT_PROXY
     ]
+    sidecars = [row for row in sidecars if not has_upstreams_in_flags(row)] or sidecars
     if sidecars:
         return _of_sidecars(facts, hop, _with_defaults(facts, sidecars))
     if any(row.service.connect.native for row in rows):

@@ -9,8 +9,10 @@ from proconsul.diagnostics.explanation import collector
 from proconsul.diagnostics.explanation.facts import Dial, Facts, MeshCall
 from proconsul.diagnostics.explanation.report import Report
 from proconsul.domain.catalog import types as catalog
+from proconsul.mesh.builtin_proxy.process import own_definition
+from proconsul.rpc import methods
 from tests.support.blocking import run_blocking
-from tests.support.endpoint_support import authorizer_for
+from tests.support.endpoint_support import authorizer_for, registration
 from tests.support.why_support import NOW, TwoDatacenters, to_api
 
 
@@ -69,6 +71,22 @@ def test_intentions_decide_about_a_dialled_call(mesh: TwoDatacenters) -> None:
 def test_a_registered_service_without_a_sidecar_can_only_dial(mesh: TwoDatacenters) -> None:
     mesh.dc1.register("admin")
     assert mesh.outcome("admin", upstream="dc2") == "depends at source: no-sidecar"
+
+
+@pytest.mark.parametrize(("action", "verdict"), [("allow", "works"), ("deny", "fails")])
+def test_a_registered_connect_proxy_needs_no_upstream_in_the_catalog(
+    mesh: TwoDatacenters, action: str, verdict: str
+) -> None:
+    own = own_definition("admin", ("10.0.0.9", 8443), "")
+    proxy = catalog.ConnectProxyConfig(destination_service_name="admin")
+    assert own.check
+    service = catalog.NodeService(own.kind, id=own.id, service=own.name, port=own.port, proxy=proxy)
+    check = catalog.HealthCheck(check_id=own.check.check_id, service_id=own.id, status="passing")
+    mesh.dc1.call(methods.CATALOG_REGISTER, registration(node="n9", service=service, check=check))
+    mesh.dc2.intend("admin", "api", action)
+    report = mesh.why("admin", upstream="dc2")
+    assert (report.verdict, report.assumption) == (verdict, "")
+    assert "calls with connect proxy" in report.paths[0].hops[0].reason
 
 
 def test_a_service_with_a_sidecar_needs_no_upstream_to_dial(mesh: TwoDatacenters) -> None:

@@ -12,7 +12,7 @@ import pytest
 from msgspec.structs import replace
 
 from proconsul.diagnostics.explanation import collector, diagnosis
-from proconsul.diagnostics.explanation.handshake import HandshakeResult, Reach
+from proconsul.diagnostics.explanation.handshake import Handshake, HandshakeResult, Reach
 from proconsul.domain import errors
 from proconsul.domain.catalog import types as catalog
 from proconsul.domain.mesh.config_entries.intention_permissions import (
@@ -75,10 +75,14 @@ def test_the_source_needs_a_running_sidecar_with_the_upstream(mesh: TwoDatacente
 def test_a_sidecar_that_has_started_since_its_last_check_is_not_called_down(
     mesh: TwoDatacenters, monkeypatch: pytest.MonkeyPatch, reach: Reach
 ) -> None:
-    monkeypatch.setattr(collector, "shake_hands", AsyncMock(return_value=HandshakeResult(reach)))
+    def respond(request: Handshake) -> HandshakeResult:
+        return HandshakeResult(reach if request.server_name.startswith("web.") else Reach.VERIFIED)
+
+    monkeypatch.setattr(collector, "shake_hands", AsyncMock(side_effect=respond))
     mesh.dc1.sidecar("web", to_api(), status="critical")
     mesh.dc1.sidecar("api")
-    expected = "works" if reach is Reach.VERIFIED else "fails at source: proxy-down"
+    listens = reach in (Reach.VERIFIED, Reach.CLOSED)
+    expected = "works" if listens else "fails at source: proxy-down"
     assert mesh.outcome(home="dc1") == expected
 
 

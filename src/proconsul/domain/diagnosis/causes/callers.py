@@ -47,7 +47,10 @@ NO_UPSTREAM = Cause(
         "check the name. Repeat the source's `services add` with a further -upstream, or add it to"
         " proxy.upstreams of the sidecar, with a local_bind_port"
     )
-    + provided("you mean a call with `connect dial`", investigate("add -dial to `mesh why`")),
+    + provided(
+        "you mean a call with `connect dial` or `connect proxy`",
+        investigate("add -dial to `mesh why`"),
+    ),
 )
 NO_PEER_UPSTREAM = Cause(
     "no-peer-upstream",
