@@ -102,10 +102,10 @@ def test_a_running_datacenter_is_shut_out_everywhere_until_it_is_admitted_again(
 
         @settles
         def only_the_upstream_of_dc3_is_reported() -> None:
-            matrix = run(world, "matrix", status=1)
-            assert "service-missing: in-dc3 has no instance" in matrix
+            matrix = " ".join(run(world, "matrix", status=1).split())
+            assert "go to in-dc3 in dc3, which is not a datacenter" in matrix
             assert matrix.count("severity:") == 1
-            assert "dc3" not in matrix.replace("in-dc3", "")
+            assert "dc3" not in matrix.replace("in-dc3 in dc3", "").replace("in-dc3", "")
 
         run(world, "remove", "-undo", "dc3")
         goes.reaches("in-dc1", "in-dc1")

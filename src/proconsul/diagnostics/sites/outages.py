@@ -12,7 +12,7 @@ from typing import NamedTuple
 from proconsul.domain.diagnosis.causes import services
 from proconsul.domain.diagnosis.findings import Cause, Finding
 from proconsul.domain.diagnosis.site_report import CallPath, DownService, FailedPart, SiteReport
-from proconsul.domain.federation.remedies import fill_note, investigate
+from proconsul.domain.federation.remedies import fill_note, investigate, provided
 from proconsul.util.gocase import go_lower
 from proconsul.util.quoting import quoted_name
 
@@ -38,6 +38,8 @@ class Outage(NamedTuple):
     down: DownService | None = None
     caller_site: str = ""
     caller: str = ""
+    unknown_sites: tuple[str, ...] = ()
+    """The datacenters that the calls name, if they have no other target and none of them exists."""
 
     def finding(self, may_read: Callable[[str, str], bool]) -> Finding:
         """Returns the finding without the names for which `may_read(site, service)` is False."""
@@ -51,6 +53,17 @@ class Outage(NamedTuple):
         caller = self.caller if self.caller and may_read(self.caller_site, self.caller) else ""
         calls = f"calls from {quoted_name(caller)} in {self.caller_site}" if caller else "its calls"
         service = quoted_name(self.service)
+        if self.unknown_sites:
+            there = " and ".join(map(quoted_name, self.unknown_sites))
+            return self.cause.found(
+                f"{calls} go to {service} in {there}, which is not a datacenter of the federation",
+                datacenter=site,
+                service=self.service,
+                remedy=investigate(
+                    "change or remove the upstream or the config entry that names it"
+                )
+                + provided("it was removed by mistake", investigate("invite it again")),
+            )
         if self.down is None:
             return self.cause.found(
                 f"{service} has no instance that can take {calls}",
@@ -120,7 +133,9 @@ def find_outages(
                 cause = services.FAILED_OVER if works else services.DOWN
                 yield Outage(cause, target[0], row.name, row, site, path.caller)
         if path.caller and not (works or dead or any(name in silent for name, _ in remote)):
-            yield Outage(services.MISSING, site, path.service, None, site, path.caller)
+            named = tuple(dict.fromkeys(name for name, _ in path.targets))
+            unknown = () if any(map(may_exist, named)) else named
+            yield Outage(services.MISSING, site, path.service, None, site, path.caller, unknown)
 
     found = [
         outage

@@ -45,6 +45,20 @@ def add(federation: Federation, site: str, name: str, status: str) -> None:
     )
 
 
+def test_an_upstream_that_names_a_removed_site_does_not_blame_the_instances_of_others() -> None:
+    federation = Federation()
+    add(federation, "dc1", "camera", "passing")
+    upstream = catalog.Upstream(destination_name="camera", datacenter="gone")
+    federation.service("dc1", "office", upstream)
+    reports = {"dc1": summarise_services(federation.facts["dc1"], default_allows=False)}
+    (outage,) = find_outages(reports, NAMES.__contains__, ())
+    finding = outage.finding(lambda *_: True)
+    assert finding.reason == (
+        "calls from office in dc1 go to camera in gone, which is not a datacenter of the federation"
+    )
+    assert "remove the upstream" in finding.advice
+
+
 @settings(max_examples=60)
 @given(
     states=st.dictionaries(SITES, st.sampled_from(["passing", "warning", "critical"])),

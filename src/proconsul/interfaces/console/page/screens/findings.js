@@ -15,7 +15,7 @@ const WORST_FIRST = ["critical", "unknown", "warning", "note"];
 /** @type {Record<string, string>} What a cause means for the service that it names. */
 const EFFECTS = {
   "service-down": "is down",
-  "service-missing": "has no instance for its callers",
+  "service-missing": "is not found where its callers look for it",
   "service-failed-over": "has failed over",
   "service-unhealthy": "has no healthy instance",
 };
