@@ -21,7 +21,7 @@ from proconsul.cluster.identity import Identity
 from proconsul.domain.diagnosis import held_certificates as held
 from proconsul.domain.diagnosis.causes.certificates import BRANCH_ROOT_EXPIRES, EXPIRES
 from proconsul.domain.diagnosis.causes.routes import BRANCH_ROOT_EXPIRED
-from proconsul.domain.diagnosis.findings import Component, FindingRow, Severity
+from proconsul.domain.diagnosis.findings import Component, FaultPlace, FindingRow, Severity
 from proconsul.domain.diagnosis.held_certificates import CertificateRow
 from proconsul.domain.federation.remedies import Remedy, remedy_text
 from proconsul.net.tls_config import TlsContexts
@@ -242,7 +242,7 @@ def _problem(use: Use, certificate: Certificate, now: datetime) -> FindingRow:
         severity=Severity.CRITICAL if end <= now else None,
     )
     if cause is BRANCH_ROOT_EXPIRED:
-        finding = replace(finding, fault=f"{Component.CERTIFICATE}/{use.branch()}")
+        finding = replace(finding, fault=FaultPlace(Component.CERTIFICATE, use.branch()))
     return FindingRow.of(finding)
 
 

@@ -10,6 +10,7 @@ import pytest
 
 from proconsul.diagnostics.sites.history.keeper import HistoryKeeper
 from proconsul.domain.diagnosis.history import HistoryCopyRequest
+from proconsul.enrolment import client
 from proconsul.rpc import methods
 from proconsul.util.clock import parse_rfc3339, rfc3339
 from tests.sim.federation.layouts import (
@@ -111,7 +112,7 @@ def test_a_branch_that_was_cut_off_adds_its_own_account(federation: Federation) 
     assert 45 <= seconds(till) <= 75
     assert till["Reason"].startswith("the branch dc2 reports")
     assert entries(s1, "dc2", "no-contact")
-    assert sum(map(seconds, history(s1, "dc2", "since=150s")["Unknown"])) <= 10
+    assert sum(map(seconds, history(s1, "dc2", "since=110s")["Unknown"])) <= 10
 
 
 @pytest.mark.ci
@@ -129,13 +130,16 @@ def test_an_account_reaches_the_end_of_the_gap_whenever_the_link_returns(
 
     monkeypatch.setattr(HistoryKeeper, "_look", slow_look)
     federation.sleep(40)
-    began_s = now_s(s1)
+    noticed = []
     for outage_s in range(45, 55):
+        noticed.append(
+            now_s(s1) + 35
+        )  # The site cannot tell when the link failed, so that stays unknown.
         federation.cut_link("dc1", "dc2")
         federation.sleep(outage_s)
         federation.heal()
         federation.sleep(60)
-    assert unknown_s(s1, "dc2", began_s, now_s(s1) - began_s - 30) == 0
+    assert [unknown_s(s1, "dc2", at_s, 50) for at_s in noticed] == [0] * len(noticed)
 
 
 @pytest.mark.ci
@@ -162,6 +166,23 @@ def test_the_history_outlives_the_leader_that_recorded_it(federation: Federation
     other.power_off()
     federation.sleep(45)
     assert entries(survivor, "dc1", "no-leader")[-1]["End"] == "ongoing"
+
+
+@starts_from(only_primary)
+def test_a_machine_that_asks_twice_is_enrolled_once(
+    federation: Federation, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """`setup` also asks at the next address if the first response is slow."""
+    call = client._call
+
+    async def call_twice(*arguments: Any) -> Any:
+        return (await asyncio.gather(call(*arguments), call(*arguments)))[0]
+
+    monkeypatch.setattr(client, "_call", call_twice)
+    federation.add("dc1", "c1", "client")
+    assert federation["s1"].run("federation history").count("node=c1 roles=[client]") == 1
+    everything = federation["s1"].run("federation history -all")
+    assert (everything.count("enrolled a machine"), "asked again" in everything) == (1, True)
 
 
 @starts_from(only_primary)

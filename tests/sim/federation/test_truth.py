@@ -4,15 +4,25 @@ from __future__ import annotations
 
 import random
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from itertools import combinations
 
 import pytest
 
+from proconsul.federation.status import datacenter
 from tests.sim.federation.layouts import starts_from
+from tests.sim.federation.test_finding_history import now_s
 from tests.support.simulation.federation import Federation
 from tests.support.simulation.known_faults import FAULTS, Fault, four_sites
-from tests.support.simulation.views import Verdict, dial_error, unknown_commands, verdicts
+from tests.support.simulation.machine import Machine
+from tests.support.simulation.views import (
+    Verdict,
+    dial_error,
+    green_seconds,
+    in_history,
+    unknown_commands,
+    verdicts,
+)
 
 SETTLE_S = 60
 """After this time, the views must have noticed a fault or its end."""
@@ -47,6 +57,18 @@ def untruths(fault: Fault, views: dict[str, Verdict]) -> Iterator[str]:
         yield f"the remedy lacks {fault.remedy!r}: {views['federation status SITE'].text}"
 
 
+def sites_of(rows: Iterable[str]) -> set[str]:
+    return {row.split()[0] for row in rows}
+
+
+def untruths_of_history(server: Machine, live: Verdict) -> Iterator[str]:
+    """The history has each root cause of the live view, and at other sites only a failing replication."""
+    recorded = in_history(server)
+    blamed = sites_of(row for row in recorded if not row.endswith(" replication"))
+    if not (live.roots <= recorded and blamed <= sites_of(live.roots)):
+        yield f"the history has {sorted(recorded)}, and the console {sorted(live.roots)}"
+
+
 def untruths_of_dial(federation: Federation, *, must_fail: bool) -> Iterator[str]:
     """`connect dial` has no permission to diagnose, so its error leads to a view unless it has the cause."""
     error = dial_error(federation["s1"], "office", "till.dc2")
@@ -59,6 +81,7 @@ def untruths_of_dial(federation: Federation, *, must_fail: bool) -> Iterator[str
 def assert_all_green(federation: Federation, sites: Sequence[str]) -> None:
     views = verdicts(federation["s1"], sites)
     assert {view: row.roots for view, row in views.items() if row.is_red or row.roots} == {}
+    assert not in_history(federation["s1"])
     assert dial_error(federation["s1"], "office", "till.dc2") is None
 
 
@@ -66,14 +89,69 @@ def check_alone(federation: Federation, name: str) -> None:
     fault = FAULTS[name]
     fault.begin(federation)
     federation.sleep(SETTLE_S)
+    views = verdicts(federation["s1"], [fault.site])
     found = [
-        *untruths(fault, verdicts(federation["s1"], [fault.site])),
+        *untruths(fault, views),
+        *untruths_of_history(federation["s1"], views["the console"]),
         *untruths_of_dial(federation, must_fail=fault.stops_till),
     ]
     assert not found, "\n".join([name, *found])
     fault.end(federation)
     federation.sleep(SETTLE_S)
     assert_all_green(federation, [fault.site])
+
+
+@pytest.mark.parametrize(
+    "name",
+    [
+        pytest.param("branch gateway", marks=pytest.mark.ci),
+        pytest.param("hub gateway", marks=pytest.mark.ci),
+        pytest.param("shop gateway", marks=pytest.mark.nightly),
+        pytest.param("member outbound link", marks=pytest.mark.nightly),
+    ],
+)
+@starts_from(four_sites)
+def test_a_crash_of_the_hub_turns_no_part_of_an_outage_green(
+    federation: Federation, name: str
+) -> None:
+    s1 = federation["s1"]
+    fault = FAULTS[name]
+    fault.begin(federation)
+    federation.sleep(SETTLE_S)
+    sites = sites_of(row for row in in_history(s1) if not row.endswith(" replication"))
+    noticed_s = now_s(s1)
+    federation.sleep(30)
+    s1.stop("agent")
+    federation.sleep(15)
+    s1.start("agent")
+    federation.sleep(SETTLE_S)
+    assert not list(untruths_of_history(s1, verdicts(s1, [fault.site])["the console"]))
+    ended_s = now_s(s1)
+    fault.end(federation)
+    federation.sleep(SETTLE_S)
+    assert sites
+    assert {site: green_seconds(s1, site, noticed_s, ended_s) for site in sites} == {
+        site: [] for site in sites
+    }
+
+
+@pytest.mark.ci
+@starts_from(four_sites)
+def test_a_stopped_gateway_is_named_with_its_own_remedy(
+    federation: Federation, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    federation["t1"].stop("gateway")
+    federation["u1"].stop("agent")
+    federation.sleep(SETTLE_S)
+    output = federation["s1"].status().output
+    assert re.findall(r"^(dc\d) .* NO .*  (\w+)$", output, re.MULTILINE) == [
+        ("dc2", "tunnel"),
+        ("dc3", "server"),
+    ]
+    assert "what to do: on t1, run `systemctl restart proconsul-gateway`" in output
+    assert [word for word in ("SNI", "firewall", "federation remove") if word in output] == []
+    monkeypatch.setattr(datacenter, "GONE_AFTER_S", SETTLE_S / 2)
+    assert "`proconsul federation remove dc3`" in federation["s1"].status().output
 
 
 @pytest.mark.ci

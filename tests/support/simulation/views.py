@@ -12,6 +12,7 @@ from proconsul.client import ApiCall, Client, ConnectionSettings
 from proconsul.mesh.builtin_proxy.routes import CalledService, DialRoute
 from proconsul.mesh.builtin_proxy.single_call import SingleCall
 from proconsul.net.stream import PushStream
+from proconsul.util.clock import parse_rfc3339
 from proconsul.util.command_errors import CommandError
 from tests.support.simulation.commands import run_blocking
 from tests.support.simulation.machine import Machine
@@ -38,6 +39,25 @@ def verdicts(server: Machine, sites: Sequence[str]) -> dict[str, Verdict]:
         "the console": _console(server),
         "Prometheus": _prometheus(server),
     }
+
+
+def in_history(server: Machine) -> frozenset[str]:
+    """Returns the ongoing findings of the history as `SITE CAUSE`. It lists consequences, too."""
+    sites = server.get("/v1/internal/federation/history?since=1s")["Sites"]
+    return frozenset(
+        f"{site['Name']} {row['Cause']}"
+        for site in sites
+        for row in site["Entries"]
+        if row["End"] == "ongoing" and row["Severity"] != "note"
+    )
+
+
+def green_seconds(server: Machine, site: str, since_s: int, until_s: int) -> list[int]:
+    """Returns the Unix seconds in a period for which the history shows the site as observed and healthy."""
+    (history,) = server.get(f"/v1/internal/federation/history?site={site}&since=1h")["Sites"]
+    rows = [*history["Unknown"], *(row for row in history["Entries"] if row["Severity"] != "note")]
+    spans = [(parse_rfc3339(row["Began"]), parse_rfc3339(row["Until"])) for row in rows]
+    return [at for at in range(since_s, until_s) if not any(a <= at <= b for a, b in spans)]
 
 
 def _federation_status(server: Machine) -> Verdict:

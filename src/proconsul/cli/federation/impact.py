@@ -8,7 +8,7 @@ from proconsul.cli.command import connect
 from proconsul.client import ApiError, models
 from proconsul.config.goflags import Parsed
 from proconsul.domain.diagnosis.causes.requests import hide_something
-from proconsul.domain.diagnosis.findings import Component
+from proconsul.domain.diagnosis.findings import Component, FaultPlace
 from proconsul.util.command_errors import CommandError
 from proconsul.util.listing import some_names
 from proconsul.util.printable import printable
@@ -19,7 +19,7 @@ FAULTS_MAX = 4
 """For how many faults a command asks. Each request reads all catalogs."""
 
 
-def affected(parsed: Parsed, fault: str, links: Sequence[str]) -> list[str]:
+def affected(parsed: Parsed, fault: FaultPlace, links: Sequence[str]) -> list[str]:
     """Asks the agent what depends on the links (`from/to`). Returns indented lines, also for an error."""
     if not links:
         return []
@@ -31,7 +31,7 @@ def affected(parsed: Parsed, fault: str, links: Sequence[str]) -> list[str]:
         reason = body.removeprefix("Bad request: ") or str(error)
         return [f"  affected services: not known ({printable(reason)})"]
     lines = [*_lines(report)]
-    if fault.partition("/")[0] == Component.SERVERS:
+    if fault.kind == Component.SERVERS:
         lines.append("calls may still work, because proxies keep running without their servers")
     return [f"  {printable(line)}" for line in lines]
 

@@ -30,6 +30,7 @@ from proconsul.diagnostics.overview.matrix_rows import (
 )
 from proconsul.domain.diagnosis.catalog import received_finding
 from proconsul.domain.diagnosis.causes import routes
+from proconsul.domain.diagnosis.findings import FaultPlace
 from proconsul.domain.diagnosis.ordering import root_causes_first
 from proconsul.domain.diagnosis.site_report import FindingsReport, RankedRow
 from proconsul.util.command_errors import UsageError, error_prefix
@@ -225,5 +226,6 @@ def _causes(parsed: Parsed, report: MatrixReport) -> Iterator[str]:
         if cause.symptoms:
             lines.append(f"  noticed at: {some_names(cause.symptoms)}".replace("→", "to"))
         lines.append(f"  what to do: {problem.advice or 'Ask again.'}")
-        lines += affected(parsed, cause.id, cause.links) if position < FAULTS_MAX else ()
+        if position < FAULTS_MAX:
+            lines += affected(parsed, FaultPlace.parse(cause.id), cause.links)
         yield "\n".join(map(printable, lines))

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 from proconsul.cli.command import columnize
 from proconsul.domain.diagnosis.findings import Component
-from proconsul.federation.status.probed_route import FoundBy, Probe, ProbedRoute
+from proconsul.federation.status.probed_route import FoundBy, Probe, ProbedRoute, ProbeFinding
 from proconsul.util.printable import printable
 
 HEAD = ["Datacenter", "Reachable", "RTT", "Leader", "Servers", "Gateways", "Failing hop"]
@@ -26,10 +26,15 @@ def summary_cells(row: ProbedRoute, is_outbound_only: bool) -> list[str]:
         row.leader or _DASH,
         _servers(row),
         _gateways(row),
-        (row.failure and row.failure.hop)
+        (row.failure and _failing_hop(row.failure))
         or ", ".join(failure.part for failure in (*row.problems, *row.health_faults[:1]))
         or _DASH,
     ]
+
+
+def _failing_hop(failure: ProbeFinding) -> str:
+    """All faults behind our gateway look like a failure of SNI, so the diagnosed part is named instead."""
+    return failure.part if failure.hop == "SNI" else failure.hop
 
 
 def _role(row: ProbedRoute) -> str:
@@ -52,7 +57,7 @@ def _servers(row: ProbedRoute) -> str:
     failed = row.failed_servers - returned
     if not failed:
         return f"{alive} alive"
-    if row.failure and row.failure.fault.partition("/")[0] in (Component.GATEWAY, Component.LINK):
+    if row.failure and row.failure.has_fault_in(Component.GATEWAY, Component.LINK):
         return f"{alive + failed} unknown"
     return f"{alive} alive, {failed} failed"
 
@@ -88,7 +93,7 @@ def member_lines(row: ProbedRoute) -> Iterator[str]:
     lines = [columnize(cells)] if cells else []
     for server in row.probes_of(FoundBy.SERVER):
         failure = row.failure_of(server)
-        state = f"{failure.hop} failed" if failure else "answers"
+        state = f"{_failing_hop(failure)} failed" if failure else "answers"
         place = f" at {server.address}" if server.address else ""
         lines.append(f"  server {server.node}{place}: {server.status}, {state}")
     already_shown = "", row.failure.reason if row.failure else ""
@@ -105,7 +110,7 @@ def _gateway_state(route: ProbedRoute, gateway: Probe) -> str:
     if route.lacks_servers(gateway):
         return "leads to no server"
     if failure := route.failure_of(gateway):
-        return f"{failure.hop} failed"
+        return f"{_failing_hop(failure)} failed"
     return "works" if gateway.used else "answers, but is not used"
 
 

@@ -25,7 +25,7 @@ from proconsul.cli.reports import decode_report, topology_lines, what_to_do
 from proconsul.client.errors import ApiError
 from proconsul.config.goflags import Parsed, bool_flag
 from proconsul.domain.diagnosis.faults import Viewpoint
-from proconsul.domain.diagnosis.findings import Cause, Finding, FindingRow
+from proconsul.domain.diagnosis.findings import Cause, FaultPlace, Finding, FindingRow
 from proconsul.domain.diagnosis.ordering import RankedFinding, root_causes_first
 from proconsul.domain.federation.promotion import PrimaryStatus
 from proconsul.federation.status.probed_route import FoundBy, ProbeFinding
@@ -105,14 +105,14 @@ def _read_status(parsed: Parsed) -> object:
 def _show_impact(parsed: Parsed, report: FederationStatus) -> None:
     """Comes after the diagnosis, which must not wait for the catalogs."""
     here = report.datacenter
-    links: dict[str, list[str]] = {}
+    links: dict[FaultPlace, list[str]] = {}
     for name, route in report.routes.items():
-        inbound = {row.fault for row in route.found_by(FoundBy.RETURN_ROUTE)}
-        for fault in sorted({row.fault for row in route.cutting()}):
+        inbound = {FaultPlace.parse(row.fault) for row in route.found_by(FoundBy.RETURN_ROUTE)}
+        for fault in sorted({FaultPlace.parse(row.fault) for row in route.cutting()}):
             ends = (name, here) if fault in inbound else (here, name)
             links.setdefault(fault, []).append("/".join(ends))
     for fault, cut in list(links.items())[:FAULTS_MAX]:
-        part = fault.strip("/").replace("/", " of ")
+        part = " of ".join(filter(None, fault))
         routes = some_names(cut).replace("/", " to ")
         out("\n".join(["", f"Cause: {part} (cuts {routes})", *affected(parsed, fault, cut)]))
 

@@ -12,7 +12,7 @@ from typing import NamedTuple, TypeAlias
 from msgspec.structs import replace
 
 from proconsul.domain.diagnosis.causes import health, services
-from proconsul.domain.diagnosis.findings import Finding, Severity, declared_in
+from proconsul.domain.diagnosis.findings import FaultPlace, Finding, Severity, declared_in
 from proconsul.domain.diagnosis.ordering import ranked_by_site
 from proconsul.domain.diagnosis.site_report import SiteReport
 from proconsul.util.gocase import go_lower
@@ -28,9 +28,11 @@ class ProblemKey(NamedTuple):
 
     site: str
     kind: str = ""
-    """The word "service", a fault such as `gateway/dc1`, or the code of a cause."""
+    """The word "service", the kind of the `fault`, or the code of a cause."""
     name: str = ""
     """The service, the machine or the peer."""
+    fault: FaultPlace = FaultPlace("")
+    """The failed component, if one is known. Keys are sorted, so it is never None."""
 
 
 class ObservedProblems(NamedTuple):
@@ -86,7 +88,7 @@ def _key(site: str, finding: Finding) -> ProblemKey:
     if finding.cause in _OUTAGES:
         return ProblemKey(site, "service", go_lower(finding.service))
     if finding.fault:
-        return ProblemKey(site, finding.fault)
+        return ProblemKey(site, finding.fault.kind, fault=finding.fault)
     return ProblemKey(site, finding.cause.code, finding.peer or finding.node)
 
 

@@ -19,7 +19,7 @@ from proconsul.domain.base import ReportRecord
 from proconsul.domain.diagnosis.catalog import cause_named
 from proconsul.domain.diagnosis.causes import routes
 from proconsul.domain.diagnosis.faults import VIEW, Viewpoint, most_precise
-from proconsul.domain.diagnosis.findings import Component, Finding, FindingRow, Severity
+from proconsul.domain.diagnosis.findings import Component, FaultPlace, Finding, FindingRow, Severity
 from proconsul.domain.diagnosis.ordering import RankedFinding, root_causes_first
 from proconsul.federation.status.probed_route import FoundBy, ProbeFinding, cuts_calls
 
@@ -53,7 +53,7 @@ class RootCause(ReportRecord, frozen=True):
 
 
 class _Symptom(NamedTuple):
-    fault: str
+    fault: FaultPlace
     kind: str
     label: str
     state: State
@@ -105,15 +105,15 @@ def root_causes(
         _finding_of(symptom, checks.get(_subject(symptom.problem)), home) for symptom in symptoms
     ]
     ranked = root_causes_first(
-        (*probes, *sorted(findings, key=lambda finding: finding.fault)),
+        (*probes, *sorted(findings, key=lambda finding: str(finding.fault or ""))),
         Viewpoint(home, primary, branches),
     )
     ids = _name_faults(ranked)
     root_ids = {finding: ids[root or finding] for finding, root in ranked}
-    groups: dict[str, list[_Symptom]] = {root_id: [] for root_id in root_ids.values()}
+    groups: dict[FaultPlace, list[_Symptom]] = {root_id: [] for root_id in root_ids.values()}
     for symptom, finding in zip(symptoms, findings, strict=True):
         groups[root_ids[finding]].append(symptom._replace(fault=ids[finding]))
-    severities: dict[str, list[Severity]] = {root_id: [] for root_id in groups}
+    severities: dict[FaultPlace, list[Severity]] = {root_id: [] for root_id in groups}
     for row in ranked:
         if probe := probes.get(row.finding):
             groups[root_ids[row.finding]].append(_of_finding(row, ids[row.finding], probe))
@@ -132,7 +132,7 @@ def _with_fault(finding: Finding, probe: ProbeFinding) -> Finding:
     """A failed probe that names no component concerns its whole datacenter."""
     if finding.fault or probe.part == HEALTH:
         return finding
-    return replace(finding, fault=f"{Component.DATACENTER}/{finding.datacenter}")
+    return replace(finding, fault=FaultPlace(Component.DATACENTER, finding.datacenter))
 
 
 def _finding_of(symptom: _Symptom, check: Finding | None, home: str) -> Finding:
@@ -142,20 +142,22 @@ def _finding_of(symptom: _Symptom, check: Finding | None, home: str) -> Finding:
     return symptom._replace(fault=check.fault).finding(home) if check.fault else check
 
 
-def _name_faults(ranked: Sequence[RankedFinding]) -> dict[Finding, str]:
+def _name_faults(ranked: Sequence[RankedFinding]) -> dict[Finding, FaultPlace]:
     """Returns the ID of each finding. Equal health checks are numbered, as their remedies differ."""
     ids = {}
     counts = Counter[str]()
     for finding, _ in ranked:
-        ids[finding] = finding.fault
-        if not finding.fault:
+        if finding.fault:
+            ids[finding] = finding.fault
+        else:
             code = finding.cause.code
             counts[code] += 1
-            ids[finding] = f"{HEALTH}/{code}" + (f" ({counts[code]})" if counts[code] > 1 else "")
+            number = f" ({counts[code]})" if counts[code] > 1 else ""
+            ids[finding] = FaultPlace(HEALTH, code + number)
     return ids
 
 
-def _of_finding(ranked: RankedFinding, fault: str, probe: ProbeFinding) -> _Symptom:
+def _of_finding(ranked: RankedFinding, fault: FaultPlace, probe: ProbeFinding) -> _Symptom:
     """A health check that a root cause explains is listed there, and leaves its state unchanged."""
     finding = ranked.finding
     problem = problem_of(probe)
@@ -174,14 +176,14 @@ def _of_members(datacenter: rows.MatrixDatacenter) -> Iterator[_Symptom]:
         for part in parts:
             if part.problem and part.state is State.FAILS:
                 node = part.node or part.address
-                fault = part.problem.fault or f"{kind}/{datacenter.name}"
+                fault = part.problem.fault_place or FaultPlace(kind, datacenter.name)
                 yield _Symptom(fault, kind, f"{noun} {node}", State.DEGRADED, part.problem, node)
 
 
 def _of_links(home: str, links: Sequence[rows.Link]) -> Iterator[_Symptom]:
     for link in sorted(links, key=lambda link: link.source != home):
         if link.problem and link.state not in (State.UNKNOWN, State.OFFLINE):
-            fault = link.problem.fault or f"{Component.DATACENTER}/{link.to}"
+            fault = link.problem.fault_place or FaultPlace(Component.DATACENTER, link.to)
             label = f"{link.source} → {link.to}"
             is_cut = link.state is State.FAILS and cuts_calls(fault)
             cut = f"{link.source}/{link.to}" if is_cut else ""
@@ -196,18 +198,18 @@ def _of_whole(datacenter: rows.MatrixDatacenter) -> Iterator[_Symptom]:
     for kind in datacenter.replication if view is Freshness.LIVE else ():
         if kind.problem:
             part: str = Component.REPLICATION if kind.state is State.FAILS else Component.DATACENTER
-            fault = kind.problem.fault or f"{part}/{name}"
+            fault = kind.problem.fault_place or FaultPlace(part, name)
             label = f"Replication in {name}"
             yield _Symptom(fault, Component.REPLICATION, label, kind.state, kind.problem)
     is_repeated = (
         problem
         and datacenter.state is State.DEGRADED
-        and (not problem.fault or problem.part == HEALTH)
+        and (not problem.fault_place or problem.part == HEALTH)
     )
     if problem and view not in (Freshness.PENDING, Freshness.OFFLINE) and not is_repeated:
         part = VIEW if view in {Freshness.DENIED, Freshness.LIMITED} else Component.DATACENTER
         fails_inside = view is Freshness.LIVE and datacenter.state is State.FAILS
-        fault = problem.fault or f"{part}/{name}"
+        fault = problem.fault_place or FaultPlace(part, name)
         cut = f"{name}/{name}" if fails_inside else ""
         yield _Symptom(fault, Component.DATACENTER, "", datacenter.state, problem, link=cut)
 
@@ -223,14 +225,14 @@ def _of_mesh(
     }
     for link in links:
         if link.state is State.WORKS and (problem := problems.get(link.to)):
-            fault = problem.fault or f"{Component.GATEWAY}/{link.to}"
+            fault = problem.fault_place or FaultPlace(Component.GATEWAY, link.to)
             cut = f"{link.source}/{link.to}"
             yield _Symptom(fault, Component.LINK, "", State.DEGRADED, problem, link=cut)
 
 
-def _title(fault: str, symptoms: Sequence[_Symptom]) -> str:
+def _title(fault: FaultPlace, symptoms: Sequence[_Symptom]) -> str:
     """Returns the most specific heading for a fault, given the symptoms of that fault itself."""
-    kind, _, place = fault.partition("/")
+    kind, place = fault
     members = [symptom for symptom in symptoms if symptom.node and symptom.kind == kind]
     first = cause_named(symptoms[0].problem.cause)
     if any(symptom.problem.cause == routes.NO_LEADER.code for symptom in symptoms):
@@ -251,7 +253,7 @@ def _title(fault: str, symptoms: Sequence[_Symptom]) -> str:
 
 
 def _cause(
-    fault: str,
+    fault: FaultPlace,
     symptoms: Sequence[_Symptom],
     severities: Sequence[Severity],
     datacenters: Collection[str],
@@ -260,7 +262,7 @@ def _cause(
 
     `severities` are those of the findings that `federation status` shows for this cause.
     """
-    place = fault.partition("/")[2]
+    place = fault.site
     own = [symptom for symptom in symptoms if symptom.fault == fault] or symptoms
     title = _title(fault, own)
     labels = dict.fromkeys(symptom.label for symptom in symptoms if symptom.label)
@@ -274,4 +276,4 @@ def _cause(
     elif not problem.datacenter:
         places = (symptom.problem.datacenter for symptom in own)
         problem = replace(problem, datacenter=next(filter(None, places), ""))
-    return RootCause(fault, title, state, problem, list(labels), links)
+    return RootCause(str(fault), title, state, problem, list(labels), links)

@@ -21,7 +21,7 @@ from proconsul.diagnostics.overview.findings import (
 )
 from proconsul.domain.base import ReportRecord
 from proconsul.domain.diagnosis.causes import requests
-from proconsul.domain.diagnosis.findings import Component, FindingRow
+from proconsul.domain.diagnosis.findings import Component, FaultPlace, FindingRow
 from proconsul.domain.diagnosis.route_cause import ProbeReach
 from proconsul.domain.federation.remedies import investigate
 from proconsul.domain.federation.topology import Topology
@@ -171,7 +171,7 @@ def _link_of_branch(link: rows.Link, outside: Observation) -> rows.Link:
     if probe and (own := rows.evaluate_link(probe))[0] is link.state:
         return replace(link, problem=own[1])
     return replace(
-        link, problem=replace(link.problem, fault=f"{Component.DATACENTER}/{link.source}")
+        link, problem=link.problem.with_fault(FaultPlace(Component.DATACENTER, link.source))
     )
 
 

@@ -20,20 +20,22 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from collections.abc import Set as AbstractSet
-from typing import NamedTuple
+from typing import NamedTuple, TypeAlias
 
 from msgspec.structs import replace
 
 from proconsul.domain.diagnosis.causes import replication, routes
-from proconsul.domain.diagnosis.findings import Component, Finding, FindingRow
+from proconsul.domain.diagnosis.findings import Component, FaultPlace, Finding, FindingRow
 from proconsul.domain.federation.remedies import Remedy
 
 VIEW = "view"
 """The kind of fault of a datacenter that answers, but does not give us its report."""
-SOME_CLOCK = f"{Component.CLOCK}/"
+SOME_CLOCK = FaultPlace(Component.CLOCK)
 """The fault of two clocks that differ, if it is not known which datacenter has the wrong one."""
 SKEWED_SITES_MIN = 2
 _DEAD_SERVER = routes.SERVER_UNREACHABLE, routes.SERVER_DOWN
+
+Explanation: TypeAlias = tuple[FaultPlace | None, Finding]
 
 
 class Viewpoint(NamedTuple):
@@ -56,7 +58,7 @@ class Viewpoint(NamedTuple):
 class WrongClock(NamedTuple):
     """What each finding about two different clocks says once the wrong one is known."""
 
-    fault: str
+    fault: FaultPlace
     remedy: Remedy
 
 
@@ -72,12 +74,9 @@ def own_wrong_clock(
     count = len(skewed - {here})
     if count < SKEWED_SITES_MIN or 4 * count <= 3 * len(responding - {here}):
         return None
-    return WrongClock(SOME_CLOCK + here, routes.CLOCK_SKEW.remedy_for(datacenter=here, node=node))
-
-
-def link_fault(*ends: str) -> str:
-    """Returns the fault of the network between two datacenters, which is the same in both directions."""
-    return f"{Component.LINK}/{' and '.join(sorted(ends))}"
+    return WrongClock(
+        FaultPlace(Component.CLOCK, here), routes.CLOCK_SKEW.remedy_for(datacenter=here, node=node)
+    )
 
 
 class Faults:
@@ -86,12 +85,12 @@ class Faults:
     def __init__(self, findings: Sequence[Finding]) -> None:
         self._findings = findings
         self._cuts = {finding.cut: finding for finding in findings if finding.cut}
-        self._by_fault: dict[str, list[Finding]] = {}
+        self._by_fault: dict[FaultPlace | None, list[Finding]] = {}
         for finding in findings:
             if finding.fault:
                 self._by_fault.setdefault(finding.fault, []).append(finding)
 
-    def explanations(self, viewpoint: Viewpoint) -> Iterator[tuple[str, Finding]]:
+    def explanations(self, viewpoint: Viewpoint) -> Iterator[Explanation]:
         """Yields pairs of a fault and a finding that explains it. The first explanation of a fault counts.
 
         The finding of a broken link is new, because neither end has observed it. All others were given.
@@ -99,22 +98,23 @@ class Faults:
         outgoing: dict[str, list[Finding]] = {}
         for source, target in sorted(self._cuts):
             outgoing.setdefault(source, []).append(self._cuts[source, target])
-        for name in sorted({fault.partition("/")[2] for fault in self._by_fault} - {""}):
+        for name in sorted({fault.site for fault in self._by_fault if fault} - {""}):
             yield from self._of_gateway_and_servers(name)
             yield from self._of_timeout(name, viewpoint.home, outgoing.get(name, ()))
             if cut := self._cuts.get((name, viewpoint.primary)) or self._cuts.get((name, name)):
-                yield f"{Component.REPLICATION}/{name}", cut
-            if name not in viewpoint.branches and (clock := self._by_fault.get(SOME_CLOCK + name)):
+                yield FaultPlace(Component.REPLICATION, name), cut
+            clock = self._by_fault.get(FaultPlace(Component.CLOCK, name))
+            if clock and name not in viewpoint.branches:
                 yield SOME_CLOCK, clock[0]
         yield from self._of_mutual_blame()
         for finding in self._findings:  # A health check has no fault, but may explain one.
             if not finding.fault and finding.cause in replication.FAILS.follows_from:
-                yield f"{Component.REPLICATION}/{finding.datacenter}", finding
+                yield FaultPlace(Component.REPLICATION, finding.datacenter), finding
 
-    def _of_gateway_and_servers(self, name: str) -> Iterator[tuple[str, Finding]]:
+    def _of_gateway_and_servers(self, name: str) -> Iterator[Explanation]:
         """The server explains the gateway only if no gateway fails on another machine."""
-        gateways = self._by_fault.get(f"{Component.GATEWAY}/{name}")
-        servers = self._by_fault.get(f"{Component.SERVERS}/{name}")
+        gateways = self._by_fault.get(FaultPlace(Component.GATEWAY, name))
+        servers = self._by_fault.get(FaultPlace(Component.SERVERS, name))
         if not (gateways and servers):
             return
         dead = [row for row in servers if row.is_member or row.cause in _DEAD_SERVER]
@@ -126,21 +126,21 @@ class Faults:
 
     def _of_timeout(
         self, name: str, home: str, outgoing: Sequence[Finding]
-    ) -> Iterator[tuple[str, Finding]]:
+    ) -> Iterator[Explanation]:
         """A timeout names no component, so any more precise fault of that datacenter explains it."""
-        timeout = f"{Component.DATACENTER}/{name}"
-        wrong_key = next(iter(self._by_fault.get(f"{Component.GOSSIP_KEY}/", ())), None)
+        timeout = FaultPlace(Component.DATACENTER, name)
+        wrong_key = next(iter(self._by_fault.get(FaultPlace(Component.GOSSIP_KEY), ())), None)
         if cut := self._cuts.get((home, name)) or wrong_key:
             yield timeout, cut
-            yield f"{VIEW}/{name}", cut
+            yield FaultPlace(VIEW, name), cut
         for part in (Component.GATEWAY, Component.SERVERS, Component.CERTIFICATE):
-            if known := self._by_fault.get(f"{part}/{name}"):
+            if known := self._by_fault.get(FaultPlace(part, name)):
                 yield timeout, known[0]
         yield from ((timeout, cut) for cut in outgoing)
 
-    def _of_mutual_blame(self) -> Iterator[tuple[str, Finding]]:
+    def _of_mutual_blame(self) -> Iterator[Explanation]:
         """If two datacenters blame each other, the one with a failed member is at fault, or the network."""
-        links: dict[str, Finding] = {}
+        links: dict[FaultPlace, Finding] = {}
         for (source, target), cut in self._cuts.items():
             back = self._cuts.get((target, source))
             if back is None or source == target:
@@ -151,7 +151,7 @@ class Faults:
             if _members(self._by_fault[back.fault]):
                 yield cut.fault, back
             else:
-                fault = link_fault(source, target)
+                fault = FaultPlace.of_link(source, target)
                 yield cut.fault, links.setdefault(fault, replace(cut, fault=fault))
 
 
@@ -173,4 +173,4 @@ def _members(findings: Sequence[Finding]) -> list[Finding]:
 
 def place_of(finding: Finding) -> str:
     """Returns the datacenter with the failed component, which may not be the one that was probed."""
-    return finding.fault.partition("/")[2] if finding.fault else finding.datacenter
+    return finding.fault.site if finding.fault else finding.datacenter

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from enum import StrEnum
-from typing import Self
+from typing import NamedTuple, Self
 
 from msgspec import Struct
 from msgspec.structs import force_setattr, replace
@@ -71,6 +71,33 @@ class Component(StrEnum):
     SERVICES = "services"
     SNAPSHOTS = "snapshots"
     STREAM = "stream"
+
+
+class FaultPlace(NamedTuple):
+    """One failed component. Findings with the same place are its symptoms.
+
+    JSON and RPC have it as a string, such as `gateway/dc2`.
+    """
+
+    kind: str
+    """A `Component`, or a kind that only one report or a later release has."""
+    site: str = ""
+    """Its datacenter. It is empty if two ends differ, and nobody knows which one is wrong."""
+
+    @classmethod
+    def of_link(cls, *ends: str) -> Self:
+        """Returns the network between two datacenters, which is the same in both directions."""
+        return cls(Component.LINK, " and ".join(sorted(ends)))
+
+    @classmethod
+    def parse(cls, text: str) -> Self:
+        """Returns the place that has this string."""
+        kind, _, site = text.partition("/")
+        return cls(kind, site)
+
+    @override
+    def __str__(self) -> str:
+        return f"{self.kind}/{self.site}"
 
 
 class Cause(Struct, frozen=True, eq=False):
@@ -169,8 +196,8 @@ class Finding(Struct, frozen=True, kw_only=True):
     service: str = ""
     depends_on: tuple[str, ...] = ()
     """Other datacenters whose faults can explain it, such as the primary for a replica."""
-    fault: str = ""
-    """Findings with the same fault, such as `gateway/dc2`, are symptoms of one failed component."""
+    fault: FaultPlace | None = None
+    """The failed component of which it is a symptom, if that is known."""
     seen_from: str = ""
     """The datacenter that has measured it, if it was added to a report that combines several of them."""
     cut: tuple[str, str] | None = None
@@ -239,8 +266,21 @@ class FindingRow(ReportRecord, frozen=True, kw_only=True):
             reason=finding.reason,
             remedy=finding.advice,
             steps=finding.remedy,
-            fault=finding.fault,
+            fault=str(finding.fault or ""),
         )
+
+    @property
+    def fault_place(self) -> FaultPlace | None:
+        """The typed form of `fault`."""
+        return FaultPlace.parse(self.fault) if self.fault else None
+
+    def has_fault_in(self, *kinds: Component) -> bool:
+        """Returns True if the failed component is of one of these kinds."""
+        return FaultPlace.parse(self.fault).kind in kinds
+
+    def with_fault(self, place: FaultPlace | None) -> Self:
+        """Returns the row as a symptom of another component."""
+        return replace(self, fault=str(place or ""))
 
     @property
     def is_fault(self) -> bool:

@@ -354,3 +354,27 @@ def accepted_account(account: SiteHistory, gap: Period, ahead_s: int) -> SiteHis
     episodes = tuple(part for row in shifted for part in clipped(row, [gap]))
     periods = tuple(period for period in observed if period[0] < period[1])
     return merge(SiteHistory(account.name, periods, episodes))
+
+
+def without_blind_times(account: SiteHistory, ours: SiteHistory, gap: Period) -> SiteHistory:
+    """Returns an accepted account that makes no time look healthy in which the site may have missed a fault.
+
+    Suppose that we found a shop unreachable from 02:00 to 02:10, crashed, and found the same from 02:15 on.
+    The shop knows nothing of that fault, so its account cannot show that it was absent in between, or
+    when it began. It then counts as an observation only while our own episodes show a fault, and after we
+    have seen the last one end.
+    """
+    faults = [
+        row
+        for row in ours.episodes
+        if row.severity.is_fault and not (row.kind or row.is_account) and row.began_s <= gap[1]
+        if row.until_s > gap[0] or (row.is_open and row.until_s == gap[0])
+    ]
+    noticed = {(row.cause, row.node) for row in account.episodes}
+    critical = {(row.cause, row.node) for row in faults if row.severity is Severity.CRITICAL}
+    if critical <= noticed:
+        return account
+    last = max(faults, key=lambda row: (row.until_s, row.is_open))
+    until_s = gap[1] if last.is_open else last.until_s
+    blind = gaps([(row.began_s, row.until_s) for row in faults], gap[0], until_s)
+    return replace(account, observed=_without(account.observed, blind))

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from proconsul.domain.diagnosis.causes import health, routes
 from proconsul.domain.diagnosis.faults import Faults, Viewpoint, place_of
-from proconsul.domain.diagnosis.findings import Cause, Finding, Severity
+from proconsul.domain.diagnosis.findings import Cause, FaultPlace, Finding, Severity
 
 
 class RankedFinding(NamedTuple):
@@ -90,6 +90,18 @@ def ranked_by_site(found: Mapping[str, Sequence[Finding]]) -> dict[str, list[Ran
     return ranked
 
 
+def at_their_places(found: Mapping[str, Sequence[Finding]]) -> dict[str, list[Finding]]:
+    """Returns the findings of `ranked_by_site`, without those that only show the fault of another site."""
+
+    def is_elsewhere(finding: Finding, name: str) -> bool:
+        return bool(finding.fault) and place_of(finding) != name and place_of(finding) in found
+
+    return {
+        name: [finding for finding, _ in rows if not is_elsewhere(finding, name)]
+        for name, rows in ranked_by_site(found).items()
+    }
+
+
 def _with_urgent_roots(rows: Sequence[RankedFinding]) -> list[Finding]:
     """Returns the findings of ranked rows, each root cause with the severity of its worst consequence."""
     findings = [row.finding for row in rows]
@@ -117,7 +129,7 @@ def _group_by_catalog(
     # A cause has more ancestors than any of its ancestors, so this order is topological.
     own.sort(key=lambda row: (len(ancestry[row.cause]), row.severity.rank))
     by_cause: dict[Cause, _Origins] = {}
-    by_fault: dict[str, list[Finding]] = {}
+    by_fault: dict[FaultPlace | None, list[Finding]] = {}
     roots: dict[Finding, Finding] = {}
     groups: dict[Finding, list[Finding]] = {}
     for finding in (*own, *(row for row in findings if row.seen_from)):
@@ -142,7 +154,7 @@ def _join_faults(
 ) -> None:
     """Moves the groups of each fault that another one explains into the group of that explanation."""
     roots = {finding: root for root, group in groups.items() for finding in group}
-    by_fault: dict[str, list[Finding]] = {}
+    by_fault: dict[FaultPlace | None, list[Finding]] = {}
     for root in groups:
         by_fault.setdefault(root.fault, []).append(root)
     for fault, origin in Faults(findings).explanations(viewpoint):

@@ -12,7 +12,7 @@ from msgspec.structs import replace
 
 from proconsul.domain.diagnosis.catalog import route_cause_named
 from proconsul.domain.diagnosis.causes import routes
-from proconsul.domain.diagnosis.findings import Component, Finding, Severity
+from proconsul.domain.diagnosis.findings import Component, FaultPlace, Finding, Severity
 from proconsul.domain.diagnosis.route_cause import Side
 from proconsul.domain.federation.remedies import Action, look_there
 from proconsul.federation.status.failures import Failure
@@ -28,7 +28,7 @@ ISOLATING_MIN = 6
 
 def attribute_fault(
     failure: Failure, address: str, here: str, there: str, own_gateways: Mapping[str, bool]
-) -> str:
+) -> FaultPlace:
     """Returns the fault behind a failed probe from `here` to `there`.
 
     `address` is that of the probed server or gateway, if any. `own_gateways` says which of ours work locally.
@@ -37,16 +37,16 @@ def attribute_fault(
         return failure.fault
     cause = failure.cause
     if cause.side is Side.BOTH:
-        return f"{cause.component}/"
+        return FaultPlace(cause.component)
     if cause.side is Side.SOURCE:
-        return f"{cause.component}/{here}"
+        return FaultPlace(cause.component, here)
     place = failure.gateway_of or there
     if cause.side is Side.DIALED:
         # A server dials the primary's gateways when its own fail, and a firewall may forbid that.
         are_down = own_gateways and not any(own_gateways.values())
         is_ours = (failure.gateway or address) in own_gateways
         place = here if are_down or is_ours else place
-    return f"{cause.component}/{place}"
+    return FaultPlace(cause.component, place)
 
 
 def blame_branch(failure: Failure, branch: str) -> Failure:
@@ -70,7 +70,7 @@ def blame_branch(failure: Failure, branch: str) -> Failure:
         reason=plain_text(failure.reason) if has_its_text else failure.reason,
         remedy=remedy,
         offered=tuple(map(plain_name, failure.offered[:OFFERED_MAX])),
-        fault=f"{cause.component}/{branch}",
+        fault=FaultPlace(cause.component, branch),
     )
 
 
@@ -81,13 +81,13 @@ def with_obstacle(route: ProbedRoute, obstacle: Callable[[str], Finding | None])
     """
 
     def blamed(row: ProbeFinding) -> ProbeFinding:
-        site = row.fault.partition("/")[2] or route.datacenter
+        site = FaultPlace.parse(row.fault).site or route.datacenter
         if row.cause not in _WITHOUT_TUNNEL or not (finding := obstacle(site)):
             return row
         cause = route_cause_named(finding.cause.code)
         failure = Failure.at(DialStage.SNI, cause, finding.reason, finding.remedy)
         severity = Severity.CRITICAL if route.offline else row.severity
-        return replace(failure.describe(row), fault=finding.fault, severity=severity)
+        return replace(failure.describe(row), severity=severity).with_fault(finding.fault)
 
     findings = tuple(map(blamed, route.findings))
     return replace(route, findings=findings, offline=route.offline and findings == route.findings)
@@ -110,7 +110,7 @@ def with_isolation(probed: Sequence[ProbedRoute], here: str) -> Sequence[ProbedR
     def blamed(row: ProbeFinding) -> ProbeFinding:
         if not (row.found_by is FoundBy.CALL or row.found_by.is_member):
             return row
-        return replace(failure.describe(row), fault=f"{Component.GATEWAY}/{here}")
+        return failure.describe(row).with_fault(FaultPlace(Component.GATEWAY, here))
 
     return [
         replace(route, findings=tuple(map(blamed, route.findings)))

@@ -19,7 +19,7 @@ from msgspec.structs import replace
 from proconsul.domain.diagnosis.catalog import cause_named, route_cause_named
 from proconsul.domain.diagnosis.causes import routes
 from proconsul.domain.diagnosis.faults import SOME_CLOCK, own_wrong_clock
-from proconsul.domain.diagnosis.findings import Component, Finding, Severity
+from proconsul.domain.diagnosis.findings import Component, FaultPlace, Finding, Severity
 from proconsul.domain.diagnosis.route_cause import Side
 from proconsul.domain.federation.remedies import only_node
 from proconsul.federation.status.probed_route import FoundBy, ProbedRoute, ProbeFinding
@@ -32,8 +32,9 @@ def of_health(finding: Finding, datacenter: str, seen_from: str) -> ProbeFinding
     clocks that an inspection compares are both in its datacenter.
     """
     is_mutual = route_cause_named(finding.cause.code).side is Side.BOTH
-    fault = f"{finding.cause.component}/" if is_mutual else ""
-    fault += datacenter if fault == SOME_CLOCK else ""
+    fault = FaultPlace(finding.cause.component) if is_mutual else None
+    if fault == SOME_CLOCK:
+        fault = FaultPlace(Component.CLOCK, datacenter)
     placed = replace(finding, datacenter=datacenter, peer="", service="", fault=fault)
     return replace(ProbeFinding.made(placed, FoundBy.HEALTH, seen_from), part=FoundBy.HEALTH.value)
 
@@ -44,23 +45,26 @@ def completed(
     """Returns the findings of the server `node`. Those about its datacenter and the relays are first."""
     probed = _with_clocks_placed(probed, here, node)
     stoppers = {
-        (row.cause, row.fault) for route in probed for row in route.findings if row.stops_calls
+        (row.cause, row.fault_place)
+        for route in probed
+        for row in route.findings
+        if row.stops_calls
     }
     faults = {fault for _, fault in stoppers}
     found: list[ProbeFinding] = []
     for route in sorted(
         probed, key=lambda route: (not route.local, route.datacenter not in relays)
     ):
-        gateways = f"{Component.GATEWAY}/{route.datacenter}"
+        gateways = FaultPlace(Component.GATEWAY, route.datacenter)
         has_no_gateway = (routes.NO_GATEWAY.code, gateways) in stoppers
         for row in _with_details_marked(route):
             changes: dict[str, object] = {"node": only_node(row.steps) or row.node}
             if row.found_by is FoundBy.HEALTH:
                 changes["depends_on"] = here, route.datacenter, primary
-            if row.found_by.is_member and row.fault in faults:
+            if row.found_by.is_member and row.fault_place in faults:
                 changes["severity"] = Severity.CRITICAL
             if has_no_gateway and cause_named(row.cause).is_planned:
-                changes |= {"severity": Severity.CRITICAL, "fault": gateways}
+                changes |= {"severity": Severity.CRITICAL, "fault": str(gateways)}
             placed = replace(row, **changes)
             found.append(placed if row.remedy else placed.with_steps(routes.ASK_BOTH_ENDS))
     return tuple(found)
@@ -69,16 +73,16 @@ def completed(
 def _with_clocks_placed(probed: Sequence[ProbedRoute], here: str, node: str) -> list[ProbedRoute]:
     """Says whose clock is wrong, as far as the majority shows it."""
     measured = (row for route in probed for row in route.found_by(FoundBy.ROUTE))
-    skewed = {row.datacenter for row in measured if row.fault.startswith(SOME_CLOCK)}
+    skewed = {row.datacenter for row in measured if row.has_fault_in(Component.CLOCK)}
     reachable = {route.datacenter for route in probed if route.reachable}
     ours = own_wrong_clock(here, node, skewed=skewed, responding=reachable)
     is_ours_right = 2 * len(skewed) < len(reachable)
 
     def placed(row: ProbeFinding) -> ProbeFinding:
-        if ours and row.found_by is FoundBy.ROUTE and row.fault.startswith(SOME_CLOCK):
-            return replace(row, fault=ours.fault).with_steps(ours.remedy)
-        if is_ours_right and row.fault == SOME_CLOCK:
-            return replace(row, fault=SOME_CLOCK + row.datacenter)
+        if ours and row.found_by is FoundBy.ROUTE and row.has_fault_in(Component.CLOCK):
+            return row.with_fault(ours.fault).with_steps(ours.remedy)
+        if is_ours_right and row.fault_place == SOME_CLOCK:
+            return row.with_fault(FaultPlace(Component.CLOCK, row.datacenter))
         return row
 
     return [replace(route, findings=tuple(map(placed, route.findings))) for route in probed]

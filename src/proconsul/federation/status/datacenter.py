@@ -6,6 +6,7 @@ gateways, which the calls of services cannot. So a fault may stop calls to a rea
 
 from __future__ import annotations
 
+import time
 from collections.abc import Coroutine, Iterator, Sequence
 from functools import partial
 from typing import Any
@@ -13,7 +14,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from proconsul.domain.diagnosis.causes import routes
-from proconsul.domain.diagnosis.findings import Component, Severity
+from proconsul.domain.diagnosis.findings import Component, FaultPlace, Severity
 from proconsul.domain.error_decoder import GossipEncryptionError, is_error
 from proconsul.domain.errors import NoLeaderError
 from proconsul.domain.federation.gateway_banner import banner_node_at
@@ -49,6 +50,9 @@ from proconsul.federation.transport.locator import Gateway, GatewaySource
 from proconsul.rpc import methods
 from proconsul.rpc.dialer import Destination, DialStage
 from proconsul.runtime.scope import gather_in_order, run_concurrently
+
+GONE_AFTER_S = 24 * 3600.0
+"""Only after this silence does a remedy mention the removal of a datacenter."""
 
 
 class DatacenterStatus:
@@ -161,9 +165,10 @@ class DatacenterStatus:
             probe_release(server, self._name, reached, self._prober.deadline),
         )
         are_current = bool(members) and all(member.serves_reports for member in members)
-        is_cut_off = home._local_failure(home) is not None
+        is_recent = time.time() - server.last_seen.get(self._name, 0.0) < GONE_AFTER_S
+        may_be_gone = not is_recent and home._local_failure(home) is None
         row = with_findings(
-            row, server.beliefs(), results, expects_leader=are_current, are_we_cut_off=is_cut_off
+            row, server.beliefs(), results, expects_leader=are_current, may_be_gone=may_be_gone
         )
         if outdated:
             found = of_health(outdated, self._name, server.datacenter)
@@ -249,7 +254,7 @@ class DatacenterStatus:
             failure, probe.address if probe else "", home._name, self._name, ours
         )
         row = failure.describe(self._blank(found_by, severity))
-        return replace(row, fault=fault, target=probe.target if probe else "")
+        return replace(row, target=probe.target if probe else "").with_fault(fault)
 
     def _blank(self, found_by: FoundBy, severity: Severity) -> ProbeFinding:
         here = self._server.datacenter
@@ -331,7 +336,7 @@ class DatacenterStatus:
             reason = f"{name} cannot connect to us, because it uses none of its gateways"
             remedy = self._group.bring_back()
             failure = Failure.at(DialStage.NO_GATEWAY, routes.NO_GATEWAY, reason, remedy)
-            return replace(failure, fault=f"{Component.GATEWAY}/{name}")
+            return replace(failure, fault=FaultPlace(Component.GATEWAY, name))
         if cause and self._is_untrusted:
             reason = f"the branch {name} does not confirm that it can connect to us"
             return Failure.at(DialStage.SNI, routes.NO_RETURN_ROUTE, reason, look_there(name))

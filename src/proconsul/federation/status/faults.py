@@ -252,7 +252,12 @@ class GatewayGroup(Struct, frozen=True):
             + provided("the gateway is down or hangs", self.bring_back())
             + provided(NO_HELP, routes.NO_TUNNEL.remedy)
         )
-        suspects = SuspectedFault.FIREWALL, SuspectedFault.GATEWAY_DOWN
+        suspects: tuple[SuspectedFault, ...] = SuspectedFault.FIREWALL, SuspectedFault.GATEWAY_DOWN
+        if self.rows and all(row.is_critical for row in self.rows):
+            state = "in maintenance" if self.maintenance else "down"
+            reason += f", and {name} has reported that it is {state}"
+            remedy = self.bring_back() + provided("it runs", look_there(name))
+            suspects = (SuspectedFault.GATEWAY_DOWN,)
         return Failure.at(
             DialStage.SNI, routes.NO_TUNNEL, reason, remedy, suspects=suspects, gateway_of=name
         )

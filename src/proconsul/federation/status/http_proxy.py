@@ -11,7 +11,7 @@ from collections.abc import Sequence
 
 from msgspec.structs import replace
 
-from proconsul.domain.diagnosis.findings import Component
+from proconsul.domain.diagnosis.findings import Component, FaultPlace
 from proconsul.domain.federation.gateway_banner import BANNER_NODE
 from proconsul.domain.federation.server_names import server_name
 from proconsul.federation.status.failures import Failure
@@ -40,7 +40,7 @@ async def proxy_failure(server: Vantage, deadline: float) -> Failure | None:
         await responding_gateways((present or configured)[:GATEWAYS_MAX], name, until, proxy)
     except ProxyError as error:
         if cause := PROXY_CAUSES.get(error.fault):
-            fault = f"{Component.GATEWAY}/{server.datacenter}"
+            fault = FaultPlace(Component.GATEWAY, server.datacenter)
             return Failure.at(DialStage.DIAL, cause, str(error), fault=fault)
     return None
 
@@ -52,7 +52,7 @@ def with_proxy_failure(probed: Sequence[ProbedRoute], failure: Failure) -> list[
         is_probe = row.found_by.is_member or row.found_by is FoundBy.REMOTE_GATEWAY
         if not (is_probe or row.stops_calls):
             return row
-        return replace(failure.describe(row), fault=failure.fault)
+        return failure.describe(row).with_fault(failure.fault)
 
     return [
         route if route.local else replace(route, findings=tuple(map(blamed, route.findings)))

@@ -12,7 +12,7 @@ from collections.abc import Callable, Mapping
 from msgspec.structs import replace
 
 from proconsul.domain.diagnosis.causes import routes
-from proconsul.domain.diagnosis.findings import Component, Finding
+from proconsul.domain.diagnosis.findings import Component, FaultPlace, Finding
 from proconsul.domain.federation.known_addresses import KNOWN_ADDRESSES, KnownAddresses
 from proconsul.domain.federation.remedies import Clause
 from proconsul.domain.federation.states import addresses, exposed, usable
@@ -75,7 +75,7 @@ class TunnelObstacles:
                 "relay": here,
             },
         )
-        return replace(finding, fault=f"{Component.GATEWAY}/{here}")
+        return replace(finding, fault=FaultPlace(Component.GATEWAY, here))
 
     def root_expired(self, site: str) -> Finding | None:
         """Returns a finding if the latest root that a branch has published has expired."""
@@ -90,7 +90,7 @@ class TunnelObstacles:
             " the calls of its services are refused",
             datacenter=site,
         )
-        return replace(finding, fault=f"{Component.CERTIFICATE}/{site}")
+        return replace(finding, fault=FaultPlace(Component.CERTIFICATE, site))
 
     def _stored(self) -> dict[str, tuple[str, ...]]:
         record = self._context.store.metadata.get(KNOWN_ADDRESSES).value

@@ -7,7 +7,7 @@ from contextlib import suppress
 from functools import partial
 
 from proconsul.domain.diagnosis.causes import routes
-from proconsul.domain.diagnosis.faults import link_fault
+from proconsul.domain.diagnosis.findings import FaultPlace
 from proconsul.domain.federation.gateway_banner import BANNER_PREFIX, client_hello
 from proconsul.federation.status.failures import Failure
 from proconsul.net.egress import DIRECT, Egress
@@ -70,5 +70,5 @@ def mtu_failure(here: str, there: str) -> Failure:
         routes.PATH_MTU,
         f"the network between {here} and {there} passes small packets, but drops large ones: its MTU"
         " is lower than that of the gateways",
-        fault=link_fault(here, there),
+        fault=FaultPlace.of_link(here, there),
     )

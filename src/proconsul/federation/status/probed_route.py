@@ -16,7 +16,7 @@ from msgspec.structs import asdict, replace
 from proconsul.domain.base import ReportRecord
 from proconsul.domain.diagnosis.catalog import cause_named, received_finding, route_cause_named
 from proconsul.domain.diagnosis.causes import peering, routes, storage
-from proconsul.domain.diagnosis.findings import Component, Finding, FindingRow, Severity
+from proconsul.domain.diagnosis.findings import Component, FaultPlace, Finding, FindingRow, Severity
 from proconsul.domain.diagnosis.route_cause import ProbeReach
 from proconsul.domain.operator.lineage import Lineage
 
@@ -133,7 +133,7 @@ class ProbeFinding(FindingRow, frozen=True, kw_only=True):
             peer=self.name if self.kind == "peer" else "",
             service=self.name if self.kind == "service" else "",
             depends_on=self.depends_on,
-            fault=self.fault,
+            fault=self.fault_place,
         )
 
 
@@ -222,7 +222,7 @@ class ProbedRoute(DatacenterRow, frozen=True, kw_only=True):
         """Returns the findings whose fault cuts the link with the datacenter, in either direction."""
         if self.local and self.reachable:
             return []
-        return [row for row in self.findings if row.stops_calls and cuts_calls(row.fault)]
+        return [row for row in self.findings if row.stops_calls and cuts_calls(row.fault_place)]
 
     @property
     def is_cut(self) -> bool:
@@ -267,6 +267,6 @@ class ProbedRoute(DatacenterRow, frozen=True, kw_only=True):
         return failure is not None and failure.cause == routes.REMOTE_SERVERS_UNREACHABLE.code
 
 
-def cuts_calls(fault: str) -> bool:
+def cuts_calls(fault: FaultPlace | None) -> bool:
     """Returns False for a fault that stops only replication."""
-    return not fault.startswith(Component.REPLICATION)
+    return fault is None or fault.kind != Component.REPLICATION

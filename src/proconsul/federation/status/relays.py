@@ -13,8 +13,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from proconsul.domain.diagnosis.causes import routes
-from proconsul.domain.diagnosis.faults import link_fault
-from proconsul.domain.diagnosis.findings import Component
+from proconsul.domain.diagnosis.findings import Component, FaultPlace
 from proconsul.domain.federation.gateway_banner import BANNER_PREFIX
 from proconsul.domain.federation.remedies import Clause, investigate, look_there, provided
 from proconsul.domain.federation.states import exposed
@@ -134,10 +133,10 @@ class RelayDiagnosis:
         """If the target answers on another route, its gateway and its address are not suspected."""
         route = self.routes.get(target) or ObservedRoute(GatewayGroup(target, ()), ())
         group = route.gateways
-        fault = f"{Component.GATEWAY}/{target}"
+        fault = FaultPlace(Component.GATEWAY, target)
         if group.is_outbound_only:
             relay = self.routes[source]
-            fault = link_fault(source, target) if route.used else fault
+            fault = FaultPlace.of_link(source, target) if route.used else fault
             return relay.tunnel_obstacle or replace(group.no_tunnel(relay.gateways), fault=fault)
         reason = (
             f"the gateways of {source} get no answer from {group.name} at {group.wan_addresses}"
@@ -145,7 +144,7 @@ class RelayDiagnosis:
         suspects: tuple[SuspectedFault, ...] = _NO_ANSWER
         if route.used:
             suspects = (SuspectedFault.FIREWALL,)
-            fault = link_fault(source, target)
+            fault = FaultPlace.of_link(source, target)
             reason = f"the link from {source} to {target} is broken: {reason}"
             repair = investigate(
                 "repair the network between {source} and {target}", source=source, target=target
@@ -171,5 +170,5 @@ def _ignores_relays(group: GatewayGroup) -> Failure:
         f"{group.name} knows no relays: its agent is too old, or has not got the setting",
         routes.GATEWAY_IGNORES_RELAYS.remedy_for(datacenter=name, node=nodes),
         gateway_of=name,
-        fault=f"{Component.GATEWAY}/{name}",
+        fault=FaultPlace(Component.GATEWAY, name),
     )

@@ -12,7 +12,7 @@ from collections.abc import Sequence
 from msgspec.structs import replace
 
 from proconsul.domain.diagnosis.causes import enrolment, routes
-from proconsul.domain.diagnosis.findings import Finding
+from proconsul.domain.diagnosis.findings import Component, FaultPlace, Finding
 from proconsul.domain.federation.remedies import Clause, investigate, provided
 from proconsul.domain.federation.states import exposed
 from proconsul.federation.status.probed_route import FoundBy, ProbedRoute, ProbeFinding
@@ -55,7 +55,8 @@ def with_likely_cause(route: ProbedRoute, server: Vantage) -> ProbedRoute:
     """
     name = route.datacenter
     failure = route.failure
-    if not failure or failure.cause not in routes.SILENCES or failure.fault != f"gateway/{name}":
+    its_gateway = FaultPlace(Component.GATEWAY, name)
+    if not failure or failure.cause not in routes.SILENCES or failure.fault_place != its_gateway:
         return route
     state = next((state for state in server.states if state.datacenter == name), None)
     gateways = exposed((state and state.mesh_gateways) or ())

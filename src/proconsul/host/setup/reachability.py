@@ -73,7 +73,7 @@ def branch_finding(machine: LocalMachine, witness: str, own: ProbeReport) -> Fin
 def is_unreachable(machine: LocalMachine, finding: Finding) -> bool:
     """Returns True if another datacenter failed to reach our gateway. Other findings are inconclusive."""
     if finding.cause is routes.NO_TUNNEL:
-        return finding.fault.partition("/")[2] == machine.datacenter
+        return finding.fault is not None and finding.fault.site == machine.datacenter
     return finding.cause is routes.UNREACHABLE_FROM_OUTSIDE or (
         finding.cause in (routes.REMOTE_GATEWAY_UNREACHABLE, routes.SITE_SILENT)
         and finding.datacenter == machine.datacenter

@@ -73,7 +73,11 @@ def _grouped(links: Sequence[StatusRow]) -> Iterator[StatusRow]:
     """Yields one row for the links of each fault, and then one each for the offline and the working ones."""
     groups: dict[str, list[StatusRow]] = {}
     for link in sorted(links, key=lambda link: (link.finding is None, link.is_tolerated)):
-        key = (link.finding.fault or link.subject) if link.finding else link.state.partition(",")[0]
+        key = (
+            str(link.finding.fault or link.subject)
+            if link.finding
+            else link.state.partition(",")[0]
+        )
         groups.setdefault(key, []).append(link)
     for key, (first, *others) in groups.items():
         if others:

@@ -15,7 +15,7 @@ from msgspec.structs import replace
 from proconsul.domain.diagnosis.catalog import CAUSES, route_cause_named
 from proconsul.domain.diagnosis.causes import peering
 from proconsul.domain.diagnosis.causes.health import BRANCH_REPORTS
-from proconsul.domain.diagnosis.findings import Component, declared_in
+from proconsul.domain.diagnosis.findings import Component, FaultPlace, declared_in
 from proconsul.domain.diagnosis.history import HistoryCopy
 from proconsul.domain.diagnosis.route_cause import Side
 from proconsul.domain.diagnosis.site_report import SiteReport
@@ -159,9 +159,9 @@ class _Rewriter:
         if key == "Reason":
             return quoted_reason(self._branch, value)
         if key == "Fault":
-            component = value.partition("/")[0]
+            component = FaultPlace.parse(value).kind
             is_part = component in (Component.GATEWAY, Component.SERVERS, Component.CERTIFICATE)
-            return f"{component if is_part else Component.DATACENTER}/{self._branch}"
+            return str(FaultPlace(component if is_part else Component.DATACENTER, self._branch))
         if key == "Cause":
             # A difference between two ends would be taken for the cause of other datacenters' faults.
             is_own = value in self._codes and route_cause_named(value).side is not Side.BOTH

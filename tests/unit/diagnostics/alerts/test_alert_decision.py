@@ -9,7 +9,7 @@ from proconsul.diagnostics.alerts.decision import AlertState, Problems, advance,
 from proconsul.diagnostics.alerts.problems import Sites, observe
 from proconsul.diagnostics.alerts.wording import message_of
 from proconsul.domain.diagnosis.causes import health, routes, services
-from proconsul.domain.diagnosis.findings import Cause, Finding
+from proconsul.domain.diagnosis.findings import Cause, FaultPlace, Finding
 from proconsul.domain.diagnosis.site_report import DownService, SiteReport
 
 FINE = [], SiteReport()
@@ -44,7 +44,9 @@ def dead(
 
 
 def silent(cause: Cause = routes.SITE_SILENT, fault: str = "") -> tuple[list[Finding], None]:
-    return [replace(cause.found(datacenter="shop"), fault=fault)], None
+    return [
+        replace(cause.found(datacenter="shop"), fault=FaultPlace.parse(fault) if fault else None)
+    ], None
 
 
 def test_a_problem_is_sent_after_a_minute_and_its_end_after_another() -> None:

@@ -15,7 +15,7 @@ from proconsul.domain.acl.authorizer import EVERYTHING, Authorizer
 from proconsul.domain.base import encode
 from proconsul.domain.diagnosis.catalog import CAUSES
 from proconsul.domain.diagnosis.causes import health, routes
-from proconsul.domain.diagnosis.findings import Finding, FindingRow, Severity
+from proconsul.domain.diagnosis.findings import FaultPlace, Finding, FindingRow, Severity
 from proconsul.domain.diagnosis.site_report import DownService, FindingsRequest, SiteReport
 from proconsul.domain.federation.membership import Membership
 from proconsul.domain.federation.remedies import Action, Step
@@ -176,7 +176,7 @@ async def test_a_finding_without_a_peer_needs_no_permission_for_peerings() -> No
 @pytest.mark.parametrize(
     ("reported", "probed", "merged"),
     [
-        (Severity.WARNING, Severity.CRITICAL, (Severity.CRITICAL, "probed")),
+        (Severity.WARNING, Severity.CRITICAL, (Severity.CRITICAL, "gateway/dc2")),
         (Severity.CRITICAL, Severity.CRITICAL, (Severity.CRITICAL, "")),
         (Severity.WARNING, Severity.NOTE, (Severity.WARNING, "")),
     ],
@@ -185,7 +185,9 @@ async def test_a_probe_only_turns_the_warning_of_a_site_into_a_fault(
     reported: Severity, probed: Severity, merged: tuple[Severity, str]
 ) -> None:
     hub = Hub(dc2=report_of(PLANNED.found(severity=reported)))
-    hub.of_routes["dc2"] = [replace(PLANNED.found(severity=probed), fault="probed")]
+    hub.of_routes["dc2"] = [
+        replace(PLANNED.found(severity=probed), fault=FaultPlace("gateway", "dc2"))
+    ]
     assert [(row.severity, row.fault) for row in (await hub.findings())["dc2"]] == [merged]
 
 

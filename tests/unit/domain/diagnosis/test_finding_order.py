@@ -12,7 +12,7 @@ from proconsul.domain.diagnosis import ordering
 from proconsul.domain.diagnosis.catalog import CAUSES
 from proconsul.domain.diagnosis.causes import health, peering, replication, routes, storage
 from proconsul.domain.diagnosis.faults import Viewpoint
-from proconsul.domain.diagnosis.findings import Finding, Severity
+from proconsul.domain.diagnosis.findings import FaultPlace, Finding, Severity
 from proconsul.domain.diagnosis.ordering import ancestors, root_causes_first
 
 STALE_REPLICA = replication.FAILS.found(datacenter="dc2", depends_on=("dc1",))
@@ -42,7 +42,7 @@ def test_what_explains_a_finding(origin: Finding, effect: Finding, follows: bool
 
 
 def test_symptoms_of_one_fault_have_one_root_unless_they_name_different_machines() -> None:
-    first = replace(DEAD_SERVER, fault="servers/dc1")
+    first = replace(DEAD_SERVER, fault=FaultPlace("servers", "dc1"))
     again = replace(first, reason="seen from elsewhere")
     other = replace(first, node="s3")
     assert root_causes_first([first, other, again]) == [
@@ -54,8 +54,10 @@ def test_symptoms_of_one_fault_have_one_root_unless_they_name_different_machines
 
 @pytest.mark.parametrize(("node", "follows"), [("s2", True), ("g1", False)])
 def test_a_dead_server_explains_only_the_gateway_on_its_machine(node: str, follows: bool) -> None:
-    server = replace(DEAD_SERVER, fault="servers/dc1")
-    gateway = replace(routes.GATEWAY_AGENT_DOWN.found(node=node), fault="gateway/dc1")
+    server = replace(DEAD_SERVER, fault=FaultPlace("servers", "dc1"))
+    gateway = replace(
+        routes.GATEWAY_AGENT_DOWN.found(node=node), fault=FaultPlace("gateway", "dc1")
+    )
     roots = dict(root_causes_first([gateway, server]))
     assert roots == {server: None, gateway: server if follows else None}
 

@@ -35,7 +35,9 @@ def _model() -> Iterator[None]:
 
 def roots(report: FederationStatus) -> list[tuple[str, str]]:
     ranked = root_causes_first(report.shown())
-    return [(finding.cause.code, finding.fault) for finding, root in ranked if root is None]
+    return [
+        (finding.cause.code, str(finding.fault or "")) for finding, root in ranked if root is None
+    ]
 
 
 async def matrix_of(sites: ManySites, here: str = HUB) -> Matrix:

@@ -46,7 +46,7 @@ def test_the_first_relay_of_a_spoke_is_no_detour() -> None:
     ],
 )
 def test_the_second_relay_is_a_detour_around_the_hop_that_fails(r1: str, fault: str) -> None:
-    assert diagnosis(b=VIA_R2, r1=r1).detour("b").fault == fault
+    assert str(diagnosis(b=VIA_R2, r1=r1).detour("b").fault) == fault
 
 
 @pytest.mark.parametrize(
@@ -68,7 +68,7 @@ def test_a_silent_spoke_is_never_blamed_on_its_missing_link(
     banners: dict[str, str], cause: str, fault: str, openings: list[str]
 ) -> None:
     failure = diagnosis(b=SILENT, **banners).outage("b")
-    assert (failure.cause.id, failure.fault) == (cause, fault)
+    assert (failure.cause.id, str(failure.fault or "")) == (cause, fault)
     steps = (step for step in failure.remedy if step.action == "allow-tcp")
     assert [f"{step.argv[0]} to {step.datacenter}" for step in steps] == openings
 

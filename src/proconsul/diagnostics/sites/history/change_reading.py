@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from proconsul.diagnostics.sites.history.routine import with_routine
+from proconsul.diagnostics.sites.history.routine import is_repeated_enrolment, with_routine
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.diagnosis import changes as c
 from proconsul.domain.diagnosis.call_outcomes import CallOutcome
@@ -103,6 +103,8 @@ def _summary(row: c.RecordedChange) -> str:
         return f'{verb} "{row.details}" as {row.name} [the client\'s own word]'
     if row.outcome != "success":
         predicate = _OF_OTHER_OUTCOMES.get(row.outcome, "called {}").format(row.action)
+    elif is_repeated_enrolment(row):
+        predicate = "asked again for the credentials of a listed machine"
     elif row.kind == c.IDENTITY:
         predicate = f"got a certificate for {row.name}"
     elif row.kind:

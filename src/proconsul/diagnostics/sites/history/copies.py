@@ -113,7 +113,8 @@ class HistoryCopies:
         ahead_s = response.now_s - self.now_s()
         ahead_s = ahead_s if abs(ahead_s) > SKEW_S_MAX else 0
         for account in response.sites[:1]:
-            self._store.add(h.accepted_account(replace(account, name=name), gap, ahead_s))
+            accepted = h.accepted_account(replace(account, name=name), gap, ahead_s)
+            self._store.add(h.without_blind_times(accepted, self._store.read(name), gap))
         return True
 
     async def announce_changes(self) -> None:

@@ -22,6 +22,7 @@ from proconsul.domain.diagnosis import history as h
 from proconsul.domain.diagnosis.causes import routes
 from proconsul.domain.diagnosis.changes import ChangePool
 from proconsul.domain.diagnosis.findings import Finding, Severity
+from proconsul.domain.diagnosis.ordering import at_their_places
 from proconsul.domain.diagnosis.site_report import SiteReport
 from proconsul.runtime.scheduler import checkpoint
 from proconsul.runtime.scope import TaskScope
@@ -127,9 +128,10 @@ class HistoryKeeper:
         sites = await (await self._collector()).current(
             all_sites=context.config.identity.is_primary
         )
+        found = await compute(at_their_places, {name: site[0] for name, site in sites.items()})
         if not context.is_leader:  # It may have been isolated, and have found all sites silent.
             return {}
-        return {name: self._look_at(name, *site) for name, site in sites.items()}
+        return {name: self._look_at(name, found[name], site[1]) for name, site in sites.items()}
 
     def _look_at(self, name: str, findings: Iterable[Finding], report: SiteReport | None) -> Look:
         episodes = episodes_of(findings)

@@ -28,6 +28,12 @@ def is_upkeep(change: PendingChange) -> bool:
     )
 
 
+def is_repeated_enrolment(change: c.RecordedChange) -> bool:
+    """Returns True if the machine's key was listed already. `setup` may ask at several addresses at once."""
+    is_enrolment = change.action == m.INVITATION_REDEEM.name and change.outcome == "success"
+    return is_enrolment and not change.difference
+
+
 def with_routine(changes: Iterable[c.RecordedChange]) -> Iterator[tuple[c.RecordedChange, bool]]:
     """Yields each entry, and whether it is routine. They must be sorted by time.
 
@@ -41,4 +47,4 @@ def with_routine(changes: Iterable[c.RecordedChange]) -> Iterator[tuple[c.Record
             key = row.author.accessor_id, row.name
             is_renewal = key in signed_ns and row.at_ns - signed_ns[key] <= RENEWAL_NS
             signed_ns[key] = row.at_ns
-        yield row, row.is_upkeep or is_renewal
+        yield row, row.is_upkeep or is_renewal or is_repeated_enrolment(row)

@@ -89,11 +89,11 @@ def with_findings(
     results: Sequence[Inspection | Refusal],
     *,
     expects_leader: bool,
-    are_we_cut_off: bool,
+    may_be_gone: bool,
 ) -> ProbedRoute:
     """`expects_leader` is True if all servers of the datacenter can be inspected.
 
-    `are_we_cut_off` is True if our own gateways fail. Its silence is then no reason to remove a datacenter.
+    `may_be_gone` is True if its silence is a reason to mention its removal.
     """
     inspections = [result for result in results if isinstance(result, Inspection)]
     errors = [result.reason for result in results if isinstance(result, Refusal)]
@@ -105,7 +105,7 @@ def with_findings(
     own = [*_differences(route, ours, inspections), *_refused_servers(route)]
     if route.reachable:
         own += (health.UNCHECKED.found(error, datacenter=name) for error in errors)
-    elif not (inspections or route.local or route.primary or route.alive_servers or are_we_cut_off):
+    elif may_be_gone and not (inspections or route.local or route.primary or route.alive_servers):
         removal = provided(GONE, run("", "federation", "remove", name))
         route = _with_remedy(route, lambda steps: steps + removal)
     findings = [*route.findings, *_reported(route, inspections)]
@@ -213,7 +213,7 @@ def _refused_servers(route: ProbedRoute) -> Iterator[Finding]:
     """A server with a bad certificate is a fault, although calls get around it."""
     for server in route.probes_of(FoundBy.SERVER) if route.reachable and not route.problems else ():
         row = route.failure_of(server) if server.status == "alive" else None
-        if row and row.fault.startswith((Component.CERTIFICATE, Component.CLOCK)):
+        if row and row.has_fault_in(Component.CERTIFICATE, Component.CLOCK):
             reason = f"TLS with the server {server.node} fails: {row.reason}"
             yield health.MACHINE_LOCKED_OUT.found(reason, remedy=row.steps)
 

@@ -44,6 +44,33 @@ def test_thirty_days_with_ten_outages_and_ten_other_findings_each_are_kept_whole
     assert h.trim(history) == history
 
 
+@pytest.mark.parametrize(
+    ("ours", "theirs", "observed"),
+    [
+        ([], [], ((100, 200),)),
+        ([(120, 140), (170, 200)], [], ((120, 140), (170, 200))),
+        ([(120, 140)], [(110, 190)], ((100, 200),)),
+        ([(20, 100)], [], ((100, 200),)),
+        ([(120, 140)], [], ((120, 200),)),
+    ],
+    ids=["no fault", "only we saw it", "the site saw it too", "it had ended", "we saw it end"],
+)
+def test_an_account_makes_no_time_green_around_a_fault_that_it_lacks(
+    ours: list[h.Period], theirs: list[h.Period], observed: tuple[h.Period, ...]
+) -> None:
+    def with_faults(periods: list[h.Period]) -> h.SiteHistory:
+        return shop(*(replace(SILENT, began_s=began, until_s=until) for began, until in periods))
+
+    account = h.accepted_account(with_faults(theirs), (100, 200), 0)
+    assert h.without_blind_times(account, with_faults(ours), (100, 200)).observed == observed
+
+
+def test_an_account_does_not_end_a_fault_whose_end_we_have_missed() -> None:
+    ours = shop(replace(SILENT, began_s=90, until_s=100, is_open=True))
+    account = h.accepted_account(shop(), (100, 200), 0)
+    assert h.without_blind_times(account, ours, (100, 200)).observed == ()
+
+
 def no_tunnel(began_s: int, until_s: int) -> h.Episode:
     return replace(SILENT, cause="no-tunnel", began_s=began_s, until_s=until_s)
 
