@@ -102,7 +102,7 @@ def test_a_running_datacenter_is_shut_out_everywhere_until_it_is_admitted_again(
 
         @settles
         def only_the_upstream_of_dc3_is_reported() -> None:
-            matrix = " ".join(run(world, "matrix", status=1).split())
+            matrix = " ".join(run(world, "status", "-matrix", status=1).split())
             assert "go to in-dc3 in dc3, which is not a datacenter" in matrix
             assert matrix.count("severity:") == 1
             assert "dc3" not in matrix.replace("in-dc3 in dc3", "").replace("in-dc3", "")
