@@ -1,4 +1,8 @@
-"""The tasks by which the help groups commands."""
+"""The tasks by which the help groups commands.
+
+The everyday ones come first, and a subcommand inherits the task of its group. There is one way to say each
+thing: one command for each job, and `-format json` for JSON, because Consul's commands spell it so.
+"""
 
 from __future__ import annotations
 

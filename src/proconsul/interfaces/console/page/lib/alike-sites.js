@@ -1,4 +1,7 @@
-/** Merges the datacenters that have the same services, calls and states, so that they share a lane. */
+/**
+ * Merges the datacenters that have the same services, calls and states, so that they share a lane.
+ * Rates do not count, and an idle call is like a healthy one. Otherwise lanes would split all the time.
+ */
 
 import { title } from "./format.js";
 import { combined } from "./service-graph.js";
