@@ -11,7 +11,6 @@ validation:
   absolute_links: warn
   unrecognized_links: warn
   anchors: warn
-not_in_nav: /adr/0*.md
 exclude_docs: /search-words.toml
 
 hooks:
@@ -176,9 +175,21 @@ nav:
       - Performance: explanation/performance.md
       - Architecture: architecture.md
       - Design:
-          - Compatibility: design/compatibility.md
+          - Consensus and disks: design/consensus.md
+          - Gossip: design/gossip.md
+          - RPC and the interfaces: design/rpc.md
+          - Reads, caches and scheduling: design/reads.md
           - Replication: design/replication.md
           - The membership record: design/membership-record.md
+          - Certificates: design/certificates.md
+          - Branches: design/branches.md
+          - Relays, links and tunnels: design/tunnels.md
+          - Envoy and open connections: design/envoy.md
           - The shared Envoy: design/shared-envoy.md
-      - Decisions: adr/index.md
+          - Timeouts, failover and HTTP: design/calls.md
+          - The edge: design/edge.md
+          - Cluster peering: design/peering.md
+          - Machines: design/machines.md
+          - The diagnosis: design/diagnosis.md
+          - Compatibility: design/compatibility.md
       - Contributing: contributing.md

@@ -25,6 +25,7 @@ WEIGHTS = {
     "reference/release-check": 0.3,
     "reference/http-": 0.5,
     "reference/": 0.8,
+    "design/": 0.2,
     "": 0.4,
 }
 """The first matching prefix of a page's path gives its weight, so that guides come first."""
@@ -69,9 +70,8 @@ def on_config(config: MkDocsConfig) -> None:
 
 @event_priority(BEFORE_SEARCH_PLUGIN)
 def on_post_build(config: MkDocsConfig) -> None:
-    """Sets each section's weight and tags. Design records describe the past, so they are left out."""
+    """Sets each section's weight and tags."""
     sections = vars(config.plugins["material/search"])["search_index"].entries
-    sections[:] = [section for section in sections if not section["location"].startswith("adr/")]
     titles = {section["location"]: section["title"] for section in sections}
     unmatched_places = set(WORDS["places"])
     for section in sections:

@@ -20,11 +20,9 @@ ROOT_PAGES = {
     "LICENSE": "license.txt",
 }
 """Files outside docs/, and their paths on the site."""
-DECISIONS = "adr/index.md"
 RELATIVE_LINK = re.compile(r"(?<=\]\()[\w./-]+(?=[#)])")
 TEST_LINK = re.compile(r'\[(\w+)\]\([./]+(tests/\S+) "(\w+)"\)')
 NUMBERED_ITEM = re.compile(r"(?m)^\d\. .*\n(?:\n* {3}.*\n)+")
-SUPERSEDED = re.compile(r"(?m)^\*\*((?:Partly s|S)uperseded) by ")
 
 
 def on_config(config: MkDocsConfig) -> None:
@@ -33,15 +31,9 @@ def on_config(config: MkDocsConfig) -> None:
 
 
 def on_files(files: Files, config: MkDocsConfig) -> None:
-    """Adds the files outside docs/, and a list of the decision records."""
+    """Adds the files outside docs/."""
     for name, path in ROOT_PAGES.items():
         files.append(File.generated(config, path, abs_src_path=str(ROOT / name)))
-    lines = ["# Decisions", "", "Each record gives a decision and its reasons at the time.", ""]
-    for record in sorted(ROOT.glob("docs/adr/*.md")):
-        title, _, text = record.read_text(encoding="utf-8").partition("\n")
-        note = f" ({mark[1].lower()})" if (mark := SUPERSEDED.search(text)) else ""
-        lines.append(f"- [{title.removeprefix('# ')}]({record.name}){note}")
-    files.append(File.generated(config, DECISIONS, content="\n".join(lines)))
 
 
 def on_page_markdown(markdown: str, page: Page, **_: object) -> str:
@@ -50,12 +42,11 @@ def on_page_markdown(markdown: str, page: Page, **_: object) -> str:
         page.meta["hide"] = ["navigation", "toc"]
     folder = posixpath.dirname(page.file.src_uri)
     source = "" if page.file.src_uri in ROOT_PAGES.values() else f"docs/{folder}"
-    moved = ROOT_PAGES | {"docs/adr": DECISIONS}
 
     def translate(link: re.Match[str]) -> str:
         target = posixpath.normpath(posixpath.join(source, link[0]))
         return posixpath.relpath(
-            moved.get(target) or posixpath.relpath(target, "docs"), folder or "."
+            ROOT_PAGES.get(target) or posixpath.relpath(target, "docs"), folder or "."
         )
 
     markdown = TEST_LINK.sub(r'<abbr title="\2::\3">\1</abbr>', markdown)  # the site has no tests

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import tomllib
 from pathlib import Path
 
@@ -34,13 +33,6 @@ def test_links_into_and_out_of_the_readme_stay_on_the_site(site: Path) -> None:
 def test_a_code_block_does_not_restart_a_numbered_list(site: Path) -> None:
     section = (site / "architecture.html").read_text().partition('id="an-http-endpoint"')[2]
     assert section.partition("<h3")[0].count("<ol>") == 1
-
-
-def test_the_search_has_no_design_record(site: Path) -> None:
-    sections = json.loads((site / "search/search_index.json").read_text())["docs"]
-    assert sections
-    assert [row["location"] for row in sections if row["location"].startswith("adr/")] == []
-    assert "(partly superseded)" in (site / "adr/index.html").read_text()
 
 
 @pytest.mark.peer

@@ -16,7 +16,7 @@ PAGES = sorted(
     for pattern in ("*.md", "docs/**/*.md", "tests/golden/**/*.md")
     for page in ROOT.glob(pattern)
 )
-DATED = ("CHANGELOG.md", "docs/adr/")
+DATED = ("CHANGELOG.md",)
 """Pages on what was so at their time: files that they name may have moved since."""
 LINK = re.compile(r'\]\(([^):#]*?)(?:#([^)]+))?(?: "\w+")?\)')
 FILE = re.compile(r"`([\w./-]+/[\w.-]+\.(?:py|md|toml))`")
