@@ -28,7 +28,7 @@ class ProblemKey(NamedTuple):
 
     site: str
     kind: str = ""
-    """The word "service", the kind of the `fault`, or the code of a cause."""
+    """The word "service" or "device", the kind of the `fault`, or the code of a cause."""
     name: str = ""
     """The service, the machine or the peer."""
     fault: FaultPlace = FaultPlace("")
@@ -66,6 +66,8 @@ def observe(sites: Sites, here: str) -> ObservedProblems:
                 problems.setdefault(key, finding)
             elif is_critical or finding.cause in _OUTAGES:
                 lingering.add(key)
+            if key.kind == "service":  # The death of the last device does not repair the first.
+                lingering.add(key._replace(kind="device"))
             if is_critical and name in absent:
                 lost.add(name)
     unseen = frozenset(name for name, site in sites.items() if _is_incomplete(*site))
@@ -75,7 +77,9 @@ def observe(sites: Sites, here: str) -> ObservedProblems:
 
 def _with_urgent_devices(findings: Sequence[Finding], report: SiteReport | None) -> list[Finding]:
     """A device without known callers is only a warning, but no agent there could report its death."""
-    devices = {row.name for row in report.down if row.address} if report else ()
+    devices = (
+        {row.name for row in (*report.down, *report.weakened) if row.address} if report else ()
+    )
     return [
         replace(row, severity=Severity.CRITICAL)
         if row.cause in _OUTAGES and row.service in devices
@@ -85,6 +89,8 @@ def _with_urgent_devices(findings: Sequence[Finding], report: SiteReport | None)
 
 
 def _key(site: str, finding: Finding) -> ProblemKey:
+    if finding.cause is services.DEVICE_FAILS:
+        return ProblemKey(site, "device", go_lower(finding.service))
     if finding.cause in _OUTAGES:
         return ProblemKey(site, "service", go_lower(finding.service))
     if finding.fault:

@@ -103,6 +103,8 @@ def _label(key: ProblemKey, finding: Finding) -> str:
         return _shortened(f"{key.site} does not report", LABEL_CHARS_MAX)
     if key.kind == "service":
         return _shortened(f"in {key.site}, {finding.service} is down", LABEL_CHARS_MAX)
+    if key.kind == "device":
+        return _shortened(f"in {key.site}, a device of {finding.service} fails", LABEL_CHARS_MAX)
     place = f" of {finding.peer}" if finding.peer else finding.node and f" on {finding.node}"
     return _shortened(f"in {key.site}, {finding.cause.code}{place}", LABEL_CHARS_MAX)
 

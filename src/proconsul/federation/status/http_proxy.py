@@ -36,8 +36,8 @@ async def proxy_failure(server: Vantage, deadline: float) -> Failure | None:
     name = server_name(server.primary_datacenter, server.domain, BANNER_NODE)
     until = min(deadline, asyncio.get_running_loop().time() + PROBE_S)
     try:
-        proxy = server.egress.read_proxy()
-        await responding_gateways((present or configured)[:GATEWAYS_MAX], name, until, proxy)
+        with server.egress.refusals.attempt(proxy := server.egress.read_proxy()):
+            await responding_gateways((present or configured)[:GATEWAYS_MAX], name, until, proxy)
     except ProxyError as error:
         if cause := PROXY_CAUSES.get(error.fault):
             fault = FaultPlace(Component.GATEWAY, server.datacenter)

@@ -72,6 +72,24 @@ def test_a_warning_is_sent_only_for_a_device() -> None:
     assert Chat().during(600, shop=dead("plc", cause=services.FAILED_OVER)) == [DOWN]
 
 
+def test_a_device_is_sent_although_another_one_takes_its_calls() -> None:
+    findings, report = dead("plc", cause=services.DEVICE_FAILS)
+    chat = Chat()
+    one = findings, SiteReport(weakened=report.down)
+    assert chat.during(100, shop=one) == ["Problem: in shop, a device of plc fails"]
+    assert chat.during(600, shop=dead("plc")) == [DOWN]
+    assert chat.during(100, shop=one) == [UP]
+    assert chat.during(100) == ["Ended: in shop, a device of plc fails"]
+
+
+def test_two_hundred_devices_that_fail_together_are_one_message() -> None:
+    chat = Chat()
+    names = [f"plc{number}" for number in range(200)]
+    assert chat.during(10, shop=dead(*names[:100])) == []
+    assert chat.during(600, shop=dead(*names)) == ["200 new problems"]
+    assert chat.during(600) == ["200 problems ended"]
+
+
 def test_fast_flapping_is_one_problem() -> None:
     chat = Chat()
     titles = []
