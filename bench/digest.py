@@ -1,4 +1,4 @@
-"""What the comparison of replicas costs (ADR 55).
+"""What the comparison of replicas costs (docs/design/consensus.md).
 
     .venv/bin/python -m bench.digest [-keys 100000] [-instances 10000] [-rounds 3] [-seconds 20]
 

@@ -1,4 +1,4 @@
-"""`make dist`: builds the wheel, its requirements, and the .deb and .rpm packages (ADR 30).
+"""`make dist`: builds the wheel, its requirements, and the .deb and .rpm packages (docs/design/machines.md).
 
 It needs pip 22.3 or newer, and neither root nor .venv. Every download has a hash in requirements.lock.
 """
@@ -44,7 +44,7 @@ LAUNCHER = f"""\
 import os
 import sys
 
-# Modules are loaded on demand, so a process stays with its release during an upgrade (ADR 30).
+# Modules are loaded on demand, so a process stays with its release during an upgrade.
 if os.path.isdir(release := os.path.realpath("/{PREFIX}/releases/current")):
     sys.path[:] = [path for path in sys.path if not path.startswith("/{PREFIX}/")] + [release]
 

@@ -1,4 +1,7 @@
-"""`make proto`: generates the classes of our .proto files, and type stubs for Envoy's messages (ADR 37)."""
+"""`make proto`: generates the classes of our .proto files, and type stubs for Envoy's messages.
+
+See docs/design/rpc.md.
+"""
 
 from __future__ import annotations
 

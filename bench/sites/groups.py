@@ -1,9 +1,11 @@
-"""1,000 watchers at a hub follow one service in a group of 100 simulated datacenters (ADR 99).
+"""1,000 watchers at a hub follow one service in a group of 100 simulated datacenters.
 
 `SITES` and `WATCHERS` in the environment change these numbers. Every second spoke is a branch, and each has
 one instance. Delays are in virtual time, with 10 ms for each way between sites, and leave out computation.
 CPU time is that of the hub's agent alone, with its simulated sockets. Bytes are totals of both directions
 on a spoke's link, with TLS and packet headers.
+
+See docs/design/branches.md.
 """
 
 from __future__ import annotations

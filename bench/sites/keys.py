@@ -1,4 +1,4 @@
-"""A hub shares 10,000 keys with 99 spokes of real agents in the simulation (ADR 86).
+"""A hub shares 10,000 keys with 99 spokes of real agents in the simulation (docs/design/replication.md).
 
 `SITES` and `KEYS` in the environment change these numbers. Every second spoke is a branch. The figures are
 totals of both directions on a spoke's link, with TLS and packet headers, and need no quiet machine.

@@ -12,7 +12,7 @@ CONSUL_VERSION = "1.22.0"
 """The release of Consul whose API this is. Programs such as Nomad choose their behaviour by it."""
 
 WIRE_VERSION = "1.8.7"
-"""The release of Consul that agents announce in gossip. Servers raise it beside a later Consul (ADR 25)."""
+"""The release of Consul that agents announce in gossip. Servers raise it beside a later Consul."""
 
 BUILD_DATE = "1970-01-01T00:00:01Z"
 """The date that Consul reports for a build without a date."""

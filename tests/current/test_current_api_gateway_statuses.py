@@ -1,4 +1,4 @@
-"""Consul's leader and ours derive the same from generated gateways and routes (ADR 70).
+"""Consul's leader and ours derive the same from generated gateways and routes (docs/design/edge.md).
 
 The inputs avoid the deliberate differences, which `tests/unit/mesh/edge/test_bindings.py` covers.
 """

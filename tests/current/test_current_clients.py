@@ -36,7 +36,7 @@ KNOWN = (
     r"autopilot/state .*\.meta: only theirs|resolvedbyagent",
     # Consul also draws the neighbors that follow from discovery chains.
     r"service-topology.*\.(up|down)streams: ",
-    # An intention that was written by name has an ID, too (ADR 14).
+    # An intention that was written by name has an ID, too (docs/design/envoy.md).
     r"config/service-intentions .*\.legacyid: only ours",
     # Consul loses the node's fields when it merges, and changes the stored entry when it resolves it.
     r"merge-central-config .*\.(nodemeta|address|datacenter): only ours",

@@ -1,6 +1,8 @@
-"""The attacks of a stolen server succeed from a full member, and fail from a branch (ADR 61).
+"""The attacks of a stolen server succeed from a full member, and fail from a branch.
 
 All agents and Envoys are real, were made by `proconsul setup`, and are behind the documented firewall.
+
+See docs/design/branches.md.
 """
 
 from __future__ import annotations

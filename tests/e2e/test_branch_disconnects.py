@@ -1,4 +1,7 @@
-"""`intention disconnect` closes open connections into a branch, with real agents and Envoys (ADR 49)."""
+"""`intention disconnect` closes open connections into a branch, with real agents and Envoys.
+
+See docs/design/envoy.md.
+"""
 
 from __future__ import annotations
 

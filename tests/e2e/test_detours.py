@@ -1,6 +1,8 @@
-"""The link between dc2 and the primary drops packets silently, and other datacenters relay (ADR 45).
+"""The link between dc2 and the primary drops packets silently, and other datacenters relay.
 
 ACLs deny by default, all timers have their defaults, and the firewalls admit only gateways.
+
+See docs/design/tunnels.md.
 """
 
 from __future__ import annotations

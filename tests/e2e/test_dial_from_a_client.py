@@ -1,4 +1,7 @@
-"""A client machine without a sidecar calls into a branch, through real Envoys (ADRs 48 and 84)."""
+"""A client machine without a sidecar calls into a branch, through real Envoys.
+
+See docs/design/tunnels.md, docs/design/calls.md.
+"""
 
 from __future__ import annotations
 

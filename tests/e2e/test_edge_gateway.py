@@ -1,4 +1,7 @@
-"""What clients get from an API gateway with a real Envoy and a token like that of consul-k8s (ADR 71)."""
+"""What clients get from an API gateway with a real Envoy and a token like that of consul-k8s.
+
+See docs/design/edge.md.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""The fields that gateways, routes and `mesh` gained up to Consul 2.1, in real Envoys with ACLs (ADR 90)."""
+"""The fields that gateways, routes and `mesh` gained up to Consul 2.1, in real Envoys with ACLs.
+
+See docs/design/edge.md.
+"""
 
 from __future__ import annotations
 

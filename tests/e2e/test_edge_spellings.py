@@ -1,6 +1,8 @@
-"""No spelling of a request gets past a JWT, a rate limit or a denial to Express, Flask or nginx (ADR 78).
+"""No spelling of a request gets past a JWT, a rate limit or a denial to Express, Flask or nginx.
 
 Each spelling is also sent directly, which shows that the generator finds some that the server accepts.
+
+See docs/design/edge.md.
 """
 
 from __future__ import annotations

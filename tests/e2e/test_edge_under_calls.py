@@ -1,6 +1,8 @@
-"""Changes at an API gateway cost no call, on old connections or new ones (ADR 49, ADR 71).
+"""Changes at an API gateway cost no call, on old connections or new ones.
 
 Clients speak HTTP/1, HTTP/2, gRPC, WebSockets and TCP over TLS, and never retry.
+
+See docs/design/envoy.md, docs/design/edge.md.
 """
 
 from __future__ import annotations

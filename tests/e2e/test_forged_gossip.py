@@ -1,4 +1,7 @@
-"""A compromised client forges gossip, among real agents and Envoys that `setup` has made (ADR 39)."""
+"""A compromised client forges gossip, among real agents and Envoys that `setup` has made.
+
+See docs/design/gossip.md.
+"""
 
 from __future__ import annotations
 

@@ -1,7 +1,9 @@
-"""Prometheus, Traefik and HAProxy follow a service in three datacenters under the name of a group (ADR 99).
+"""Prometheus, Traefik and HAProxy follow a service in three datacenters under the name of a group.
 
 Only gateways join the datacenters, and dc3 runs Consul 1.8.7. A group routes nothing, so each instance has a
 WAN address on the balancers' own machine, which stands for a public one. All have one private address.
+
+See docs/design/branches.md.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""When real Envoys keep and renew their HTTP connections between datacenters (ADR 81)."""
+"""When real Envoys keep and renew their HTTP connections between datacenters (docs/design/calls.md)."""
 
 from __future__ import annotations
 

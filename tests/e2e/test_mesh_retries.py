@@ -1,4 +1,7 @@
-"""What real Envoys repeat, eject and fail over by default (ADR 50). No check watches the applications."""
+"""What real Envoys repeat, eject and fail over by default. No check watches the applications.
+
+See docs/design/calls.md.
+"""
 
 from __future__ import annotations
 

@@ -1,6 +1,8 @@
-"""A shop of the previous release is off for four years, while the hub renews its roots (ADR 93).
+"""A shop of the previous release is off for four years, while the hub renews its roots.
 
 Nobody rotates anything, and at the shop the test only switches the power.
+
+See docs/design/certificates.md.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Branches behind real NAT that forwards nothing, with real agents and Envoys (ADR 64 and 65)."""
+"""Branches behind real NAT that forwards nothing, with real agents and Envoys (docs/design/tunnels.md)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""A person dials a shop behind NAT from a client, and real Envoys end that when she is removed (ADR 97)."""
+"""A person dials a shop behind NAT from a client, and real Envoys end that when she is removed.
+
+See docs/design/certificates.md.
+"""
 
 from __future__ import annotations
 

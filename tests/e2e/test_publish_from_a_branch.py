@@ -1,4 +1,7 @@
-"""A site whose service runs behind NAT in a branch, while another branch has a namesake (ADR 73)."""
+"""A site whose service runs behind NAT in a branch, while another branch has a namesake.
+
+See docs/design/edge.md.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What visitors reach through a real edge after `services publish` (ADR 73)."""
+"""What visitors reach through a real edge after `services publish` (docs/design/edge.md)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Real servers with TLS and ACLs, whose disks are emptied or return from before a recovery (ADR 54)."""
+"""Real servers with TLS and ACLs, whose disks are emptied or return from before a recovery.
+
+See docs/design/consensus.md.
+"""
 
 from __future__ import annotations
 

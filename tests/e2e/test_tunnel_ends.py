@@ -1,4 +1,4 @@
-"""What applications see at the end of a TCP call to an outbound-only site (ADR 79)."""
+"""What applications see at the end of a TCP call to an outbound-only site (docs/design/tunnels.md)."""
 
 from __future__ import annotations
 

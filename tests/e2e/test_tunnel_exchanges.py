@@ -1,4 +1,7 @@
-"""Generated exchanges through a tunnel and through a relay equal direct ones (ADR 77, ADR 79)."""
+"""Generated exchanges through a tunnel and through a relay equal direct ones.
+
+See docs/design/calls.md, docs/design/tunnels.md.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Visitors and strangers flood a hub and its shop, while private calls and an enrolment go on (ADR 79)."""
+"""Visitors and strangers flood a hub and its shop, while private calls and an enrolment go on.
+
+See docs/design/tunnels.md.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Outbound-only branches of the previous release upgrade under calls, in any order (ADR 79)."""
+"""Outbound-only branches of the previous release upgrade under calls, in any order.
+
+See docs/design/tunnels.md.
+"""
 
 from __future__ import annotations
 

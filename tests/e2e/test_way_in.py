@@ -1,6 +1,8 @@
-"""A site stays within reach after faults that would otherwise need a visit (ADR 56 and 94).
+"""A site stays within reach after faults that would otherwise need a visit.
 
 After each fault, the tests only switch a machine off and on. They repair nothing there.
+
+See docs/design/gossip.md, docs/design/machines.md.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""`machines withdraw` with real agents and Envoys in two datacenters (ADR 62)."""
+"""`machines withdraw` with real agents and Envoys in two datacenters (docs/design/envoy.md)."""
 
 from __future__ import annotations
 

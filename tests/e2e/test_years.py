@@ -1,4 +1,4 @@
-"""Real agents and Envoys run for eleven years, and no operator touches them (ADR 93)."""
+"""Real agents and Envoys run for eleven years, and no operator touches them (docs/design/certificates.md)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A follower's disk is copied, and the copy starts at another address (ADR 56)."""
+"""A follower's disk is copied, and the copy starts at another address (docs/design/gossip.md)."""
 
 from __future__ import annotations
 

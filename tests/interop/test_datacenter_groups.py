@@ -1,4 +1,7 @@
-"""What the client agents of Consul get from a server of ours for the name of a group (ADR 99)."""
+"""What the client agents of Consul get from a server of ours for the name of a group.
+
+See docs/design/branches.md.
+"""
 
 from __future__ import annotations
 

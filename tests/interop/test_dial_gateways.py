@@ -1,4 +1,7 @@
-"""`connect dial` between datacenters that federate without gateways, in each gateway mode (ADR 84)."""
+"""`connect dial` between datacenters that federate without gateways, in each gateway mode.
+
+See docs/design/calls.md.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Constrained trust anchors and cutoffs in a real Envoy (ADR 62)."""
+"""Constrained trust anchors and cutoffs in a real Envoy (docs/design/envoy.md)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""What a branch, whose CA signs anything, can do to real Envoys of another datacenter (ADR 63)."""
+"""What a branch, whose CA signs anything, can do to real Envoys of another datacenter.
+
+See docs/design/branches.md.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""What a hostile peer can do to real Envoys that call it (ADR 46). The servers are scripted."""
+"""What a hostile peer can do to real Envoys that call it. The servers are scripted.
+
+See docs/design/peering.md.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What a hostile peer can do to real Envoys that serve exported services (ADR 46)."""
+"""What a hostile peer can do to real Envoys that serve exported services (docs/design/peering.md)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Real gateways of three datacenters, each with its own opinion about the relays (ADR 45)."""
+"""Real gateways of three datacenters, each with its own opinion about the relays (docs/design/tunnels.md)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Retired filter chains in a real Envoy (ADR 49)."""
+"""Retired filter chains in a real Envoy (docs/design/envoy.md)."""
 
 from __future__ import annotations
 

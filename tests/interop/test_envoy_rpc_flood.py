@@ -1,4 +1,4 @@
-"""Strangers flood the server port through a real gateway (ADR 80)."""
+"""Strangers flood the server port through a real gateway (docs/design/tunnels.md)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""In real Envoys, every consumer of a branch's or a peer's certificate gets one identity (ADR 63)."""
+"""In real Envoys, every consumer of a branch's or a peer's certificate gets one identity.
+
+See docs/design/branches.md.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Tunnels between real Envoys and splicers: hostile ends and broken transfers (ADR 79)."""
+"""Tunnels between real Envoys and splicers: hostile ends and broken transfers (docs/design/tunnels.md)."""
 
 from __future__ import annotations
 

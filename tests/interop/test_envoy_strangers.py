@@ -1,4 +1,7 @@
-"""What a caller without a certificate gets from real Envoys (ADR 48). The servers are scripted."""
+"""What a caller without a certificate gets from real Envoys. The servers are scripted.
+
+See docs/design/tunnels.md.
+"""
 
 from __future__ import annotations
 

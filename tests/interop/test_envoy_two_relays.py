@@ -1,4 +1,4 @@
-"""Real gateways of the spokes a and z, and of their relays p and q (ADR 45)."""
+"""Real gateways of the spokes a and z, and of their relays p and q (docs/design/tunnels.md)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Consul's community edition ignores the tag of a read replica, but must not promote ours (ADR 69)."""
+"""Consul's community edition ignores the tag of a read replica, but must not promote ours.
+
+See docs/design/reads.md.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Real servers compare their states, also beside Consul and an older release (ADR 55)."""
+"""Real servers compare their states, also beside Consul and an older release (docs/design/consensus.md)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Our servers verify a real Consul server (ADR 39) without leaving errors in its log."""
+"""Our servers verify a real Consul server (docs/design/gossip.md) without leaving errors in its log."""
 
 from __future__ import annotations
 

@@ -1,6 +1,8 @@
-"""Random states are applied over each other. Single writes are the oracle for the transaction (ADR 85).
+"""Random states are applied over each other. Single writes are the oracle for the transaction.
 
 `STATES=n` runs n further histories.
+
+See docs/design/machines.md.
 """
 
 from __future__ import annotations

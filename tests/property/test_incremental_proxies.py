@@ -1,4 +1,7 @@
-"""After any history, proxies that followed it have what new ones compute with their own tokens (ADR 44)."""
+"""After any history, proxies that followed it have what new ones compute with their own tokens.
+
+See docs/design/envoy.md.
+"""
 
 from __future__ import annotations
 

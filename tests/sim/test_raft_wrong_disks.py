@@ -1,4 +1,7 @@
-"""Raft with emptied, old and copied disks, under the product's rules for who may vote (ADR 54)."""
+"""Raft with emptied, old and copied disks, under the product's rules for who may vote.
+
+See docs/design/consensus.md.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A pytest plugin for the rules of the three tiers (ADR 100).
+"""A pytest plugin for the rules of the three tiers (scripts/tiers/__init__.py).
 
     mark        the test runs in
     none        `make test`, `make ci` and `make test-all`

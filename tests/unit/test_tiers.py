@@ -1,4 +1,7 @@
-"""The tiers report as passed only what has passed, and `make test-all` resumes (ADR 100)."""
+"""The tiers report as passed only what has passed, and `make test-all` resumes.
+
+See scripts/tiers/__init__.py.
+"""
 
 from __future__ import annotations
 

@@ -240,7 +240,7 @@ class ClientCore:
                 await self.lan.join([host])
 
     def _introduce_copies(self, namesakes: dict[str, Address]) -> None:
-        """Two copies of a sole server have no third server through which they could meet (ADR 56)."""
+        """Two copies of a sole server have no third server through which they could meet."""
         if self._rng.random() * self.lan.member_count() >= REJOINS_MAX:
             return
         for server in self.router.servers(self.config.identity.datacenter):

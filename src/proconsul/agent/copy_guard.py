@@ -1,6 +1,8 @@
-"""Looks for another running copy of this machine, and fences this one if it is the later (ADR 56).
+"""Looks for another running copy of this machine, and fences this one if it is the later.
 
 It asks at the agent's former addresses, where gossip shows its name or ID, and through the servers.
+
+See docs/design/gossip.md.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""Reads this agent's Envoys once for each query of the leader, and does nothing otherwise (ADR 60)."""
+"""Reads this agent's Envoys once for each query of the leader, and does nothing otherwise.
+
+See docs/design/envoy.md.
+"""
 
 from __future__ import annotations
 

@@ -1,7 +1,9 @@
-"""Lets an enrolled machine follow a change of its address while it runs, as after a suspend (ADR 65).
+"""Lets an enrolled machine follow a change of its address while it runs, as after a suspend.
 
 Raft, gossip and the check for copies take a new address only at a start. So the agent exits, and its service
 manager restarts it. The gateway's Envoy keeps running, and gets its new listener by xDS.
+
+See docs/design/tunnels.md.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""The configuration with which an agent process runs. It keeps the last working copy current (ADR 94)."""
+"""The configuration with which an agent process runs. It keeps the last working copy current.
+
+See docs/design/machines.md.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Decides when an agent uses the copy of the operator's files, and keeps that copy current (ADR 94)."""
+"""Decides when an agent uses the copy of the operator's files, and keeps that copy current.
+
+See docs/design/machines.md.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Enrols a server with `agent_ca.invitation` before it is built, where nobody can run `setup` (ADR 43)."""
+"""Enrols a server with `agent_ca.invitation` before it is built, where nobody can run `setup`.
+
+See docs/design/envoy.md.
+"""
 
 from __future__ import annotations
 

@@ -3,7 +3,7 @@
 Such a server may have been replaced, and would spread members and addresses that now belong to others. The
 timestamp is in Raft's directory, so it is deleted with the log. Consul's `server_metadata.json` is ignored.
 
-With the managed CA, listed keys and generations keep a replaced server out (ADR 54), so only an explicit
+With the managed CA, listed keys and generations keep a replaced server out, so only an explicit
 setting counts.
 """
 

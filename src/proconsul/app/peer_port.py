@@ -1,6 +1,8 @@
-"""Accepts cluster peers on a server, once its datacenter has generated a peering token (ADR 46).
+"""Accepts cluster peers on a server, once its datacenter has generated a peering token.
 
 Until then, it opens no port, requests no certificate and loads no protobuf.
+
+See docs/design/peering.md.
 """
 
 from __future__ import annotations

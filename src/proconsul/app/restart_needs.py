@@ -1,6 +1,8 @@
-"""Notices what is installed on this machine but not yet in use, and says so in gossip (ADR 83).
+"""Notices what is installed on this machine but not yet in use, and says so in gossip.
 
 It restarts nothing. `machines list` shows the tag.
+
+See docs/design/diagnosis.md.
 """
 
 from __future__ import annotations
@@ -66,7 +68,7 @@ class RestartNeeds:
 def installed_release(module: Path) -> object:
     """Returns a value that changes with the installation of the package whose `__init__.py` this is.
 
-    The system's packages switch a link beside the running release (ADR 30), and pip replaces the files.
+    The system's packages switch a link beside the running release, and pip replaces the files.
     """
     try:
         about = module.stat()

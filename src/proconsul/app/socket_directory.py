@@ -1,4 +1,7 @@
-"""Prepares `unix_sockets.directory`, where no other user can take the agent's place (ADR 47)."""
+"""Prepares `unix_sockets.directory`, where no other user can take the agent's place.
+
+See docs/design/machines.md.
+"""
 
 from __future__ import annotations
 

@@ -15,7 +15,7 @@ class Identity(Struct):
     node_id: str
     datacenter: str
     primary_datacenter: str
-    """The only field that changes: a promotion overrides the configuration (ADR 22). Do not copy it."""
+    """The only field that changes: a promotion overrides the configuration. Do not copy it."""
     domain: str = defaults.DOMAIN
     build: str = WIRE_VERSION
     acls_enabled: bool = False

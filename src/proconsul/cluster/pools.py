@@ -46,7 +46,7 @@ class GossipSettings(Section, frozen=True):
     """0 means Serf's default."""
     coordinates: bool = True
     separates_clusters: bool = False
-    """True in the LAN pool, unless the membership record decides between clusters (ADR 56)."""
+    """True in the LAN pool, unless the membership record decides between clusters (docs/design/gossip.md)."""
     keyring_file: Path | None = None
     """The file for changed gossip keys. None keeps them in memory."""
     encrypt: bytes | None = None

@@ -1,4 +1,4 @@
-"""How an agent tells the leader that it stops while its proxies go on serving (ADR 52).
+"""How an agent tells the leader that it stops while its proxies go on serving (docs/design/calls.md).
 
 A signal does not say whether the agent will return. So the agent sets a Serf tag instead of leaving, and the
 leader waits for it (`server.leadership.restart_grace`). The next process does not have the tag.

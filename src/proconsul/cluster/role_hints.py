@@ -1,7 +1,9 @@
-"""Notices in gossip that a server knows of a promotion, a removal or other servers (ADR 22).
+"""Notices in gossip that a server knows of a promotion, a removal or other servers.
 
 Anybody with the gossip key can forge a tag, so a tag is only a reason to ask that server. The response is
 trusted because we dialled the server and verified its certificate.
+
+See docs/design/membership-record.md.
 """
 
 from __future__ import annotations

@@ -4,7 +4,7 @@ Follows Consul's `agent/router`. There is a `ServerList` (Consul's Manager) for 
 and its first server gets the calls. A server that fails moves to the end. From time to time the order is
 shuffled, so that clients are spread over all servers. The interval grows with the cluster.
 
-Read replicas come after the voters in that order. Stale reads use a separate ranking of them (ADR 69).
+Read replicas come after the voters in that order. Stale reads use a separate ranking of them.
 """
 
 from __future__ import annotations
@@ -33,10 +33,10 @@ log = logging.getLogger("proconsul.router")
 AREA_LAN = "lan"
 AREA_WAN = "wan"
 AREA_LISTED = "listed"
-"""The servers that only the membership record names, since branches share no gossip (ADR 61)."""
+"""The servers that only the membership record names, since branches share no gossip."""
 AREA_HINTS = "hints"
 """On a server: all that gossip claims. It gives a call somebody to dial in a datacenter of which no server is
-verified yet, and makes no datacenter known (ADR 39)."""
+verified yet, and makes no datacenter known (docs/design/gossip.md)."""
 
 REUSE_S_MIN = 120.0
 """A client uses the same server for at least this time, and up to half as long again."""

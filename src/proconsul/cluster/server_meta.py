@@ -17,7 +17,7 @@ SERVERS_MAX = 128
 """How many servers of one datacenter are used. Without gossip encryption, anybody can invent more."""
 
 READS_TAG = "reads"
-"""It is "1" while a read replica follows the leader (ADR 69)."""
+"""It is "1" while a read replica follows the leader (docs/design/reads.md)."""
 
 _VERSION = re.compile(r"\d+\.\d+\.\d+")
 _NUMBERS = frozenset({"expect", "wan_join_port", "raft_vsn"})

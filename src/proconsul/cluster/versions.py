@@ -1,7 +1,9 @@
-"""Decides which servers of Consul may vote, and which version we announce to them (ADR 25).
+"""Decides which servers of Consul may vote, and which version we announce to them.
 
 A voter can become the leader, and a leader decides what is in the log. So a server whose entries we might be
 unable to apply may follow the log, but must never lead.
+
+See docs/design/compatibility.md.
 """
 
 from __future__ import annotations

@@ -26,7 +26,7 @@ class Capability(Flag):
     LEGACY_ACLS = 1 << 0
     """Stores tokens that have rules of their own."""
     LEGACY_INTENTIONS = 1 << 1
-    """Works with intentions that have not been migrated to config entries (ADR 14)."""
+    """Works with intentions that have not been migrated to config entries (docs/design/envoy.md)."""
     LEGACY_RULES = 1 << 2
     """Can apply commands by the rule set of Consul 1.8 (docs/design/compatibility.md)."""
 
@@ -52,17 +52,17 @@ class Capability(Flag):
     IMPLICIT_READ_ONLY_POLICY = 1 << 12
     """Knows the built-in read-only policy even if it is not stored."""
     VAULT_KEY_REFERENCES = 1 << 13
-    """Signs with the key in Vault that a provider state refers to (ADR 23)."""
+    """Signs with the key in Vault that a provider state refers to (docs/design/certificates.md)."""
     VIEWS = 1 << 14
-    """Serves `Subscription.Poll` (ADR 27)."""
+    """Serves `Subscription.Poll` (docs/design/reads.md)."""
     REPORTS = 1 << 15
     """Serves probe reports, history and the census of certificates."""
     ROLE_EXCHANGE = 1 << 16
-    """Takes part in promotions and removals of datacenters (ADR 22)."""
+    """Takes part in promotions and removals of datacenters (docs/design/membership-record.md)."""
     MIXED_INTENTIONS = 1 << 17
-    """Enforces single intentions and config entries together, before any migration (ADR 14)."""
+    """Enforces single intentions and config entries together, before any migration (docs/design/envoy.md)."""
     BATCHED_RPC = 1 << 18
-    """Serves batches of calls and conditional reads (ADR 29)."""
+    """Serves batches of calls and conditional reads (docs/design/reads.md)."""
     VAULT_AUTH_METHODS = 1 << 19
     """Logs in to Vault by other methods than AppRole."""
     HOST_REWRITE_OPT_OUT = 1 << 20
@@ -70,43 +70,43 @@ class Capability(Flag):
     MEMBERSHIP = 1 << 21
     """Exchanges and enforces the membership record (docs/design/membership-record.md)."""
     GRANTS = 1 << 22
-    """Enforces the service names that are granted to machines, and stores `MeshOnly` (ADR 41)."""
+    """Enforces the service names that are granted to machines, and stores `MeshOnly`."""
     RELAYS = 1 << 23
-    """Stores the relays and spokes, and gives gateways their routes (ADR 45)."""
+    """Stores the relays and spokes, and gives gateways their routes (docs/design/tunnels.md)."""
     PEERING = 1 << 24
-    """Maintains cluster peerings, and protects the chains of exported services (ADR 46)."""
+    """Maintains cluster peerings, and protects the chains of exported services (docs/design/peering.md)."""
     DIGESTS = 1 << 25
-    """Serves digests of its state at checkpoints (ADR 55)."""
+    """Serves digests of its state at checkpoints (docs/design/consensus.md)."""
     RESTARTS = 1 << 27
-    """Waits for an agent that has stopped while its proxies run (ADR 52)."""
+    """Waits for an agent that has stopped while its proxies run (docs/design/calls.md)."""
     FAILOVER_LISTS = 1 << 28
-    """Stores `Datacenters` and `Separate` of `service-failover` entries (ADR 53)."""
+    """Stores `Datacenters` and `Separate` of `service-failover` entries (docs/design/calls.md)."""
     BRANCHES = 1 << 29
-    """Confines branches, and ties the identity of a service to its datacenter (ADR 61)."""
+    """Confines branches, and ties the identity of a service to its datacenter (docs/design/branches.md)."""
     REACHABILITY = 1 << 30
-    """Serves datacenters that are outbound-only or often offline (ADR 64 and 65)."""
+    """Serves datacenters that are outbound-only or often offline (docs/design/tunnels.md)."""
     PRUNING = 1 << 34
     """Enforces the tombstones of the membership record, and retires absent machines."""
     EDGE = 1 << 35
-    """Binds the routes of API gateways, protects their private keys, and stores our policies (ADR 70)."""
+    """Binds the routes of API gateways, protects their private keys, and stores our policies."""
     ENVOY_EXTENSIONS = 1 << 36
-    """Passes Envoy extensions on to the proxies (ADR 74)."""
+    """Passes Envoy extensions on to the proxies (docs/design/envoy.md)."""
 
     # An agent has the following ones only if it announces them.
     WHOLE_INTENTIONS = 1 << 37
-    """Reads, replaces and copies all intentions of a destination as one entry (ADR 14)."""
+    """Reads, replaces and copies all intentions of a destination as one entry (docs/design/envoy.md)."""
     WITHDRAWALS = 1 << 38
-    """Marks leaves with their grant, and refuses those of withdrawn names (ADR 62)."""
+    """Marks leaves with their grant, and refuses those of withdrawn names (docs/design/envoy.md)."""
     SITE_FINDINGS = 1 << 39
-    """Reports the findings of sites, and says in gossip whether it needs a restart (ADR 83)."""
+    """Reports the findings of sites, and says in gossip whether it needs a restart."""
     SHARED_KEYS = 1 << 43
-    """Stores `shared-keys` entries, and keeps the copies of their keys read-only (ADR 86)."""
+    """Stores `shared-keys` entries, and keeps the copies of their keys read-only."""
     DECLARATIONS = 1 << 45
-    """Remembers the services of machines, and serves invitations that name a predecessor (ADR 87)."""
+    """Remembers the services of machines, and serves invitations that name a predecessor."""
     FEATURE_GATES = 1 << 46
     """Restores a snapshot with the feature gates of Consul 2.1, which has this capability too."""
     MESH_SCHEMA_2_1 = 1 << 47
-    """Stores what gateways, routes, passive health checks and `mesh` gained up to Consul 2.1 (ADR 90)."""
+    """Stores what gateways, routes, passive health checks and `mesh` gained up to Consul 2.1."""
     SESSION_CHECKS = 1 << 51
     """Stores checks of the type `session`, and sets their status when a session begins or ends."""
     TOKEN_NAMES = 1 << 52
@@ -114,23 +114,23 @@ class Capability(Flag):
     VIRTUAL_IP_RANGE = 1 << 53
     """Allocates virtual IPs in another range than 240.0.0.0/4 (docs/design/compatibility.md)."""
     CONFIG_TRANSACTIONS = 1 << 54
-    """Changes several config entries with one command, and copies the records of directories (ADR 85)."""
+    """Changes several config entries with one command, and copies the records of directories."""
     KEY_PROVENANCE = 1 << 55
-    """Follows shared keys through edits of their entries, and keeps former primaries as members (ADR 86)."""
+    """Follows shared keys through edits of their entries, and keeps former primaries as members."""
     SYNCHRONISATION = 1 << 56
     """Replicates entries, intentions and ACLs by their changes, and commits those whole."""
     SIGN_INS = 1 << 59
-    """Serves the auth method `oidc`, and hides its client secret (ADR 96)."""
+    """Serves the auth method `oidc`, and hides its client secret (docs/design/certificates.md)."""
     PEOPLE = 1 << 60
-    """Marks the leaves of people, and refuses those of removed ones (ADR 97)."""
+    """Marks the leaves of people, and refuses those of removed ones (docs/design/certificates.md)."""
     DATACENTER_GROUPS = 1 << 62
-    """Stores `datacenter-group` entries, and serves their reads (ADR 99)."""
+    """Stores `datacenter-group` entries, and serves their reads (docs/design/branches.md)."""
     CHECK_AND_SET = 1 << 63
     """Obeys `?cas=` in writes of ACL objects and intentions."""
     CHECKOUTS = 1 << 64
     """Stores from which commit a directory has changed each config entry."""
     PERSON_EXPIRY = 1 << 65
-    """Closes the connections of a person's identities when her last token expires (ADR 97)."""
+    """Closes the connections of a person's identities when her last token expires."""
     DESTINATION_SITES = 1 << 66
     """Stores and enforces intentions that name the called datacenter, or a group."""
     PERSON_NAMES = 1 << 67

@@ -1,7 +1,9 @@
-"""The capabilities of releases that do not announce any, and which releases may vote (ADR 25).
+"""The capabilities of releases that do not announce any, and which releases may vote.
 
 No other module compares the versions of peers. Releases of Consul that we have not tested are trusted only
 with the fields of the tested one before them.
+
+See docs/design/compatibility.md.
 """
 
 from __future__ import annotations

@@ -54,7 +54,7 @@ class QueryMeta(GoStruct, frozen=True, gc=False):
 
 
 class CatalogMeta(QueryMeta, frozen=True, gc=False):
-    """The common part of the responses that a group of datacenters can give, too (ADR 99)."""
+    """The common part of the responses that a group of datacenters can give, too."""
 
     missing_members: tuple[str, ...] | UnsetType = UNSET
     """The members for which a group has no current rows. It is unset unless the response is a group's."""

@@ -1,4 +1,4 @@
-"""Decides when a root is replaced: that of the agents, of the mesh, or of a branch (ADR 93).
+"""Decides when a root is replaced: that of the agents, of the mesh, or of a branch.
 
 It does no I/O, and does not say how a root is replaced. Times are Unix seconds.
 
@@ -19,6 +19,8 @@ successor, and more likely means a wrong clock. A leader that has just seen it e
 
 A new root has its whole lifetime left at the time of its creation, and more at any earlier time. A clock that
 jumps back and forth therefore causes at most one rotation.
+
+See docs/design/certificates.md.
 """
 
 from __future__ import annotations

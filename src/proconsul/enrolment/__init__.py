@@ -1,1 +1,4 @@
-"""Enrols new machines: `invitations` authorises them, and `provisioning` equips them (ADR 20)."""
+"""Enrols new machines: `invitations` authorises them, and `provisioning` equips them.
+
+See docs/design/certificates.md.
+"""

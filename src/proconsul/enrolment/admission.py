@@ -1,6 +1,6 @@
 """Decides which role an invitation gives to its datacenter. The rules take values and change nothing.
 
-A *full member* gets the federation's secrets, and a *branch* can harm only itself (ADR 61). A mistake cannot
+A *full member* gets the federation's secrets, and a *branch* can harm only itself. A mistake cannot
 be taken back: a full member has seen the secrets, and a branch's machines may already be stolen. So an
 invitation never changes the trust in a datacenter that has machines:
 

@@ -1,4 +1,4 @@
-"""Grants service names to a branch as a whole, and withdraws them (ADR 63).
+"""Grants service names to a branch as a whole, and withdraws them (docs/design/branches.md).
 
 A machine's grant only lets it run a service. This one lets calls and DNS fail over to the branch.
 """

@@ -1,4 +1,4 @@
-"""The new machine's side of enrolment (ADR 20). It writes no files.
+"""The new machine's side of enrolment (docs/design/certificates.md). It writes no files.
 
 A first connection fetches the root certificates without any trust, as kubeadm's discovery does. The secret
 travels on a second one, after OpenSSL has verified a server's certificate against a pinned root.

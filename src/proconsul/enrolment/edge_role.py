@@ -1,4 +1,7 @@
-"""Decides where a machine may become an edge, whose token reads the private keys of sites (ADR 73)."""
+"""Decides where a machine may become an edge, whose token reads the private keys of sites.
+
+See docs/design/edge.md.
+"""
 
 from __future__ import annotations
 

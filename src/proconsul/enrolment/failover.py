@@ -1,4 +1,7 @@
-"""Keeps the `service-failover` entries of added services, and reports names without a choice (ADR 53)."""
+"""Keeps the `service-failover` entries of added services, and reports names without a choice.
+
+See docs/design/calls.md.
+"""
 
 from __future__ import annotations
 

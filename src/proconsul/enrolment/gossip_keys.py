@@ -1,4 +1,7 @@
-"""Gives the gossip keys to listed machines, and keeps a copy in the state and so in snapshots (ADR 40)."""
+"""Gives the gossip keys to listed machines, and keeps a copy in the state and so in snapshots.
+
+See docs/design/consensus.md.
+"""
 
 from __future__ import annotations
 

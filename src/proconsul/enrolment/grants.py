@@ -1,4 +1,4 @@
-"""Grants service names to machines, and withdraws them (ADR 41)."""
+"""Grants service names to machines, and withdraws them (docs/design/certificates.md)."""
 
 from __future__ import annotations
 

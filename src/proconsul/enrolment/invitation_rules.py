@@ -1,4 +1,4 @@
-"""Decides whether an invitation admits a machine (ADR 20). The rules take values and change nothing.
+"""Decides whether an invitation admits a machine. The rules take values and change nothing.
 
 An invitation is stored in Raft, where a restore can rewind its revocation and its uses. The membership record
 is never rewound, so these rules also read it. No restore can therefore reopen an invitation that is revoked
@@ -13,6 +13,8 @@ when that machine is revoked or pruned. A machine that has lost the response may
     `a` with another key                   refused: the invitation is used up
     `b` with any key                       refused: the invitation is used up
     `a` with `k1`, for other roles         refused by `check_reuse`, since that needs a further use
+
+See docs/design/certificates.md.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Creates and stores invitations, and applies `invitation_rules` to them (ADR 20)."""
+"""Creates and stores invitations, and applies `invitation_rules` to them (docs/design/certificates.md)."""
 
 from __future__ import annotations
 

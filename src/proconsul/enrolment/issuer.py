@@ -1,7 +1,9 @@
-"""Decides which datacenter invites a machine, grants it names and issues its tokens (ADR 61).
+"""Decides which datacenter invites a machine, grants it names and issues its tokens.
 
 That is the primary, except that a branch does all three for itself. The primary also invites and grants for a
 branch, so that it never depends on one, but it issues none of its tokens.
+
+See docs/design/branches.md.
 """
 
 from __future__ import annotations

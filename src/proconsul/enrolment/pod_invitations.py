@@ -1,7 +1,9 @@
-"""Gets an invitation for a pod with an empty volume from the other servers of its cluster (ADR 43).
+"""Gets an invitation for a pod with an empty volume from the other servers of its cluster.
 
 The pod calls their ordinary HTTPS API with the chart's token, which may create invitations anyway. So
 servers have no further rule of admission. It trusts the chart's CA, which outlasts rotations of ours.
+
+See docs/design/envoy.md.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Decides what a machine takes over from the one that had its name, which is its *predecessor* (ADR 87).
+"""Decides what a machine takes over from the one that had its name, which is its *predecessor*.
 
 A replacement for a dead machine should not come back empty and look healthy. Each machine therefore
 *declares* its services, with the options of `services add`, in the membership record. But the predecessor may
@@ -11,6 +11,8 @@ operator was shown when creating the invitation:
 
 The names let the successor report what it lacks. A name that was withdrawn from the predecessor is not passed
 on, even if that happened after the invitation was created. The rules take values and change nothing.
+
+See docs/design/machines.md.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
-"""`Invitation.Redeem`: admits a machine by its invitation, and equips it (ADR 20).
+"""`Invitation.Redeem`: admits a machine by its invitation, and equips it (docs/design/certificates.md).
 
-The holder of an invitation to a branch may be hostile, and so may that branch's servers (ADR 61).
+The holder of an invitation to a branch may be hostile, and so may that branch's servers.
 """
 
 from __future__ import annotations

@@ -1,7 +1,9 @@
-"""Brings a listed machine back into gossip when its servers were replaced, or have other keys (ADR 40).
+"""Brings a listed machine back into gossip when its servers were replaced, or have other keys.
 
 The keys travel over mutual TLS. An agent takes those of its leader, and a leader takes those of another
 datacenter if they are newer, so all keyrings converge.
+
+See docs/design/consensus.md.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Changes the roles of a listed machine, on the inviter's leader (ADR 42).
+"""Changes the roles of a listed machine, on the inviter's leader (docs/design/machines.md).
 
 The machine redeems an invitation with the key that it has. It keeps its enrolment, and so its service names
 and their tokens.

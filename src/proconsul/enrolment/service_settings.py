@@ -1,8 +1,10 @@
-"""Applies `-shared`, `-separate` and `-protocol` of `services add`, on the issuer's leader (ADR 53).
+"""Applies `-shared`, `-separate` and `-protocol` of `services add`, on the issuer's leader.
 
 A machine's tokens cannot write config entries. With a granted name, it may choose for its own datacenter, and
 change the protocol of a service that has no other instance. It never changes an operator's entry.
-A branch makes no choice, and keeps the protocol to itself (ADR 61).
+A branch makes no choice, and keeps the protocol to itself (docs/design/branches.md).
+
+See docs/design/calls.md.
 """
 
 from __future__ import annotations

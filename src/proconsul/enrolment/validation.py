@@ -1,4 +1,7 @@
-"""Checks the untrusted responses of an enrolment: a server's (ADR 47), and a branch's (ADR 61)."""
+"""Checks the untrusted responses of an enrolment: a server's, and a branch's.
+
+See docs/design/machines.md.
+"""
 
 from __future__ import annotations
 

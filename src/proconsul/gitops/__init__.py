@@ -1,1 +1,4 @@
-"""`config export`, `config diff` and `config apply`: a directory of config entries (ADR 85)."""
+"""`config export`, `config diff` and `config apply`: a directory of config entries.
+
+See docs/design/machines.md.
+"""

@@ -1,4 +1,7 @@
-"""Tells the operator's own configuration files from those of `setup` and `services add` (ADR 94)."""
+"""Tells the operator's own configuration files from those of `setup` and `services add`.
+
+See docs/design/machines.md.
+"""
 
 from __future__ import annotations
 

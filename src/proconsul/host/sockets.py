@@ -1,6 +1,8 @@
-"""Connects a machine's Envoys to their agent by Unix sockets, which other users cannot take (ADR 47).
+"""Connects a machine's Envoys to their agent by Unix sockets, which other users cannot take.
 
 Each function that changes the machine may raise `CommandError` and `OSError`.
+
+See docs/design/machines.md.
 """
 
 from __future__ import annotations

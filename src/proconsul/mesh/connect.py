@@ -143,7 +143,7 @@ class AgentConnect:
         return None
 
     async def _revocation(self, serial: str) -> Refusal | None:
-        """Returns a refusal if the serial number of the client's leaf has an excluded marker (ADR 62)."""
+        """Returns a refusal if the serial number of the client's leaf has an excluded marker."""
         if not (tags := serial_tags(serial)):
             return None
         request = DCSpecificRequest(datacenter=self._identity.datacenter)

@@ -1,6 +1,8 @@
-"""Reads the TLS files of an external service for both its sidecar and its checks (ADR 41).
+"""Reads the TLS files of an external service for both its sidecar and its checks.
 
 The functions block, and raise `ConfigError`.
+
+See docs/design/certificates.md.
 """
 
 from __future__ import annotations

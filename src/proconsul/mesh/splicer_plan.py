@@ -1,6 +1,8 @@
-"""The configuration of a gateway's splicer, which Envoy passes on as the payload of a health check (ADR 79).
+"""The configuration of a gateway's splicer, which Envoy passes on as the payload of a health check.
 
 The agent may be of a later release than the splicer. So fields are only ever added, at the end of a row.
+
+See docs/design/tunnels.md.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Finds the gateways and routes that would notice a migration, in either direction (ADR 70)."""
+"""Finds the gateways and routes that would notice a migration, in either direction (docs/design/edge.md)."""
 
 from __future__ import annotations
 

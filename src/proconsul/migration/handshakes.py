@@ -84,7 +84,7 @@ def _load_files(findings: Findings, config: AgentConfig) -> TlsContexts | None:
         if not os.access(path, os.R_OK):
             findings.unchecked.append(f"{path} cannot be read, so no handshake was made")
             return None
-    if config.federates_through_gateways:  # Raft then needs the servers' names (ADR 7)
+    if config.federates_through_gateways:  # Raft then needs the servers' names (docs/design/rpc.md)
         files = replace(files, verify_server_hostname=True)
     try:
         tls = TlsContexts(files)

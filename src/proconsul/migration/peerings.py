@@ -1,4 +1,7 @@
-"""Finds what would break a cluster's peerings under our servers, which trust a peer less (ADR 46)."""
+"""Finds what would break a cluster's peerings under our servers, which trust a peer less.
+
+See docs/design/peering.md.
+"""
 
 from __future__ import annotations
 

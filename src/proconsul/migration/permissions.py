@@ -1,4 +1,4 @@
-"""Finds the permissions of intentions that deny more requests than they do in Consul (ADR 78).
+"""Finds the permissions of intentions that deny more requests than they do in Consul (docs/design/edge.md).
 
 The results name no value of a header except the host, since it may be a credential.
 """

@@ -1,4 +1,4 @@
-"""Creates `SSLContext`s that use only some curves for their key exchange (`tls_ecdh_curves`, ADR 90).
+"""Creates `SSLContext`s that use only some curves for their key exchange (`tls_ecdh_curves`).
 
 Before Python 3.15, `ssl` can set only a single curve, and on Debian 12 not X25519. So the list goes to
 OpenSSL itself. Its address for a new context comes from a callback of its public API (`ex_data`).

@@ -1,1 +1,1 @@
-"""Cluster peering: shares chosen services with clusters that are not trusted (ADR 46)."""
+"""Cluster peering: shares chosen services with clusters that are not trusted (docs/design/peering.md)."""

@@ -1,6 +1,8 @@
-"""Decodes what a peer sends, and refuses what is malformed or dangerous (ADR 46). Loads protobuf.
+"""Decodes what a peer sends, and refuses what is malformed or dangerous. Loads protobuf.
 
 All functions raise `DomainError`, whose text goes back to the peer. So it never names anything of ours.
+
+See docs/design/peering.md.
 """
 
 from __future__ import annotations

@@ -1,7 +1,9 @@
-"""Serves the connections for the peers' server name. They reach nothing but `PeerStreamService` (ADR 46).
+"""Serves the connections for the peers' server name. They reach nothing but `PeerStreamService`.
 
 Anybody who reaches a mesh gateway can open one, so they have limits and budgets of their own, which
 dataplanes do not share. Importing this loads protobuf.
+
+See docs/design/peering.md.
 """
 
 from __future__ import annotations

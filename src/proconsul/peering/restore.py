@@ -1,7 +1,9 @@
-"""Keeps a restore from rewinding peerings, whose other half is in a cluster that is not restored (ADR 46).
+"""Keeps a restore from rewinding peerings, whose other half is in a cluster that is not restored.
 
 An old secret would break a peering, or let in a peer that has been shut out. An old trust bundle or address
 could not reach the peer. Imported catalogs are rewound, because the next stream replaces them.
+
+See docs/design/peering.md.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Turns trust anchors into the certificates that proxies load (ADR 62).
+"""Turns trust anchors into the certificates that proxies load (docs/design/envoy.md).
 
 An anchor is a name, a key and constraints (RFC 5937). TLS libraries take it as a self-issued certificate,
 and do not check its signature. So any agent can add constraints to a root without having its key.

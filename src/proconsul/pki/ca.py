@@ -60,7 +60,7 @@ class LeafSubject:
     dns_names: tuple[str, ...] = ()
     addresses: tuple[IPv4Address | IPv6Address, ...] = ()
     markers: tuple[str, ...] = ()
-    """Email addresses that name the requesting machines (ADR 62)."""
+    """Email addresses that name the requesting machines (docs/design/envoy.md)."""
 
     def names(self) -> x509.SubjectAlternativeName:
         return x509.SubjectAlternativeName(

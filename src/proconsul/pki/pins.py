@@ -30,7 +30,7 @@ def invitation_pins(roots: Iterable[str]) -> Iterator[bytes]:
     """Yields the hashes with which an invitation is valid: of these roots, and of those that they renew.
 
     An operator may rotate because a key was stolen, and its thief could pose as a server to collect
-    invitations. So that rotation voids them. A renewal has no such reason (ADR 93).
+    invitations. So that rotation voids them. A renewal has no such reason (docs/design/certificates.md).
     """
     for pem in roots:
         yield pin_of(pem)

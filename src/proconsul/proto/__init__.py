@@ -1,4 +1,4 @@
-"""Our protobuf schemas, and the classes that `make proto` generates from them (ADR 37).
+"""Our protobuf schemas, and the classes that `make proto` generates from them (docs/design/rpc.md).
 
 Most agents never need protobuf's runtime. A module that every agent loads therefore writes
 `proto.peering_pb2.Peering`, which imports the generated module when it is first used (PEP 562).

@@ -83,7 +83,7 @@ def _splits_requests(service: str, stored: StoredEntries) -> bool:
 
 
 def _reaches(caller: str, homes: Collection[str], service: str, stored: StoredEntries) -> bool:
-    """Returns True if the instances in all `homes` are one service for the datacenter `caller` (ADR 53)."""
+    """Returns True if the instances in all `homes` are one service for the datacenter `caller`."""
     entry = stored.chain.failover(service) or stored.chain.failover(kinds.WILDCARD)
     if entry is None:
         return set(homes) == {caller}

@@ -1,4 +1,7 @@
-"""Finds the edges, and the datacenters of a service. A branch's catalog is only a claim (ADR 61)."""
+"""Finds the edges, and the datacenters of a service. A branch's catalog is only a claim.
+
+See docs/design/branches.md.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Finds what a plan would do beyond its purpose: the routes that fail, and what opens (ADR 73)."""
+"""Finds what a plan would do beyond its purpose: the routes that fail, and what opens.
+
+See docs/design/edge.md.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Keeps the requests of other servers from Raft until this one may answer them (ADR 54).
+"""Keeps the requests of other servers from Raft until this one may answer them (docs/design/consensus.md).
 
 A request names its sender's lineage. Consul ignores that field and does not send it.
 """

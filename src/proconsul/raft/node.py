@@ -295,7 +295,7 @@ class RaftNode:
     async def restrict(
         self, lineage: Lineage, floor: Position, term: int, *, responds: bool
     ) -> None:
-        """Limits this server's part in Raft (ADR 54). It may be called before `start`, with `term` 0.
+        """Limits this server's part in Raft. It may be called before `start`, with `term` 0.
 
         It talks only to its `lineage`, and holds requests back unless it `responds`. It votes only in terms
         after `term`, and only for logs that have reached `floor`.

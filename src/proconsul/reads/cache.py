@@ -1,4 +1,4 @@
-"""The validated cache behind HTTP responses and the leader's entity tags (ADR 36).
+"""The validated cache behind HTTP responses and the leader's entity tags (docs/design/reads.md).
 
 No write invalidates an entry. Its owner validates it before each use, and then reports a hit or a miss.
 Eviction is LRU, and admission follows the doorkeeper of TinyLFU (Einziger et al., 2017).

@@ -1,7 +1,8 @@
 """Answers conditional reads on a server, for other agents and for its own HTTP interface.
 
 A read runs in the ordinary way, and its tag is compared afterwards. The dependencies of the response are kept
-under the tag. While they hold, by the rules of ADR 11, the tag is confirmed without running the endpoint.
+under the tag. While they hold, by the rules of docs/design/reads.md, the tag is confirmed
+without running the endpoint.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Attaches the rules for branches to the forwarder (ADR 61)."""
+"""Attaches the rules for branches to the forwarder (docs/design/branches.md)."""
 
 from __future__ import annotations
 

@@ -1,9 +1,11 @@
-"""Delta encoding of the lists that secondaries replicate, as RFC 3229 has it for HTTP (ADR 66).
+"""Delta encoding of the lists that secondaries replicate, as RFC 3229 has it for HTTP.
 
 A request names the digest of the previous response in `delta_base`. A server that remembers that response
 replaces the unchanged chunks by references to it. The caller restores the exact bytes and checks their
 digest, so it still compares complete lists. Consul ignores the field, and responds as usual. Config entries,
 intentions and ACLs need this only where `federation.sync` cannot run.
+
+See docs/design/gossip.md.
 """
 
 from __future__ import annotations

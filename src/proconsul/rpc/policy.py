@@ -1,4 +1,4 @@
-"""Decides whether a server serves a call, lets it wait, or refuses it (ADR 40, 42 and 61).
+"""Decides whether a server serves a call, lets it wait, or refuses it.
 
 A server may be unfit to answer. It may have lost its state, have an outdated membership record, or have been
 replaced without knowing it. An answer could then tell callers that their tokens and services do not exist, or
@@ -28,6 +28,8 @@ server that has lost its state, and so has no gateway. The other two waits end w
 
 `decide` is pure, and names no method. `rpc.gate` collects its arguments and waits. ACLs, quotas and limits of
 memory are checked elsewhere.
+
+See docs/design/consensus.md, docs/design/machines.md, docs/design/branches.md.
 """
 
 from __future__ import annotations

@@ -68,7 +68,7 @@ class Access(Enum):
     """Which connections may call a method."""
 
     SERVERS = auto()
-    """Only those with a server's certificate, wherever Raft demands one, too (ADR 7)."""
+    """Only those with a server's certificate, wherever Raft demands one, too (docs/design/rpc.md)."""
     AGENTS = auto()
     """Only ordinary connections, which need a certificate if the server verifies them."""
     INSECURE = auto()
@@ -100,7 +100,7 @@ class Cost(Enum):
 
 
 class BranchAccess(Struct, frozen=True):
-    """What the servers of a branch may do with a method in another datacenter (ADR 61).
+    """What the servers of a branch may do with a method in another datacenter (docs/design/branches.md).
 
     The handler finds the branch in `Call.branch`, and must not call any other datacenter for it.
     """
@@ -246,7 +246,7 @@ class Call(Struct, frozen=True):
     source: tuple[str, int] | None
     """The caller's address; None if the call came from this agent."""
     branch: str = ""
-    """The other datacenter that has sent the call, if it is a branch (ADR 61)."""
+    """The other datacenter that has sent the call, if it is a branch (docs/design/branches.md)."""
 
 
 class Endpoint:

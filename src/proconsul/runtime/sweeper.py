@@ -1,4 +1,4 @@
-"""Makes caches expire by time, so that they forget deleted tokens and services (ADR 95).
+"""Makes caches expire by time, so that they forget deleted tokens and services (docs/design/consensus.md).
 
 A limit on the number of entries bounds a cache, but a small site takes months to reach it. This module adds
 nothing to a hit, and does not decide whether an entry is valid.

@@ -156,12 +156,12 @@ class ServerContext:
 
     @property
     def is_branch(self) -> bool:
-        """True if this datacenter is confined (ADR 61). An operator can confine it while it runs."""
+        """True if this datacenter is confined. An operator can confine it while it runs."""
         return self.membership.roles.is_branch(self.datacenter)
 
     @property
     def distant(self) -> frozenset[str]:
-        """The datacenters that this one does not watch, because both are spokes (ADR 66)."""
+        """The datacenters that this one does not watch, because both are spokes (docs/design/gossip.md)."""
         primary = self.config.identity.primary_datacenter
         return self.membership.roles.distant_from(self.datacenter, primary)
 

@@ -1,6 +1,8 @@
-"""Recognises a server of `proconsul setup` that once had state, and must not bootstrap again (ADR 40).
+"""Recognises a server of `proconsul setup` that once had state, and must not bootstrap again.
 
 New ACLs, a new CA for the mesh or an empty catalog would replace what the survivors still work with.
+
+See docs/design/consensus.md.
 """
 
 from __future__ import annotations

@@ -1,8 +1,10 @@
-"""Saves the derived data that depend on the order of commands, so that a restore is exact (ADR 55).
+"""Saves the derived data that depend on the order of commands, so that a restore is exact.
 
 Consul derives them anew in each restore. Later commands read them, so its replicas can drift apart. Our
 snapshots have them in additional records of the type `CHUNKING_STATE`. Consul reads these as empty, and the
 real record follows.
+
+See docs/design/consensus.md.
 """
 
 from __future__ import annotations

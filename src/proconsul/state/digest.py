@@ -1,8 +1,10 @@
-"""Computes digests that are equal for replicas with equal rows, however they came by them (ADR 55).
+"""Computes digests that are equal for replicas with equal rows, however they came by them.
 
 This is not a checksum of a snapshot, whose bytes depend on the order of writes and on the program that
 encoded a row. The hashes of a table's rows are added up (Bellare and Micciancio's AdHash), so that no table
 has to be sorted. That detects accidents. It is not meant to resist an attacker who controls a server.
+
+See docs/design/consensus.md.
 """
 
 from __future__ import annotations

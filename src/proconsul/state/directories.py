@@ -1,4 +1,7 @@
-"""The command that changes several config entries and a directory's record at once (ADR 85)."""
+"""The command that changes several config entries and a directory's record at once.
+
+See docs/design/machines.md.
+"""
 
 from __future__ import annotations
 
@@ -70,7 +73,9 @@ def apply(tx: Transaction, request: EntryTransaction) -> bool:
 
 
 def _change_entry(tx: Transaction, change: TransactionChange) -> None:
-    if change.kind == c.SERVICE_INTENTIONS:  # The entry stands for the rows, too (ADR 14).
+    if (
+        change.kind == c.SERVICE_INTENTIONS
+    ):  # The entry stands for the rows, too (docs/design/envoy.md).
         for row in tx.t.rows_to(change.name):
             INTENTIONS.delete(tx, INTENTIONS.key(row))
     config_entries.replace_unchecked(tx, change.kind, change.name, change.entry)

@@ -1,7 +1,7 @@
 """Whether `service-intentions` fit to the other entries: they need their protocols and JWT providers.
 
 The state machine of Consul 1.9 and later checks this, so ours does once it follows their rules. Before
-that only the leader does, because Consul 1.8 may still replay the log without these entries (ADR 14).
+that only the leader does, because Consul 1.8 may still replay the log without these entries.
 """
 
 from __future__ import annotations

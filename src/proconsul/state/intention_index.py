@@ -1,6 +1,8 @@
-"""Indexes both forms of intentions by their services, and wakes only the readers of those (ADR 44).
+"""Indexes both forms of intentions by their services, and wakes only the readers of those.
 
 Each change of a row or of an entry must be noted here. The index is derived, so no command depends on it.
+
+See docs/design/envoy.md.
 """
 
 from __future__ import annotations

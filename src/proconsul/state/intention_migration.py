@@ -2,7 +2,7 @@
 
 Consul ignores entries until it has migrated, and its migration overwrites them with the rows. A snapshot
 with entries therefore always shows Consul the migrated state. Our own records travel in a field that
-Consul drops, so that we restore exactly what was saved (ADR 14).
+Consul drops, so that we restore exactly what was saved (docs/design/envoy.md).
 """
 
 from __future__ import annotations

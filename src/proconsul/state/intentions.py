@@ -1,4 +1,7 @@
-"""The table of intentions (`agent/consul/state/intention.go`), and reads of both forms (ADR 14)."""
+"""The table of intentions (`agent/consul/state/intention.go`), and reads of both forms.
+
+See docs/design/envoy.md.
+"""
 
 from __future__ import annotations
 

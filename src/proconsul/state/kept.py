@@ -1,8 +1,10 @@
-"""Keeps the snapshot records of features that we lack, for the way back to Consul (ADR 25).
+"""Keeps the snapshot records of features that we lack, for the way back to Consul.
 
 No query reads them. A record stays the same byte for byte until Consul's leader changes it through the log.
 These commands are applied as Consul applies them, since one of its servers may install our snapshot.
 The census and the feature gates have no public format, so their commands change nothing.
+
+See docs/design/compatibility.md.
 """
 
 from __future__ import annotations

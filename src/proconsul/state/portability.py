@@ -1,6 +1,8 @@
-"""Compares a state with what other releases can store, and with what has an effect here (ADR 25).
+"""Compares a state with what other releases can store, and with what has an effect here.
 
 All functions only read. Those that return `Steps` visit every instance and check.
+
+See docs/design/compatibility.md.
 """
 
 from __future__ import annotations

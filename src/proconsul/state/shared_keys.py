@@ -1,6 +1,8 @@
-"""Applies the command that changes copies of shared keys, and refuses all other writes to them (ADR 86).
+"""Applies the command that changes copies of shared keys, and refuses all other writes to them.
 
 No key of a copy is locked, so the end of a session never changes one.
+
+See docs/design/replication.md.
 """
 
 from __future__ import annotations

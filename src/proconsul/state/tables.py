@@ -187,7 +187,7 @@ class Tables:
 
     @property
     def intentions_migrated(self) -> bool:
-        """True if all intentions are in config entries, under the rules of Consul 1.9 and later (ADR 14)."""
+        """True if all intentions are in config entries, under the rules of Consul 1.9 and later."""
         row = self.rows.get(MessageType.SYSTEM_METADATA, {}).get(FORMAT_KEY)
         return row is not None and row.value == FORMAT_ENTRIES
 

@@ -39,7 +39,7 @@ AGENT_CA_FILE = "tls/ca.pem"
 AGENT_CERT_FILE = "tls/agent.pem"
 
 SPLICER_KEY = "splicer"
-"""This key in the metadata of an Envoy's node has the directory of its splicer (ADR 79)."""
+"""This key in the metadata of an Envoy's node has the directory of its splicer (docs/design/tunnels.md)."""
 ADMIN_PORT_KEY = "x-proconsul-admin-port"
 """The gRPC header in which an Envoy reports the port of its admin interface."""
 DNS_LOOKUP_KINDS = frozenset({"service", "connect", "ingress", "node", "query", "addr", "virtual"})

@@ -1,4 +1,4 @@
-"""The names of the Unix sockets of an agent and of its Envoys (ADR 47)."""
+"""The names of the Unix sockets of an agent and of its Envoys (docs/design/machines.md)."""
 
 from __future__ import annotations
 

@@ -250,7 +250,7 @@ _RESPONSES: Final[dict[type[RaftRequest], type[RaftResponse]]] = {
 def encode_request(request: RaftRequest, lineage: bytes = b"") -> bytes:
     """Returns type byte and body. The caller sends the raw bytes after an InstallSnapshot.
 
-    `lineage` is a field of our own (ADR 54), which hashicorp/raft ignores.
+    `lineage` is a field of our own (docs/design/consensus.md), which hashicorp/raft ignores.
     """
     return _TYPE_BYTES[type(request)] + _encode(request, "Lineage", lineage)
 

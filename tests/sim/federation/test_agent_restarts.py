@@ -1,4 +1,4 @@
-"""An agent restarts while its Envoys and applications keep running (ADR 52)."""
+"""An agent restarts while its Envoys and applications keep running (docs/design/calls.md)."""
 
 from __future__ import annotations
 

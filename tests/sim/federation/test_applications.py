@@ -1,4 +1,7 @@
-"""`services add`, grants and `status`, through restores, promotions and reboots (ADR 41)."""
+"""`services add`, grants and `status`, through restores, promotions and reboots.
+
+See docs/design/certificates.md.
+"""
 
 from __future__ import annotations
 

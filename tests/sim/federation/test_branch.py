@@ -1,4 +1,4 @@
-"""The ordinary operation of a branch (ADR 61)."""
+"""The ordinary operation of a branch (docs/design/branches.md)."""
 
 from __future__ import annotations
 

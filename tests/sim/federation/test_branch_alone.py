@@ -1,4 +1,4 @@
-"""A branch issues its own tokens, and works without the centre (ADR 61)."""
+"""A branch issues its own tokens, and works without the centre (docs/design/branches.md)."""
 
 from __future__ import annotations
 

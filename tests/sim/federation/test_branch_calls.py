@@ -1,4 +1,4 @@
-"""Calls from and to a branch are explicit (ADR 63)."""
+"""Calls from and to a branch are explicit (docs/design/branches.md)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A branch learns only its own view from any request to `Replication.Changes` (ADR 61)."""
+"""A branch learns only its own view from any request to `Replication.Changes` (docs/design/branches.md)."""
 
 from __future__ import annotations
 

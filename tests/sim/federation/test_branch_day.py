@@ -1,4 +1,4 @@
-"""A day of ordinary operation shows a branch no secret that works elsewhere (ADR 61).
+"""A day of ordinary operation shows a branch no secret that works elsewhere (docs/design/branches.md).
 
 A whole day costs minutes of CPU time, so all clocks jump ahead between the busy stretches.
 `make endurance NAME=branch-day` simulates every second.

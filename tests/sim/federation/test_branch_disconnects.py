@@ -1,4 +1,4 @@
-"""Commands that close open connections also reach those into and out of branches (ADR 49, 62)."""
+"""Commands that close open connections also reach those into and out of branches (docs/design/envoy.md)."""
 
 from __future__ import annotations
 

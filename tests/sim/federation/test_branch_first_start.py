@@ -1,4 +1,7 @@
-"""`services add` on the first machine of a branch, before the branch has created its tokens (ADR 61)."""
+"""`services add` on the first machine of a branch, before the branch has created its tokens.
+
+See docs/design/branches.md.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A branch pays little for the branches that it does not call (ADR 80)."""
+"""A branch pays little for the branches that it does not call (docs/design/tunnels.md)."""
 
 from __future__ import annotations
 

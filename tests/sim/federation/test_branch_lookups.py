@@ -1,4 +1,4 @@
-"""What the users of a branch get from other datacenters (ADR 61)."""
+"""What the users of a branch get from other datacenters (docs/design/branches.md)."""
 
 from __future__ import annotations
 

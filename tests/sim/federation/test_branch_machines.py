@@ -1,4 +1,7 @@
-"""The machines of a branch get their tokens when it is founded, rebuilt or confined (ADR 61)."""
+"""The machines of a branch get their tokens when it is founded, rebuilt or confined.
+
+See docs/design/branches.md.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""How a datacenter becomes a branch, and stays one through rotations, splits and recoveries (ADR 61)."""
+"""How a datacenter becomes a branch, and stays one through rotations, splits and recoveries.
+
+See docs/design/branches.md.
+"""
 
 from __future__ import annotations
 

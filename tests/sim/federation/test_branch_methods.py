@@ -1,7 +1,9 @@
-"""With a branch's keys and a stolen management token, no method and no protocol does harm (ADR 61).
+"""With a branch's keys and a stolen management token, no method and no protocol does harm.
 
 Methods and protocols come from the server's tables, so that new ones are covered. The messages inside the
 membership protocol have tests of their own.
+
+See docs/design/branches.md.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The reports on a federation with a branch, which may lie (ADR 61)."""
+"""The reports on a federation with a branch, which may lie (docs/design/branches.md)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A branch is reached without WAN gossip, and has its own gossip key (ADR 61)."""
+"""A branch is reached without WAN gossip, and has its own gossip key (docs/design/branches.md)."""
 
 from __future__ import annotations
 

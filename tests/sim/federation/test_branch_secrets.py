@@ -1,4 +1,4 @@
-"""What goes to a branch, and what the centre makes of its responses (ADR 61)."""
+"""What goes to a branch, and what the centre makes of its responses (docs/design/branches.md)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""A branch that chooses its moment: it stalls, answers late, or calls a server that starts (ADR 61)."""
+"""A branch that chooses its moment: it stalls, answers late, or calls a server that starts.
+
+See docs/design/branches.md.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Who did what: the history of changes in whole federations (ADR 98)."""
+"""Who did what: the history of changes in whole federations (docs/design/diagnosis.md)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Machines change their roles, addresses and secrets, and are replaced (ADR 42)."""
+"""Machines change their roles, addresses and secrets, and are replaced (docs/design/machines.md)."""
 
 from __future__ import annotations
 

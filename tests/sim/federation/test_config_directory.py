@@ -1,4 +1,7 @@
-"""A directory of config entries, with ACLs, client agents, secondaries and branches (ADR 85)."""
+"""A directory of config entries, with ACLs, client agents, secondaries and branches.
+
+See docs/design/machines.md.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Of two running copies of a machine, the later one is fenced (ADR 56)."""
+"""Of two running copies of a machine, the later one is fenced (docs/design/gossip.md)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""A federation with every kind of site runs for 21 years, and no operator touches it (ADR 93)."""
+"""A federation with every kind of site runs for 21 years, and no operator touches it.
+
+See docs/design/certificates.md.
+"""
 
 from __future__ import annotations
 

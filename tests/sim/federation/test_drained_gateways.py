@@ -1,4 +1,7 @@
-"""Servers leave a drained gateway, and the check of a stopping proxy cannot stay for ever (ADR 51)."""
+"""Servers leave a drained gateway, and the check of a stopping proxy cannot stay for ever.
+
+See docs/design/calls.md.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`services add -external` on a client of a secondary datacenter (ADR 41)."""
+"""`services add -external` on a client of a secondary datacenter (docs/design/certificates.md)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""The history of findings in whole federations: outages, gaps, leaders and permissions (ADR 92)."""
+"""The history of findings in whole federations: outages, gaps, leaders and permissions.
+
+See docs/design/diagnosis.md.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""A machine with the gossip key lies about servers, on machines that `setup` has made (ADR 39)."""
+"""A machine with the gossip key lies about servers, on machines that `setup` has made.
+
+See docs/design/gossip.md.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What the commands tell an operator about groups of datacenters (ADR 99)."""
+"""What the commands tell an operator about groups of datacenters (docs/design/branches.md)."""
 
 from __future__ import annotations
 

@@ -1,7 +1,9 @@
-"""Compares the responses of a group with the merged responses of its members, in random histories (ADR 99).
+"""Compares the responses of a group with the merged responses of its members, in random histories.
 
 Each reader is a machine with a token and a path. After every event, its blocking query must have arrived at
 what the members tell the same reader, with the last known rows of those that it cannot reach.
+
+See docs/design/branches.md.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""What the readers of a group notice of a restart, a promotion, and an earlier outage (ADR 99)."""
+"""What the readers of a group notice of a restart, a promotion, and an earlier outage.
+
+See docs/design/branches.md.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Groups of datacenters (ADR 99). `test_group_histories.py` compares them with their members."""
+"""Groups of datacenters. `test_group_histories.py` compares them with their members.
+
+See docs/design/branches.md.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What hostile callers and members of a group can take from the others (ADR 99)."""
+"""What hostile callers and members of a group can take from the others (docs/design/branches.md)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""No report shows a part of a registered name as a command (ADR 57)."""
+"""No report shows a part of a registered name as a command (docs/design/diagnosis.md)."""
 
 from __future__ import annotations
 

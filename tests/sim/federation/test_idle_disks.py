@@ -1,4 +1,4 @@
-"""An idle machine writes next to nothing (ADR 95). `bench.disk_wear` measures the bytes."""
+"""An idle machine writes next to nothing (docs/design/consensus.md). `bench.disk_wear` measures the bytes."""
 
 from __future__ import annotations
 

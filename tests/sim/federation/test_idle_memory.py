@@ -1,4 +1,4 @@
-"""Equal rounds of churn leave equal counts of objects (ADR 95)."""
+"""Equal rounds of churn leave equal counts of objects (docs/design/consensus.md)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""An idle spoke costs the same however many other spokes there are (ADR 66)."""
+"""An idle spoke costs the same however many other spokes there are (docs/design/gossip.md)."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from tests.support.simulation.wan_meter import WanMeter
 
 SETTLE_S = 450
 """Gossip needs a minute or two to report a failure, and slows down two minutes after its last rumour
-(ADR 82). The connections that it has opened meanwhile close still later."""
+(docs/design/tunnels.md). The connections that it has opened meanwhile close still later."""
 PERIOD_S = 600
 """An idle site exchanges its gossip state once in this time, and renews its blocking queries twice."""
 

@@ -1,4 +1,7 @@
-"""An agent that cannot start with the operator's files uses their last working copy (ADR 94)."""
+"""An agent that cannot start with the operator's files uses their last working copy.
+
+See docs/design/machines.md.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A gateway admits a machine without a sidecar only while that holds a leaf (ADR 48)."""
+"""A gateway admits a machine without a sidecar only while that holds a leaf (docs/design/tunnels.md)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""All proxies follow the trust anchors, so neither enrolments nor a branch may wake them at will (ADR 62)."""
+"""All proxies follow the trust anchors, so neither enrolments nor a branch may wake them at will.
+
+See docs/design/envoy.md.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Removal, confinement and revocation end the calls of the culprit, and no others (ADR 62)."""
+"""Removal, confinement and revocation end the calls of the culprit, and no others (docs/design/envoy.md)."""
 
 from __future__ import annotations
 

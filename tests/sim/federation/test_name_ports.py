@@ -1,4 +1,7 @@
-"""A service has one port for its host name, which neither a deployment nor a branch changes (ADR 59)."""
+"""A service has one port for its host name, which neither a deployment nor a branch changes.
+
+See docs/design/calls.md.
+"""
 
 from __future__ import annotations
 

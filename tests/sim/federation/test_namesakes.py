@@ -1,4 +1,7 @@
-"""One name in several datacenters, and the options of `services add` that write entries (ADR 53)."""
+"""One name in several datacenters, and the options of `services add` that write entries.
+
+See docs/design/calls.md.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""A site that is often offline holds no procedure back, and returns by itself after a month (ADR 65)."""
+"""A site that is often offline holds no procedure back, and returns by itself after a month.
+
+See docs/design/tunnels.md.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""A person signs in at any site, and a branch gains nothing by it that works elsewhere (ADR 96)."""
+"""A person signs in at any site, and a branch gains nothing by it that works elsewhere.
+
+See docs/design/certificates.md.
+"""
 
 from __future__ import annotations
 

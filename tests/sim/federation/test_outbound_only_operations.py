@@ -1,4 +1,4 @@
-"""Joining, moving relays and recovering, where nobody can dial a site (ADR 65)."""
+"""Joining, moving relays and recovering, where nobody can dial a site (docs/design/tunnels.md)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""People get short, marked certificates, and a removal ends them in every site (ADR 97)."""
+"""People get short, marked certificates, and a removal ends them in every site.
+
+See docs/design/certificates.md.
+"""
 
 from __future__ import annotations
 

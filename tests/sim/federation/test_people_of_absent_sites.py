@@ -1,4 +1,7 @@
-"""A removal ends a person's connections even if the site that has signed for her is away (ADR 97)."""
+"""A removal ends a person's connections even if the site that has signed for her is away.
+
+See docs/design/certificates.md.
+"""
 
 from __future__ import annotations
 

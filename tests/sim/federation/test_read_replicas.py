@@ -1,4 +1,7 @@
-"""A read replica has no vote, and serves the stale reads of clients while it is current (ADR 69)."""
+"""A read replica has no vote, and serves the stale reads of clients while it is current.
+
+See docs/design/reads.md.
+"""
 
 from __future__ import annotations
 

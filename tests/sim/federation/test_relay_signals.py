@@ -1,4 +1,7 @@
-"""The servers' signal moves calls within 15 s, although gateways check an idle link rarely (ADR 82)."""
+"""The servers' signal moves calls within 15 s, although gateways check an idle link rarely.
+
+See docs/design/tunnels.md.
+"""
 
 from __future__ import annotations
 

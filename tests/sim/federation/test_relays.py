@@ -1,4 +1,4 @@
-"""Relays and spokes (ADR 45) across the accidents and procedures of a federation."""
+"""Relays and spokes (docs/design/tunnels.md) across the accidents and procedures of a federation."""
 
 from __future__ import annotations
 

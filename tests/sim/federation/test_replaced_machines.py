@@ -1,4 +1,7 @@
-"""A machine's successor gets its grants from `invite -replace`, and its services from the record (ADR 87)."""
+"""A machine's successor gets its grants from `invite -replace`, and its services from the record.
+
+See docs/design/machines.md.
+"""
 
 from __future__ import annotations
 

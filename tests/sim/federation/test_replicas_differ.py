@@ -1,4 +1,4 @@
-"""A server whose state differs is reported, stops serving, and keeps its data (ADR 55)."""
+"""A server whose state differs is reported, stops serving, and keeps its data (docs/design/consensus.md)."""
 
 from __future__ import annotations
 

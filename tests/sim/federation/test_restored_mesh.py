@@ -1,4 +1,7 @@
-"""A snapshot from before a change of the mesh's root rewinds no trust, and costs no call (ADR 23)."""
+"""A snapshot from before a change of the mesh's root rewinds no trust, and costs no call.
+
+See docs/design/certificates.md.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Roots rotate by themselves at half of their life, whatever happens to clocks and sites (ADR 93)."""
+"""Roots rotate by themselves at half of their life, whatever happens to clocks and sites.
+
+See docs/design/certificates.md.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Untouched copies follow through every edit of the `shared-keys` entries, and local keys stay (ADR 86)."""
+"""Untouched copies follow through every edit of the `shared-keys` entries, and local keys stay.
+
+See docs/design/replication.md.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Keys that the primary shares with other datacenters (ADR 86)."""
+"""Keys that the primary shares with other datacenters (docs/design/replication.md)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""The findings of all sites at the hub: the scrape, `status`, and the list of machines (ADR 83)."""
+"""The findings of all sites at the hub: the scrape, `status`, and the list of machines.
+
+See docs/design/diagnosis.md.
+"""
 
 from __future__ import annotations
 

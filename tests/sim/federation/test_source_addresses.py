@@ -1,4 +1,7 @@
-"""A gateway learns the addresses of its servers without help from another datacenter (ADR 48)."""
+"""A gateway learns the addresses of its servers without help from another datacenter.
+
+See docs/design/tunnels.md.
+"""
 
 from __future__ import annotations
 

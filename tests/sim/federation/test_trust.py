@@ -1,4 +1,7 @@
-"""The roots of the agents' CA never go back, and whatever missed a rotation returns by its key (ADR 21)."""
+"""The roots of the agents' CA never go back, and whatever missed a rotation returns by its key.
+
+See docs/design/certificates.md.
+"""
 
 from __future__ import annotations
 

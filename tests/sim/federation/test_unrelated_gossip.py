@@ -1,4 +1,7 @@
-"""Two clusters with the same datacenter name and without a gossip key keep their pools apart (ADR 56)."""
+"""Two clusters with the same datacenter name and without a gossip key keep their pools apart.
+
+See docs/design/gossip.md.
+"""
 
 from __future__ import annotations
 

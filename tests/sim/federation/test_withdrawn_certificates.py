@@ -1,4 +1,4 @@
-"""The certificate of a service ends with its grant, and no other one does (ADR 62)."""
+"""The certificate of a service ends with its grant, and no other one does (docs/design/envoy.md)."""
 
 from __future__ import annotations
 

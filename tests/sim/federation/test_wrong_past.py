@@ -1,4 +1,7 @@
-"""No acknowledged write is lost to a disk that was emptied, restored, or left behind (ADR 54)."""
+"""No acknowledged write is lost to a disk that was emptied, restored, or left behind.
+
+See docs/design/consensus.md.
+"""
 
 from __future__ import annotations
 

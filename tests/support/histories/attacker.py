@@ -1,4 +1,4 @@
-"""Root on a datacenter's machines, with a stolen management token (the threat model of ADR 61).
+"""Root on a datacenter's machines, with a stolen management token (docs/design/branches.md).
 
 Each attack raises `SafetyViolation` if it succeeds. The datacenter's own programs keep running.
 """

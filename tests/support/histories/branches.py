@@ -1,4 +1,4 @@
-"""The steps and the safety invariants of histories with branches (ADR 61)."""
+"""The steps and the safety invariants of histories with branches (docs/design/branches.md)."""
 
 from __future__ import annotations
 

@@ -27,7 +27,7 @@ OUTAGES_S: dict[str, float] = {
 `inf` lasts until the faults have ended and the status is green.
 """
 REDIAL_S = 5
-"""Revoking a branch's present or former server or gateway closes its tunnels (ADR 64)."""
+"""Revoking a branch's present or former server or gateway closes its tunnels (docs/design/tunnels.md)."""
 
 
 class Budgets:

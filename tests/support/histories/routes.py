@@ -15,7 +15,7 @@ from tests.support.simulation.machine import Machine
 from tests.support.simulation.network import WAN_DELAY_S, Trail
 
 SWITCH_S = 15
-"""How long traffic may take to leave a broken link. ADR 82 promises and derives it."""
+"""How long traffic may take to leave a broken link. docs/design/tunnels.md promises and derives it."""
 RETURN_S = 60
 """How long traffic may take to return to a repaired link."""
 

@@ -1,4 +1,4 @@
-"""Writes shared keys during a history, and checks all their copies (ADR 86)."""
+"""Writes shared keys during a history, and checks all their copies (docs/design/replication.md)."""
 
 from __future__ import annotations
 

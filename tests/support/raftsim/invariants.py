@@ -38,7 +38,7 @@ class Violation(AssertionError):
 
 
 class KnownLimit(Exception):
-    """The run has reached one of the limits in ADR 54, after which nothing is guaranteed."""
+    """The run has reached one of the limits in docs/design/consensus.md, so nothing is guaranteed."""
 
 
 class _Promise(NamedTuple):

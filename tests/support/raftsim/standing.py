@@ -1,7 +1,9 @@
-"""Decides with the product's `rules` whether a simulated server may vote and respond (ADR 54).
+"""Decides with the product's `rules` whether a simulated server may vote and respond.
 
 It does the work of `server.standing.keeper` and `raft.gate`. All servers have one lineage, so recoveries
 and the setting aside of data are left to the simulated federation.
+
+See docs/design/consensus.md.
 """
 
 from __future__ import annotations

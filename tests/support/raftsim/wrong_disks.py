@@ -1,4 +1,4 @@
-"""Replaces the disks of servers by empty ones, by old backups and by copies (ADR 54).
+"""Replaces the disks of servers by empty ones, by old backups and by copies (docs/design/consensus.md).
 
 It leaves out what no server can survive or detect: the loss of a whole quorum's data, and an old disk that
 looks intact because it was reverted block by block.

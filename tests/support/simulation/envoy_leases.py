@@ -1,4 +1,4 @@
-"""Closes the connections of services whose filter chain has lost a lease (ADR 49)."""
+"""Closes the connections of services whose filter chain has lost a lease (docs/design/envoy.md)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The real splicer on simulated connections, in the process of its Envoy (ADR 79).
+"""The real splicer on simulated connections, in the process of its Envoy (docs/design/tunnels.md).
 
 Only the sockets and the copying are replaced.
 """

@@ -1,4 +1,4 @@
-"""What people do in the simulated federation (ADR 96, 97)."""
+"""What people do in the simulated federation (docs/design/certificates.md)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""An agent exits only for an address that has replaced its own, and only under systemd (ADR 65)."""
+"""An agent exits only for an address that has replaced its own, and only under systemd.
+
+See docs/design/tunnels.md.
+"""
 
 from __future__ import annotations
 

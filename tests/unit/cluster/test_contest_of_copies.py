@@ -1,4 +1,4 @@
-"""Which of several processes with one identity yields, and whose claims count (ADR 56)."""
+"""Which of several processes with one identity yields, and whose claims count (docs/design/gossip.md)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The rule that decides when a root is replaced (ADR 93)."""
+"""The rule that decides when a root is replaced (docs/design/certificates.md)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""What an enrolment gives to a branch, and what a hostile branch cannot make of it (ADR 61)."""
+"""What an enrolment gives to a branch, and what a hostile branch cannot make of it.
+
+See docs/design/branches.md.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The token that a server has chosen at its enrolment is revoked with it (ADR 43)."""
+"""The token that a server has chosen at its enrolment is revoked with it (docs/design/envoy.md)."""
 
 from __future__ import annotations
 

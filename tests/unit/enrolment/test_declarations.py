@@ -1,4 +1,7 @@
-"""Declarations have the flags of `services add`, and nothing that an untrusted site could abuse (ADR 87)."""
+"""Declarations have the flags of `services add`, and nothing that an untrusted site could abuse.
+
+See docs/design/machines.md.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Only a machine that was invited as an edge gets the identity that reads the keys of sites (ADR 73)."""
+"""Only a machine that was invited as an edge gets the identity that reads the keys of sites.
+
+See docs/design/edge.md.
+"""
 
 from __future__ import annotations
 

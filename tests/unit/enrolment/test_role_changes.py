@@ -1,4 +1,7 @@
-"""A listed machine changes its roles by redeeming an invitation with the key that it has (ADR 42)."""
+"""A listed machine changes its roles by redeeming an invitation with the key that it has.
+
+See docs/design/machines.md.
+"""
 
 from __future__ import annotations
 

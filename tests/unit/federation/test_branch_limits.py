@@ -1,4 +1,4 @@
-"""What counts of a branch's gateways, reports and figures (ADR 61)."""
+"""What counts of a branch's gateways, reports and figures (docs/design/branches.md)."""
 
 from __future__ import annotations
 

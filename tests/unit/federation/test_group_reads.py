@@ -1,4 +1,4 @@
-"""How a read of a group blocks, and what it returns while members fail (ADR 99)."""
+"""How a read of a group blocks, and what it returns while members fail (docs/design/branches.md)."""
 
 from __future__ import annotations
 

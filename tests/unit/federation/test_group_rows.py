@@ -1,4 +1,7 @@
-"""What a group of datacenters takes from a branch, and what a branch learns of the group (ADR 99)."""
+"""What a group of datacenters takes from a branch, and what a branch learns of the group.
+
+See docs/design/branches.md.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""When `OverwriteLocalKeys` lets the primary's keys replace those of a site (ADR 86)."""
+"""When `OverwriteLocalKeys` lets the primary's keys replace those of a site (docs/design/replication.md)."""
 
 from __future__ import annotations
 

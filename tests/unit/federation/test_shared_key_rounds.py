@@ -1,4 +1,7 @@
-"""Rounds of replication of shared keys, between a primary and a site in memory (ADR 86)."""
+"""Rounds of replication of shared keys, between a primary and a site in memory.
+
+See docs/design/replication.md.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""What `config export`, `config diff` and `config apply` do with files and secrets (ADR 85)."""
+"""What `config export`, `config diff` and `config apply` do with files and secrets.
+
+See docs/design/machines.md.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Which entries a directory may change or delete, and what counts as somebody else's change (ADR 85)."""
+"""Which entries a directory may change or delete, and what counts as somebody else's change.
+
+See docs/design/machines.md.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""The command of `config apply`: its conditions, its final state, and its trace in snapshots (ADR 85)."""
+"""The command of `config apply`: its conditions, its final state, and its trace in snapshots.
+
+See docs/design/machines.md.
+"""
 
 from __future__ import annotations
 

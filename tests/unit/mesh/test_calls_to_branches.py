@@ -1,4 +1,7 @@
-"""A branch gets only the calls that are meant for it, and cannot steer our proxies (ADR 63)."""
+"""A branch gets only the calls that are meant for it, and cannot steer our proxies.
+
+See docs/design/branches.md.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What a peer cannot do with the resources that it sends (ADR 46)."""
+"""What a peer cannot do with the resources that it sends (docs/design/peering.md)."""
 
 from __future__ import annotations
 

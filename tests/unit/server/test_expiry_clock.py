@@ -1,4 +1,7 @@
-"""A leader deletes what has expired only if a wrong wall clock cannot be the reason (ADR 23)."""
+"""A leader deletes what has expired only if a wrong wall clock cannot be the reason.
+
+See docs/design/certificates.md.
+"""
 
 from __future__ import annotations
 

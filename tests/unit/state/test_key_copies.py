@@ -1,4 +1,4 @@
-"""Only the command for copies changes the copies of shared keys (ADR 86)."""
+"""Only the command for copies changes the copies of shared keys (docs/design/replication.md)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What a restarted agent needs to register its running proxies unchanged (ADR 52).
+"""What a restarted agent needs to register its running proxies unchanged (docs/design/calls.md).
 
 Checks begin as critical, and sidecars from files get the lowest free port. Either would interrupt calls. So
 an agent with proxies keeps the statuses and ports in a file, which counts only until a reboot. The file is

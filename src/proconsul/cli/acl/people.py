@@ -1,4 +1,4 @@
-"""The `people` commands (ADR 97)."""
+"""The `people` commands (docs/design/certificates.md)."""
 
 from __future__ import annotations
 

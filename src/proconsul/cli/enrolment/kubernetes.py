@@ -1,4 +1,7 @@
-"""The Secret and the values with which HashiCorp's Helm chart redeems an invitation (ADR 43)."""
+"""The Secret and the values with which HashiCorp's Helm chart redeems an invitation.
+
+See docs/design/envoy.md.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""`operator raft recover`: makes this server the only voter of a new generation (ADR 54)."""
+"""`operator raft recover`: makes this server the only voter of a new generation.
+
+See docs/design/consensus.md.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""`services restore`: adds the services of the machine that this one has replaced (ADR 87)."""
+"""`services restore`: adds the services of the machine that this one has replaced.
+
+See docs/design/machines.md.
+"""
 
 from __future__ import annotations
 

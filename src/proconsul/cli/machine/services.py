@@ -1,4 +1,7 @@
-"""`services add`, `remove` and `names`: an application's token, registration and sidecar (ADR 41)."""
+"""`services add`, `remove` and `names`: an application's token, registration and sidecar.
+
+See docs/design/certificates.md.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""`config export`, `config diff` and `config apply`: a directory of config entries (ADR 85)."""
+"""`config export`, `config diff` and `config apply`: a directory of config entries.
+
+See docs/design/machines.md.
+"""
 
 from __future__ import annotations
 

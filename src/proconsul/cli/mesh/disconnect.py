@@ -1,4 +1,7 @@
-"""Closes open connections on request, and says which ones a change of intentions closes (ADR 49)."""
+"""Closes open connections on request, and says which ones a change of intentions closes.
+
+See docs/design/envoy.md.
+"""
 
 from __future__ import annotations
 

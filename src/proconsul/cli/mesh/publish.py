@@ -1,4 +1,4 @@
-"""`services publish` and `services unpublish`: the flags, the prompt and the output (ADR 73)."""
+"""`services publish` and `services unpublish`: the flags, the prompt and the output (docs/design/edge.md)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""`operator raft move`: hands a stopped server's vote to a copy of its data directory (ADR 54)."""
+"""`operator raft move`: hands a stopped server's vote to a copy of its data directory.
+
+See docs/design/consensus.md.
+"""
 
 from __future__ import annotations
 

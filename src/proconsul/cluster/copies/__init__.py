@@ -1,1 +1,1 @@
-"""Finds two running copies of one machine, and fences the later one (ADR 56)."""
+"""Finds two running copies of one machine, and fences the later one (docs/design/gossip.md)."""

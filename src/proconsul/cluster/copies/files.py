@@ -1,4 +1,4 @@
-"""The two files of ADR 56 in the data directory: the last run, and the fence. All functions block."""
+"""The two files that reveal a copied machine: the last run, and the fence. All functions block."""
 
 from __future__ import annotations
 

@@ -1,1 +1,4 @@
-"""The copy of an operator's configuration files with which the agent last worked (ADR 94)."""
+"""The copy of an operator's configuration files with which the agent last worked.
+
+See docs/design/machines.md.
+"""

@@ -1,4 +1,7 @@
-"""Explains what differs for calls from and to branches (ADR 63), apart from intentions and roots."""
+"""Explains what differs for calls from and to branches, apart from intentions and roots.
+
+See docs/design/branches.md.
+"""
 
 from __future__ import annotations
 

@@ -1,10 +1,12 @@
-"""Explains the calls of `connect dial`, whose source is only an identity (ADR 84). There is no I/O here.
+"""Explains the calls of `connect dial`, whose source is only an identity. There is no I/O here.
 
 The rules are those of `mesh/builtin_proxy/routes.py`. Unlike a sidecar, the command
 
 - follows the chain for TCP, which has neither routers nor splitters,
 - stays in a datacenter that the caller has named, and never calls a peer,
 - prefers the gateways of its own datacenter.
+
+See docs/design/calls.md.
 """
 
 from __future__ import annotations

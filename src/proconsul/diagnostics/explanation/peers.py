@@ -1,4 +1,4 @@
-"""Evaluates the hops between this cluster and a peer, in both directions (ADR 46).
+"""Evaluates the hops between this cluster and a peer, in both directions (docs/design/peering.md).
 
 The state of the peering comes from the diagnosis of `federation status`. Of the peer itself, only its exports
 and a TLS handshake can be seen.

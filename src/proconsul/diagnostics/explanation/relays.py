@@ -1,4 +1,7 @@
-"""Evaluates the relay on a call's route, from the setting and from the servers' probes (ADR 45)."""
+"""Evaluates the relay on a call's route, from the setting and from the servers' probes.
+
+See docs/design/tunnels.md.
+"""
 
 from __future__ import annotations
 

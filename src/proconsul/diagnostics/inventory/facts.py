@@ -75,7 +75,7 @@ class DatacenterFacts:
     tunnelled: frozenset[str] = frozenset()
     """The other datacenters that are outbound-only. Calls to them take our gateways in every mode."""
     undecided: set[str] = field(default_factory=set)
-    """The services that do not fail over, because they have an instance here but no choice (ADR 53)."""
+    """The services that do not fail over, because they have an instance here but no choice."""
 
     def fill(
         self,
@@ -133,7 +133,7 @@ class DatacenterFacts:
         return self.entries.get((kind, go_lower(name)))
 
     def separates(self, service: str, first: str, second: str) -> bool:
-        """Returns True if the name is known to mean different services in two datacenters (ADR 53)."""
+        """Returns True if the name is known to mean different services in two datacenters."""
         pair = first, second
         entry = self.entry(SERVICE_FAILOVER, service) or self.entry(SERVICE_FAILOVER, WILDCARD)
         if first == second:

@@ -120,7 +120,7 @@ class Situation:
             if is_up and not self._is_broken(hop, other):
                 return hop
             if is_up and other not in hops and source == origin:
-                source = hop  # Without a direct link, the first relay takes the detour (ADR 45).
+                source = hop  # Without a direct link, the first relay takes the detour.
         return ""
 
     def _used_hop(self, source: str, to: str) -> str:

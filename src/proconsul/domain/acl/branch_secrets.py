@@ -1,4 +1,4 @@
-"""The secret that a token has in a branch (ADR 61). It works nowhere else."""
+"""The secret that a token has in a branch (docs/design/branches.md). It works nowhere else."""
 
 from __future__ import annotations
 

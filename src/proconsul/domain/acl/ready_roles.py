@@ -1,4 +1,4 @@
-"""The three ready roles of people (ADR 97). This module does no I/O.
+"""The three ready roles of people (docs/design/certificates.md). This module does no I/O.
 
 Their rules deny almost nothing, because a denial would win over a person's other roles.
 """

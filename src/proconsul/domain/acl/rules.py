@@ -59,7 +59,7 @@ class Resource(Enum):
     EVENT = ("event", "EventRule", "Event")
     QUERY = ("query", "PreparedQueryRule", "Prefix")
     DIAL = ("dial", "DialRule", "Name")
-    """The identities under which a person may call. Consul ignores these rules (ADR 97)."""
+    """The identities under which a person may call. Consul ignores these rules."""
 
     @property
     def key(self) -> str:

@@ -1,1 +1,1 @@
-"""Which config entries a branch gets, and the warnings about the others (ADR 61)."""
+"""Which config entries a branch gets, and the warnings about the others (docs/design/branches.md)."""

@@ -132,7 +132,7 @@ def _disclosed(entry: c.ConfigEntry, branch: str) -> c.ConfigEntry | None:
 def claim_placeholders(entries: Sequence[c.ConfigEntry]) -> list[c.JWTProviderConfigEntry]:
     """Returns a provider without keys for each header with claims, so that a branch removes forged ones.
 
-    They disclose only the names of these headers and of the API gateways, and verify no token (ADR 78).
+    They disclose only the names of these headers and of the API gateways, and verify no token.
     """
     providers = (entry for entry in entries if isinstance(entry, c.JWTProviderConfigEntry))
     gateways = sorted(entry.name for entry in entries if entry.KIND == c.API_GATEWAY)

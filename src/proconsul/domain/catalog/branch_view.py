@@ -1,4 +1,4 @@
-"""What a branch learns about the instances of another datacenter (ADR 61)."""
+"""What a branch learns about the instances of another datacenter (docs/design/branches.md)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""How a datacenter that HashiCorp's Helm chart has installed shows in the state of a federation (ADR 43)."""
+"""How a datacenter that HashiCorp's Helm chart has installed shows in the state of a federation.
+
+See docs/design/envoy.md.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""The messages of `Subscription.Poll` and `Subscription.Change`, which only proconsul has (ADR 27)."""
+"""The messages of `Subscription.Poll` and `Subscription.Change`, which only proconsul has.
+
+See docs/design/reads.md.
+"""
 
 from __future__ import annotations
 

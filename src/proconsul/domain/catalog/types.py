@@ -40,7 +40,7 @@ SERF_FAILED_OUTPUT = "Agent not live or unreachable"
 NODE_MAINTENANCE = "_node_maintenance"
 SERVICE_MAINTENANCE_PREFIX = "_service_maintenance:"
 STOPPING_PREFIX = "_stopping:"
-"""With a proxy's ID, it names the critical check that drains the proxy before a stop (ADR 51)."""
+"""With a proxy's ID, it names the critical check that drains the proxy before a stop."""
 
 PASSING = "passing"
 WARNING = "warning"
@@ -645,10 +645,10 @@ class DatacenterIndexedCheckServiceNodes(QueryMeta, frozen=True, gc=False):
     checked: tuple[str, ...] | UnsetType = UNSET
     """Only ours: the datacenters with several gateways that send banners."""
     next_hops: dict[str, tuple[str, ...]] | UnsetType = UNSET
-    """With relays: the datacenters whose gateways lead to each datacenter, in order (ADR 45)."""
+    """With relays: the datacenters whose gateways lead to each datacenter, in order."""
     is_relay: bool | UnsetType = UNSET
     outbound_only: tuple[str, ...] | UnsetType = UNSET
-    """The datacenters whose gateways must not be dialled (ADR 64)."""
+    """The datacenters whose gateways must not be dialled (docs/design/tunnels.md)."""
     tunnels_to: tuple[str, ...] | UnsetType = UNSET
     """The relays, if this datacenter is outbound-only."""
     branches: tuple[str, ...] | UnsetType = UNSET

@@ -1,1 +1,4 @@
-"""The types that all diagnoses share: causes, findings and their order (ADR 57). There is no I/O here."""
+"""The types that all diagnoses share: causes, findings and their order. There is no I/O here.
+
+See docs/design/diagnosis.md.
+"""

@@ -1,7 +1,9 @@
-"""Who did what: the history's entries about changes, sign-ins and enrolments, and their limits (ADR 98).
+"""Who did what: the history's entries about changes, sign-ins and enrolments, and their limits.
 
 An entry is redacted before it is stored, and never changes. There is no I/O here, and Consul has none of
 these types.
+
+See docs/design/diagnosis.md.
 """
 
 from __future__ import annotations

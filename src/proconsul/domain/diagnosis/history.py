@@ -1,4 +1,4 @@
-"""The findings of each site over time, and the rules that combine and limit them (ADR 92).
+"""The findings of each site over time, and the rules that combine and limit them (docs/design/diagnosis.md).
 
 A history says when a site was observed, and which findings it had. All other times are unknown. Times are
 whole Unix seconds. There is no I/O here, and Consul has none of these types.

@@ -1,6 +1,8 @@
-"""What a site reports about itself, and the findings of all sites that follow from that (ADR 83).
+"""What a site reports about itself, and the findings of all sites that follow from that.
 
 Consul has none of these types. No decision about access or routes rests on them.
+
+See docs/design/diagnosis.md.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The types of the managed CA, which signs the certificates of agents (ADR 21).
+"""The types of the managed CA, which signs the certificates of agents (docs/design/certificates.md).
 
 The mesh has a CA of its own. Neither trusts the other. Certificates and keys are PEM text.
 """

@@ -1,4 +1,4 @@
-"""The service names that an operator grants to a machine, and the tokens that follow from them (ADR 41).
+"""The service names that an operator grants to a machine, and the tokens that follow from them.
 
 A machine may run a service only while it has a *grant* for that name. Grants are rows of the membership
 record, whose copies are merged in any order, and no restore may undo a withdrawal. So a grant has a counter
@@ -13,6 +13,8 @@ that only grows, and is odd while the name is granted. A merge keeps the higher 
 
 Granting a name that is in force, or withdrawing one that is not, leaves `changes` as it is. If two sides of a
 split change the same grant, the side with more changes wins, even if the other side acted later.
+
+See docs/design/certificates.md.
 """
 
 from __future__ import annotations
@@ -140,7 +142,7 @@ def name_problem(service: str) -> Refusal | None:
 
 
 def check_grantable(services: Collection[str]) -> None:
-    """Raises `GrantRefusedError` if a new grant has the name `edge`, which the edge's gateway uses (ADR 73).
+    """Raises `GrantRefusedError` if a new grant has the name `edge`, which the edge's gateway uses.
 
     Earlier releases could grant that name. Those grants stay valid, so `name_problem` does not refuse it.
     """

@@ -1,6 +1,7 @@
 """Invitations: the line that an operator passes on, the record that the primary keeps, and their RPCs.
 
-ADR 20 has the threat model. The line follows kubeadm's bootstrap tokens: a secret and a hash of the CA.
+docs/design/certificates.md has the threat model. The line follows kubeadm's bootstrap tokens:
+a secret and a hash of the CA.
 """
 
 from __future__ import annotations

@@ -1,6 +1,8 @@
-"""What a new machine asks for and what it receives, and the permissions of its tokens (ADR 20).
+"""What a new machine asks for and what it receives, and the permissions of its tokens.
 
 Nothing here depends on how the machine was authorised. `domain.enrolment.invitations` is one way to do that.
+
+See docs/design/certificates.md.
 """
 
 from __future__ import annotations
@@ -24,7 +26,7 @@ AGENT = "agent"
 DNS = "dns"
 REPLICATION = "replication"
 MANAGEMENT = "management"
-"""The local administrator's token, which only a server of a branch may have (ADR 61)."""
+"""The local administrator's token, which only a server of a branch may have (docs/design/branches.md)."""
 TOKEN_KINDS = (AGENT, DNS, REPLICATION, GATEWAY, EDGE, MANAGEMENT)
 GATEWAY_SERVICE = "mesh-gateway"
 EDGE_SERVICE = "edge"

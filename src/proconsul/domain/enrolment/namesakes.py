@@ -1,4 +1,4 @@
-"""Decides whether the instances of one name in several datacenters are one service (ADR 53).
+"""Decides whether the instances of one name in several datacenters are one service (docs/design/calls.md).
 
 Two sites may each have a service `db`, with different data. Failover between such *namesakes* would send the
 writes for one to the other. So each datacenter chooses with `services add -shared` or `-separate`, and the

@@ -1,6 +1,8 @@
-"""The forms of the values that a machine accepts from an invitation, a server or a snapshot (ADR 47).
+"""The forms of the values that a machine accepts from an invitation, a server or a snapshot.
 
 Root writes them into configuration files, units and scripts.
+
+See docs/design/machines.md.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Reduces the lists of gateways that come from a branch, or go to one, to what routing needs (ADR 61).
+"""Reduces the lists of gateways that come from a branch, or go to one, to what routing needs.
 
 A federation state lists one datacenter's mesh gateways, with the metadata of nodes, the configuration of
 proxies, and the output of checks. A branch is not trusted. It must not learn the private addresses of other
@@ -15,6 +15,8 @@ Checks that are not critical are dropped. A critical check loses its output, and
 unless it is that of gossip, of maintenance or of a stopping instance.
 
 The functions are idempotent, so all copies of a state compare equal, however often they were reduced.
+
+See docs/design/branches.md.
 """
 
 from __future__ import annotations

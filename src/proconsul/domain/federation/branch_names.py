@@ -1,4 +1,7 @@
-"""The service names for which a branch may get calls and DNS queries that do not name it (ADR 63)."""
+"""The service names for which a branch may get calls and DNS queries that do not name it.
+
+See docs/design/branches.md.
+"""
 
 from __future__ import annotations
 

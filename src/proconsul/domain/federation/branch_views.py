@@ -1,4 +1,4 @@
-"""Selects the rows of the membership record that a branch receives, which are its *view* (ADR 61).
+"""Selects the rows of the membership record that a branch receives, which are its *view*.
 
 A branch may be stolen, so it should learn little about other sites. It still has to verify their servers,
 reach their gateways, and refuse whatever was revoked. A view is an allow-list, so a new kind of row reaches
@@ -23,6 +23,8 @@ they cannot affect another site. The branch stores them without it, so its view 
 two sides can compare digests.
 
 All rows are found by indexes, so the clients of other sites cost nothing (docs/design/membership-record.md).
+
+See docs/design/branches.md.
 """
 
 from __future__ import annotations

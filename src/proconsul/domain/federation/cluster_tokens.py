@@ -1,4 +1,4 @@
-"""Decides when to revoke the tokens that servers have chosen at their enrolment (ADR 43).
+"""Decides when to revoke the tokens that servers have chosen at their enrolment (docs/design/envoy.md).
 
 All pods of a cluster read that token from one Secret, and its row names no machine. So all such tokens of a
 datacenter are revoked when any of its servers is revoked or replaced, or gives up its role. The other servers

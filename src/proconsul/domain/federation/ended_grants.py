@@ -1,4 +1,4 @@
-"""Finds the mesh certificates that are refused although their machine's key is not revoked (ADR 62).
+"""Finds the mesh certificates that are refused although their machine's key is not revoked.
 
 A leaf certificate is valid for days, but a machine has to stop acting as a service when it loses that name.
 So each leaf carries *markers*, which are names for the machine that has requested it, and for its grant or
@@ -18,6 +18,8 @@ the new ones have the number 1. A role has no such number, so its earlier leaves
 
 Proxies can hold only a limited number of markers, so the oldest ones are dropped. Machines whose keys are
 revoked have a separate limit, and `exclusions` handles them.
+
+See docs/design/envoy.md.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Derives from the membership record whose mesh certificates are refused, and whose connections end (ADR 62).
+"""Derives from the membership record whose mesh certificates are refused, and whose connections end.
 
 A stolen leaf is valid for days, and a removed datacenter can sign new ones. So certificates name their
 requester, and the proxies' trust anchors exclude such names. An intermediate names its *holder*, which is one
@@ -20,6 +20,8 @@ The record has no rows of their own for some facts, so they are stored as revoca
     spared/ENROLMENT          the machine's revocation leaves connections open
     gateway-leaf/ENROLMENT    this client of a branch has had a gateway's leaf
     ENROLMENT/SERVICE         the machine's revocation closes the connections of this service
+
+See docs/design/envoy.md.
 """
 
 from __future__ import annotations
@@ -126,7 +128,7 @@ def gateway_leaf_note(machine: ListedMachine) -> Revocation:
 
 
 def may_have_tunnel(record: Membership, machine: ListedMachine) -> bool:
-    """Returns True if a machine may have had the leaf that opens its branch's reverse tunnels (ADR 64).
+    """Returns True if a machine may have had the leaf that opens its branch's reverse tunnels.
 
     That holds for a gateway, and for a server, which can sign such a leaf. It also holds for a client with a
     `gateway_leaf_note`, and for any machine that has changed its roles, since it may have been one of those.

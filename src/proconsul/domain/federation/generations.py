@@ -1,6 +1,8 @@
-"""What the membership record says about the generations of a datacenter's Raft cluster (ADR 40).
+"""What the membership record says about the generations of a datacenter's Raft cluster.
 
 The managed CA admits one cluster under each name, so these functions do not compare cluster IDs.
+
+See docs/design/consensus.md.
 """
 
 from __future__ import annotations

@@ -1,6 +1,8 @@
-"""What servers remember about the federation: when they last saw others, and their services (ADR 33).
+"""What servers remember about the federation: when they last saw others, and their services.
 
 Each server keeps its own copy outside Raft. Consul has none of these types.
+
+See docs/design/diagnosis.md.
 """
 
 from __future__ import annotations

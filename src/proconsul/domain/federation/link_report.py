@@ -1,4 +1,4 @@
-"""What a server tells gateways and spokes about its links to other datacenters (ADR 82)."""
+"""What a server tells gateways and spokes about its links to other datacenters (docs/design/tunnels.md)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""The mesh's roots in the membership record: the primary's for a recovery (ADR 23), and each branch's."""
+"""The mesh's roots in the membership record: the primary's for a recovery, and each branch's.
+
+See docs/design/certificates.md.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""The requests, responses and records of `federation promote` (ADR 22). Consul has none of them."""
+"""The requests, responses and records of `federation promote`. Consul has none of them.
+
+See docs/design/membership-record.md.
+"""
 
 from __future__ import annotations
 

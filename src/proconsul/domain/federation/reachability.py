@@ -1,4 +1,4 @@
-"""What the operator has declared about how and when a datacenter can be reached (ADR 64 and 65)."""
+"""What the operator has declared about how and when a datacenter can be reached (docs/design/tunnels.md)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""The records with which a datacenter finds its survivors after it was set up from a snapshot (ADR 40)."""
+"""The records with which a datacenter finds its survivors after it was set up from a snapshot.
+
+See docs/design/consensus.md.
+"""
 
 from __future__ import annotations
 

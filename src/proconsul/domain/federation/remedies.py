@@ -348,7 +348,7 @@ def readmit(datacenter: str, new_primary: str = "") -> Remedy:
     """Returns the remedy for servers under a retired root that reach no server that could certify them.
 
     Its first alternative keeps their data: the others call a datacenter that the last rotation has skipped
-    (ADR 21). A primary cannot be skipped, so `new_primary` takes over first.
+    (docs/design/certificates.md). A primary cannot be skipped, so `new_primary` takes over first.
     """
     promotion = run(new_primary, "federation", "promote", "-force", new_primary)
     rotation = run(new_primary, "tls", "ca", "rotate", "-detach", "-skip", datacenter)

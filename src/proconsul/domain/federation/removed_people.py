@@ -1,4 +1,4 @@
-"""The rows of the membership record about removed people (ADR 97).
+"""The rows of the membership record about removed people (docs/design/certificates.md).
 
 They are revocations of the kind `token`, so every server stores them and passes them on. No branch gets or
 reports them.

@@ -1,7 +1,7 @@
 """The roles of a federation's datacenters: which is the primary, which are branches, and which were removed.
 
 Any datacenter can be cut off or restored, and two have no majority, so roles cannot be agreed by consensus
-(ADR 22). Every datacenter has a copy instead. `Roles.merged` is commutative, associative and idempotent, so
+. Every datacenter has a copy instead. `Roles.merged` is commutative, associative and idempotent, so
 the copies converge in whatever order they meet (a state-based CRDT; Shapiro et al., 2011). No merge with an
 older copy undoes a removal or a confinement.
 
@@ -15,7 +15,7 @@ one incarnation. One counter in `removals`, which only grows, says both:
     3        removed again          1              none
 
 A *branch* is a datacenter that is managed but not trusted, and to *confine* a datacenter makes it one
-(ADR 61). That lasts for its whole incarnation. A removed branch therefore still satisfies `is_branch`,
+. That lasts for its whole incarnation. A removed branch therefore still satisfies `is_branch`,
 although it is not in `branches`. After it is admitted again, it is a full member unless it is confined anew.
 """
 
@@ -40,7 +40,7 @@ HISTORY_MAX = 64
 
 
 def holder_name(datacenter: str, incarnation: int) -> str:
-    """Returns the name of one incarnation of a datacenter in the mesh's certificates (ADR 62)."""
+    """Returns the name of one incarnation of a datacenter in the mesh's certificates."""
     return f"{datacenter}.{incarnation}"
 
 
@@ -136,7 +136,7 @@ class Roles(Struct, frozen=True, dict=True):
         return first != second and self.is_branch(first) and self.is_branch(second)
 
     def distant_from(self, datacenter: str, primary: str) -> frozenset[str]:
-        """Returns the datacenters that this one does not monitor (ADR 66).
+        """Returns the datacenters that this one does not monitor (docs/design/gossip.md).
 
         For a spoke, these are the other spokes. The primary counts as no spoke here, and the result for a
         datacenter that is not a spoke is empty.
@@ -160,7 +160,7 @@ class Roles(Struct, frozen=True, dict=True):
     def may_serve(self, datacenter: str, service: str) -> bool:
         """Returns True if calls and DNS queries for a service may fail over to a datacenter.
 
-        A full member may serve every name, and a branch only those that are granted to it (ADR 63).
+        A full member may serve every name, and a branch only those that are granted to it.
         """
         return not self.is_branch(datacenter) or self.name_changes(datacenter, service) % 2 == 1
 
@@ -279,7 +279,7 @@ class Roles(Struct, frozen=True, dict=True):
     def with_topology(self, topology: Topology) -> Roles:
         """Returns the roles with the result of `topology.changed`.
 
-        Branches are spokes anyway. They are not stored, so that a new one changes no other's view (ADR 80).
+        Branches are spokes anyway. They are not stored, so that a new one changes no other's view.
         """
         stored = self.relaying or Topology()
         spokes = tuple(name for name in topology.spokes if name not in self.branches)

@@ -1,7 +1,9 @@
-"""The round-trip times to distant datacenters, from which proxies derive their timeouts (ADR 50).
+"""The round-trip times to distant datacenters, from which proxies derive their timeouts.
 
 They are rounded up to a few steps, because Envoy replaces a cluster when its timeout changes. A busy
-machine or a full link also delays responses, so a step follows only a change that lasts (ADR 80).
+machine or a full link also delays responses, so a step follows only a change that lasts.
+
+See docs/design/calls.md.
 """
 
 from __future__ import annotations
@@ -32,7 +34,7 @@ class RoundTrips(GoStruct, frozen=True):
 
     steps_ms: dict[str, int] | None = None
     measured_ms: dict[str, int] | None = None
-    """The times from which the steps follow. A spoke adds those of its relay to its own (ADR 66)."""
+    """The times from which the steps follow. A spoke adds those of its relay to its own."""
 
 
 def step_ms(round_trip_ms: float) -> int:

@@ -7,7 +7,7 @@ from urllib.parse import quote
 URI_PREFIX = "proconsul://agent/"
 MEMBERSHIP_PROTOCOL = "proconsul/membership"
 LOCAL_PROTOCOLS = ("consul/raft", "consul/raft-forwarding", "consul/rpc-gossip")
-"""ALPN names of the server port that never pass a mesh gateway. Gateways and servers refuse them (ADR 7)."""
+"""ALPN names of the server port that never pass a mesh gateway. Gateways and servers refuse them."""
 
 
 def server_name(datacenter: str, domain: str, node: str = "") -> str:

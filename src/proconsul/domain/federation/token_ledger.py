@@ -11,7 +11,7 @@ token that it revokes does not resolve even if it is stored, and a valid one is 
     is any other                                               none, so no machine's end revokes it
 
 The third row is how the tokens of older releases enter the record. In a branch, it applies only to the
-branch's own machines. The tokens of a branch's machines are valid only in that branch (ADR 61).
+branch's own machines. The tokens of a branch's machines are valid only in that branch.
 """
 
 from __future__ import annotations

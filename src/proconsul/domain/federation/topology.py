@@ -1,4 +1,4 @@
-"""Says which datacenters dial each other directly, and through which they go otherwise (ADR 45).
+"""Says which datacenters dial each other directly, and through which they go otherwise.
 
 By default, the gateways of all datacenters reach each other. Many networks do not allow that, and with many
 sites it costs too much. So an operator can name *relays*, whose gateways forward the traffic of others, and
@@ -14,6 +14,8 @@ With the relays `r1` and `r2` in this order, the spokes `s1` and `s2`, and the o
     s1      s2    no             r1, r2
 
 Links are symmetric. Relays also serve as detours for a direct link that has failed.
+
+See docs/design/tunnels.md.
 """
 
 from __future__ import annotations

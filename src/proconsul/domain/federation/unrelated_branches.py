@@ -1,4 +1,4 @@
-"""Removes the branches with which a branch has no calls from its view of the membership record (ADR 80).
+"""Removes the branches with which a branch has no calls from its view of the membership record.
 
 This saves work in a large fleet, and keeps no secret. `federation.membership.interests` decides which
 branches are unrelated. A branch refuses the servers and the calls of an omitted one, because it has no key or
@@ -12,6 +12,8 @@ cannot be shortened without breaking the signature. So servers compare unsigned 
 unknown branches, and send the whole endorsement only if the excerpts differ. For example, when `shop9` joins,
 the excerpt for `shop1` stays the same, and nothing is sent to `shop1`. If a later change does send the
 endorsement, `shop1` verifies it, and drops what it says about `shop9`.
+
+See docs/design/tunnels.md.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""The records and the command by which keys are shared with other datacenters (ADR 86)."""
+"""The records and the command by which keys are shared with other datacenters.
+
+See docs/design/replication.md.
+"""
 
 from __future__ import annotations
 

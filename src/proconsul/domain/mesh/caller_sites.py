@@ -1,4 +1,4 @@
-"""Selects the intentions that apply to the callers from one datacenter (ADR 63).
+"""Selects the intentions that apply to the callers from one datacenter (docs/design/branches.md).
 
 A branch has its own CA, so its thief can pose as any service of that branch. An ordinary intention such as
 "`web` may call `db`" must therefore not admit a branch's `web` anywhere else. Outside its own datacenter, a

@@ -1,4 +1,4 @@
-"""The settings by which a sidecar listens differently from Consul's (ADR 59).
+"""The settings by which a sidecar listens differently from Consul's (docs/design/calls.md).
 
 All are in free-form fields of the registration, so any server stores them.
 """

@@ -1,4 +1,7 @@
-"""How commands and URLs name a caller with its datacenter: `dc:shop7/till` and `branches:till` (ADR 63)."""
+"""How commands and URLs name a caller with its datacenter: `dc:shop7/till` and `branches:till`.
+
+See docs/design/branches.md.
+"""
 
 from __future__ import annotations
 

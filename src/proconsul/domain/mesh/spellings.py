@@ -1,10 +1,12 @@
-"""How intentions, JWTs and rate limits read paths, queries, hosts, methods and the names of headers (ADR 78).
+"""How intentions, JWTs and rate limits read paths, queries, hosts, methods and the names of headers.
 
 Proxies pass requests on unchanged, and applications differ in how they decode them. So a restriction
 covers every spelling that some application takes for its subject. An allowance covers only the spelling
 that it names, and only if no application reads it as something else.
 
 All patterns have RE2's syntax, and match a whole value. Those for paths ignore a query.
+
+See docs/design/edge.md.
 """
 
 from __future__ import annotations

@@ -1,6 +1,8 @@
-"""The messages with which Envoy's counters travel from agents to their leader, and on to viewers (ADR 60).
+"""The messages with which Envoy's counters travel from agents to their leader, and on to viewers.
 
 Consul has none of them, and none is stored.
+
+See docs/design/envoy.md.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""What two running copies of one machine tell each other (ADR 56). Consul has nothing like it."""
+"""What two running copies of one machine tell each other. Consul has nothing like it.
+
+See docs/design/gossip.md.
+"""
 
 from __future__ import annotations
 
@@ -29,7 +32,7 @@ class IdentityClaim(GoStruct, frozen=True):
     run_id: str
     """Random for each start."""
     generation: int = 0
-    """A running server's generation. It ranks first, because all servers follow a recovery (ADR 54)."""
+    """A running server's generation. It ranks first, because all servers follow a recovery."""
     serving_s: int = 0
     """The seconds since the process was first ready, rounded up; 0 if it never was."""
     running_s: int = 0

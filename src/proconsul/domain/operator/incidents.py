@@ -1,4 +1,4 @@
-"""The names of the files in which a server reports damage to its data (ADR 55)."""
+"""The names of the files in which a server reports damage to its data (docs/design/consensus.md)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Says which cluster a Raft log belongs to, and which of its generations (ADR 54).
+"""Says which cluster a Raft log belongs to, and which of its generations (docs/design/consensus.md).
 
 Terms and indexes identify an entry only within one lineage, because a recovery uses them again.
 """

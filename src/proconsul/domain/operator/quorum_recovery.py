@@ -1,4 +1,4 @@
-"""Decides whether one server may go on without the others, for `operator raft recover` (ADR 54).
+"""Decides whether one server may go on without the others, for `operator raft recover`.
 
 When a majority of the servers is lost, an operator makes one survivor the only voter. Its log then supersedes
 all others, so writes that only another server has are lost. The server therefore asks the others for reports
@@ -6,6 +6,8 @@ first, and refuses a recovery that is needless or loses more than it must. `chec
 
 The command and the server exchange files in the data directory, because no token can be checked without a
 leader. Write access to that directory is the permission, as it is for `peers.json`.
+
+See docs/design/consensus.md.
 """
 
 from __future__ import annotations

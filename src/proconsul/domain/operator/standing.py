@@ -1,4 +1,4 @@
-"""What a server tells the others about its disk, even while there is no leader (ADR 54)."""
+"""What a server tells the others about its disk, even while there is no leader (docs/design/consensus.md)."""
 
 from __future__ import annotations
 

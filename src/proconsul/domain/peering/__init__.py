@@ -1,1 +1,1 @@
-"""The types of cluster peering, and its rules that need no I/O (ADR 46)."""
+"""The types of cluster peering, and its rules that need no I/O (docs/design/peering.md)."""

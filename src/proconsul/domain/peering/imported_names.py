@@ -1,4 +1,4 @@
-"""Decides by which names proxies call a peer (ADR 46).
+"""Decides by which names proxies call a peer (docs/design/peering.md).
 
 The importer refuses malformed names too, but a leader of Consul stores anything. All accepted server names
 end with `.external.<label>.consul` or `.peering.<label>.consul`. So none can be a name of our own mesh or

@@ -1,4 +1,7 @@
-"""The resources that a peering's stream carries, and the limits for what one peer may send (ADR 46)."""
+"""The resources that a peering's stream carries, and the limits for what one peer may send.
+
+See docs/design/peering.md.
+"""
 
 from __future__ import annotations
 

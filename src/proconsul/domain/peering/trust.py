@@ -1,4 +1,4 @@
-"""Decides which trust bundles are usable (ADR 46).
+"""Decides which trust bundles are usable (docs/design/peering.md).
 
 A bundle's roots verify only the calls from and to its own peer. So proxies never compare the bundles of two
 peers: roots and trust domains are public, and a peer that copied them could otherwise shut out their owner.

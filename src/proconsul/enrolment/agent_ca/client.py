@@ -1,8 +1,10 @@
-"""Keeps the certificate and the trusted roots of an agent with `agent_ca.enabled` current (ADR 21).
+"""Keeps the certificate and the trusted roots of an agent with `agent_ca.enabled` current.
 
 The agent checks in with its servers when it starts, when the CA changes, and when about half of its
 certificate's life is over. It keeps its key. Everything is on disk and in use before
 the agent confirms it.
+
+See docs/design/certificates.md.
 """
 
 from __future__ import annotations

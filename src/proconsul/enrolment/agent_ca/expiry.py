@@ -1,4 +1,4 @@
-"""The end of the agents' root, and the warning a year before it (ADR 93)."""
+"""The end of the agents' root, and the warning a year before it (docs/design/certificates.md)."""
 
 from __future__ import annotations
 

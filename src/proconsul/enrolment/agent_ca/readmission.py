@@ -1,7 +1,9 @@
-"""Gives a server whose root was retired a current certificate for its listed key (ADR 21).
+"""Gives a server whose root was retired a current certificate for its listed key.
 
 A renewal needs the leader of the server's own datacenter, which may have a disk from before the rotation,
 too. So the server asks any other that has refused it. Neither side trusts a retired root for that.
+
+See docs/design/certificates.md.
 """
 
 from __future__ import annotations

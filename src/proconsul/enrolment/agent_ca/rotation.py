@@ -1,7 +1,7 @@
 """Rotates the root of the agents' CA. The primary's leader drives it through the phases of `Phase`.
 
 The phase is part of `Trust`, which is in the membership record. So a new leader resumes a rotation, and so
-does a new primary. An operator starts one, or the leader when the root is due (ADR 93).
+does a new primary. An operator starts one, or the leader when the root is due (docs/design/certificates.md).
 """
 
 from __future__ import annotations

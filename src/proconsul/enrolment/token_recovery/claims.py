@@ -1,7 +1,9 @@
-"""Gives machines their tokens back after a restore or a forced promotion has lost them (ADR 20).
+"""Gives machines their tokens back after a restore or a forced promotion has lost them.
 
 The machine supplies the secrets, so its files and a running Envoy stay as they are. The record decides the
-permissions. A branch's machines also get their first tokens in this way, from their own leader (ADR 61).
+permissions. A branch's machines also get their first tokens in this way, from their own leader.
+
+See docs/design/certificates.md.
 """
 
 from __future__ import annotations

@@ -1,9 +1,11 @@
-"""Keeps the tokens of an enrolled machine valid. It runs on every agent with the managed CA (ADR 20).
+"""Keeps the tokens of an enrolled machine valid. It runs on every agent with the managed CA.
 
 A lost token comes back with the same secret. A deleted one is replaced by a new secret, which is on disk
 before any server sees it. A token that an operator has set instead is left alone. The tokens of
 `services add` and a branch's management token come back too, but are not replaced, since they are in files
 that the agent may not write.
+
+See docs/design/certificates.md.
 """
 
 from __future__ import annotations

@@ -1,1 +1,1 @@
-"""What the replication of a branch needs besides its rows (ADR 61)."""
+"""What the replication of a branch needs besides its rows (docs/design/branches.md)."""

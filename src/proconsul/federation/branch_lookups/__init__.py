@@ -1,1 +1,1 @@
-"""How a branch finds the services of other datacenters (ADR 61)."""
+"""How a branch finds the services of other datacenters (docs/design/branches.md)."""

@@ -1,1 +1,1 @@
-"""Serves the catalog and health of a group of datacenters under one name (ADR 99)."""
+"""Serves the catalog and health of a group of datacenters under one name (docs/design/branches.md)."""

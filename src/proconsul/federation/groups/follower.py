@@ -1,6 +1,6 @@
 """Keeps one read of one member current, with the caller's token.
 
-The instances of a service come through a materialized view (ADR 27) where the member serves those. All else
+The instances of a service come through a materialized view where the member serves those. All else
 is an ordinary blocking query. Both take the same route as a direct request of the caller, and so return the
 same rows. "Follower" has nothing to do with Raft here.
 """

@@ -1,6 +1,8 @@
-"""Decides what a server learns from a branch about other datacenters: only signed rows (ADR 61).
+"""Decides what a server learns from a branch about other datacenters: only signed rows.
 
 After the loss of the only full member, its branches have the last copies of these rows.
+
+See docs/design/branches.md.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Recognises the changes of the membership record that only introduce branches (ADR 80).
+"""Recognises the changes of the membership record that only introduce branches (docs/design/tunnels.md).
 
 A joining branch changes the record about nine times. Sending each change to every other branch is expensive
 in a large fleet, so such changes wait, and travel to the other branches in one batch. A change that could end

@@ -1,7 +1,7 @@
 """Observes what `rpc.policy` needs to know about this server and its callers. It refuses nothing itself.
 
-A server that has just started may have an old membership record (ADR 61), or a superseded generation
-(ADR 42). One that was paused may be superseded, too. A revoked server counts as replaced, because nobody
+A server that has just started may have an old membership record, or a superseded generation
+. One that was paused may be superseded, too. A revoked server counts as replaced, because nobody
 would show it a later generation.
 """
 

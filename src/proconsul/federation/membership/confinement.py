@@ -1,4 +1,4 @@
-"""`Federation.Confine` and `Federation.Obstacles`, which Consul does not have (ADR 61).
+"""`Federation.Confine` and `Federation.Obstacles`, which Consul does not have (docs/design/branches.md).
 
 A confinement is one write to the membership record. Every server enforces it as soon as it has that.
 """

@@ -1,4 +1,7 @@
-"""Reports what LAN gossip says of the enrolled machines. No decision may rest on it (ADR 39)."""
+"""Reports what LAN gossip says of the enrolled machines. No decision may rest on it.
+
+See docs/design/gossip.md.
+"""
 
 from __future__ import annotations
 

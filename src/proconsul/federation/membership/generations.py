@@ -1,7 +1,9 @@
-"""Publishes this datacenter's lineage in the membership record, and yields to a later one there (ADR 40).
+"""Publishes this datacenter's lineage in the membership record, and yields to a later one there.
 
 `server.standing` does the same among the servers that reach each other. The record also reaches a server or
 a whole quorum that returns in another network than its successors.
+
+See docs/design/consensus.md.
 """
 
 from __future__ import annotations

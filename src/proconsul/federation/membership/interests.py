@@ -1,4 +1,4 @@
-"""Finds out which branches have to know each other (ADR 80).
+"""Finds out which branches have to know each other (docs/design/tunnels.md).
 
 If every branch had the rows of all others, each new branch would cost work in all of them. But a full member
 cannot tell which branches call each other, because an intention does not name the datacenter of its

@@ -150,7 +150,7 @@ class PartnerSelection:
         context = self._context
         recovery = context.store.metadata.get(RECOVERY).value
         if recovery and not recovery.is_confirmed:
-            # A recovery needs the copy of every datacenter (ADR 40).
+            # A recovery needs the copy of every datacenter (docs/design/consensus.md).
             return set(self.all_remote())
         since = asyncio.get_running_loop().time() - UNREACHABLE_S
         unreachable = {name for name, link in links.items() if link.failing_since <= since}

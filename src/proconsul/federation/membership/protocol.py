@@ -35,7 +35,7 @@ MESSAGE_BYTES_MAX = 64 << 20
 
 
 class Interest(msgspec.Struct, frozen=True):
-    """The datacenters whose rows a branch needs (ADR 80). Both lists are sorted."""
+    """The datacenters whose rows a branch needs (docs/design/tunnels.md). Both lists are sorted."""
 
     related: Annotated[tuple[str, ...], msgspec.Meta(max_length=NAMES_MAX)] = ()
     """Those that it calls, or that may call it. `ALL_BRANCHES` stands for every branch."""

@@ -98,7 +98,7 @@ async def _sweep(context: ServerContext, ended: Sequence[ListedMachine], marked:
 
 
 def _ends_roots_early(record: Membership, machine: ListedMachine, now_s: int) -> bool:
-    """Returns True while a revoked server's row makes leaders delete the mesh's replaced roots (ADR 62)."""
+    """Returns True while a revoked server's row makes leaders delete the mesh's replaced roots."""
     revocation = record.revocation(Revoked.KEY, machine.key_id) if machine.is_server else None
     return revocation is not None and abs(now_s - revocation.at_s) < REVOKED_SERVER_S
 

@@ -1,8 +1,10 @@
-"""How the leader of a recovered datacenter completes its record, and finds its agents (ADR 40).
+"""How the leader of a recovered datacenter completes its record, and finds its agents.
 
 `setup -from-snapshot` merges the copies of the membership record that it can reach. The others may be
 reachable only through this datacenter's gateways, which need a server. `rpc.policy` therefore serves
 those first.
+
+See docs/design/consensus.md.
 """
 
 from __future__ import annotations

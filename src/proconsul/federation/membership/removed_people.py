@@ -1,4 +1,4 @@
-"""Closes a removed person's connections on behalf of the sites that may have signed for her (ADR 97).
+"""Closes a removed person's connections on behalf of the sites that may have signed for her.
 
 Only the signing site knows for which identities she has had leaves, and it may be away. So the primary asks
 every site after a removal, and assumes the worst of one that stays silent:
@@ -13,6 +13,8 @@ administrator can dial as any service. The rows are in the record, so a new lead
 An expiry is routine, so it assumes nothing of a silent site. A full member closes its identities by itself
 when it learns of the removal. A branch is asked until it responds, and only the identities that it names
 are closed, for the calls from there.
+
+See docs/design/certificates.md.
 """
 
 from __future__ import annotations

@@ -75,7 +75,7 @@ def amendment(context: ServerContext) -> Callable[[Store], Iterator[bytes]] | No
 def _recovering(
     datacenter: str, record: Membership, now_ns: int, restored: Store
 ) -> Iterator[bytes]:
-    """Yields the commands for a primary that has lost its state, and restores a snapshot (ADR 40).
+    """Yields the commands for a primary that has lost its state, and restores a snapshot.
 
     Its record may be as old as the snapshot. So it also stores which datacenters it has to hear from, and at
     which addresses it has to look for its agents. Both lists come from the snapshot.

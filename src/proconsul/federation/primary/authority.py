@@ -1,4 +1,4 @@
-"""Decides which promotions and removals another datacenter may report (ADR 22).
+"""Decides which promotions and removals another datacenter may report (docs/design/membership-record.md).
 
 Datacenters tell each other their `Roles`: which one is the primary, and which were removed. A new primary
 must be able to depose an old one that way. But a removed datacenter must not take over or readmit itself, and

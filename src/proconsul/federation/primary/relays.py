@@ -1,4 +1,7 @@
-"""`Federation.Relays`, which Consul does not have. The primary's leader answers it (ADR 45)."""
+"""`Federation.Relays`, which Consul does not have. The primary's leader answers it.
+
+See docs/design/tunnels.md.
+"""
 
 from __future__ import annotations
 

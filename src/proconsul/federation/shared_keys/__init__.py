@@ -1,1 +1,4 @@
-"""Copies the prefixes of `shared-keys` entries from the primary to other datacenters (ADR 86)."""
+"""Copies the prefixes of `shared-keys` entries from the primary to other datacenters.
+
+See docs/design/replication.md.
+"""

@@ -1,4 +1,4 @@
-"""Decides which keys of a site must not be replaced by the primary's (ADR 86). Nothing here does I/O.
+"""Decides which keys of a site must not be replaced by the primary's. Nothing here does I/O.
 
 A site must never lose a value that exists nowhere else, and must not stop following for any other reason.
 Entries cannot tell the two apart, since operators widen, split and delete them while sites are away. So the
@@ -14,6 +14,8 @@ prefix, and at which of its own indexes. That stays true after the sharing has e
 For example, a shop copies `prices/eu/` up to its index 70, and writes `prices/us/tea` at 75. The entry is
 then widened to `prices/`. All keys under `prices/eu/` go on following, and only that key is a conflict.
 The other keys under `prices/` arrive once it is deleted.
+
+See docs/design/replication.md.
 """
 
 from __future__ import annotations

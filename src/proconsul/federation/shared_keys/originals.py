@@ -1,4 +1,4 @@
-"""Serves the primary's shared keys to the other datacenters, and reports those that lag (ADR 86).
+"""Serves the primary's shared keys to the other datacenters, and reports those that lag.
 
 A `shared-keys` config entry names a prefix of the key-value store, and the datacenters that get a read-only
 copy. The primary's keys are the *originals*. Each datacenter asks for changes with a blocking query, and
@@ -17,6 +17,8 @@ which leaves all copies as they are:
 A datacenter *lags* once it has lacked a change for 10 s. If the keys change at 100 s and again at 105 s, a
 site that fetches nothing lags from 110 s on. A site that this leader has never seen with a copy counts from
 the time at which the leader began to serve the prefix. Nobody lags behind a suspended prefix.
+
+See docs/design/replication.md.
 """
 
 from __future__ import annotations

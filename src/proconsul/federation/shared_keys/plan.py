@@ -1,6 +1,8 @@
-"""Collects what one round of replication changes at a site, and commits it as one command (ADR 86).
+"""Collects what one round of replication changes at a site, and commits it as one command.
 
 `obstacles` decides which keys may be replaced.
+
+See docs/design/replication.md.
 """
 
 from __future__ import annotations

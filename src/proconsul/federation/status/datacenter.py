@@ -140,7 +140,7 @@ class DatacenterStatus:
         obstacle = self._group.tunnel_obstacle(stated)
         self.route = replace(self.route, tunnel_obstacle=obstacle)
         self._servers = rest[len(self._gateways) :]
-        # A spoke does not ping the servers of branches (ADR 66), so the probe gives their status.
+        # A spoke does not ping the servers of branches, so the probe gives their status.
         self._members = [
             replace(member, status="alive") if member.status == "none" and outcome.is_ok else member
             for member, outcome in zip(self._members, self._servers, strict=True)

@@ -39,7 +39,7 @@ class FoundBy(StrEnum):
     """What the reporting server knows without asking, such as its certificates and open choices."""
     PEERING = "peering"
     SITE_REPORT = "site-report"
-    """The services and the upkeep that each site reports (ADR 83)."""
+    """The services and the upkeep that each site reports (docs/design/diagnosis.md)."""
 
     @property
     def is_link(self) -> bool:

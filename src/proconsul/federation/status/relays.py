@@ -1,7 +1,9 @@
-"""Explains routes through relays: why a detour is taken, and at which hop a spoke is cut off (ADR 45).
+"""Explains routes through relays: why a detour is taken, and at which hop a spoke is cut off.
 
 A server cannot probe a relay's links. If the relay's gateway answers and takes part in relaying, its link to
 the destination is the only hop that is left. There is no I/O here.
+
+See docs/design/tunnels.md.
 """
 
 from __future__ import annotations

@@ -24,7 +24,7 @@ from proconsul.util.printable import plain_name
 SITE = "site"
 """The `hop` of such a row."""
 PROMISED_ABSENCE_S = 4 * 365 * 86400.0
-"""A site returns by itself if it was switched off for at most this long (ADR 93)."""
+"""A site returns by itself if it was switched off for at most this long (docs/design/certificates.md)."""
 _ROOT_MAY_HAVE_EXPIRED = provided(
     "it stays silent",
     investigate("its root may have expired. Somebody has to run `proconsul status` there"),

@@ -45,7 +45,7 @@ class AclPlanner:
         """The tokens that the primary has just taken back. If it still lacks one, it is deleted here."""
 
     async def prepare(self, difference: TreeDifference, token: str) -> bool:
-        """Offers the primary the tokens of machines that it has lost (ADR 20).
+        """Offers the primary the tokens of machines that it has lost (docs/design/certificates.md).
 
         Returns False if it has taken any back, because the received state is then out of date.
         """

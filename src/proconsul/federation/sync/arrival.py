@@ -88,7 +88,7 @@ class _Arrivals:
     async def _with_branches(self, of_record: ArrivalReport) -> ArrivalReport:
         """Adds the branches that do not enforce all removals of people yet. It does not wait for them.
 
-        A branch's part of the record names no people. It copies the anchors and the tokens instead (ADR 97).
+        A branch's part of the record names no people. It copies the anchors and the tokens instead.
         """
         mark = await self._publisher.mark(self._kind(RowKind.TOKENS))
         record = self._context.membership.refresh()

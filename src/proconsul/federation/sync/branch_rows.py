@@ -1,4 +1,4 @@
-"""A branch's view of the encoded rows (ADR 61).
+"""A branch's view of the encoded rows (docs/design/branches.md).
 
 Most rows have the same copy in all branches, except for the secret of a token. So the primary keeps that copy
 once, and derives a branch's row when it is hashed or sent. For each branch, only the hashes stay in memory.

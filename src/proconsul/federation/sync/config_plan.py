@@ -3,7 +3,7 @@
 It stores them exactly, with three exceptions, none of which allows a call that the primary denies:
 
 - A branch keeps the entries of its own `services add -protocol`, unless the primary's contradict them.
-- A datacenter that has migrated its intentions turns single ones into entries (ADR 14).
+- A datacenter that has migrated its intentions turns single ones into entries (docs/design/envoy.md).
 - Sources whose protocol or JWT provider the site lacks become denials.
 
 For example, the primary allows `web => db` for the path `/admin`, but `db` has no HTTP protocol in this site.

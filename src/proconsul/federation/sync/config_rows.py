@@ -6,7 +6,7 @@ The parts of a key after its prefix are separated by NUL, which no name contains
     config-entries  kind, name                the entry
     intentions      destination, ""           its `service-intentions` entry
     intentions      destination, ID           a single intention
-    intentions      (only the prefix)         none: all intentions are entries (ADR 14)
+    intentions      (only the prefix)         none: all intentions are entries (docs/design/envoy.md)
     directories     ID, ""                    the record without its claims
     directories     ID, kind, name            one claim
 """

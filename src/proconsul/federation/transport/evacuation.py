@@ -1,4 +1,4 @@
-"""Moves a server's connections away from mesh gateways that are being drained (ADR 51).
+"""Moves a server's connections away from mesh gateways that are being drained (docs/design/calls.md).
 
 A server cannot see which gateway of another datacenter a connection passes, so it renews all that may.
 """

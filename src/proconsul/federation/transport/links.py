@@ -1,7 +1,9 @@
-"""One signal for each link: whether a neighbouring datacenter responds to this server (ADR 82).
+"""One signal for each link: whether a neighbouring datacenter responds to this server.
 
 The history and the status read it. Gateways get it as a `LinkReport`, since their own checks are rare.
 Nothing is stored, and a suspicion closes no connection.
+
+See docs/design/tunnels.md.
 """
 
 from __future__ import annotations

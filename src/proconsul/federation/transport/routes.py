@@ -1,6 +1,6 @@
 """Finds out whether this datacenter's gateways reach each other datacenter directly or by a relay.
 
-Envoy chooses the route (ADR 45). A server only observes it, for its metrics, and because its long-lived
+Envoy chooses the route. A server only observes it, for its metrics, and because its long-lived
 connections would otherwise stay on a detour for ever.
 """
 

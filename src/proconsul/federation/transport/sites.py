@@ -1,6 +1,6 @@
 """Lists the datacenters that a change has to reach, and says which of them are known to be away.
 
-It makes no calls. The signal is that of the status and the history (ADR 82).
+It makes no calls. The signal is that of the status and the history (docs/design/tunnels.md).
 """
 
 from __future__ import annotations

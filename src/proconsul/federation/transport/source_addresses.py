@@ -1,7 +1,9 @@
-"""Publishes the addresses from which this server reaches its gateways, so that they admit it (ADR 48).
+"""Publishes the addresses from which this server reaches its gateways, so that they admit it.
 
 They are tags in the LAN pool. The leader verifies them over TLS, and copies them to the service `consul`.
 Binding to the advertised address would not do: a pod does not own it, and a gateway may have no route to it.
+
+See docs/design/tunnels.md.
 """
 
 from __future__ import annotations

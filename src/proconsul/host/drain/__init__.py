@@ -1,1 +1,1 @@
-"""Draining: moves the calls of a sidecar or a gateway elsewhere before it stops (ADR 51)."""
+"""Draining: moves the calls of a sidecar or a gateway elsewhere before it stops (docs/design/calls.md)."""

@@ -1,4 +1,4 @@
-"""Hands a stopped server's vote to one exact copy of its data directory (ADR 54).
+"""Hands a stopped server's vote to one exact copy of its data directory (docs/design/consensus.md).
 
 The copy makes a request, which names its content and its inodes. The source retires durably before it returns
 the receipt, and for one request only. So at most one directory is intact, wherever the steps are interrupted.

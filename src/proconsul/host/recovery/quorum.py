@@ -1,4 +1,4 @@
-"""Makes this server the only voter of a new generation (ADR 54)."""
+"""Makes this server the only voter of a new generation (docs/design/consensus.md)."""
 
 from __future__ import annotations
 

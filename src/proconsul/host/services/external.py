@@ -1,4 +1,7 @@
-"""The parts of `services add -external`, whose sidecar forwards to another host (ADR 41)."""
+"""The parts of `services add -external`, whose sidecar forwards to another host.
+
+See docs/design/certificates.md.
+"""
 
 from __future__ import annotations
 

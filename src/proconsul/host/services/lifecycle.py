@@ -1,4 +1,4 @@
-"""Adds an instance with its token, registration and sidecar, and removes it (ADR 41).
+"""Adds an instance with its token, registration and sidecar, and removes it (docs/design/certificates.md).
 
 The functions raise `CommandError`, `ProconsulError` and `OSError`. A repeated call finishes their work.
 """

@@ -1,6 +1,8 @@
-"""The services of this machine's predecessor that were neither restored nor removed (ADR 87).
+"""The services of this machine's predecessor that were neither restored nor removed.
 
 The functions raise `OSError`.
+
+See docs/design/machines.md.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Finds the port that belongs to the host name of a service, such as `api.mesh.consul:8080` (ADR 59).
+"""Finds the port that belongs to the host name of a service, such as `api.mesh.consul:8080`.
 
 Applications have this *name port* in their settings, so it must not change when the service is deployed on
 another port. Each instance therefore declares it in the metadata `name-port`, and a new instance inherits it.
@@ -12,6 +12,8 @@ catalog of a branch other than our own datacenter is never read, because a branc
     one declares 8080, and one listens on 9090       8080
     none declares a port, and all listen on 9090     9090
     one declares 8080, and one declares 8081         8080 and 8081, so the operator has to choose
+
+See docs/design/calls.md.
 """
 
 from __future__ import annotations

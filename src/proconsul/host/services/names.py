@@ -1,6 +1,8 @@
-"""Gives each upstream of an instance host names, and an address of its own on the loopback (ADR 59).
+"""Gives each upstream of an instance host names, and an address of its own on the loopback.
 
 The address selects the sidecar, and so the caller's identity. It also leaves the service's own port free.
+
+See docs/design/calls.md.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""Turns a predecessor's declarations into requests for the planner of `services add` (ADR 87)."""
+"""Turns a predecessor's declarations into requests for the planner of `services add`.
+
+See docs/design/machines.md.
+"""
 
 from __future__ import annotations
 

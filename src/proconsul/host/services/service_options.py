@@ -1,4 +1,7 @@
-"""The options of `services add` that hold for the whole service, and not for one instance (ADR 53)."""
+"""The options of `services add` that hold for the whole service, and not for one instance.
+
+See docs/design/calls.md.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Obtains and revokes the token of a service. The machine proves its identity with its key (ADR 41)."""
+"""Obtains and revokes the token of a service. The machine proves its identity with its key.
+
+See docs/design/certificates.md.
+"""
 
 from __future__ import annotations
 
@@ -78,7 +81,7 @@ def wait_for_own_tokens(machine: Installed) -> None:
     """Waits until a branch accepts the machine's agent token. Raises `ApiError` after `FIRST_CLAIM_S`.
 
     `setup` only chooses the secrets of a branch's machine. They become valid together when its agent claims
-    them, and that needs the policies from the primary (ADR 61). Until then, the servers also refuse the
+    them, and that needs the policies from the primary. Until then, the servers also refuse the
     branch's management token, which says nothing about its permissions.
     """
     config = machine.config

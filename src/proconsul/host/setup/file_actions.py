@@ -88,7 +88,7 @@ class DeleteGatewayRegistration(HostAction):
 
 @dataclass(frozen=True)
 class SetRaftStateAside(HostAction):
-    """Takes Raft's directory out of use. Only an operator deletes it (ADR 54)."""
+    """Takes Raft's directory out of use. Only an operator deletes it (docs/design/consensus.md)."""
 
     spec: MachineSpec
 

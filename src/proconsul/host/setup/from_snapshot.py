@@ -1,7 +1,9 @@
-"""`setup -from-snapshot`: makes this machine the first server of a datacenter that lost its state (ADR 40).
+"""`setup -from-snapshot`: makes this machine the first server of a datacenter that lost its state.
 
 The snapshot, this machine's files and the survivors' copies of the membership record are merged before
 anything is written. The server then starts with that state, so no empty cluster ever runs.
+
+See docs/design/consensus.md.
 """
 
 from __future__ import annotations

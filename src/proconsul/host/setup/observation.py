@@ -89,7 +89,7 @@ class MachineState:
     system: SystemState | None = None
     """None with `-dir`."""
     unprotected_units: frozenset[str] = frozenset()
-    """The Envoys that are stopped or use TCP ports (ADR 47). Observed only if units are to start."""
+    """The Envoys that are stopped or use TCP ports. Observed only if units are to start."""
 
 
 def observe_machine(

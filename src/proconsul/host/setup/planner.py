@@ -1,8 +1,10 @@
-"""Decides how this machine gets from its installed state to the desired one (ADR 42). It does no I/O.
+"""Decides how this machine gets from its installed state to the desired one. It does no I/O.
 
 The order of the actions lets a repeated command finish an interrupted one. `agent.hcl` is written after
 the credentials, and its first line records the options. Until then, a repeated run writes everything
 again. A running agent is stopped before its files change, and every plan ends by starting it.
+
+See docs/design/machines.md.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Decides whether `setup -from-snapshot` may rebuild a lost datacenter on this server (ADR 40).
+"""Decides whether `setup -from-snapshot` may rebuild a lost datacenter on this server.
 
 A rebuilt server begins a new generation, which supersedes all other data of its datacenter. It must therefore
 not start beside a server that still has state. It should also not start if the rest of the federation would
@@ -21,6 +21,8 @@ The survivors of other branches are ignored, since they are not trusted. The fir
 
 A refusal by one datacenter outweighs the acceptance by another, because that one may have been removed, and a
 removed datacenter still accepts an old snapshot. This module does no I/O.
+
+See docs/design/consensus.md.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Asks the surviving servers for their membership record and gossip keys during a recovery (ADR 40).
+"""Asks the surviving servers for their membership record and gossip keys during a recovery.
 
 A snapshot may predate revocations, removals and new branches, so `setup -from-snapshot` merges the copies of
 the servers that it still reaches, the *survivors*. It does not send the snapshot's record, since the command
@@ -12,6 +12,8 @@ may still fail. A survivor may be a stolen server, so the first matching row dec
 For example, `shop7` joined after the snapshot, and its stolen server claims to be a full member and reports
 that `dc2` was removed. It cannot show a full member's signed row for its key, so that removal is ignored.
 docs/design/membership-record.md says which rows are signed.
+
+See docs/design/consensus.md.
 """
 
 from __future__ import annotations

@@ -1,1 +1,1 @@
-"""The console: a page for browsers that uses only the HTTP API (docs/how-to/console.md, ADR 15)."""
+"""The console: a page for browsers that uses only the HTTP API (docs/how-to/console.md)."""

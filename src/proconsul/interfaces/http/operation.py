@@ -1,4 +1,4 @@
-"""The declaration of one operation of the HTTP API (ADR 58).
+"""The declaration of one operation of the HTTP API (docs/design/rpc.md).
 
 Routing, the reference pages, the OpenAPI description and the client are derived from it. The router checks
 only the switches. Handlers parse all other input and check permissions, since their errors must be Consul's.

@@ -1,4 +1,4 @@
-"""`/v1/operator/people`: the list of people, and their removal (ADR 97)."""
+"""`/v1/operator/people`: the list of people, and their removal (docs/design/certificates.md)."""
 
 from __future__ import annotations
 

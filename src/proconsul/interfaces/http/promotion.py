@@ -1,4 +1,7 @@
-"""The routes below `/v1/operator/federation` that change the primary datacenter (ADR 22)."""
+"""The routes below `/v1/operator/federation` that change the primary datacenter.
+
+See docs/design/membership-record.md.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Answers repeated reads from the validated cache, in front of the API (ADR 36).
+"""Answers repeated reads from the validated cache, in front of the API (docs/design/reads.md).
 
 The invariant: **a stored response is given only if the handler would give the same one at this moment.** The
 key has every part of the request that the response depends on. The rest is validated at each use: by this

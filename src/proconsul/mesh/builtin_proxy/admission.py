@@ -1,4 +1,4 @@
-"""Waits until our own datacenter's mesh gateway admits this machine (ADR 48).
+"""Waits until our own datacenter's mesh gateway admits this machine (docs/design/tunnels.md).
 
 The servers report a machine to the gateways when they sign its leaf, so its first call can be faster than
 that report. If the refusal lasts, the servers have lost their note, and a new leaf makes them write it again.

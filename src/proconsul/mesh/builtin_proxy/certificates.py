@@ -42,7 +42,7 @@ class Certificates:
         self._renew()
 
     def take_anchors(self, pem: str, branches: Mapping[str, str]) -> None:
-        """Verifies peers with these constrained certificates instead of the plain roots (ADR 62).
+        """Verifies peers with these constrained certificates instead of the plain roots.
 
         `branches` has the anchors of each other branch, which count only for calls to that branch.
         """

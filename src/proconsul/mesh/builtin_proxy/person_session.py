@@ -1,8 +1,10 @@
-"""Ends `connect dial` and `connect proxy` once the person who runs them has no valid token (ADR 97).
+"""Ends `connect dial` and `connect proxy` once the person who runs them has no valid token.
 
 A sign-in replaces her saved token and deletes the former one, so the command reads its token again, and goes
 on with a new one of the same person. Security does not depend on this, because the called proxies close
 the connections of a removed person in any case.
+
+See docs/design/certificates.md.
 """
 
 from __future__ import annotations

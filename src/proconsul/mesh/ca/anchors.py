@@ -1,4 +1,7 @@
-"""Computes the trust anchors of a datacenter's proxies from its roots and the membership record (ADR 62)."""
+"""Computes the trust anchors of a datacenter's proxies from its roots and the membership record.
+
+See docs/design/envoy.md.
+"""
 
 from __future__ import annotations
 

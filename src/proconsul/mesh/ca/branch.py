@@ -1,4 +1,4 @@
-"""The CA of a branch: a root of its own in the federation's trust domain (ADR 61).
+"""The CA of a branch: a root of its own in the federation's trust domain (docs/design/branches.md).
 
 The branch renews and rotates it as a primary does, and publishes it in the membership record. It copies the
 primary's anchors, with which its proxies verify all other datacenters.

@@ -1,7 +1,9 @@
-"""The leader routine that deletes replaced roots early after the revocation of a server (ADR 62).
+"""The leader routine that deletes replaced roots early after the revocation of a server.
 
 A server holds a signing key, and can get further ones. No constraint tells them from those of its datacenter,
 so only the end of their root makes them invalid.
+
+See docs/design/envoy.md.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Decides when a datacenter begins to sign under a root that its previous root has not cross-signed (ADR 23).
+"""Decides when a datacenter begins to sign under a root that its previous root has not cross-signed.
 
 A new primary lacks the key of the old root, and a datacenter that joins a federation has an unrelated root.
 In both cases, a proxy that meets a new certificate before it has the new root refuses the call. So the new
@@ -18,6 +18,8 @@ a silent one is then given up. The same holds once an operator has rotated the r
 awaited, and a branch awaits nobody. All waiting ends at the deadline of `_is_overdue`.
 
 The roots in the state show that a handover is pending, so a new leader resumes it.
+
+See docs/design/certificates.md.
 """
 
 from __future__ import annotations

@@ -4,7 +4,7 @@ Follows agent/cache-types/connect_ca_leaf.go. The private key is made here and i
 leaf is renewed when about half of its life is over. If its CA is no longer the active one, it is renewed
 within `SPREAD_S`, so that not all agents ask concurrently. If no trusted root leads to it, or if it is not
 valid by our clock, it is renewed immediately. So is one that the anchors exclude, since its token may
-have outlasted the withdrawal (ADR 62).
+have outlasted the withdrawal (docs/design/envoy.md).
 """
 
 from __future__ import annotations
@@ -101,7 +101,7 @@ class _Entry(Struct):
     def is_orphaned(self, roots: IndexedCARoots) -> bool:
         """Returns True if first the leaf's signer and then its root were replaced.
 
-        Anchors may keep only the last signer under an inactive root (ADR 62), and then refuse this leaf.
+        Anchors may keep only the last signer under an inactive root, and then refuse this leaf.
         """
         rows = (row for row in roots.roots or () if row.active or row.signing_key_id == self.signer)
         return self.authorities.isdisjoint(key_ids(tuple(row.root_cert for row in rows)))

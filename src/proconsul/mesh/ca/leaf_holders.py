@@ -1,4 +1,4 @@
-"""Lets mesh gateways admit a machine that calls without a registered proxy, as with `connect dial` (ADR 48).
+"""Lets mesh gateways admit a machine that calls without a registered proxy, as with `connect dial`.
 
 A gateway knows its callers by their addresses, and must not admit all agents. So the leader notes each
 enrolled machine for which it signs a service's leaf, and the gateways follow the addresses of these machines:
@@ -11,6 +11,8 @@ enrolled machine for which it signs a service's leaf, and the gateways follow th
 
 The last row keeps the sidecars of a large datacenter from causing writes. If a note is missing, as after a
 restore or the removal of a sidecar, the refused caller requests a new leaf.
+
+See docs/design/tunnels.md.
 """
 
 from __future__ import annotations

@@ -36,7 +36,7 @@ class LeafRequest:
     is_server: bool = False
     is_gateway: bool = False
     is_for_dataplane: bool = False
-    """True if the proxy runs elsewhere. Its leaf then survives the revocation of this server (ADR 62)."""
+    """True if the proxy runs elsewhere. Its leaf then survives the revocation of this server."""
 
     def identity(self, trust_domain: str) -> LeafId:
         """The name in the certificate. Raises `DomainError` if neither a service nor an agent is set."""
@@ -67,7 +67,7 @@ def signers(chain_pem: str) -> tuple[str, frozenset[str]]:
 
 
 def markers(chain_pem: str) -> frozenset[str]:
-    """Returns the names by which anchors can exclude the leaf (ADR 62). Raises `CertificateError`."""
+    """Returns the names by which anchors can exclude the leaf. Raises `CertificateError`."""
     from proconsul.pki.anchors import markers_in
 
     return markers_in(chain_pem)

@@ -1,8 +1,10 @@
-"""Marks and shortens the leaves of people, and closes their connections after a removal (ADR 97).
+"""Marks and shortens the leaves of people, and closes their connections after a removal.
 
 Each datacenter notes the identities for which it signs. So neither a sign-in nor a leaf sends anything to
 other sites, and the note is still there after the person has logged out. After a removal, the primary
 asks for it (`federation.membership.removed_people`).
+
+See docs/design/certificates.md.
 """
 
 from __future__ import annotations

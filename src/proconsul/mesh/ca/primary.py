@@ -1,4 +1,7 @@
-"""The CA of the primary datacenter: its first root, or a new one if it was a secondary before (ADR 23)."""
+"""The CA of the primary datacenter: its first root, or a new one if it was a secondary before.
+
+See docs/design/certificates.md.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The leader routine that keeps the mesh's roots in the membership record (ADR 23)."""
+"""The leader routine that keeps the mesh's roots in the membership record (docs/design/certificates.md)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Finds out who requests a certificate, so that it can be refused once they are expelled (ADR 62)."""
+"""Finds out who requests a certificate, so that it can be refused once they are expelled.
+
+See docs/design/envoy.md.
+"""
 
 from __future__ import annotations
 

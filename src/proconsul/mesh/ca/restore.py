@@ -1,4 +1,4 @@
-"""Keeps the restore of a snapshot from rewinding the roots of the mesh (ADR 23).
+"""Keeps the restore of a snapshot from rewinding the roots of the mesh (docs/design/certificates.md).
 
 Proxies are not restored with the servers. If the CA went back to the snapshot's root, they would refuse its
 leaves, and a root that was replaced because its key had leaked would be trusted again. So the snapshot's

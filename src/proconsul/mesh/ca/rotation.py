@@ -185,7 +185,7 @@ async def _rotate(
     replaced = before.state  # afterwards, the same settings may select the new state
     if crossed := await _cross_sign(authority, old, root, config.force_without_cross_signing):
         root = replace(root, intermediate_certs=[crossed, *(root.intermediate_certs or ())])
-    elif replaced and replaced.in_vault:  # it signs until the new root is trusted (ADR 23)
+    elif replaced and replaced.in_vault:  # it signs until the new root is trusted
         root = replace(root, signing_key_id=authority.active_root().signing_key_id)
     root = authority.with_previous_signer(root)
     rows = [*authority.rotated_out(but=root.id), root]  # it may have been active before

@@ -130,7 +130,7 @@ class SecondaryCa:
         return self._context.membership.roles.holder(self._context.datacenter)
 
     def _needs_new_holder(self, provider: CaProvider) -> bool:
-        """Returns True if the intermediate does not name this incarnation, but a new one would (ADR 62)."""
+        """Returns True if the intermediate does not name this incarnation, but a new one would."""
         named = holder_of(provider.signing_pem)
         if self._holder in (named, self._renewed_as):
             return False

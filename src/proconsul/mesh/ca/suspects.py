@@ -1,4 +1,4 @@
-"""The leader routine that stops trusting old roots of the mesh after a full member was expelled (ADR 62).
+"""The leader routine that stops trusting old roots of the mesh after a full member was expelled.
 
 A datacenter is *expelled* when it is removed or confined. It may still have an intermediate that does not
 name it, and a former primary may have a root's key. No name constraint can exclude those. So all roots that
@@ -18,6 +18,8 @@ for unless the root's key is *exposed*, which means that a former primary was ex
 A member that responds later gets its signers added. A root that the present primary reports as its active one
 does not count as exposed, as when both primaries share a root in Vault. Roots that are created after the
 expulsion are not suspect. Branches and removed datacenters replace nothing.
+
+See docs/design/envoy.md.
 """
 
 from __future__ import annotations

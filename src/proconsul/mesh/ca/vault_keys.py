@@ -1,7 +1,7 @@
 """The keys of intermediates that are kept in Vault: signing with them, and deleting them.
 
 A provider state has a reference in place of such a key. The reference names Vault's issuer and not the
-mount's default, so the replicated state alone decides which key signs (ADR 23).
+mount's default, so the replicated state alone decides which key signs (docs/design/certificates.md).
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""What the write or the deletion of an `acme-certificate` means for other entries (ADR 72)."""
+"""What the write or the deletion of an `acme-certificate` means for other entries (docs/design/edge.md)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Changes the intentions of one destination, whichever form they have (ADR 14).
+"""Changes the intentions of one destination, whichever form they have (docs/design/envoy.md).
 
 Before an entry changes, the rows of its destination move into it, which changes no decision. One command
 then replaces the whole policy. All writes run inside `exclusively`.

@@ -1,4 +1,7 @@
-"""The endpoints of `config apply`: the records of directories, and the transaction (ADR 85)."""
+"""The endpoints of `config apply`: the records of directories, and the transaction.
+
+See docs/design/machines.md.
+"""
 
 from __future__ import annotations
 

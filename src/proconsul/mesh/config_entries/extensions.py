@@ -1,4 +1,7 @@
-"""The checks of a write that concern Envoy extensions, and need the state or Envoy's types (ADR 74)."""
+"""The checks of a write that concern Envoy extensions, and need the state or Envoy's types.
+
+See docs/design/envoy.md.
+"""
 
 from __future__ import annotations
 

@@ -1,6 +1,8 @@
-"""Writes `service-intentions` entries, and checks that they suit the servers and the state (ADR 14).
+"""Writes `service-intentions` entries, and checks that they suit the servers and the state.
 
 The leader makes these checks, since the state machine does so only under the rules of Consul 1.9 and later.
+
+See docs/design/envoy.md.
 """
 
 from __future__ import annotations

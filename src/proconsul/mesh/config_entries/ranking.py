@@ -1,4 +1,4 @@
-"""The leader routine that ranks the other datacenters for `service-failover` entries (ADR 24).
+"""The leader routine that ranks the other datacenters for `service-failover` entries (docs/design/calls.md).
 
 It reads their round trips from the table of pings, and stores the ranking in Raft when it changes. So
 all servers give the same order, and blocking queries notice a change. Without such entries it does nothing.

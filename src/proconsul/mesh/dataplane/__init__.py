@@ -1,1 +1,1 @@
-"""What servers offer to proxies without an agent, such as the pods of Kubernetes (ADR 43)."""
+"""What servers offer to proxies without an agent, such as the pods of Kubernetes (docs/design/envoy.md)."""

@@ -3,7 +3,7 @@
 consul-dataplane changes servers when a stream ends with `RESOURCE_EXHAUSTED`. As in Consul, a server keeps
 its share of all proxies plus 10%. Unlike Consul, it refuses no new proxy for that reason: after a crash the
 share is too small until gossip notices, and some proxies can reach only one server.
-While read replicas offer reads, the share of each voter is zero (ADR 69).
+While read replicas offer reads, the share of each voter is zero (docs/design/reads.md).
 """
 
 from __future__ import annotations

@@ -1,8 +1,10 @@
-"""Lets the proxies of a server share their queries, although each pod has its own token (ADR 44).
+"""Lets the proxies of a server share their queries, although each pod has its own token.
 
 A service identity may read all nodes and services, so most results are the same for all pods. The server
 reads them once, with exactly those permissions. A proxy uses such a result only while its token has them,
 which is checked at each use. With any other token it sends its own queries, which the endpoints filter.
+
+See docs/design/envoy.md.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""How a sidecar or a terminating gateway accepts the calls of branches (ADR 63).
+"""How a sidecar or a terminating gateway accepts the calls of branches (docs/design/branches.md).
 
 A branch's CA signs any name. So its root is trusted only in filter chains of its own, which have only the
 intentions for that branch. A caller selects them by a hint in the handshake, and without the hint it reaches

@@ -1,8 +1,10 @@
-"""Derives the leases of inbound filter chains from intentions, disconnects and cutoffs (ADR 49, 62).
+"""Derives the leases of inbound filter chains from intentions, disconnects and cutoffs.
 
 A caller's own chain lasts while the caller may send any request. The chain that callers share lasts while
 all of them may, because Envoy cannot close only some of its connections. A TCP chain cannot enforce
 permissions, so its leases need an intention without them, even after the service has changed to HTTP.
+
+See docs/design/envoy.md.
 """
 
 from __future__ import annotations

@@ -2,7 +2,7 @@
 
 Follows the reference's agent/xds/{clusters,endpoints}.go, and adds what it lacks. There, one gateway or
 server that swallows packets can stop the others. Here, an address that accepts no connection is ejected,
-and pooled connections are renewed (ADR 50). Only `link_checks` adds active health checks, because they open
+and pooled connections are renewed. Only `link_checks` adds active health checks, because they open
 connections across the WAN all the time.
 """
 
@@ -74,7 +74,7 @@ WAN_KEEPALIVE_IDLE_S = 50
 """For gateways' listeners and the routes of servers. Load balancers often forget a connection after 60 s."""
 SEGMENT_BYTES_MAX = 1340
 """Packets between sites then have at most 1,400 bytes, also with IPv6. Smaller segments would cost over a
-tenth of the throughput on a lossy link (ADR 82). Either end's SYN limits both directions."""
+tenth of the throughput on a lossy link (docs/design/tunnels.md). Either end's SYN limits both directions."""
 
 
 def duration(seconds: float) -> Duration:

@@ -1,6 +1,6 @@
 """Turns the HTTP conditions of an intention into RBAC conditions, however a caller spells a request.
 
-A condition that restricts covers all spellings, and one that allows covers only its own (ADR 78).
+A condition that restricts covers all spellings, and one that allows covers only its own.
 """
 
 from __future__ import annotations

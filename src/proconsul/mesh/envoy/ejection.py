@@ -1,4 +1,7 @@
-"""When a proxy stops using an endpoint that the catalog calls healthy: Envoy's outlier detection (ADR 50)."""
+"""When a proxy stops using an endpoint that the catalog calls healthy: Envoy's outlier detection.
+
+See docs/design/calls.md.
+"""
 
 from __future__ import annotations
 

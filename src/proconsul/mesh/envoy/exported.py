@@ -1,8 +1,10 @@
-"""The filter chains by which a mesh gateway lets cluster peers call exported services (ADR 46).
+"""The filter chains by which a mesh gateway lets cluster peers call exported services.
 
 Each service has a chain for each peer, so that removing one ends no other connection. TCP passes through to
 the sidecar, which checks the caller. For HTTP the gateway ends TLS, because only we know the service's
 routers and splitters. The server names are those of the reference's agent/xds/listeners.go.
+
+See docs/design/peering.md.
 """
 
 from __future__ import annotations

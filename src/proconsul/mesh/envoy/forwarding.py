@@ -1,8 +1,10 @@
-"""How a mesh gateway tells a sidecar which service of a peer has sent an HTTP request (ADR 46).
+"""How a mesh gateway tells a sidecar which service of a peer has sent an HTTP request.
 
 The gateway ends TLS, and describes the caller's certificate in `x-forwarded-client-cert`. Envoy copies names
 into that header without escaping them, and the peer's CA chooses those names. So the patterns here match the
 whole header, and allow a single URI. Consul's gateways and sidecars use the same header.
+
+See docs/design/peering.md.
 """
 
 from __future__ import annotations

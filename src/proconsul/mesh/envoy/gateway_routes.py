@@ -175,7 +175,7 @@ def route_listeners(
 
     It leads to the cluster that has the server name. Unlike in Consul, it takes only names of services, so
     that a client cannot reach the gateway's other clusters, such as its agent. `exported` has the chains
-    for calls from peers, and their server names. A rise of `cutoffs` ends the shared chain (ADR 62).
+    for calls from peers, and their server names. A rise of `cutoffs` ends the shared chain.
     """
     by_name = listeners.network_filter("sni_cluster", sni_cluster_pb2.SniCluster())
     proxy = listeners.tcp_filter("mesh_gateway.services", "unknown", listeners.SERVICE_ATTEMPTS_MAX)

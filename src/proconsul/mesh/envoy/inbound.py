@@ -2,7 +2,7 @@
 
 Envoy can close connections only by their filter chain. So allowed sources have chains of their own, which end
 with their intentions. A caller selects its chain by a hint in the handshake (ALPN). The hint grants nothing,
-since each chain checks the certificate. ADR 13 and ADR 49 have the alternatives.
+since each chain checks the certificate. docs/design/envoy.md have the alternatives.
 """
 
 from __future__ import annotations

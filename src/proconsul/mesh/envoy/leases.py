@@ -1,7 +1,9 @@
-"""Says how long the connections of a filter chain may stay open after the chain was replaced (ADR 49).
+"""Says how long the connections of a filter chain may stay open after the chain was replaced.
 
 A chain holds leases, such as "web may call db". Its connections last while every later version of the
 listener renews them all. The builders note leases in a chain's metadata, and `xds.retirement` enforces them.
+
+See docs/design/envoy.md.
 """
 
 from __future__ import annotations
@@ -52,7 +54,7 @@ def holding(*parts: str) -> Leases:
 
 
 def checked_by(*parts: str) -> Leases:
-    """Returns the mark of a check, such as an authorizer. Earlier chains without it end (ADR 74).
+    """Returns the mark of a check, such as an authorizer. Earlier chains without it end.
 
     It needs no renewal, so the removal of a check closes nothing.
     """

@@ -1,4 +1,4 @@
-"""Envoy's active health checks between mesh gateways (ADR 82).
+"""Envoy's active health checks between mesh gateways (docs/design/tunnels.md).
 
 Each check sends a ClientHello on a new connection, and expects a banner. That costs about 1 kB. So a healthy
 link is checked just often enough to leave it within a minute, and the servers report suspicions sooner.

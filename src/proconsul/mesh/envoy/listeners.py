@@ -184,7 +184,7 @@ def connect_after_data(filters: Iterable[Filter]) -> None:
 def connect_after_handshake(filters: Iterable[Filter]) -> None:
     """Makes the TCP proxy among the filters connect only after TLS is established, unless it has a mode.
 
-    Otherwise a ClientHello alone would hold a connection of the application (ADR 48).
+    Otherwise a ClientHello alone would hold a connection of the application (docs/design/tunnels.md).
     """
     for proxy in edit_configs(filters, tcp_proxy_pb2.TcpProxy):
         if proxy.upstream_connect_mode == tcp_proxy_pb2.IMMEDIATE:

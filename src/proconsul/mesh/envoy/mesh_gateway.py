@@ -52,7 +52,7 @@ from proconsul.mesh.envoy.tunnels import GatewayTunnels, TunnelledGateway, add_s
 from proconsul.mesh.envoy.uplinks import Uplink, uplink_clusters
 
 SERVER_CONNECTIONS_MAX = 6144
-"""The limit for the route to one of our servers, which is open to strangers (ADR 80).
+"""The limit for the route to one of our servers, which is open to strangers (docs/design/tunnels.md).
 
 It exceeds the unfinished handshakes that a server keeps, because Envoy cannot evict. Five such routes, and
 the one to any server, cannot use up the connections of the gateway.
@@ -352,7 +352,7 @@ def _remote_routes(
 def _sibling_routes(
     by_name: Mapping[str, RemoteDatacenter], snapshot: MeshGatewaySnapshot
 ) -> Iterable[GatewayRoute]:
-    """Yields a branch's default routes to the relays, which stay the same when another joins (ADR 80)."""
+    """Yields a branch's default routes to the relays, which stay the same when another joins."""
     if not (names := sorted(name for name, row in by_name.items() if row.is_sibling)):
         return
     relays = by_name[names[0]].next_hops

@@ -1,4 +1,4 @@
-"""How a sidecar or a terminating gateway accepts the calls of cluster peers (ADR 46).
+"""How a sidecar or a terminating gateway accepts the calls of cluster peers (docs/design/peering.md).
 
 A peer's CA signs any name, and Envoy accepts a certificate if any one of its names matches. So no filter
 chain trusts the roots of two clusters. The server name of a call says which peer it claims to come from. It

@@ -1,6 +1,6 @@
 """The routes by which a mesh gateway leads to cluster peers, and leads their streams to our servers.
 
-A peer chooses the names and addresses of its routes, so these accept only our own callers (ADR 46). Services
+A peer chooses the names and addresses of its routes, so these accept only our own callers. Services
 that we export are not routed here.
 """
 

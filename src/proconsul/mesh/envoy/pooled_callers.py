@@ -1,4 +1,4 @@
-"""Lets our callers keep an HTTP connection until the settings that admitted it change (ADR 81).
+"""Lets our callers keep an HTTP connection until the settings that admitted it change (docs/design/calls.md).
 
 A filter chain gets a *renewal filter*, a separate resource (ECDS) that is named after those settings and does
 nothing. When they change, the resource disappears. Envoy then runs the filter's default, which closes each

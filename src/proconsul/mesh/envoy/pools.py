@@ -1,4 +1,4 @@
-"""How long a calling proxy reuses its HTTP connections to a target (ADR 81).
+"""How long a calling proxy reuses its HTTP connections to a target (docs/design/calls.md).
 
 Nothing here closes a connection that carries a call, and nothing sends pings. `proxycfg.pools` finds out
 which targets allow long-lived pools, and `pooled_callers` is the called side.

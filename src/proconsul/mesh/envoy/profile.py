@@ -1,8 +1,10 @@
-"""The HTTP profile: the settings with which all our proxies pass requests on as they were sent (ADR 77).
+"""The HTTP profile: the settings with which all our proxies pass requests on as they were sent.
 
 The reference is the same call without a proxy, and docs/reference/proxied-traffic.md lists the remaining
 differences. Rules on paths and hosts must not rely on a normalisation, since there is none. `edge.clients`
 adds the limits for visitors.
+
+See docs/design/calls.md.
 """
 
 from __future__ import annotations
@@ -103,7 +105,7 @@ def new_host(name: str, *domains: str) -> VirtualHost:
 def pool_options(protocol: str, idle_ms: int = 0) -> HttpProtocolOptions:
     """Returns the settings for sending requests. `idle_ms` applies to HTTP/1, and 0 is Envoy's hour.
 
-    A TCP cluster gets requests only from retired HTTP filters (ADR 49), and keeps their version.
+    A TCP cluster gets requests only from retired HTTP filters, and keeps their version.
     """
     options = HttpProtocolOptions()
     if protocol not in HTTP_PROTOCOLS:

@@ -1,4 +1,4 @@
-"""How Envoy takes a detour, and how a relay forwards it. ADR 45 has the argument against loops.
+"""How Envoy takes a detour, and how a relay forwards it. docs/design/tunnels.md says why none loops.
 
 `mesh_gateway` decides which routes get these settings.
 """

@@ -1,8 +1,10 @@
-"""The filter that refuses a branch's or a peer's certificate with several identities (ADR 63).
+"""The filter that refuses a branch's or a peer's certificate with several identities.
 
 Their CAs sign any names. Authorizers and Wasm modules get the first URI, but RBAC matches every URI, every
 DNS name and the subject. A handshake can only demand that one name fits, so this filter checks them all.
 It runs at the caller's first byte.
+
+See docs/design/branches.md.
 """
 
 from __future__ import annotations

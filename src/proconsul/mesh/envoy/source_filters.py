@@ -1,8 +1,10 @@
-"""The filters by which a mesh gateway lets only its own callers out of the datacenter (ADR 48).
+"""The filters by which a mesh gateway lets only its own callers out of the datacenter.
 
 Peers and other datacenters choose the addresses of their routes. If they could also call those routes, they
 could reach any address through our gateway. Each list of callers is a resource of its own (ECDS), so that a
 change closes no connection.
+
+See docs/design/tunnels.md.
 """
 
 from __future__ import annotations

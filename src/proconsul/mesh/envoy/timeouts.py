@@ -1,4 +1,4 @@
-"""The timeouts for calls of services, as functions of a route's round-trip time (ADR 50).
+"""The timeouts for calls of services, as functions of a route's round-trip time (docs/design/calls.md).
 
 Each takes a step of `domain.federation.round_trips`, in ms, and returns seconds. The step 0 stands for a near
 or unmeasured route. Its timeouts suffice for a round trip of 800 ms, so a link may slow down at any time.

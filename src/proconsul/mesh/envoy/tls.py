@@ -55,7 +55,7 @@ class ProxyTrust:
     other_domains: tuple[str, ...] = ()
     """The trust domains of further roots. Peers use them while the datacenter moves to another mesh."""
     branches: Mapping[str, str] = field(default_factory=dict, hash=False)
-    """The roots of each other branch (ADR 61). They are empty until it has published them."""
+    """The roots of each other branch. They are empty until it has published them."""
     cutoffs: Cutoffs = field(default=Cutoffs(), hash=False)
 
     @property

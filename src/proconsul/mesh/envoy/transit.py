@@ -1,7 +1,9 @@
-"""The listeners and clusters by which a relay forwards the streams of other datacenters (ADR 45).
+"""The listeners and clusters by which a relay forwards the streams of other datacenters.
 
 The number of PROXY headers before a stream is its hop limit. A relay sends a stream on with fewer headers
 than it has received, which is what prevents loops.
+
+See docs/design/tunnels.md.
 """
 
 from __future__ import annotations
@@ -61,7 +63,7 @@ def add_transit(
 
 
 def _with_relayed_budget(route: GatewayRoute) -> GatewayRoute:
-    """Returns the route with the port at which the splicer counts calls as relayed (ADR 79)."""
+    """Returns the route with the port at which the splicer counts calls as relayed."""
     if not route.is_tunnelled or route.for_servers:
         return route
     endpoints = tuple(structs.replace(row, port=RELAYED_PORT) for row in route.endpoints)

@@ -1,4 +1,7 @@
-"""Decides which tunnels a gateway has, and gives its Envoy and its splicer the same addresses (ADR 79)."""
+"""Decides which tunnels a gateway has, and gives its Envoy and its splicer the same addresses.
+
+See docs/design/tunnels.md.
+"""
 
 from __future__ import annotations
 

@@ -1,7 +1,9 @@
-"""The resources by which a relay's Envoy authenticates the connections of outbound-only sites (ADR 79).
+"""The resources by which a relay's Envoy authenticates the connections of outbound-only sites.
 
 Each gateway of such a site has an *entrance*, a filter chain of the relay's ordinary listener. It ends the
 mutual TLS, and leads to a socket of the splicer that no other entrance leads to.
+
+See docs/design/tunnels.md.
 """
 
 from __future__ import annotations

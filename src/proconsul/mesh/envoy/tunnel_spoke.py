@@ -1,4 +1,4 @@
-"""The resources by which the Envoy of an outbound-only site serves its splicer (ADR 79).
+"""The resources by which the Envoy of an outbound-only site serves its splicer (docs/design/tunnels.md).
 
 For each relay, a *dialling listener* leads the splicer's connections to that relay's gateways, with mutual
 TLS. The calls that return through them go to the *exit*, a listener that routes them as a stranger's.
@@ -66,7 +66,7 @@ def exit_listener(ordinary: XdsResource, bind: Bind) -> Part:
     """Yields a copy of the gateway's listener without the chains that have source filters.
 
     The ordinary listener would see the gateway's own address as the source, and take the stream for that of
-    a local caller (ADR 48).
+    a local caller (docs/design/tunnels.md).
     """
     original = Listener.FromString(ordinary.body)
     public = (

@@ -1,4 +1,4 @@
-"""What both ends of a reverse tunnel agree on: names, addresses and TLS (ADR 79).
+"""What both ends of a reverse tunnel agree on: names, addresses and TLS (docs/design/tunnels.md).
 
 A gateway of an outbound-only datacenter dials the gateways of the relays, which then send their calls back
 through those connections. `tunnel_relay` and `tunnel_spoke` have the resources of the two ends.

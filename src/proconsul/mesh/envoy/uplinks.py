@@ -1,7 +1,9 @@
-"""The links from a gateway to the relays, which all its routes without a direct link share (ADR 45).
+"""The links from a gateway to the relays, which all its routes without a direct link share.
 
 Envoy checks endpoints once for each cluster. So those routes are aggregates of the same few clusters, and
 the number of checks does not depend on the number of destinations.
+
+See docs/design/tunnels.md.
 """
 
 from __future__ import annotations

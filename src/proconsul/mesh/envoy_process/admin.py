@@ -1,4 +1,7 @@
-"""Requests to the admin interface of an Envoy whose user is less trusted than the caller (ADR 47)."""
+"""Requests to the admin interface of an Envoy whose user is less trusted than the caller.
+
+See docs/design/machines.md.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The statistics that a mesh gateway omits for its links to other datacenters (ADR 45).
+"""The statistics that a mesh gateway omits for its links to other datacenters (docs/design/tunnels.md).
 
 Envoy has about 120 statistics for each cluster, and tries each tag's expression on each of them before it
 starts. A relay has up to seven clusters for a datacenter. The clusters of services keep all statistics.

@@ -1,7 +1,7 @@
 """Lets an API gateway shed load before it runs out of memory.
 
 Refusing new requests, as in "Configuring Envoy as an edge proxy" in Envoy's documentation, is not enough:
-each accepted upload may still grow by 1 MiB (ADR 77).
+each accepted upload may still grow by 1 MiB (docs/design/calls.md).
 """
 
 from __future__ import annotations

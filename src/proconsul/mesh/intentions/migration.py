@@ -1,7 +1,7 @@
 """Converts all intentions to config entries, once the federation has a server of Consul 1.9 or later.
 
 The log gets the same commands as from Consul's leader (`agent/consul/leader_intentions.go`). The primary
-decides, and secondaries follow it in `replication`. There is no way back to Consul 1.8 afterwards (ADR 14).
+decides, and secondaries follow it in `replication`. There is no way back to Consul 1.8 afterwards.
 """
 
 from __future__ import annotations

@@ -1,7 +1,9 @@
-"""Which addresses in the catalog count as those of our own datacenter (ADRs 46 and 48).
+"""Which addresses in the catalog count as those of our own datacenter.
 
 Mesh gateways apply these rules. The status and `migrate check` use them to predict what a gateway refuses, so
 this module does not load Envoy's types.
+
+See docs/design/peering.md, docs/design/tunnels.md.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Collects the cluster peers whose calls a proxy accepts (ADR 46).
+"""Collects the cluster peers whose calls a proxy accepts (docs/design/peering.md).
 
 A peer without a usable trust bundle is left out. It then has no filter chain, and no intention matches it.
 """

@@ -1,6 +1,8 @@
-"""Keeps deleted subsets in gateways until callers in other datacenters have stopped using them (ADR 49).
+"""Keeps deleted subsets in gateways until callers in other datacenters have stopped using them.
 
 A subset only selects instances, so serving it for longer allows no further call.
+
+See docs/design/envoy.md.
 """
 
 from __future__ import annotations

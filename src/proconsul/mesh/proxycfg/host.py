@@ -1,4 +1,7 @@
-"""Follows what the kernel knows about the agent's machine, for the proxies that run on it (ADR 48)."""
+"""Follows what the kernel knows about the agent's machine, for the proxies that run on it.
+
+See docs/design/tunnels.md.
+"""
 
 from __future__ import annotations
 
@@ -29,7 +32,7 @@ class HostMonitor:
     def has_stopped(self, port: int, address: str, inputs: ProxyInputs) -> bool:
         """Returns True if a TCP port has lost its listener at localhost and at the agent's `address`.
 
-        At other addresses, the sidecars of local callers listen with the same port (ADR 59).
+        At other addresses, the sidecars of local callers listen with the same port (docs/design/calls.md).
         A port that never had one does not count, since the application may be in a container.
         """
         self._watched.add(port)

@@ -1,7 +1,9 @@
-"""The queries by which proxies learn how to call a peer, reduced to what is safe to give Envoy (ADR 46).
+"""The queries by which proxies learn how to call a peer, reduced to what is safe to give Envoy.
 
 A peer chooses everything in these responses. It must not choose which queries a proxy runs, since a proxy's
 first configuration waits for all of them. So host names are resolved within the query that has found them.
+
+See docs/design/peering.md.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""The queries about links to other datacenters, for timeouts, pools and checks (ADR 50, 81, 82)."""
+"""The queries about links to other datacenters, for timeouts, pools and checks.
+
+See docs/design/calls.md, docs/design/tunnels.md.
+"""
 
 from __future__ import annotations
 
@@ -82,7 +85,7 @@ def _route(to: RemoteDatacenter, datacenters: Mapping[str, RemoteDatacenter]) ->
 
 
 async def outbound_only(query: ProxyQuery) -> frozenset[str]:
-    """Returns the datacenters that are reached only through their tunnels (ADR 64)."""
+    """Returns the datacenters that are reached only through their tunnels (docs/design/tunnels.md)."""
     query.make_optional()
     response = await query.next(methods.FEDERATION_STATE_LIST_MESH_GATEWAYS, DCSpecificRequest())
     return frozenset(response.outbound_only or ())

@@ -1,7 +1,7 @@
 """Collects the routes of a mesh gateway to cluster peers, and the route of their streams to our servers.
 
 Follows agent/proxycfg/mesh_gateway.go. Unlike there, a name belongs to the oldest peering that claims it, and
-no route leads back into our own datacenter (ADR 46). Without peers, it follows only the entry `mesh`
+no route leads back into our own datacenter. Without peers, it follows only the entry `mesh`
 and the list of trust bundles.
 """
 

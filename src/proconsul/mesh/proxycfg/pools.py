@@ -1,4 +1,4 @@
-"""Decides whether a proxy keeps its HTTP connections to another datacenter or a peer (ADR 81).
+"""Decides whether a proxy keeps its HTTP connections to another datacenter or a peer (docs/design/calls.md).
 
 It keeps them only while it would learn of every planned change on their route. Otherwise they age quickly.
 """
@@ -29,7 +29,7 @@ async def chain_version(query: ProxyQuery, service: str, default_allows: bool) -
     """Returns a digest of the parts of a service's intentions that apply only to new connections.
 
     These are the JWT providers, and the callers with filter chains of their own. On a connection to the
-    shared chain, a later stream would outlast its caller's denial (ADR 49).
+    shared chain, a later stream would outlast its caller's denial (docs/design/envoy.md).
     """
     query.make_optional()
     access = await fetch.access(query, service, default_allows)

@@ -1,6 +1,8 @@
-"""Decides with which datacenters a mesh gateway has reverse tunnels, and whom it trusts there (ADR 79).
+"""Decides with which datacenters a mesh gateway has reverse tunnels, and whom it trusts there.
 
 A gateway without tunnels sends no further query, and requests no certificate.
+
+See docs/design/tunnels.md.
 """
 
 from __future__ import annotations

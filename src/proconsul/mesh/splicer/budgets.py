@@ -1,8 +1,10 @@
-"""Divides a relay's calls to outbound-only sites among the kinds of callers, and among the sites (ADR 79).
+"""Divides a relay's calls to outbound-only sites among the kinds of callers, and among the sites.
 
 Each kind has a pool of its own. A site gets another call only while it has fewer than the pool has left, so
 one site takes at most half, and n greedy sites leave about 1/(n+1). These are the dynamic thresholds of
 Choudhury and Hahne (IEEE/ACM Transactions on Networking, 1998). Only an unfinished handshake is evicted.
+
+See docs/design/tunnels.md.
 """
 
 from __future__ import annotations

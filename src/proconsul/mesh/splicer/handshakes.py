@@ -1,7 +1,9 @@
-"""Estimates the progress of a call's own TLS handshake from the sizes and the order of its messages (ADR 79).
+"""Estimates the progress of a call's own TLS handshake from the sizes and the order of its messages.
 
 The splicer reads none of them. Only the called side can show that a caller is no stranger: after its first
 flight and the caller's reply, it sends more than an alert (RFC 8446, section 2; RFC 5246, section 7.3).
+
+See docs/design/tunnels.md.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""Starts a splicer from the process that is about to become Envoy, and ties their lives together (ADR 79)."""
+"""Starts a splicer from the process that is about to become Envoy, and ties their lives together.
+
+See docs/design/tunnels.md.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""The splicer's process. It follows the plans that its Envoy sends, until that Envoy ends (ADR 79)."""
+"""The splicer's process. It follows the plans that its Envoy sends, until that Envoy ends.
+
+See docs/design/tunnels.md.
+"""
 
 from __future__ import annotations
 

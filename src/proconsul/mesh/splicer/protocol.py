@@ -1,4 +1,4 @@
-"""What the splicers of a site and a relay send each other, within the mutual TLS of their Envoys (ADR 79).
+"""What the splicers of a site and a relay send each other, within the mutual TLS of their Envoys.
 
     control connection    site:  CONTROL, session ID       then ACK for each read
                           relay: DIAL and PING
@@ -12,6 +12,8 @@ A frame is a length of four bytes and that many bytes of the call. An empty fram
 A site ignores other bytes on the control connection, which leaves them to later releases.
 
 The two ends may be of different releases, so the protocol may only grow.
+
+See docs/design/tunnels.md.
 """
 
 CONTROL = b"C"

@@ -1,7 +1,9 @@
-"""The splicer's work at a relay: it stands in for each gateway of an outbound-only site (ADR 79).
+"""The splicer's work at a relay: it stands in for each gateway of an outbound-only site.
 
 Envoy has authenticated the site, and has chosen the Unix socket by that identity. Nothing that a site sends
 names a site or a gateway.
+
+See docs/design/tunnels.md.
 """
 
 from __future__ import annotations

@@ -1,6 +1,8 @@
-"""The splicer's work at an outbound-only site: it dials a relay's gateway in advance of calls (ADR 79).
+"""The splicer's work at an outbound-only site: it dials a relay's gateway in advance of calls.
 
 Envoy adds the mutual TLS. Each call goes to the exit, where the relay gets no more than a stranger would.
+
+See docs/design/tunnels.md.
 """
 
 from __future__ import annotations

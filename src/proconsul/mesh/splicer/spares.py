@@ -1,4 +1,4 @@
-"""A relay's stock of spare connections from one gateway of a site (ADR 79).
+"""A relay's stock of spare connections from one gateway of a site (docs/design/tunnels.md).
 
 The stock belongs to a control connection, and ends with it. A spare that a call has taken depends on neither.
 The site is hostile: it can make only its own calls fail.

@@ -1,1 +1,1 @@
-"""Measures the calls between the services of one datacenter on demand (ADR 60)."""
+"""Measures the calls between the services of one datacenter on demand (docs/design/envoy.md)."""

@@ -1,4 +1,4 @@
-"""Remembers which filter chains one Envoy has, also across restarts of the agent (ADR 49).
+"""Remembers which filter chains one Envoy has, also across restarts of the agent (docs/design/envoy.md).
 
 Versions are opaque in xDS, and Envoy sends them back when it reconnects. So the version of a listener carries
 its compressed record, like a session ticket of TLS. The state thereby lasts exactly as long as the

@@ -1,8 +1,10 @@
-"""Updates a listener so that Envoy closes only the connections that the update forbids (ADR 49).
+"""Updates a listener so that Envoy closes only the connections that the update forbids.
 
 Envoy closes the connections of a filter chain that an update lacks, and all connections if anything else in
 the listener changes. So a replaced chain is retired instead: it stays in the listener for as long as its
 leases are renewed, but gets no new connections. This module is pure. `listener_history` keeps the state.
+
+See docs/design/envoy.md.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """Serves HTTP/2 (RFC 9113) by presenting each stream as an HTTP/1.1 connection with one request.
 
-Handlers, limits, batching and the response cache are therefore the same for both versions (ADR 34).
+Handlers, limits, batching and the response cache are therefore the same for both versions.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The syntax of HTTP/1.1 requests (RFC 9112), as tolerant as Go's server and no more (ADR 34).
+"""The syntax of HTTP/1.1 requests (RFC 9112), as tolerant as Go's server and no more (docs/design/rpc.md).
 
 These functions get complete heads and lines. `incoming` finds those in the bytes of a connection.
 """

@@ -131,7 +131,7 @@ class RaftState:
 
         Any leader then sends its whole history. Until that has arrived, this server lacks committed entries
         that it once acknowledged, so it keeps voting by the snapshot's position (`vote_position`). The
-        snapshot stays on disk for the same reason, and counts again after a crash (ADR 18).
+        snapshot stays on disk for the same reason, and counts again after a crash (docs/design/consensus.md).
         """
         index = self.log.snapshot_index
         term = self.log.snapshot_term

@@ -210,7 +210,7 @@ class Diverged(Struct, frozen=True):
 class Forked(Struct, frozen=True):
     """A leader has another entry at `index`, where ours was committed. The log is unchanged.
 
-    That leader was elected by servers whose disks had forgotten the entry (ADR 54).
+    That leader was elected by servers whose disks had forgotten the entry (docs/design/consensus.md).
     """
 
     index: int

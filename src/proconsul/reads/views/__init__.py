@@ -1,1 +1,1 @@
-"""Materialized views of service health on client agents (ADR 27)."""
+"""Materialized views of service health on client agents (docs/design/reads.md)."""

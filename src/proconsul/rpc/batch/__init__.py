@@ -1,1 +1,1 @@
-"""Many short calls on one yamux stream, between two agents of proconsul (ADR 29)."""
+"""Many short calls on one yamux stream, between two agents of proconsul (docs/design/rpc.md)."""

@@ -1,7 +1,9 @@
-"""The one table from which a server learns whether others respond, and how far away they are (ADR 82).
+"""The one table from which a server learns whether others respond, and how far away they are.
 
 Its rows are the pooled connections. Any received byte is proof of life, so a ping is sent only after
 silence, and concurrent callers share it. Callers differ only in the silence that they accept.
+
+See docs/design/tunnels.md.
 """
 
 from __future__ import annotations

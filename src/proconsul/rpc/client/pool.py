@@ -90,7 +90,7 @@ class ConnectionPool:
         `is_remote` selects the servers behind a WAN. Their connections have growing receive windows, and
         are replaced if they fall silent. With `batches`, a connection offers batches at its second use.
         `consul_version` is "" for our servers. Consul has the methods `Peering.*` only by gRPC, if at all.
-        `translation_for(datacenter)` is None unless the calls there enter or leave a branch (ADR 61).
+        `translation_for(datacenter)` is None unless the calls there enter or leave a branch.
         """
         self._translation_for = translation_for
         self._branch_link = BranchLink()

@@ -1,1 +1,4 @@
-"""The requests of branches (ADR 61): what other datacenters accept, and what a branch sends."""
+"""The requests of branches: what other datacenters accept, and what a branch sends.
+
+See docs/design/branches.md.
+"""

@@ -1,1 +1,1 @@
-"""gRPC on our own HTTP/2 (ADR 37). To write a service, read `service` and `call`."""
+"""gRPC on our own HTTP/2 (docs/design/rpc.md). To write a service, read `service` and `call`."""

@@ -1,6 +1,8 @@
-"""Translates between our RPCs `Peering.*` and Consul's gRPC `PeeringService`, in both directions (ADR 46).
+"""Translates between our RPCs `Peering.*` and Consul's gRPC `PeeringService`, in both directions.
 
 gRPC has the options of a request and the index of a response in its metadata (`agent/grpc-external`).
+
+See docs/design/peering.md.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""The RPCs by which a branch checks the primary before it believes `Replication.Changes` (ADR 61)."""
+"""The RPCs by which a branch checks the primary before it believes `Replication.Changes`.
+
+See docs/design/branches.md.
+"""
 
 from __future__ import annotations
 

@@ -22,7 +22,7 @@ class RaftStatsRequest(GoStruct, frozen=True, gc=False):
     report: bool | UnsetType = UNSET
     """True asks for `RaftStats.report`."""
     claim: SignedClaim | UnsetType = UNSET
-    """Asks for `RaftStats.claims`: those of other processes with the sender's identity (ADR 56)."""
+    """Asks for `RaftStats.claims`: those of other processes with the sender's identity."""
     is_relayed: bool | UnsetType = UNSET
     """True if a server passes the claim on, which happens only once."""
     departure_of: str | UnsetType = UNSET
@@ -30,7 +30,7 @@ class RaftStatsRequest(GoStruct, frozen=True, gc=False):
 
 
 class SelfDescription(GoStruct, frozen=True):
-    """A server's name, gossip address and tags in one pool, from the server itself (ADR 39)."""
+    """A server's name, gossip address and tags in one pool, from the server itself."""
 
     name: str
     host: str
@@ -61,7 +61,7 @@ class StateDigestRequest(GoStruct, frozen=True, gc=False):
 
 
 class StateDigest(GoStruct, frozen=True):
-    """The response of `Status.StateDigest` (ADR 55)."""
+    """The response of `Status.StateDigest` (docs/design/consensus.md)."""
 
     server_id: str = ""
     scheme: str = ""

@@ -1,4 +1,4 @@
-"""Moves the channels of views away from a server that is cut off from its leader (ADR 27).
+"""Moves the channels of views away from a server that is cut off from its leader (docs/design/reads.md).
 
 Such a server still answers polls, so no error makes its callers choose another one.
 """

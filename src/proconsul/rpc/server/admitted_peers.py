@@ -19,7 +19,7 @@ BranchOf: TypeAlias = Callable[[PeerInfo], str]
 """Returns the other datacenter to which a peer belongs if that is a branch, or else ""."""
 
 BRANCH_PURPOSES = (Purpose.RPC_SINGLE, Purpose.RPC_MULTI, Purpose.MEMBERSHIP)
-"""The protocols that a branch may use (ADR 61). It needs no method of gRPC."""
+"""The protocols that a branch may use (docs/design/branches.md). It needs no method of gRPC."""
 
 
 class AdmittedPeers:

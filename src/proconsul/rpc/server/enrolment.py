@@ -1,6 +1,8 @@
-"""The connections of machines that have no valid certificate: how they are recognised and served (ADR 20).
+"""The connections of machines that have no valid certificate: how they are recognised and served.
 
 They arrive through mesh gateways, so anybody on the internet may open them. Each carries one call.
+
+See docs/design/certificates.md.
 """
 
 from __future__ import annotations

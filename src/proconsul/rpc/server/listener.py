@@ -433,7 +433,7 @@ class RpcListener:
     # -- what a certificate allows
 
     def _is_typed_authorized(self, peer: PeerInfo, purpose: Purpose) -> bool:
-        # Names are required only if the configuration says that all servers have them (ADR 7).
+        # Names are required only if the configuration says that all servers have them (docs/design/rpc.md).
         tls = self._tls
         if tls is None or not (peer.tls and tls.config.verify_incoming):
             return True

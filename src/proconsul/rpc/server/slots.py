@@ -1,4 +1,4 @@
-"""Decides which connection leaves the server port when a limit is reached (ADR 80).
+"""Decides which connection leaves the server port when a limit is reached (docs/design/tunnels.md).
 
 All other datacenters and all strangers share the address of a gateway. Refusing new connections would let
 idle ones keep everybody out, so the oldest connection that has proved nothing is evicted instead.

@@ -1,1 +1,4 @@
-"""The calls of a server to a branch: no secret goes there, and no response is trusted (ADR 61)."""
+"""The calls of a server to a branch: no secret goes there, and no response is trusted.
+
+See docs/design/branches.md.
+"""

@@ -1,4 +1,4 @@
-"""Checks the report that a branch makes about itself, because operators act on it (ADR 83).
+"""Checks the report that a branch makes about itself, because operators act on it (docs/design/diagnosis.md).
 
 The branch chooses among a few causes, and names its machines and services. The remedies come from our own
 catalog.

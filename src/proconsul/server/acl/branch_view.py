@@ -1,4 +1,4 @@
-"""Selects the ACL policies, roles and tokens that a branch gets, and derives their secrets (ADR 61).
+"""Selects the ACL policies, roles and tokens that a branch gets, and derives their secrets.
 
 A branch has to resolve global tokens by itself, but its thief must not learn a secret that works elsewhere.
 So a branch's copy of a token has a *derived secret*: a one-way function of the real secret, the branch's name
@@ -17,6 +17,8 @@ and also if the token's accessor ID, description or name contains it. A token fr
 no policies, roles or identities at all is copied with its own rules.
 
 Requests that are forwarded to a branch have their tokens replaced by the same rules.
+
+See docs/design/branches.md.
 """
 
 from __future__ import annotations

@@ -1,10 +1,12 @@
-"""Removes a person when her last token from `people add` has expired, which closes her connections (ADR 97).
+"""Removes a person when her last token from `people add` has expired, which closes her connections.
 
 Her certificates expire with that token, but an open connection outlasts them. A sign-in does not count: its
 tokens expire every day, and each removal changes all proxies.
 
 The routine waits until the token is deleted, because the reaper decides whether the clock can be trusted. So
 it notes the expiry while the token is still stored.
+
+See docs/design/certificates.md.
 """
 
 from __future__ import annotations

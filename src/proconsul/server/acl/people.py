@@ -1,4 +1,4 @@
-"""`People.*`: lists and removes people in the primary (ADR 97).
+"""`People.*`: lists and removes people in the primary (docs/design/certificates.md).
 
 A person is known if a token's description names her, or if she has got a token or a leaf here since her
 last removal.

@@ -1,7 +1,9 @@
-"""The RPCs by which people sign in at an OpenID provider (ADR 96). The primary serves them for all sites.
+"""The RPCs by which people sign in at an OpenID provider. The primary serves them for all sites.
 
 A branch sees every request that it forwards. So it gets only its own copy of the token, whose derived secret
 works nowhere else, and it can log out only those tokens that were issued through it.
+
+See docs/design/certificates.md.
 """
 
 from __future__ import annotations

@@ -34,7 +34,7 @@ _ADDING_NO_SETTING = (DELETE, UPSERT_WITH_STATUS_CAS)
 
 
 class ReplicaTracker:
-    """Combines Raft's configuration with the capabilities that the servers have confirmed (ADR 39)."""
+    """Combines Raft's configuration with the capabilities that the servers have confirmed."""
 
     def __init__(
         self,

@@ -1,7 +1,9 @@
-"""Holds back the coordinates that agents report, until one of them has changed noticeably (ADR 95).
+"""Holds back the coordinates that agents report, until one of them has changed noticeably.
 
 Vivaldi never comes to rest: each probe moves a node by a part of the network's jitter. Consul commits each
 report, so its idle servers write to their disks every few seconds.
+
+See docs/design/consensus.md.
 """
 
 from __future__ import annotations

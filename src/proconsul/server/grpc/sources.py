@@ -1,7 +1,9 @@
-"""The events of a subscription: from this server's publisher, or from another datacenter (ADR 28).
+"""The events of a subscription: from this server's publisher, or from another datacenter.
 
 A client that is told to reset has an empty result until its next snapshot, and shows it to blocking queries
 that time out. So both sources yield at most one snapshot, and express all else as deltas.
+
+See docs/design/rpc.md.
 """
 
 from __future__ import annotations

@@ -1,1 +1,4 @@
-"""Detects a replica whose state differs from the others, and damaged snapshot files (ADR 55)."""
+"""Detects a replica whose state differs from the others, and damaged snapshot files.
+
+See docs/design/consensus.md.
+"""

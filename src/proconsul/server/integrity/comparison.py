@@ -1,4 +1,4 @@
-"""Compares this server's state with that of the others, at checkpoints in the log (ADR 55).
+"""Compares this server's state with that of the others, at checkpoints in the log (docs/design/consensus.md).
 
 Each server fetches the others' digests and decides only about itself, so no request can stop a server.
 """

@@ -1,4 +1,4 @@
-"""Takes this server out of service when a quorum has another state than it has (ADR 55)."""
+"""Takes this server out of service when a quorum has another state than it has (docs/design/consensus.md)."""
 
 from __future__ import annotations
 

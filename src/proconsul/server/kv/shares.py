@@ -1,4 +1,4 @@
-"""What the writers of keys and of config entries must do for shared prefixes (ADR 86).
+"""What the writers of keys and of config entries must do for shared prefixes (docs/design/replication.md).
 
 `federation.shared_keys` transfers the keys, and `state.shared_keys` protects the copies.
 """

@@ -1,4 +1,4 @@
-"""Keeps a node healthy in the catalog while only its agent restarts (ADR 52).
+"""Keeps a node healthy in the catalog while only its agent restarts (docs/design/calls.md).
 
 The grace period needs both the agent's announcement and a proxy that still accepts connections. So it does
 not apply to an accident, and it ends early if the machine shuts down.

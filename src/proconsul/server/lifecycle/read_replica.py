@@ -1,4 +1,4 @@
-"""A read replica announces in gossip whether clients should read from it (ADR 69).
+"""A read replica announces in gossip whether clients should read from it (docs/design/reads.md).
 
 Clients therefore need no probes. Autopilot decides about votes, and `cluster.router` chooses a replica.
 """

@@ -1,4 +1,4 @@
-"""Starts a server in a data directory that has Consul's Raft log, which we do not read (ADR 2).
+"""Starts a server in a data directory that has Consul's Raft log, which we do not read.
 
 The server has Consul's ID without its term, vote and entries, so `standing` treats its disk as empty. Consul
 does not report terms and voters, and can simply be started again, so the conditions are stricter here:
@@ -10,6 +10,8 @@ does not report terms and voters, and can simply be started again, so the condit
 Afterwards Consul's log is out of date. A Consul that started on it, for example because its unit is still
 enabled, would accept deleted tokens, and a majority of such servers would lose all later writes. So the log
 is moved aside, and a plain file in its place keeps Consul from starting.
+
+See docs/design/consensus.md.
 """
 
 from __future__ import annotations

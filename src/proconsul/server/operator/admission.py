@@ -1,4 +1,4 @@
-"""Decides whether servers of different releases may share a quorum (ADR 25, docs/design/compatibility.md).
+"""Decides whether servers of different releases may share a quorum (docs/design/compatibility.md).
 
 Our leader checks an older server before it adds it. Consul's leader adds anybody, so our servers check for
 themselves. A voter never withdraws, because that could cost the quorum.

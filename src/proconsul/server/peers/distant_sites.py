@@ -1,4 +1,4 @@
-"""What a spoke's server does instead of watching all other spokes (ADR 66).
+"""What a spoke's server does instead of watching all other spokes (docs/design/gossip.md).
 
 It limits WAN gossip to a few neighbours. It thus measures no round trips to the rest, and asks a relay for
 them, through which all calls between spokes pass.

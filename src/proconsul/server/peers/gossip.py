@@ -50,7 +50,7 @@ class ServerGossip:
     """The pool of all agents of the datacenter, and the pool of the servers of all datacenters.
 
     Any agent can forge what `lan`, `wan` and `wan_index` contain. Decisions follow `verified_lan`, `servers`
-    and the router (ADR 39).
+    and the router (docs/design/gossip.md).
     """
 
     def __init__(
@@ -137,7 +137,7 @@ class ServerGossip:
                 await pool.shutdown()
 
     async def set_cluster(self, cluster: str) -> None:
-        """Keeps other clusters out of the LAN pool, unless the membership record decides (ADR 56)."""
+        """Keeps other clusters out of the LAN pool, unless the membership record decides."""
         if cluster != self._cluster and self._context.config.lan.separates_clusters:
             await self.lan.update_tags({SERVER_TAG: cluster[:CLUSTER_CHARS]})
             self._cluster = cluster

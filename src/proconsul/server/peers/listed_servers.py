@@ -1,4 +1,4 @@
-"""Finds and watches the servers with which this one shares no gossip (ADR 61).
+"""Finds and watches the servers with which this one shares no gossip (docs/design/branches.md).
 
 These are the servers of branches, and in a branch those of all other datacenters. The membership record has
 their names, gateways route by these names, and TLS verifies them. No server is asked to describe itself, so

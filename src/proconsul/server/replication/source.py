@@ -41,7 +41,7 @@ class Primary:
         self._epoch = 0
         """How often an operator has accepted another cluster."""
         self.reconcile: Callable[[str], Awaitable[None]] | None = None
-        """Gets the token, and has to succeed before anything is copied. It saves conflicts (ADR 22)."""
+        """Gets the token, and has to succeed before anything is copied. It saves conflicts."""
         self.save_deleted_keys: Callable[[int, list[str]], Awaitable[None]] | None = None
         """Gets the epoch of a copy of shared keys and the keys that it lacks, and saves the conflicts."""
         self._reconciling = asyncio.Lock()

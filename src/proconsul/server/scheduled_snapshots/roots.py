@@ -1,4 +1,7 @@
-"""Makes a snapshot due after a rotation, because earlier ones lack the new keys (ADR 93)."""
+"""Makes a snapshot due after a rotation, because earlier ones lack the new keys.
+
+See docs/design/certificates.md.
+"""
 
 from __future__ import annotations
 

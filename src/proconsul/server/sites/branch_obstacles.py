@@ -1,4 +1,4 @@
-"""Finds the software and settings with which a federation cannot confine a branch (ADR 61).
+"""Finds the software and settings with which a federation cannot confine a branch (docs/design/branches.md).
 
 A proxy gets its rules from its agent, so checking the agents also covers the proxies.
 """

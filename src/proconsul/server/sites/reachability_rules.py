@@ -1,4 +1,4 @@
-"""Decides whether datacenters can be outbound-only or often offline (ADR 65).
+"""Decides whether datacenters can be outbound-only or often offline (docs/design/tunnels.md).
 
 An *outbound-only* site accepts no connections, and is reached through reverse tunnels that its gateways open
 to the relays. An *often offline* site may be absent without that being a fault. An invitation and

@@ -1,1 +1,1 @@
-"""Keeps a server with an emptied, copied or outdated disk from voting (ADR 54)."""
+"""Keeps a server with an emptied, copied or outdated disk from voting (docs/design/consensus.md)."""

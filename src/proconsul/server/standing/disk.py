@@ -1,6 +1,8 @@
-"""The file in Raft's directory that says whose log this is, and whether it is complete (ADR 54).
+"""The file in Raft's directory that says whose log this is, and whether it is complete.
 
 All functions block, and raise `OSError`.
+
+See docs/design/consensus.md.
 """
 
 from __future__ import annotations

@@ -1,10 +1,12 @@
-"""Decides whether this server may vote and acknowledge, from its disk and from the others' reports (ADR 54).
+"""Decides whether this server may vote and acknowledge, from its disk and from the others' reports.
 
     EMPTY or COPIED --proof--> follows, and votes only for logs that cover its past --caught up--> INTACT
     any --a later generation, or another history of its own--> stops, and its data are set aside
     any --an unrelated cluster has taken its place--> stops
 
 The decisions are in `rules`. This module applies them to the disk and to Raft.
+
+See docs/design/consensus.md.
 """
 
 from __future__ import annotations

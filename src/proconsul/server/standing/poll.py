@@ -1,4 +1,4 @@
-"""Asks the other servers of this datacenter for their reports (ADR 54).
+"""Asks the other servers of this datacenter for their reports (docs/design/consensus.md).
 
 The dialer checks that they have the certificates of servers, as it does for Raft.
 """

@@ -1,6 +1,8 @@
-"""Decides from the others' reports whether a server may vote (ADR 54). These functions do no I/O.
+"""Decides from the others' reports whether a server may vote. These functions do no I/O.
 
 `own` is this server's report, and `others` are those that it got just before.
+
+See docs/design/consensus.md.
 """
 
 from __future__ import annotations

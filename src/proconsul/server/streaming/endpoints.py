@@ -1,4 +1,4 @@
-"""`Subscription.*`: carries all subscriptions of a client agent in one long poll (ADR 27).
+"""`Subscription.*`: carries all subscriptions of a client agent in one long poll (docs/design/reads.md).
 
 A channel is the set of these subscriptions. Its events travel only in the responses to its polls, one poll at
 a time, which gives them their order and the server backpressure. An idle subscription has no task or timer.

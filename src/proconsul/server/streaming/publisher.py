@@ -1,4 +1,4 @@
-"""The event publisher: gives subscribers a snapshot of a result, and then its changes (ADR 27).
+"""The event publisher: gives subscribers a snapshot of a result, and then its changes (docs/design/reads.md).
 
 It has the role of Consul's `agent/consul/stream`, but derives events from results instead of commands. When
 the watch of a subject fires, its query runs again, once for all subscribers, and the rows are compared. A

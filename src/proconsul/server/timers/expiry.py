@@ -1,6 +1,8 @@
-"""Decides when a leader may delete something that has expired, although its clock may be wrong (ADR 23).
+"""Decides when a leader may delete something that has expired, although its clock may be wrong.
 
 It is not for access: whatever the wall clock shows as expired is refused immediately.
+
+See docs/design/certificates.md.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""Collects the facts by which `domain.root_renewal` decides when a leader replaces a root (ADR 93)."""
+"""Collects the facts by which `domain.root_renewal` decides when a leader replaces a root.
+
+See docs/design/certificates.md.
+"""
 
 from __future__ import annotations
 

@@ -1,1 +1,1 @@
-"""Verifies over TLS what gossip says about servers (ADR 39)."""
+"""Verifies over TLS what gossip says about servers (docs/design/gossip.md)."""

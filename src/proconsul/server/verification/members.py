@@ -1,4 +1,4 @@
-"""The members of a gossip pool, with each server as it has described itself over TLS (ADR 39).
+"""The members of a gossip pool, with each server as it has described itself over TLS (docs/design/gossip.md).
 
 Every agent has the gossip key, and can speak for any other. An event about a server is therefore only a hint,
 upon which the server is asked:
@@ -218,7 +218,7 @@ class VerifiedMembers:
         return bool(ours) and cluster_of(member) not in ("", ours)
 
     async def _incumbent(self, claimant: VerifiedServer) -> VerifiedServer | None:
-        """Returns the server that still responds with the claimant's ID at another address (ADR 56)."""
+        """Returns the server that still responds with the claimant's ID at another address."""
         meta = claimant.meta
         with suppress(TimeoutError):
             async with asyncio.timeout(INCUMBENT_S):

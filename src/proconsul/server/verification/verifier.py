@@ -1,4 +1,4 @@
-"""Asks the server at an address who it is (ADR 39).
+"""Asks the server at an address who it is (docs/design/gossip.md).
 
 The dialer checks that the peer has the certificate of a server of that datacenter. The response names the
 server's own address, so a relay gains nothing by passing the connection on. `members` decides when to ask.

@@ -1,6 +1,8 @@
-"""Passes an agent's claim to the other addresses at which this server knows that agent (ADR 56).
+"""Passes an agent's claim to the other addresses at which this server knows that agent.
 
 Two copies then find each other although they have no link. They decide by themselves which one yields.
+
+See docs/design/gossip.md.
 """
 
 from __future__ import annotations

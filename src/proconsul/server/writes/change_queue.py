@@ -1,6 +1,8 @@
-"""The changes that this server has made, until the history describes and stores them (ADR 98).
+"""The changes that this server has made, until the history describes and stores them.
 
 A write only leaves references here, so it waits neither for a comparison nor for a disk or another server.
+
+See docs/design/diagnosis.md.
 """
 
 from __future__ import annotations

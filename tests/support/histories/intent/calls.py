@@ -35,9 +35,9 @@ class Connection:
     opened: int
     """The number of the step after which it was opened."""
     is_shared: bool
-    """True if a wildcard admitted callers then, so that Envoy cannot tell it from theirs (ADR 49)."""
+    """True if a wildcard admitted callers then, so that Envoy cannot tell it from theirs."""
     is_general: bool
-    """True if its service could call from any full member then, which Envoy cannot tell apart (ADR 63)."""
+    """True if its service could call from any full member then, which Envoy cannot tell apart."""
     companions: frozenset[Route] = frozenset()
     """The allowed calls that could use its filter chain at the last review."""
     may_end: bool = False

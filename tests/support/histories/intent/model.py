@@ -283,7 +283,7 @@ class Model:
         self._cut_off(site, SERVICES)
 
     def _cut_off(self, site: Site, services: tuple[str, ...]) -> None:
-        """Envoy also closes the connections that it cannot tell from those of the services (ADR 62)."""
+        """Envoy also closes the connections that it cannot tell from those of the services."""
         self._has_cut_off = True
         self.calls.allow_to_end(
             lambda route: (
@@ -316,7 +316,7 @@ class Model:
         self.calls.allow_to_end(lambda route: route.origin != route.target)
         if (
             self._has_cut_off
-        ):  # It repeats the effect of earlier withdrawals and revocations (ADR 62).
+        ):  # It repeats the effect of earlier withdrawals and revocations (docs/design/envoy.md).
             self.calls.allow_to_end(lambda route: route.target == name)
         for route, connection in self.calls.connections.items():
             if route.origin == name != route.target:

@@ -1,4 +1,7 @@
-"""A name never becomes a command, a code span, a flag or shell syntax in a remedy (ADR 57)."""
+"""A name never becomes a command, a code span, a flag or shell syntax in a remedy.
+
+See docs/design/diagnosis.md.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Only the introduction of a branch may reach the other branches late (ADR 80)."""
+"""Only the introduction of a branch may reach the other branches late (docs/design/tunnels.md)."""
 
 from __future__ import annotations
 

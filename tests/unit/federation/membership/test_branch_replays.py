@@ -1,4 +1,4 @@
-"""A branch gains nothing from signed rows that it replays to an outdated server (ADR 61)."""
+"""A branch gains nothing from signed rows that it replays to an outdated server (docs/design/branches.md)."""
 
 from __future__ import annotations
 

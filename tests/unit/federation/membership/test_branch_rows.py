@@ -1,4 +1,4 @@
-"""What the branch dc3 can report to the membership record, and what it receives (ADR 61)."""
+"""What the branch dc3 can report to the membership record, and what it receives (docs/design/branches.md)."""
 
 from __future__ import annotations
 

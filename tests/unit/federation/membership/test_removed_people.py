@@ -1,4 +1,7 @@
-"""The primary closes a removed person's connections for each site that may have signed for her (ADR 97)."""
+"""The primary closes a removed person's connections for each site that may have signed for her.
+
+See docs/design/certificates.md.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Which revocations in a branch end its reverse tunnels (ADR 64)."""
+"""Which revocations in a branch end its reverse tunnels (docs/design/tunnels.md)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""A branch gets the rows of the branches that it is related to, and of all that it once knew (ADR 80)."""
+"""A branch gets the rows of the branches that it is related to, and of all that it once knew.
+
+See docs/design/tunnels.md.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What keeps a datacenter from becoming a branch (ADR 61)."""
+"""What keeps a datacenter from becoming a branch (docs/design/branches.md)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""A transfer of shared keys ends at one moment of the primary, whatever happens meanwhile (ADR 86)."""
+"""A transfer of shared keys ends at one moment of the primary, whatever happens meanwhile.
+
+See docs/design/replication.md.
+"""
 
 from __future__ import annotations
 

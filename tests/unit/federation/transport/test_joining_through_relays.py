@@ -1,4 +1,4 @@
-"""How often a spoke tries to join other spokes that are off (ADR 66). The time is virtual."""
+"""How often a spoke tries to join other spokes that are off (docs/design/gossip.md). The time is virtual."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Which source addresses a server publishes for its gateways (ADR 48)."""
+"""Which source addresses a server publishes for its gateways (docs/design/tunnels.md)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""When a server suspects a link, and who learns of it (ADR 82)."""
+"""When a server suspects a link, and who learns of it (docs/design/tunnels.md)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""When a server replaces its connections because their route may have changed (ADR 45)."""
+"""When a server replaces its connections because their route may have changed (docs/design/tunnels.md)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The rules that decide whose mesh certificates count (ADR 62)."""
+"""The rules that decide whose mesh certificates count (docs/design/envoy.md)."""
 
 from __future__ import annotations
 

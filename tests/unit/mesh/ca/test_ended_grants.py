@@ -1,4 +1,4 @@
-"""Which leaves the anchors exclude after a machine has lost a name (ADR 62)."""
+"""Which leaves the anchors exclude after a machine has lost a name (docs/design/envoy.md)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Who gets which leaf, and what the CA notes about its requester (ADR 62, 97)."""
+"""Who gets which leaf, and what the CA notes about its requester.
+
+See docs/design/envoy.md, docs/design/certificates.md.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`exported-services` belongs to the datacenter in which it was written (ADR 46)."""
+"""`exported-services` belongs to the datacenter in which it was written (docs/design/peering.md)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Entries and sources that only one of the two programs implements (ADR 25)."""
+"""Entries and sources that only one of the two programs implements (docs/design/compatibility.md)."""
 
 from __future__ import annotations
 

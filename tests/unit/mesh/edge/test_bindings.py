@@ -1,4 +1,4 @@
-"""Which routes a listener serves, and what the leader stores about that (ADR 70)."""
+"""Which routes a listener serves, and what the leader stores about that (docs/design/edge.md)."""
 
 from __future__ import annotations
 

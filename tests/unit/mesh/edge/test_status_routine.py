@@ -1,4 +1,4 @@
-"""The leaders of a federation store statuses, each for its own datacenter (ADR 70)."""
+"""The leaders of a federation store statuses, each for its own datacenter (docs/design/edge.md)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Which callers get rules, filter chains and leases, and what ends them (ADR 49, 63)."""
+"""Which callers get rules, filter chains and leases, and what ends them.
+
+See docs/design/envoy.md, docs/design/branches.md.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Aliases of upstreams, and sidecars that accept no calls (ADR 59)."""
+"""Aliases of upstreams, and sidecars that accept no calls (docs/design/calls.md)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""What the routes through relays cost as sites are added, and where marked streams lead (ADR 45)."""
+"""What the routes through relays cost as sites are added, and where marked streams lead.
+
+See docs/design/tunnels.md.
+"""
 
 from __future__ import annotations
 

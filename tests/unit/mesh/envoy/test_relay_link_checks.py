@@ -1,4 +1,4 @@
-"""What gateways do about large packets, suspicions and the relays' reports (ADR 82)."""
+"""What gateways do about large packets, suspicions and the relays' reports (docs/design/tunnels.md)."""
 
 from __future__ import annotations
 

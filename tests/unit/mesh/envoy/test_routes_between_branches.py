@@ -1,4 +1,4 @@
-"""A branch's gateway has one pair of routes for all other branches (ADR 80)."""
+"""A branch's gateway has one pair of routes for all other branches (docs/design/tunnels.md)."""
 
 from __future__ import annotations
 

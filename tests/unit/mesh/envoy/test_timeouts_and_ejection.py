@@ -1,4 +1,4 @@
-"""The defaults of ADR 50, over all round trips and sizes of clusters."""
+"""The defaults of docs/design/calls.md, over all round trips and sizes of clusters."""
 
 from __future__ import annotations
 

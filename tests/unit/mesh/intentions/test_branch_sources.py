@@ -1,4 +1,4 @@
-"""Intentions that name a datacenter or all branches, in every reader (ADR 63)."""
+"""Intentions that name a datacenter or all branches, in every reader (docs/design/branches.md)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""A change costs work only for the proxies that depend on it (ADR 44). Work is counted in calls."""
+"""A change costs work only for the proxies that depend on it. Work is counted in calls.
+
+See docs/design/envoy.md.
+"""
 
 from __future__ import annotations
 

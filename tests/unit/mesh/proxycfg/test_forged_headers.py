@@ -1,4 +1,4 @@
-"""No caller can forge the claims of a JWT, or another header that proxies vouch for (ADR 78)."""
+"""No caller can forge the claims of a JWT, or another header that proxies vouch for (docs/design/edge.md)."""
 
 from __future__ import annotations
 

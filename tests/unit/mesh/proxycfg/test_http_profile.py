@@ -1,4 +1,4 @@
-"""Settings of the HTTP profile whose effect takes minutes or hours to show (ADR 77)."""
+"""Settings of the HTTP profile whose effect takes minutes or hours to show (docs/design/calls.md)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""When callers keep their HTTP connections, and when either side renews them (ADR 81)."""
+"""When callers keep their HTTP connections, and when either side renews them (docs/design/calls.md)."""
 
 from __future__ import annotations
 

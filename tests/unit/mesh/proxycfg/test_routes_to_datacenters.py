@@ -1,4 +1,4 @@
-"""Who may use a mesh gateway's routes to other datacenters (ADR 48). The time is virtual."""
+"""Who may use a mesh gateway's routes to other datacenters (docs/design/tunnels.md). The time is virtual."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Which proxies get reverse tunnels, whom they trust, and that none dials an outbound-only site (ADR 79)."""
+"""Which proxies get reverse tunnels, whom they trust, and that none dials an outbound-only site.
+
+See docs/design/tunnels.md.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""A relay's splicer with real sockets. The tests play its Envoy, and the sites behind it (ADR 79)."""
+"""A relay's splicer with real sockets. The tests play its Envoy, and the sites behind it.
+
+See docs/design/tunnels.md.
+"""
 
 from __future__ import annotations
 

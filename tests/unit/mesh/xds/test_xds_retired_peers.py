@@ -1,4 +1,7 @@
-"""When a sidecar closes the connections on which our gateways forward a peer's requests (ADR 49)."""
+"""When a sidecar closes the connections on which our gateways forward a peer's requests.
+
+See docs/design/envoy.md.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Which open connections a change of a listener closes (ADR 49)."""
+"""Which open connections a change of a listener closes (docs/design/envoy.md)."""
 
 from __future__ import annotations
 

@@ -228,7 +228,7 @@ async def test_permissions_by_certificate(
         ({"verify_server_hostname": True}, False, "s2", "dc1", True),
         ({}, True, "", "dc1", False),
         ({}, True, "s2", "dc1", True),
-        ({}, False, "", "dc1", True),  # ADR 7: there servers may lack the name
+        ({}, False, "", "dc1", True),  # docs/design/rpc.md: there servers may lack the name
         ({"verify_incoming": False, "verify_server_hostname": True}, True, "", "dc1", True),
     ],
 )

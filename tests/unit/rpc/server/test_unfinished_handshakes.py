@@ -1,4 +1,4 @@
-"""Strangers at the server port evict each other, and keep nobody out (ADR 80)."""
+"""Strangers at the server port evict each other, and keep nobody out (docs/design/tunnels.md)."""
 
 from __future__ import annotations
 

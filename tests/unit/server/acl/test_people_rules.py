@@ -1,4 +1,7 @@
-"""The role that dials gains no further access, and removals of people displace no machines (ADR 97)."""
+"""The role that dials gains no further access, and removals of people displace no machines.
+
+See docs/design/certificates.md.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Servers in this process, of which some claim to be Consul 1.16 (ADR 25)."""
+"""Servers in this process, of which some claim to be Consul 1.16 (docs/design/compatibility.md)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""When a disk may vote, and when it has to yield (ADR 54)."""
+"""When a disk may vote, and when it has to yield (docs/design/consensus.md)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Which hints count, with servers that respond as a test says (ADR 39)."""
+"""Which hints count, with servers that respond as a test says (docs/design/gossip.md)."""
 
 from __future__ import annotations
 

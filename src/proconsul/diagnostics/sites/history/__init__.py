@@ -1,1 +1,4 @@
-"""The findings of sites over time: how servers record, keep, copy and show them (ADR 92)."""
+"""The findings of sites over time: how servers record, keep, copy and show them.
+
+See docs/design/diagnosis.md.
+"""

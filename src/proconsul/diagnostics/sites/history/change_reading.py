@@ -1,4 +1,4 @@
-"""Selects the entries about changes that one token may read, and summarises them (ADR 98).
+"""Selects the entries about changes that one token may read, and summarises them (docs/design/diagnosis.md).
 
 Permissions are evaluated at the time of reading. An entry that the token may not read is left out entirely.
 """

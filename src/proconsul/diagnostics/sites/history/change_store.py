@@ -1,6 +1,8 @@
-"""One server's entries about changes, in memory and in its data directory. They are not in Raft (ADR 98).
+"""One server's entries about changes, in memory and in its data directory. They are not in Raft.
 
 Each pool has a file, which is written only after that pool has changed.
+
+See docs/design/diagnosis.md.
 """
 
 from __future__ import annotations

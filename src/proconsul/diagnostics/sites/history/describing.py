@@ -1,6 +1,8 @@
-"""Turns queued events into entries of the history, with the audit log's allowlist and redaction (ADR 98).
+"""Turns queued events into entries of the history, with the audit log's allowlist and redaction.
 
 `drafts` compares rows of any size, and may run on a thread. `redacted` then works on a few short lines.
+
+See docs/design/diagnosis.md.
 """
 
 from __future__ import annotations

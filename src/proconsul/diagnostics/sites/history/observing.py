@@ -1,7 +1,9 @@
-"""Decides which RPCs enter the history, and notes their authors and the rows that they change (ADR 98).
+"""Decides which RPCs enter the history, and notes their authors and the rows that they change.
 
 It wraps their handlers, so only the server that makes a change records it. The handlers of all other
 methods stay as they are.
+
+See docs/design/diagnosis.md.
 """
 
 from __future__ import annotations

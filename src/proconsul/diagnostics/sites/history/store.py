@@ -1,6 +1,6 @@
 """One server's histories, in memory and in its data directory. They are not in Raft.
 
-Observed periods grow every few seconds, and writing them that often would wear out the disk (ADR 95). So the
+Observed periods grow every few seconds, and writing them that often would wear out the disk. So the
 history of each site has two parts:
 
     part       content                                written

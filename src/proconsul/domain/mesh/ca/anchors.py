@@ -1,4 +1,7 @@
-"""What our proxies trust, and which open connections they end (ADR 62). Consul has only the roots."""
+"""What our proxies trust, and which open connections they end. Consul has only the roots.
+
+See docs/design/envoy.md.
+"""
 
 from __future__ import annotations
 

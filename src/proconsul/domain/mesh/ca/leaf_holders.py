@@ -1,4 +1,7 @@
-"""The machines that hold a service's leaf without a registered proxy. Consul lacks these types (ADR 48)."""
+"""The machines that hold a service's leaf without a registered proxy. Consul lacks these types.
+
+See docs/design/tunnels.md.
+"""
 
 from __future__ import annotations
 

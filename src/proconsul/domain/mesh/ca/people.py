@@ -1,4 +1,7 @@
-"""What a datacenter remembers of the leaves of people, and the messages of `people` commands (ADR 97)."""
+"""What a datacenter remembers of the leaves of people, and the messages of `people` commands.
+
+See docs/design/certificates.md.
+"""
 
 from __future__ import annotations
 

@@ -134,7 +134,7 @@ class CALeafRequest(WriteRequest, frozen=True, gc=False):
 
 
 class Requester(GoStruct, frozen=True, gc=False):
-    """The datacenter, and if it is known the machine, from which a signing request comes (ADR 62)."""
+    """The datacenter, and if it is known the machine, from which a signing request comes."""
 
     datacenter: str = ""
     enrolment_id: str = ""

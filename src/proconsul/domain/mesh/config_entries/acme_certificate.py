@@ -1,6 +1,8 @@
-"""The config entry `acme-certificate`: a certificate that the primary's leader orders and renews (ADR 72).
+"""The config entry `acme-certificate`: a certificate that the primary's leader orders and renews.
 
 The entry holds no secret. The result is the `inline-certificate` of the same name. Consul lacks this kind.
+
+See docs/design/edge.md.
 """
 
 from __future__ import annotations

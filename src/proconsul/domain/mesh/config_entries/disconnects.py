@@ -1,9 +1,11 @@
-"""The requests of `intention disconnect`, as the metadata of the config entry `mesh` stores them (ADR 49).
+"""The requests of `intention disconnect`, as the metadata of the config entry `mesh` stores them.
 
 Every proxy watches that entry, and all servers replicate it. The leader keeps the requests when the entry
 is written or deleted. Only a new one closes connections, so nothing happens if a restore removes some.
 A request means the same callers as a
 denial with its source, so one without a datacenter also means the callers in branches.
+
+See docs/design/envoy.md.
 """
 
 from __future__ import annotations
@@ -182,7 +184,7 @@ def disconnects_for_branch(
 ) -> dict[str, str]:
     """Returns the metadata that carries the requests to a branch, and nothing else of `meta`.
 
-    A branch does not know the branches with which it has no calls (ADR 80). It would take `dc:shop9/*` for
+    A branch does not know the branches with which it has no calls. It would take `dc:shop9/*` for
     a full member, whose callers share filter chains with its own, and close all of those. So a further key
     says which of the named datacenters are branches.
     """

@@ -1,4 +1,4 @@
-"""The config entry `gateway-policy`, which Consul does not have (ADR 71)."""
+"""The config entry `gateway-policy`, which Consul does not have (docs/design/edge.md)."""
 
 from __future__ import annotations
 

@@ -206,4 +206,4 @@ CHAIN_KINDS = (SERVICE_ROUTER, SERVICE_SPLITTER, SERVICE_RESOLVER)
 LINKING_KINDS = (INGRESS_GATEWAY, *CHAIN_KINDS)
 """The kinds that refer to services, and so restrict their protocols."""
 LOCAL_KINDS = frozenset({EXPORTED_SERVICES, BOUND_API_GATEWAY})
-"""The kinds that belong to the datacenter in which they were written, and are never replicated (ADR 46)."""
+"""The kinds that belong to the datacenter in which they were written, and are never replicated."""

@@ -312,7 +312,7 @@ class IndexedGenericConfigEntries(_Response, frozen=True, gc=False):
     opaque: tuple[OpaqueEntry, ...] = ()
     """Those with a kind or fields that we lack. If we know the kind, `entries` has the part that we know."""
     directories: tuple[DirectoryRecord, ...] | UnsetType = UNSET
-    """Only ours: all records, for a secondary that has listed their name among the kinds (ADR 85)."""
+    """Only ours: all records, for a secondary that has listed their name among the kinds."""
 
     def whole(self) -> list[c.ConfigEntry]:
         """Returns each entry once, with all its fields."""

@@ -1,4 +1,4 @@
-"""The config entry `service-failover`, which Consul does not have (ADR 24)."""
+"""The config entry `service-failover`, which Consul does not have (docs/design/calls.md)."""
 
 from __future__ import annotations
 

@@ -1,6 +1,8 @@
-"""The config entry `shared-keys`: a prefix of the primary's keys, and who gets copies (ADR 86).
+"""The config entry `shared-keys`: a prefix of the primary's keys, and who gets copies.
 
 Consul does not have this kind. The keys and the state of the copies are in `domain.kv.sharing`.
+
+See docs/design/replication.md.
 """
 
 from __future__ import annotations

@@ -1,6 +1,8 @@
-"""Extends a route's rate limit to the requests that reach its service through another backend (ADR 78).
+"""Extends a route's rate limit to the requests that reach its service through another backend.
 
 The owner of any backend can redirect it to a limited service, whose intentions allow the gateway.
+
+See docs/design/edge.md.
 """
 
 from __future__ import annotations

@@ -1,7 +1,9 @@
-"""Tells the `inline-certificate` entries that ACME has issued from those that an operator wrote (ADR 72).
+"""Tells the `inline-certificate` entries that ACME has issued from those that an operator wrote.
 
 The mark in `Meta` is a digest of the certificate. So an entry belongs to the operator as soon as its
 certificate is replaced, even if the rest was copied from `config read`.
+
+See docs/design/edge.md.
 """
 
 from __future__ import annotations

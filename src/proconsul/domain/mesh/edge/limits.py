@@ -1,6 +1,8 @@
-"""Decides the circuit breakers and the passive health check of each backend of an API gateway (ADR 90).
+"""Decides the circuit breakers and the passive health check of each backend of an API gateway.
 
 All routes to a service share its cluster in Envoy, and so its limits. `route-policy` has the rate limits.
+
+See docs/design/edge.md.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Extends the JWT, the authorizer and the rate limit of a rule to other spellings of its requests (ADR 78).
+"""Extends the JWT, the authorizer and the rate limit of a rule to other spellings of its requests.
 
 Rules match as written, so `/ADMIN` goes to a wider rule than `/admin`. That rule counts the request
 towards the limit of `/admin`. It cannot also demand the token, so the request gets 404 if one is needed.
@@ -10,6 +10,8 @@ the rule takes over the demand for the requests that a demanding rule names, in 
     /admin      /            /ADMIN with an authorizer    without one
     demands     skips        404                          404
     demands     (nothing)    the authorizer decides       403
+
+See docs/design/edge.md.
 """
 
 from __future__ import annotations

@@ -1,7 +1,9 @@
-"""Finds the writes that bring stored statuses and `bound-api-gateway` entries up to date (ADR 70).
+"""Finds the writes that bring stored statuses and `bound-api-gateway` entries up to date.
 
 It notes which entries each evaluation has read, and repeats only the evaluations whose inputs have
 changed. It does no I/O: `mesh.edge.statuses` commits the writes.
+
+See docs/design/edge.md.
 """
 
 from __future__ import annotations

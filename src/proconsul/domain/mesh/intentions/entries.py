@@ -1,4 +1,4 @@
-"""Converts between the two forms of intentions (ADR 14).
+"""Converts between the two forms of intentions (docs/design/envoy.md).
 
 A *row* is an intention as Consul 1.8 stores it. A *source* is one in a `service-intentions` entry. Readers
 get both as `Intention`.

@@ -1,1 +1,1 @@
-"""Which datacenter is the primary, and how another one takes over (ADR 22)."""
+"""Which datacenter is the primary, and how another one takes over (docs/design/membership-record.md)."""

@@ -1,4 +1,7 @@
-"""Tells the operator which open connections of the mesh a removal or a revocation closes (ADR 62)."""
+"""Tells the operator which open connections of the mesh a removal or a revocation closes.
+
+See docs/design/envoy.md.
+"""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
 """Orders a secondary's writes, so that none allows a call that both the old and the new intentions deny.
 
-Intentions have two forms: the older *rows*, and `service-intentions` config *entries* (ADR 14). A Raft
+Intentions have two forms: the older *rows*, and `service-intentions` config *entries*. A Raft
 command changes either one entry or several rows, so replication needs several commands, and proxies see each
 state in between. A call is decided by both forms, for its destination and for `*`. So a careless order opens
 a gap.

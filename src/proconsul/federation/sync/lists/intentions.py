@@ -1,7 +1,7 @@
 """Copies the primary's intentions into the Raft of a secondary (`agent/consul/leader_connect.go`).
 
 Rows and `service-intentions` entries come in one response, so that an intention that changes its form is
-never missing (ADR 14).
+never missing (docs/design/envoy.md).
 """
 
 from __future__ import annotations

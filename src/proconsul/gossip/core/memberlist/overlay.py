@@ -3,7 +3,7 @@
 Through gateways, a probe of a random node costs two TLS handshakes. So all nodes are placed on several hash
 rings, and a node's neighbours are the next ones in both directions. Their union is an expander, as in Rapid
 (Suresh et al., 2018): each node has six observers, and a join changes only the neighbours of a few others.
-No message changes, and nodes that choose at random can share the pool (ADR 66).
+No message changes, and nodes that choose at random can share the pool (docs/design/gossip.md).
 """
 
 from __future__ import annotations

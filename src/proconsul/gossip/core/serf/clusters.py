@@ -1,7 +1,9 @@
-"""Keeps the pools of unrelated clusters apart, although they have the same name and keys (ADR 56).
+"""Keeps the pools of unrelated clusters apart, although they have the same name and keys.
 
 A server belongs to the cluster in its tag. Any other node belongs to that of the servers that it sees alive,
 so it can follow a recovery once those have failed. Members without tags are accepted, as in Serf.
+
+See docs/design/gossip.md.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The findings of all sites, as JSON and for Prometheus. Consul has neither (ADR 83)."""
+"""The findings of all sites, as JSON and for Prometheus. Consul has neither (docs/design/diagnosis.md)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""All operations of the HTTP API. Each is declared once, in a module of this package (ADR 58)."""
+"""All operations of the HTTP API. Each is declared once, in a module of this package (docs/design/rpc.md)."""
 
 from __future__ import annotations
 

@@ -93,7 +93,7 @@ OPERATIONS = (
         cost=Cost.POINT,
         description=(
             "Returns the roots with name constraints that [exclude removed datacenters and revoked "
-            "machines](../adr/0062-ending-calls.md). Consul lacks it, and its servers lead to 404."
+            "machines](../design/envoy.md#trust-anchors). Consul lacks it, and its servers lead to 404."
         ),
         needs=[],
         supports=Supports.DC | Supports.BLOCKING,

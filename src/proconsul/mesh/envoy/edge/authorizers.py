@@ -1,7 +1,9 @@
-"""`ExtAuthz` of an API gateway and its rules: which requests are put to the external authorizers (ADR 90).
+"""`ExtAuthz` of an API gateway and its rules: which requests are put to the external authorizers.
 
 Extensions add the authorizers to listeners, which reach Envoy apart from the routes. So each listener has a
 placeholder, which the first authorizer replaces. It denies the requests whose route demands an authorizer.
+
+See docs/design/edge.md.
 """
 
 from __future__ import annotations

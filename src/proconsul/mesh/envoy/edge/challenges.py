@@ -1,7 +1,7 @@
 """Responds to ACME's HTTP-01 challenges on the plaintext ports of an API gateway (RFC 8555, section 8.3).
 
 The response is the token from the path and the thumbprint of our account. So it proves control only for
-that account, and a renewal changes nothing in the gateways (ADR 72). A route cannot copy a part of the
+that account, and a renewal changes nothing in the gateways. A route cannot copy a part of the
 path into a body in all supported Envoys, so a constant script does that. It runs only for these routes.
 """
 

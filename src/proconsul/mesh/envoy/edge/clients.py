@@ -1,6 +1,6 @@
-"""How API and ingress gateways treat HTTP clients outside of the mesh (ADR 71).
+"""How API and ingress gateways treat HTTP clients outside of the mesh (docs/design/edge.md).
 
-They add to the HTTP profile only limits on the cost of a visitor (ADR 77). Envoy believes the
+They add to the HTTP profile only limits on the cost of a visitor (docs/design/calls.md). Envoy believes the
 forwarding headers of all connections of a filter chain or of none, so trusted proxies get their own.
 """
 

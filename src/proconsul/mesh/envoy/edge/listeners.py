@@ -1,7 +1,7 @@
 """Envoy's listeners for one port of an API gateway, which several of the entry's listeners may share.
 
 All filter chains of a port follow the same routes (RDS). So a connection sees new routes after its chain
-was retired (ADR 49), and a browser may use one connection for all hosts of a certificate.
+was retired (docs/design/envoy.md), and a browser may use one connection for all hosts of a certificate.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The limits, the copies and the descriptions of who did what (ADR 98)."""
+"""The limits, the copies and the descriptions of who did what (docs/design/diagnosis.md)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A catalog that keeps changing costs a followed server only its budget (ADR 92)."""
+"""A catalog that keeps changing costs a followed server only its budget (docs/design/diagnosis.md)."""
 
 from __future__ import annotations
 

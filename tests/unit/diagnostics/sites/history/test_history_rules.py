@@ -1,4 +1,4 @@
-"""How histories are recorded, limited, stored and filtered, without servers (ADR 92)."""
+"""How histories are recorded, limited, stored and filtered, without servers (docs/design/diagnosis.md)."""
 
 from __future__ import annotations
 

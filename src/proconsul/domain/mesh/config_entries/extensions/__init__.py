@@ -1,1 +1,1 @@
-"""The arguments of Envoy extensions, and the rules that say where each applies (ADR 74)."""
+"""The arguments of Envoy extensions, and the rules that say where each applies (docs/design/envoy.md)."""
