@@ -220,6 +220,7 @@ def test_a_link_to_a_missing_item_shows_no_other_one(console: Console, secondary
     secondary.post("/v1/peering/token", {"PeerName": "present"})
     for address, thing in {
         "config-entries?kind=service-defaults&name=gone": "service-defaults",
+        "config-entries?kind=gone": "kind of entry",
         "policies?name=gone": "policy",
         "auth-methods?name=gone": "auth method",
         "peers?peer=gone": "peer",
@@ -334,6 +335,25 @@ def test_a_binary_key_is_created(console: Console, secondary: Api) -> None:
     console.shows("The value is not valid Base64")
     console.submit("Save", Value="/wAN")
     assert secondary.get("/v1/kv/blob")[0]["Value"] == "/wAN"
+
+
+@pytest.mark.nightly
+def test_a_new_key_loses_its_leading_slash_as_in_commands(console: Console, secondary: Api) -> None:
+    console.visit("keys")
+    console.press("New key")
+    console.submit("Save", Key="/rooted/a", Value="x")
+    assert [key for key in secondary.get("/v1/kv/", keys=1) if "rooted" in key] == ["rooted/a"]
+
+
+@pytest.mark.nightly
+def test_an_intention_is_not_created_twice(console: Console, primary: Api) -> None:
+    primary.put("/v1/connect/intentions/exact?source=twin&destination=till", {"Action": "deny"})
+    console.visit("intentions")
+    console.press("New intention")
+    console.submit("Save", Source="twin", Destination="till")
+    console.shows("This intention exists already.")
+    rows = primary.get("/v1/connect/intentions")
+    assert [row["Action"] for row in rows if row["SourceName"] == "twin"] == ["deny"]
 
 
 def test_deleting_a_folder_spares_its_neighbours(console: Console, secondary: Api) -> None:

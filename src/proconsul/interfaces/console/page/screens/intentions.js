@@ -31,6 +31,7 @@ import { table } from "../parts/table.js";
 const READ = "`intentions:read` for the destination";
 const WRITE = "`intentions:write` for the destination";
 const EXACT = "connect/intentions/exact";
+const EXISTS = "This intention exists already.";
 const SIDE_OF_CALL = { required: true, hint: "web, or dc:SITE/web" };
 const EXAMPLE_PERMISSIONS = [{ Action: "allow", HTTP: { PathPrefix: "/", Methods: ["GET"] } }];
 
@@ -179,7 +180,7 @@ function remove(intention) {
 export function editIntention(intention) {
   let action = intention.Permissions ? "" : (intention.Action ?? "allow");
   const permissions = JSON.stringify(intention.Permissions ?? EXAMPLE_PERMISSIONS, null, 2);
-  const side = (/** @type {string} */ other) => ({ required: true, hint: `A service, *, dc:SITE/SERVICE or ${other}` });
+  const side = (/** @type {string} */ other) => ({ required: true, hint: `web, *, dc:SITE/web, ${other}` });
   // An intention that names a site has no ID, so its sides identify it.
   const hasFixedSides = Boolean(intention.ModifyIndex && !intention.ID);
   const sides = { SourceName: sourceOf(intention), DestinationName: destinationOf(intention) };
@@ -188,8 +189,8 @@ export function editIntention(intention) {
     rights: WRITE,
     content: () => html`
       ${hasFixedSides && html`<p>${sides.SourceName} → ${sides.DestinationName}</p>`}
-      ${!hasFixedSides && textField("Source", "SourceName", sides.SourceName, side("branches:SERVICE"))}
-      ${!hasFixedSides && textField("Destination", "DestinationName", sides.DestinationName, side("group:GROUP/SERVICE"))}
+      ${!hasFixedSides && textField("Source", "SourceName", sides.SourceName, side("branches:web"))}
+      ${!hasFixedSides && textField("Destination", "DestinationName", sides.DestinationName, side("group:NAME/web"))}
       <div onchange=${(/** @type {{target: HTMLSelectElement}} */ event) => (action = event.target.value)}>
         ${selectField(
           "Action",
@@ -211,7 +212,9 @@ export function editIntention(intention) {
         ...fields,
         Permissions: fields.Action ? null : parseJson(fields.Permissions, "Permissions"),
       };
-      await save(intention, changed);
+      await save(intention, changed).catch((error) => {
+        throw error.message.includes("duplicate intention found") ? new Error(EXISTS) : error;
+      });
       return `Saved the intention ${changed.SourceName} → ${changed.DestinationName}.`;
     },
   });
@@ -233,7 +236,7 @@ async function save(seen, changed) {
     if (seen.ID) throw new Error("An intention cannot get a site later. Create a new one, and delete this one.");
     const cas = seen.ModifyIndex ? await unchangedIndex(EXACT, seen, primary(), { source, destination }) : 0;
     await send("PUT", EXACT, { source, destination, cas }, rule).catch((error) => {
-      throw error.status === 409 && !cas ? new Error("This intention exists already.") : error;
+      throw error.status === 409 && !cas ? new Error(EXISTS) : error;
     });
   } else if (seen.ID) {
     // The JWT belongs to the service-intentions entry, which keeps it.

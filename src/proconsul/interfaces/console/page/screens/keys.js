@@ -113,7 +113,9 @@ function createKey(folder, dc) {
       selectField("Encoding", "encoding", ENCODINGS),
     ],
     rights: "`key:write`",
-    async submit({ key, value, encoding }) {
+    async submit({ key: typed, value, encoding }) {
+      // `kv get /app` reads the key `app`. Only the API can create a folder that begins with a slash.
+      const key = folder.startsWith("/") ? typed : typed.replace(/^\//, "");
       await writeKey(absent(key), dc, value, encoding === "base64" ? encoding : "text");
       choose({ key });
       return `Created ${key}.`;
