@@ -40,6 +40,8 @@ class Outage(NamedTuple):
     caller: str = ""
     unknown_sites: tuple[str, ...] = ()
     """The datacenters that the calls name, if they have no other target and none of them exists."""
+    routed_to: str = ""
+    """A service that gets the calls instead of `service`, whose own instances then do not matter."""
 
     def finding(self, may_read: Callable[[str, str], bool]) -> Finding:
         """Returns the finding without the names for which `may_read(site, service)` is False."""
@@ -65,6 +67,11 @@ class Outage(NamedTuple):
                 + provided("it was removed by mistake", investigate("invite it again")),
             )
         if self.down is None:
+            if self.routed_to:
+                # The history has no callers, and its readers need only the permission for `service`.
+                is_named = caller and may_read(site, self.routed_to)
+                target = quoted_name(self.routed_to) if is_named else "another service"
+                service += f" leads to {target}, which"
             return self.cause.found(
                 f"{service} has no instance that can take {calls}",
                 datacenter=site,
@@ -135,7 +142,11 @@ def find_outages(
         if path.caller and not (works or dead or any(name in silent for name, _ in remote)):
             named = tuple(dict.fromkeys(name for name, _ in path.targets))
             unknown = () if any(map(may_exist, named)) else named
-            yield Outage(services.MISSING, site, path.service, None, site, path.caller, unknown)
+            tried = [name for _, name in path.targets]
+            other = "" if go_lower(path.service) in tried else min(tried, default="")
+            yield Outage(
+                services.MISSING, site, path.service, None, site, path.caller, unknown, other
+            )
 
     found = [
         outage

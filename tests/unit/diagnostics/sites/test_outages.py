@@ -153,6 +153,25 @@ def test_only_a_device_is_reported_while_another_instance_works(config: dict[str
     assert "plc" in (report.serving or ())
 
 
+def test_a_route_without_instances_does_not_blame_the_healthy_service() -> None:
+    federation = Federation()
+    add(federation, "dc1", "search", "passing")
+    federation.service("dc1", "shop", catalog.Upstream(destination_name="search"))
+    federation.configure("proxy-defaults", "global", Config={"protocol": "http"})
+    route = {"Match": {"HTTP": {"PathPrefix": "/v2"}}, "Destination": {"Service": "search-v2"}}
+    federation.configure("service-router", "search", Routes=[route])
+    reports = {"dc1": summarise_services(federation.facts["dc1"], default_allows=False)}
+    (outage,) = find_outages(reports, NAMES.__contains__, ())
+    assert outage.finding(lambda *_: True).reason == (
+        "search leads to search-v2, which has no instance that can take calls from shop in dc1"
+    )
+    for finding in (
+        outage.finding(lambda _, name: name != "search-v2"),
+        outage._replace(caller="").finding(lambda *_: True),
+    ):
+        assert finding.reason.startswith("search leads to another service, which has no instance")
+
+
 def test_no_service_is_missing_in_a_silent_site() -> None:
     assert outages(Federation(), "dc1") == set()
 
