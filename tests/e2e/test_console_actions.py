@@ -347,13 +347,15 @@ def test_a_new_key_loses_its_leading_slash_as_in_commands(console: Console, seco
 
 @pytest.mark.nightly
 def test_an_intention_is_not_created_twice(console: Console, primary: Api) -> None:
-    primary.put("/v1/connect/intentions/exact?source=twin&destination=till", {"Action": "deny"})
+    path = "/v1/connect/intentions/exact?source=twin&destination=till"
+    primary.put(path, {"Action": "deny"})
     console.visit("intentions")
     console.press("New intention")
     console.submit("Save", Source="twin", Destination="till")
     console.shows("This intention exists already.")
     rows = primary.get("/v1/connect/intentions")
     assert [row["Action"] for row in rows if row["SourceName"] == "twin"] == ["deny"]
+    primary.delete(path)
 
 
 def test_deleting_a_folder_spares_its_neighbours(console: Console, secondary: Api) -> None:
