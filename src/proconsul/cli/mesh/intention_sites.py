@@ -60,9 +60,11 @@ def note_exceptions(client: Client, changed: Intention, *, is_deleted: bool = Fa
         ):  # Between rivals, only the scope counts, and a denial wins a tie.
             wins = scope_of(row).breadth < scope_of(own).breadth
         if wins and row.action != "deny" and _overlaps(own, row):
-            action, called = "delete", destination_of(row)
+            action = "delete"
+            called = destination_of(row)
             if not is_deleted and _is_broader(row, own):
-                action, called = "create -replace -deny", destination_of(own)
+                action = "create -replace -deny"
+                called = destination_of(own)
             arguments = " ".join(map(command_word, (source_of(row), called)))
             verb = "remains" if is_deleted else "outranks it"
             err(

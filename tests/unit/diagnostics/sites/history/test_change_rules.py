@@ -56,7 +56,7 @@ def test_each_write_that_controls_access_is_recorded_or_listed_here() -> None:
         "ACL.OIDCCallback", "ACL.BranchLogout",
         # These change neither intentions, config entries, ACLs nor the membership.
         "ConnectCA.ConfigurationSet", "Federation.DiscardConflicts", "Peering.Delete", "Peering.Establish",
-        "Peering.GenerateToken",
+        "Peering.GenerateToken", "Federation.TestAlerts",
     }  # fmt: skip
 
 
