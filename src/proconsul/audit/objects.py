@@ -16,6 +16,7 @@ from proconsul.domain.acl import types as rows
 from proconsul.domain.catalog import types as catalog
 from proconsul.domain.catalog.coordinate import CoordinateUpdateRequest
 from proconsul.domain.catalog.definitions import CheckDefinition, CheckType, ServiceDefinition
+from proconsul.domain.diagnosis.alert_test import AlertTestRequest
 from proconsul.domain.diagnosis.history import DialReport
 from proconsul.domain.enrolment import agent_ca, invitations, token_claims
 from proconsul.domain.enrolment.auto_config import AutoConfigRequest
@@ -86,6 +87,7 @@ FIELDS: dict[type, str] = {
     IntentionRequest: "op *intention",
     Intention: "id source=source_name source_datacenter destination=destination_name destination_datacenter"
     " destination_group action",
+    AlertTestRequest: "",
     acl.ACLBootstrapRequest: "",
     acl.ACLRequest: "op acl.name acl.type",
     acl.ACLTokenSetRequest: "create *acl_token",

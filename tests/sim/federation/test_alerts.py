@@ -94,7 +94,8 @@ def test_the_test_needs_operator_write_and_shows_no_url(federation: Federation) 
         assert receiver.titles() == ["Test of alerts"]
         assert SECRET not in json.dumps(s1.get("/v1/agent/self"))
         receiver.statuses.clear()
-        s1.run("federation test-alerts")
+        report = json.loads(s1.try_run("federation test-alerts -format=json").stdout)
+        assert [row["Delivered"] for row in report["Receivers"]] == [True] * 3
 
 
 @pytest.mark.ci

@@ -88,6 +88,7 @@ def test_devices_share_an_envoy_unless_an_edit_needs_a_whole_one(federation: Fed
     path.write_text(re.sub(r'"envoy_stats_tags": \[[^]]*\],', "", path.read_text()))
     assert "-sidecar-for plc " in s1.as_root("services add plc").output
     assert shared in s1.as_root("services move plc").output
+    assert json.loads(s1.as_root("services move plc -format=json").stdout)["ID"] == "plc"
     assert json.loads(path.read_text()) == json.loads(unedited)
     assert "Stop its sidecar" not in s1.as_root("services remove scale").output
     assert "Stop its sidecar" in s1.as_root("services remove plc").output

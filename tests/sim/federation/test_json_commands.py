@@ -26,13 +26,15 @@ from tests.unit.cli.test_one_spelling import OWN
 TESTS = Path(__file__).resolve().parents[2]
 ELSEWHERE = {
     "dev": "smoke/test_federation_on_loopback.py",
+    "federation test-alerts": "sim/federation/test_alerts.py",
     "migrate check": "unit/migration/test_migrate_findings.py",
     "reset": "sim/federation/test_machine_reset.py",
     "services firewall": "unit/host/firewall/test_callers.py",
+    "services move": "sim/federation/test_external_services.py",
     "services publish": "unit/publishing/test_publish_commands.py",
     "services unpublish": "unit/publishing/test_publish_commands.py",
 }
-"""The commands that the simulation cannot run, and the files that read their JSON."""
+"""The commands that need more than these simulations, and the files that read their JSON."""
 
 
 def document(machine: Machine, command: str, *, as_root: bool = False) -> Any:

@@ -43,6 +43,7 @@ _NOT_ALONE = (
     "services add",
     "services firewall",
     "services names",
+    "services move",
     "services remove",
     "services restore",
     "status",

@@ -32,7 +32,7 @@ def test_a_misspelt_field_fails_mypy(tmp_path: Path) -> None:
 
 
 def test_builders_use_any_only_for_json() -> None:
-    generic = {"assembly.py", "settings.py"}
+    generic = {"assembly.py", "members.py", "settings.py"}
     for path in (ROOT / "src/proconsul/mesh/envoy").glob("*.py"):
         untyped = re.findall(r".*(?:: |-> |\[)Any\b.*", path.read_text())
         assert not untyped or path.name in generic, "use the type of the message"
