@@ -131,7 +131,12 @@ class HistoryKeeper:
         found = await compute(at_their_places, {name: site[0] for name, site in sites.items()})
         if not context.is_leader:  # It may have been isolated, and have found all sites silent.
             return {}
-        return {name: self._look_at(name, found[name], site[1]) for name, site in sites.items()}
+        return {
+            name: self._look_at(name, found[name], report)._replace(
+                is_hidden=report is None and bool(findings) and not found[name]
+            )
+            for name, (findings, report) in sites.items()
+        }
 
     def _look_at(self, name: str, findings: Iterable[Finding], report: SiteReport | None) -> Look:
         episodes = episodes_of(findings)

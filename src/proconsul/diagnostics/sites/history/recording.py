@@ -28,6 +28,8 @@ class Look(NamedTuple):
     heard_s: int | None = None
     """When the site was last heard, or None if it does not report."""
     default_allow: bool = False
+    is_hidden: bool = False
+    """True if another site's fault keeps us from seeing this one, so that nobody sees an episode end."""
 
 
 class Recording:
@@ -79,7 +81,7 @@ class Recording:
         held = {} if has_vanished else {row.key: row for row in before.episodes}
         present = {row.key: row for row in look.episodes}
         ended = [
-            replace(row, until_s=at_s, is_open=False)
+            row if look.is_hidden else replace(row, until_s=at_s, is_open=False)
             for key, row in held.items()
             if key not in present
         ]

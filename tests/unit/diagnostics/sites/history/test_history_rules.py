@@ -241,3 +241,17 @@ async def test_invented_datacenters_evict_no_member() -> None:
     await store.forget_former_sites({"shop"})
     assert "shop" in store.settled
     assert len(store.settled) == store_module.FORMER_SITES_MAX + 1
+
+
+@pytest.mark.parametrize(("is_hidden", "observed"), [(True, ()), (False, ((110, 200),))])
+async def test_a_fault_of_the_hub_does_not_end_that_of_a_site_behind_it(
+    is_hidden: bool, observed: tuple[h.Period, ...]
+) -> None:
+    store = HistoryStore(None)
+    recording = Recording(store)
+    for now_s, seen in ((100, [SILENT]), (105, [SILENT]), (110, [])):
+        rows = [replace(row, is_open=True) for row in seen]
+        recording.record({"shop": Look(rows, is_hidden=is_hidden)}, now_s, now_s)
+    account = h.accepted_account(shop(), (100, 200), 0)
+    kept = h.without_blind_times(account, store.read("shop"), (100, 200))
+    assert h.gaps(kept.observed, 110, 200) == h.gaps(observed, 110, 200)
