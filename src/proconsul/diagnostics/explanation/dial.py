@@ -18,8 +18,14 @@ from msgspec.structs import replace
 from proconsul.diagnostics.explanation.facts import Dial, Facts, MeshCall
 from proconsul.diagnostics.explanation.instances import are_pods, catalog_gateways
 from proconsul.diagnostics.explanation.report import Hop, Verdict
-from proconsul.domain.catalog.types import CONNECT_PROXY, CheckServiceNode, MeshGatewayConfig
+from proconsul.domain.catalog.types import (
+    CONNECT_PROXY,
+    CRITICAL,
+    CheckServiceNode,
+    MeshGatewayConfig,
+)
 from proconsul.domain.diagnosis.causes import callers
+from proconsul.domain.federation.remedies import investigate
 from proconsul.domain.federation.states import exposed
 from proconsul.domain.mesh.discovery_chain.types import DiscoveryTarget
 
@@ -66,13 +72,28 @@ def dial_hop(facts: Facts) -> Hop:
     if call.dial is Dial.GIVEN:
         return hop.works(f"{call.source} calls with connect dial, which needs no registration.")
     if call.dial is Dial.PROXY:
-        return hop.works(f"{call.source} calls with connect proxy, which registers no upstreams.")
+        return _of_connect_proxy(facts, hop)
     if _is_registered(facts):
         reason = (
             f"{call.source} has no sidecar, so only its calls with connect dial enter the mesh."
         )
         return hop.depends(callers.NO_SIDECAR.found(reason))
     return hop.works(f"{call.source} is not registered, so this is its call with connect dial.")
+
+
+def _of_connect_proxy(facts: Facts, hop: Hop) -> Hop:
+    """A critical heartbeat proves no failure, because that of a new proxy is critical too."""
+    name = facts.call.source
+    proxies = facts.instances(name, hop.datacenter, connect=True).response
+    if any(
+        check.check_id == f"{row.service.id}-ttl" and check.status != CRITICAL
+        for row in (proxies and proxies.nodes) or ()
+        for check in row.checks or ()
+    ):
+        return hop.works(f"{name} calls with connect proxy, which registers no upstreams.")
+    reason = f"No connect proxy of {name} sends its heartbeat."
+    remedy = investigate("start its `proconsul connect proxy`, unless it has just started")
+    return hop.unknown(callers.PROXY_DOWN.found(reason, remedy=remedy))
 
 
 def dial_assumption(facts: Facts) -> str:

@@ -87,6 +87,11 @@ def test_a_registered_connect_proxy_needs_no_upstream_in_the_catalog(
     report = mesh.why("admin", upstream="dc2")
     assert (report.verdict, report.assumption) == (verdict, "")
     assert "calls with connect proxy" in report.paths[0].hops[0].reason
+    check = catalog.HealthCheck(check_id=check.check_id, service_id=own.id, status="critical")
+    mesh.dc1.call(methods.CATALOG_REGISTER, registration(node="n9", service=service, check=check))
+    report = mesh.why("admin", upstream="dc2")
+    assert report.verdict == ("unknown" if action == "allow" else "fails")
+    assert report.paths[0].hops[0].reason == "No connect proxy of admin sends its heartbeat."
 
 
 def test_a_service_with_a_sidecar_needs_no_upstream_to_dial(mesh: TwoDatacenters) -> None:
