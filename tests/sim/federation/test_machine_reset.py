@@ -94,3 +94,13 @@ def test_the_only_machine_of_a_site_names_the_removal_of_that_site(federation: F
     assert revocation == "federation remove -keep-connections dc2"
     s1.run(revocation)
     assert reset(s1) == ""
+
+
+@pytest.mark.ci
+@starts_from(three_servers)
+def test_the_first_server_says_that_it_takes_the_management_token_along(
+    federation: Federation,
+) -> None:
+    s1, s2, _ = federation.machines.values()
+    assert "run `proconsul acl recover` on a server" in s1.as_root("reset -yes").output
+    assert s2.as_root("acl recover")

@@ -11,6 +11,7 @@ from proconsul.host.installed import Installed
 from proconsul.host.reset.dependents import Dependents, observe_dependents
 from proconsul.host.reset.planner import places_aside, plan_reset
 from proconsul.util.command_errors import CommandError, UsageError
+from proconsul.util.defaults import MANAGEMENT_TOKEN_FILE
 from proconsul.util.refusal import Refusal
 
 
@@ -56,6 +57,11 @@ def run(parsed: Parsed) -> None:
             out(
                 "==> Its certificate stays valid. Delete its tokens with `proconsul acl token delete`"
             )
+        if (token := places[-1] / MANAGEMENT_TOKEN_FILE).exists() and revocation:
+            out(
+                f"==> Revoking it leaves the management token in {token} valid. If no other"
+                " machine has one, run `proconsul acl recover` on a server"
+            )
     document = {
         "DryRun": parsed["dry-run"],
         "Steps": executor.steps,
@@ -71,7 +77,10 @@ def _check(machine: Installed, *, is_forced: bool) -> Dependents | None:
         dependents = observe_dependents(machine)
         refusal = dependents.refusal()
     except CommandError as error:
-        refusal = Refusal(f"its agent cannot tell whether others need it ({error}): first start it")
+        refusal = Refusal(
+            f"its agent cannot tell whether others need it ({error}): first start it, unless an"
+            " interrupted `reset` has stopped it"
+        )
     if refusal and not is_forced:
         raise CommandError(f"Nothing was changed, because {refusal.reason}. -force overrides this")
     return dependents

@@ -44,7 +44,14 @@ class LeaveDatacenter(HostAction):
     def apply(self, executor: Executor) -> None:
         with suppress(AgentAbsentError):
             agent = own_agent(self.machine)
-            agent.agent.leave()
+            try:
+                agent.agent.leave()
+            except AgentAbsentError:
+                return
+            except ApiError as error:
+                raise CommandError(
+                    f"The agent has not left ({error}): stop it, and repeat the command with -force"
+                ) from None
             deadline = time.monotonic() + EXIT_S
             while time.monotonic() < deadline:
                 try:

@@ -10,6 +10,7 @@ from unittest.mock import Mock
 import msgspec
 import pytest
 
+from proconsul.client import ApiError
 from proconsul.host import system as host
 from proconsul.host import texts, units
 from proconsul.host.changes.executor import Executor
@@ -137,3 +138,13 @@ def test_all_units_and_rules_go_and_all_data_stays(
     kept = (path.read_text() for place in places for path in place.rglob("*") if path.is_file())
     assert sorted(kept) == sorted(data.values())
     assert {place.stat().st_mode & 0o777 for place in places} == {0o700}
+
+
+def test_an_agent_that_refuses_to_leave_is_no_dead_end(
+    system: Installed, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    agent = Mock()
+    agent.agent.leave.side_effect = ApiError("Permission denied", 403)
+    monkeypatch.setattr(actions, "own_agent", lambda _: agent)
+    with pytest.raises(CommandError, match=r"Permission denied.*stop it, and repeat .* -force"):
+        actions.LeaveDatacenter(system).apply(Executor(print, print))
