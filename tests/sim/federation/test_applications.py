@@ -71,7 +71,7 @@ def test_a_machine_gets_only_its_granted_names(federation: Federation) -> None:
     )
     for name in ("consul", "mesh-gateway", "api-sidecar-proxy", "API", "*"):
         assert "400" in app.try_run(f"machines grant app {name}").output
-    too_many = " ".join(f"job{number}" for number in range(64))
+    too_many = " ".join(f"job{number}" for number in range(256))
     for command in ("grant nobody db", "withdraw app db", f"grant app {too_many}"):
         assert "400" in app.try_run(f"machines {command}").output
     assert app.as_root("services add api -port 80")

@@ -60,7 +60,7 @@ export function configEntries() {
   const kind = parameter("kind") || kinds[0];
   /** @type {Feed<ConfigEntry[]>} */
   const feed = watch(path`config/${kind}`);
-  if (feed.error?.message.includes("invalid config entry kind")) {
+  if (feed.error && !kinds.includes(kind) && counts.some((count) => !count.error)) {
     return [heading("Config entries", ""), missing("kind of entry", kind)];
   }
   const create = mayWrite(kind) && button("New entry", () => edit({ Kind: kind, Name: "", ...KINDS[kind] }), "primary");

@@ -212,9 +212,7 @@ export function editIntention(intention) {
         ...fields,
         Permissions: fields.Action ? null : parseJson(fields.Permissions, "Permissions"),
       };
-      await save(intention, changed).catch((error) => {
-        throw error.message.includes("duplicate intention found") ? new Error(EXISTS) : error;
-      });
+      await save(intention, changed);
       return `Saved the intention ${changed.SourceName} → ${changed.DestinationName}.`;
     },
   });
@@ -241,5 +239,10 @@ async function save(seen, changed) {
   } else if (seen.ID) {
     // The JWT belongs to the service-intentions entry, which keeps it.
     await update(path`connect/intentions/${seen.ID}`, seen, { ...seen, ...changed, JWT: undefined }, primary());
-  } else await send("POST", "connect/intentions", {}, changed);
+  } else {
+    await send("POST", "connect/intentions", {}, changed).catch(async (error) => {
+      const found = await send("GET", EXACT, { source, destination, dc: primary() }).catch(() => null);
+      throw found && error.status === 500 ? new Error(EXISTS) : error;
+    });
+  }
 }
