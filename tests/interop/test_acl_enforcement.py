@@ -210,15 +210,21 @@ def test_reads_show_the_same_to_everyone(servers: tuple[Server, Server]) -> None
     assert not unlike, "\n".join(unlike)
 
 
+def _in_our_words(error: str) -> str:
+    """We report an unfinished string in its own line, add a remedy, and quote no possible secret."""
+    return (
+        error.replace("At 2:6: literal", "At 1:7: literal")
+        .replace("illegal char escape", r"illegal char escape: write a backslash as \\")
+        .replace('policy "read"', 'policy "..."')
+    )
+
+
 def test_policies_are_read_alike(servers: tuple[Server, Server]) -> None:
     unlike = []
     for number, rules in enumerate(RULE_TEXTS):
         policy = {"Name": f"rules-{number}", "Rules": rules}
         ours, theirs = (server.request("PUT", "acl/policy", "master", policy) for server in servers)
-        # Consul reports an unfinished string in the following line.
-        if ours != theirs and str(ours) != str(theirs).replace(
-            "At 2:6: literal", "At 1:7: literal"
-        ):
+        if ours != theirs and (ours[0], str(ours[1])) != (theirs[0], _in_our_words(str(theirs[1]))):
             unlike.append(f"{rules!r}\n  ours   {ours}\n  theirs {theirs}")
     assert not unlike, "\n".join(unlike)
 

@@ -32,7 +32,7 @@ VALUE = "canary" * 4
 KEY = base64.b64encode(VALUE.encode()).decode()
 LEAK = f"(?:5ec2e700|canary|{KEY}|eyJ).*"
 READS_AND_HEARTBEATS = re.compile(
-    r"authorize|translate|preview|chain|renew|check/(pass|warn|fail|upd)"
+    r"authorize|check-rules|translate|preview|chain|renew|check/(pass|warn|fail|upd)"
 )
 
 

@@ -305,6 +305,8 @@ def test_headers_and_details_that_differ(sides: tuple[Side, Side]) -> None:
     assert hashes[0] != hashes[1]
     assert settings[0] - settings[1] == {
         "AdvertiseReconnectTimeout",
+        "AlertsHeartbeatURL",
+        "AlertsUrls",
         "ConnectVirtualIPCIDRv4",
         "DNSRecursorStrategy",
         "DefaultIntentionPolicy",

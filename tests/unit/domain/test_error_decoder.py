@@ -23,6 +23,7 @@ OTHER_DECODERS = {
     "domain/golang/parse.py": "msgspec",
     "mesh/builtin_proxy/inbound.py": "the reason of an authorization, for which Consul has only a text",
     "mesh/ca/vault_provider.py": "Vault",
+    "mesh/xds/subscriptions.py": "Envoy",
     "peering/protocol.py": "the stream of a peer, for which Consul has only texts",
     "raft/snapshot_archive.py": "gzip",
     "raft/store.py": "LMDB",
