@@ -276,6 +276,10 @@ def test_a_boot_script_replaces_the_only_machine_of_a_site(machines: list[Machin
     assert "api is in the mesh" in third.types(f"({STEPS['boot_script']}) < /dev/null", SLOW_S)
     _until_works(first, third)
 
+    assert "federation remove" in third.types(f"{STEPS['reset'].strip()} -yes", SLOW_S)
+    assert "proconsul" not in third.types("systemctl list-units --state=active --no-legend")
+    third.types("proconsul setup -role server -datacenter other && proconsul status", SLOW_S)
+
 
 @pytest.mark.nightly
 def test_the_call_also_outlasts_power_cuts_and_the_loss_of_the_only_server(

@@ -119,13 +119,8 @@ class Decades:
 
 
 @pytest.mark.timeout(1800)
-@pytest.mark.parametrize(
-    "seed",
-    [
-        pytest.param(0, marks=pytest.mark.ci),
-        *(pytest.param(seed, marks=pytest.mark.nightly) for seed in (1, 2, 3)),
-    ],
-)
+@pytest.mark.nightly
+@pytest.mark.parametrize("seed", range(4))
 def test_21_years_need_no_operator(federation: Federation, seed: int) -> None:
     """Each site has one server. Several would elect a leader after each step of the clock."""
     decades = Decades(federation, seed)
