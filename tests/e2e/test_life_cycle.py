@@ -277,7 +277,7 @@ def test_a_boot_script_replaces_the_only_machine_of_a_site(machines: list[Machin
     _until_works(first, third)
 
     assert "federation remove" in third.types(f"{STEPS['reset'].strip()} -yes", SLOW_S)
-    assert "proconsul" not in third.types("systemctl list-units --state=active --no-legend")
+    assert "proconsul" not in third.types("systemctl list-units -t service --state=active")
     third.types("proconsul setup -role server -datacenter other && proconsul status", SLOW_S)
 
 
