@@ -134,13 +134,11 @@ async def test_metrics_of_raft_rpc_and_gossip_are_there(monkeypatch: pytest.Monk
         await until(lambda: _gauge(metrics, "consul.rpc.queries_blocking") == 1)
         await server.call(methods.KVS_APPLY, _put("a", b"2"))
         await waiting
-        assert _gauge(metrics, "consul.rpc.queries_blocking") == 0
+        await until(lambda: _gauge(metrics, "consul.rpc.queries_blocking") == 0)
         await until(lambda: "udp_received" in metrics.prometheus())
         await until(lambda: _gauge(metrics, "consul.serf.members", "alive") == 2)
         await until(lambda: _gauge(metrics, "consul.raft.applied_index"))
-        summary = metrics.summary()
-        counters = {entry["Name"] for entry in summary["Counters"]}
-        assert {
+        counters = {
             "consul.raft.apply",
             "consul.raft.barrier",
             "consul.raft.state.leader",
@@ -150,9 +148,9 @@ async def test_metrics_of_raft_rpc_and_gossip_are_there(monkeypatch: pytest.Monk
             "consul.serf.member.join",
             "consul.serf.events",
             "consul.rpc.request",
-        } <= counters
-        samples = {entry["Name"] for entry in summary["Samples"]}
-        assert {
+        }
+        await until(lambda: counters <= {row["Name"] for row in metrics.summary()["Counters"]})
+        samples = {
             "consul.raft.commitTime",
             "consul.raft.fsm.applyBatch",
             "consul.serf.queue.Event",
@@ -162,7 +160,8 @@ async def test_metrics_of_raft_rpc_and_gossip_are_there(monkeypatch: pytest.Monk
             "consul.kvs.apply",
             "consul.fsm.kvs",
             "consul.fsm.register",
-        } <= samples
+        }
+        await until(lambda: samples <= {row["Name"] for row in metrics.summary()["Samples"]})
 
 
 def _gauge(metrics: Metrics, name: str, status: str | None = None) -> float | None:
