@@ -1,4 +1,4 @@
-"""how-to/deploying.md under real systemd and continuous calls, from both datacenters."""
+"""The deployments of how-to/services.md under real systemd and continuous calls, from both datacenters."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ __all__ = ["packages"]
 
 pytestmark = [pytest.mark.peer, pytest.mark.nightly, pytest.mark.timeout(1500)]
 
-STEPS = steps_of("how-to/deploying.md")
+STEPS = steps_of("how-to/services.md")
 APPLICATION = """cat > /etc/systemd/system/{unit}.service <<END
 [Unit]
 Before=proconsul-sidecar@{id}.service

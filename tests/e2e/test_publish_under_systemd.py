@@ -92,7 +92,7 @@ def test_two_commands_publish_a_site_that_loses_no_call(
         _publish_a_service_with_callers(m1)
         _change_routes(m1, internet, ca)
         m2.types(APPLICATION.format(unit="new", id="web-v2", port=8081))
-        deploying = steps_of("how-to/deploying.md")
+        deploying = steps_of("how-to/services.md")
         for step in ("deploy", "finish"):
             m2.types(deploying[step].replace("api", "web"), SLOW_S)
         m2.types("systemctl disable --now web")

@@ -16,7 +16,7 @@ from proconsul.cli.main import main
 from tests.support import peers
 
 pytestmark = [pytest.mark.netns, pytest.mark.ci]
-GUIDE = Path(__file__).parents[2] / "docs/how-to/transparent-proxy.md"
+GUIDE = Path(__file__).parents[2] / "docs/how-to/proxies.md"
 PROXY_USER = 7
 SERVER = """
 import select, socket

@@ -114,7 +114,7 @@ def test_the_verdict_follows_the_promises(
     assert [fault.counter for fault in faults if fault.breaks_promise] == broken
 
 
-def test_the_page_shows_broken_promises_worse_rows_and_missing_runs() -> None:
+def test_the_report_shows_broken_promises_worse_rows_and_missing_runs() -> None:
     clean = {
         "event": "maintenance",
         "link": "near",
@@ -124,7 +124,23 @@ def test_the_page_shows_broken_promises_worse_rows_and_missing_runs() -> None:
     }
     clean |= {"calls": 9, "lost": 0, "cut": 0, "repeated": 0, "misdirected": 0, "seconds": 0}
     ours = clean | {"software": "proconsul", "kept": False, "lost": 3, "seconds": 2.0}
-    text = page.render([ours, clean | {"software": "current-consul"}])
+    text = page.render_report([ours, clean | {"software": "current-consul"}])
     assert (
         "| An instance enters maintenance | **3 lost in 2 s** † | 0 | not run | not run |" in text
     )
+
+
+def test_the_page_has_the_rows_that_the_script_writes() -> None:
+    def first_cells(table: str) -> list[str]:
+        return [line.split("|")[1] for line in table.strip().splitlines()]
+
+    written = page.PAGE.read_text().partition(page.MARKER)[2]
+    assert first_cells(written) == first_cells(page.render_page([]))
+
+
+def test_the_page_shows_the_far_link() -> None:
+    far = {"event": "wan_outage", "link": "far", "software": "proconsul", "accident": True}
+    far |= {"kept": True, "problems": [], "seconds": 2.0}
+    far |= {"lost": 3, "cut": 0, "repeated": 0, "misdirected": 0}
+    text = page.render_page([far, far | {"link": "near", "lost": 9}])
+    assert "| The WAN is down for 12 s | 3 lost in 2 s | not run |" in text

@@ -6,6 +6,14 @@ that it names, and only if no application reads it as something else.
 
 All patterns have RE2's syntax, and match a whole value. Those for paths ignore a query.
 
+A restriction of a path covers any case, also by Unicode's rules, repeated percent-encoding, repeated slashes
+and backslashes, parameters after `;`, a leading `//host`, and what parsers trim or drop. A `..` counts as
+removing any number of segments. `Invert` swaps restriction and allowance for one header. In an intention, a
+malformed host counts as every restricted one.
+
+A regular expression that allows covers no path with a dot segment or a backslash. One that restricts also
+covers the unusual paths that have its literal beginning in any spelling.
+
 See docs/design/edge.md.
 """
 

@@ -2,6 +2,11 @@
 
 The servers name these datacenters in their response about the local instances. The nearest one is asked
 alone. If it has nothing or is late, all others are asked concurrently (hedged requests).
+
+This covers service lookups with their tags and SRV records, `.connect` and `.ingress`, but never
+`consul.service.consul`. Of a resolver's failover, DNS follows only the datacenters of the same service. A
+newly silent datacenter delays an answer by 0.3 s plus two round trips. With `use_cache`, its last instances
+are answered until it counts as unreachable.
 """
 
 from __future__ import annotations

@@ -1,4 +1,9 @@
-"""Envoy's access loggers. The default format has Consul's keys, which log pipelines rely on."""
+"""Envoy's access loggers. The default format has Consul's keys, which log pipelines rely on.
+
+If Envoy refuses the file, the format or `envoy_listener_tracing_json`, the agent sends the listener without
+logs and tracing, so that changes of intentions still apply. The logs of the admin interface, and of
+connections that match no filter chain, change only at Envoy's next start.
+"""
 
 from __future__ import annotations
 

@@ -2,6 +2,10 @@
 
 These are the caller's certificate, the claims of a JWT, and the headers that a gateway sets. Many
 applications read `x_user` as `x-user`, so such twins go too. All other names with underscores pass.
+
+A sidecar or terminating gateway keeps the claims only if the caller has the name of an `api-gateway` entry,
+and is in neither a peer nor another datacenter that is a branch. Forwarding headers such as `X-Forwarded-For`
+pass inside the mesh, because a caller may be a proxy itself.
 """
 
 from __future__ import annotations

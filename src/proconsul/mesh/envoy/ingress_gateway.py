@@ -2,6 +2,10 @@
 
 The gateway accepts calls from outside of the mesh, and calls services under its own name. Follows
 `makeIngressGatewayListeners` in the reference's agent/xds/listeners.go.
+
+The services of a port share their routes in Envoy. So a route is left out if the agent cannot check its
+regular expression. A service with its own `TLS.SDS` is reachable only by connections that name one of its
+`Hosts` in the handshake.
 """
 
 from __future__ import annotations

@@ -2,6 +2,9 @@
 
 The filter rejects no request. It records the claims of valid tokens, and the RBAC rules require them. If the
 filter or its keys are missing, no claims are recorded, and the request is denied.
+
+If Envoy cannot load `Local` keys, the agent logs that. The proxy then accepts no token of such providers, and
+writes no access logs. The operator has to correct the entry, or correct the file and restart Envoy.
 """
 
 from __future__ import annotations

@@ -2,6 +2,11 @@
 
 iptables redirects the connections (`connect redirect-traffic`), and the kernel remembers their original
 destination. Each address has its own chain, so a change of one service closes no connection to another.
+
+If two upstreams claim the same address, calls to it are refused. On the ports of destinations with host
+names, the sidecar waits up to 2 s for the first bytes of each connection. When the set of these ports
+changes, Envoy drains the open outbound connections. Escape hatches and `BalanceOutboundConnections` need a
+named upstream.
 """
 
 from __future__ import annotations

@@ -2,6 +2,9 @@
 
 An Envoy that starts during an outage of the servers thus gets the last good configuration. This module builds
 no resources, and does not check Envoy's token.
+
+The agent keeps the inputs of every proxy that has had an Envoy, and of up to 256 others. It discards them if
+the servers refuse the proxy's token.
 """
 
 from __future__ import annotations

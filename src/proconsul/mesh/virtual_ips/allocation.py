@@ -2,6 +2,12 @@
 
 Consul 1.8 cannot restore a snapshot with the flags. So the leader sets them only when the datacenter needs
 addresses, or has a server of a Consul that would set them itself.
+
+Without the flags, DNS answers 240.0.0.0 for every service in the mesh. The first leader with
+`connect.virtual_ip_cidr_v4` stores that range, and all addresses move to the same offsets in it. It keeps the
+former range, and logs an error, if an address would not fit, a manual address lies in the new range, or a
+server runs Consul. The addresses of vanished services are used again only once the range is used up. Peers
+get no further address while half of the range is in use.
 """
 
 from __future__ import annotations

@@ -153,7 +153,7 @@ async def test_a_concurrent_write_of_a_services_token_does_not_undo_a_new_author
 
 
 def test_the_examples_of_the_guide_are_valid() -> None:
-    guide = Path(__file__).parents[4] / "docs/how-to/envoy-extensions.md"
+    guide = Path(__file__).parents[4] / "docs/how-to/proxies.md"
     examples = re.findall(r"```hcl(.*?)```", guide.read_text(), re.DOTALL)
     assert examples
     for example in examples:

@@ -2,6 +2,9 @@
 
 The owner of any backend can redirect it to a limited service, whose intentions allow the gateway.
 
+Only the path and the method are compared. If a path is rewritten, it is enough that it may contain the
+limited path's last segment. A rule that names the limited service itself is not counted.
+
 See docs/design/edge.md.
 """
 

@@ -3,6 +3,9 @@
 The owner of another backend could lead that service's requests to the protected one, whose intentions
 allow the gateway. `lookalikes` covers the other spellings of a path, and `published` the further limits
 of a route of `services publish`.
+
+A backend with `ExternalSNI` could be any service, so it counts as leading to all of them. The port of a
+`tcp-route` to such a backend stays closed while any rule is protected.
 """
 
 from __future__ import annotations

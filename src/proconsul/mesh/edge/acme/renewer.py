@@ -1,4 +1,9 @@
-"""Keeps the certificate of one `acme-certificate` valid, on the primary's leader."""
+"""Keeps the certificate of one `acme-certificate` valid, on the primary's leader.
+
+An order may take 5 minutes, and up to 16 run concurrently for each CA. Every 6 hours, the leader asks whether
+the CA wants an earlier renewal (RFC 9773). A renewal names the certificate that it replaces, which exempts it
+from the limits of Let's Encrypt. An order that a change of the leader abandons counts as failed.
+"""
 
 from __future__ import annotations
 

@@ -2,6 +2,10 @@
 
 Each is a resource of its own (SDS), so a renewal changes no listener. Certificates in files that the
 agent cannot read share a filter chain, in which Envoy chooses among them.
+
+Such certificates serve all names that no other certificate has. A name that several certificates have only as
+their common name gets the gateway's certificate from the mesh, as in Consul. If a key is wrong, its
+certificate's names fail, and Envoy may refuse new TLS settings or a new `gateway-policy` for the port.
 """
 
 from __future__ import annotations

@@ -2,6 +2,13 @@
 
 They compare paths and the names of headers as written. The gateway does not evaluate their intentions. It
 only asks whether those depend on a spelling.
+
+For an allowance of a path, the gateway responds with 403 to a dot segment or a backslash. For a denial or a
+JWT of a path, or if it cannot read the intentions, it also refuses `//`, `%2F`, `%5C` and needless escapes.
+For a condition on a header, it removes that name's spellings with underscores.
+
+This applies while an instance's node has another `consul-version` than our agents report. That includes nodes
+without an agent, and datacenters whose catalog the gateway cannot read.
 """
 
 from __future__ import annotations

@@ -3,6 +3,12 @@
 Every HTTP listener always has the same filters. Their settings arrive by RDS and ECDS, so a change
 drains no connection and applies to those that are open. A route names its JWT requirement and carries
 its claims, so it denies requests while the filter lacks that requirement.
+
+A provider whose local keys Envoy cannot load accepts no token. The gateway finds such providers by trial, and
+a rule whose providers change may get 403 meanwhile. If 64 trials do not suffice, all local keys are disabled.
+
+A rate limit counts a request before its token is checked, and does not count preflights. A change of routes
+refills no bucket.
 """
 
 from __future__ import annotations

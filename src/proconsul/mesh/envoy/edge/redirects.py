@@ -1,4 +1,8 @@
-"""What the plaintext ports of an API gateway do with requests for the hosts of its TLS ports."""
+"""What the plaintext ports of an API gateway do with requests for the hosts of its TLS ports.
+
+A redirect leads to the port of the TLS listener, with a preference for 443. Requests that are exempt from it,
+and whose host has no plaintext route, follow the routes of port 443, or else of the lowest TLS port.
+"""
 
 from __future__ import annotations
 

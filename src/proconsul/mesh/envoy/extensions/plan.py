@@ -1,4 +1,16 @@
-"""Decides which extensions one proxy applies, and which of them it cannot."""
+"""Decides which extensions one proxy applies, and which of them it cannot.
+
+A guard is `ext-authz`, or a required Lua or Wasm filter for inbound calls. What cannot be applied fails
+closed:
+
+- Invalid arguments that Consul has stored deny the calls for `ext-authz`, Lua, Wasm and anything required.
+- Version constraints skip an extension. A guard then denies, unless the constraints of another one with the
+  same name and listener fit.
+- Lua and Wasm are skipped for a service with another protocol, whereas an `HttpService` denies its calls.
+- Connections that avoid a guard by a registration's protocol or by permissive mode are closed.
+
+The proxies of an extension's target service skip that extension.
+"""
 
 from __future__ import annotations
 

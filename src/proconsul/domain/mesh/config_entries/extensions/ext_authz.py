@@ -1,4 +1,9 @@
-"""The arguments of `builtin/ext-authz`, which asks an external authorizer about each call."""
+"""The arguments of `builtin/ext-authz`, which asks an external authorizer about each call.
+
+`InsertOptions` places the filter, by default last. ACME's challenges, the check of a branch's or peer's
+identity, and the caller's metadata stay first, and the router stays last. A new `Timeout`, `RetryPolicy`,
+`StatPrefix` or `StatusOnError` closes no open connection, unlike other changes.
+"""
 
 from __future__ import annotations
 

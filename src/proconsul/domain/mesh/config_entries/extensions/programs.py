@@ -1,4 +1,10 @@
-"""The arguments of `builtin/lua` and `builtin/wasm`, which run the operator's code in a proxy."""
+"""The arguments of `builtin/lua` and `builtin/wasm`, which run the operator's code in a proxy.
+
+A required Lua script that raises an error causes status 500, unless `bodyChunks()` has already passed the
+request on. The dynamic metadata `consul` is missing with `SanitizeXForwardedClientCert`. A peer's requests
+have it only if our mesh gateway has ended their TLS, and the service has no `MaxInboundConnections`. Envoy
+notices a Wasm file that was missing only after a restart.
+"""
 
 from __future__ import annotations
 
