@@ -3,6 +3,9 @@
 Such an interface has no authentication, and can stop its Envoy or show its configuration. A port number alone
 decides nothing, because an application may use the same one, and any proxy can report any port. It only says
 where to ask: an address counts as an admin interface if it responds like one.
+
+Only the ports 19000 to 19999 are asked, and those that the agent's Envoys report when they connect. A
+listener that already leads to the admin port of a new Envoy therefore stays open until that Envoy connects.
 """
 
 from __future__ import annotations

@@ -4,6 +4,8 @@ A ClientHello that asks for the group ffdhe8192 costs 300 ms (CVE-2002-20001), a
 certificates costs about as much. OpenSSL spends that time in one call, before the peer has proved anything.
 It releases the GIL meanwhile, so the event loop continues. Each loop has one handshake thread, and hosts
 share it fairly. This module serves only `net.tls`, not health checks or the gRPC port.
+
+Peers behind one gateway share its address, so one of them can make the handshakes of the others time out.
 """
 
 from __future__ import annotations

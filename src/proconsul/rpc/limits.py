@@ -3,6 +3,10 @@
 The settings are `limits.rpc_max_conns_per_client` and `limits.request_limits`. The latter follows Consul
 since 1.14 (agent/consul/rate). Counted are the calls of other agents, and those that arrive through this
 server's own HTTP and DNS interfaces. The agent's own background work is not counted.
+
+A new view counts as one read, and so do 16 unchanged ones when a client changes servers. Heartbeats and
+changes are free. No limit for requests applies to the leader's log or snapshots, because a server must be
+able to follow a Consul leader.
 """
 
 from __future__ import annotations

@@ -6,6 +6,9 @@ order and their repetitions (a rule that is written twice is two rules), and err
 positions.
 
 Raises only `HclError`. Length and nesting are limited.
+
+Escaped bytes in a string are read as UTF-8. A byte that is no part of UTF-8 becomes the character with its
+number, whereas Consul keeps the byte.
 """
 
 from __future__ import annotations

@@ -1,1 +1,1 @@
-"""Reports about all datacenters together. docs/reference/all-datacenters.md describes them."""
+"""Reports about all datacenters together. docs/reference/http-federation.md describes them."""

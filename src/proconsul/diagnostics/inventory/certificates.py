@@ -1,4 +1,8 @@
-"""Lists everything that expires in all datacenters: the agents' certificates, the mesh's CAs, and tokens."""
+"""Lists everything that expires in all datacenters: the agents' certificates, the mesh's CAs, and tokens.
+
+A server of each datacenter asks its agents by gossip which certificates they have loaded. The responses have
+names and dates, but no keys, because every member of the pool could ask the same.
+"""
 
 from __future__ import annotations
 

@@ -10,6 +10,9 @@ the verdict never rests on the absence of a known call:
     a remaining datacenter has no quorum, or no route to one    outage
     a datacenter has no gateway, but no known route needs one   unknown
     the facts about a datacenter are missing                    unknown
+
+It assumes that the caller's agent is proconsul, and that networks are routed where the gateway mode is
+`none`. `NearestN` follows the present coordinates. A failover that intentions deny counts as `nowhere`.
 """
 
 from __future__ import annotations

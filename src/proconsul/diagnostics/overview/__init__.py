@@ -1,1 +1,1 @@
-"""Combines the reports of all datacenters. docs/reference/federation-api.md describes the results."""
+"""Combines the reports of all datacenters. docs/reference/diagnostics.md describes the results."""

@@ -2,6 +2,10 @@
 
 There is no loop in the background: the waiting requests start the requests that are due. Each datacenter
 is asked on its own, so that a silent one does not delay the others.
+
+Each datacenter is asked every 2 s, but on average at most four in a second. A server shares one round of
+probes among all agents and tokens. It connects only to servers and gateways that it already knows: a request
+can select them by name, but cannot give an address.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""The JSON of the matrix, and the states of single servers, gateways, links and kinds of replication."""
+"""The JSON of the matrix, and the states of single servers, gateways, links and kinds of replication.
+
+The lag of replication counts what has been fetched and not yet written. It is null unless replication works,
+because the primary's changes are unknown then. `LastSuccess` may be minutes old while nothing changes.
+"""
 
 from __future__ import annotations
 

@@ -2,6 +2,10 @@
 
 Such a setting can run programs (Lua), or read and write files, on the proxy's machine. Adding or changing one
 therefore needs `mesh = "write"`. Consul asks only for `service:write`.
+
+The rule also holds for the token of a service in a configuration file, because a registration does not say
+where it comes from. Any token may repeat or remove a stored value, and Envoy's own token needs no such
+permission.
 """
 
 from __future__ import annotations

@@ -1,6 +1,9 @@
 """The log line of a failed request, in the form of Consul's `wrap` (`agent/http.go`) and hclog.
 
 It hides tokens wherever they occur, even if they are escaped.
+
+People send secrets in the wrong place, so it also hides the ID after `/v1/acl/token/`, all other UUIDs, and a
+long `dc`.
 """
 
 from __future__ import annotations

@@ -3,6 +3,10 @@
 Mesh gateways apply these rules. The status and `migrate check` use them to predict what a gateway refuses, so
 this module does not load Envoy's types.
 
+A proxy's addresses count until 5 minutes after its deregistration. A node of Kubernetes counts only if the
+gateway is on its host's network. A proxy that is registered by a host name admits its node's private /24, or
+its /64. A caller on the gateway's own machine admits the container bridges that the agent sees there.
+
 See docs/design/peering.md, docs/design/tunnels.md.
 """
 

@@ -3,6 +3,10 @@
 A service's token chooses the addresses of its instances, on any node of the catalog. The rule is therefore
 applied by the agent of the proxy, which knows its own machine, and not when an instance is registered. For
 gateways the agent also resolves host names, because Envoy would accept any address that DNS returns.
+
+A service in a configuration file of the gateway's agent is exempt. Without `agent_ca.enabled`, so is one that
+is registered by that agent's API. An agent that advertises a loopback address has its datacenter on one
+machine, so its gateways may forward to loopback addresses.
 """
 
 from __future__ import annotations

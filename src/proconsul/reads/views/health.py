@@ -3,6 +3,15 @@
 Whenever a view cannot give the response, the request becomes an ordinary RPC. All errors therefore come from
 the servers, and a missing view never looks like a service without instances. Only while no server can be
 reached do watches keep waiting for their views, and then report the channel's error.
+
+Views serve `?stale`, `?cached`, DNS with `allow_stale` and the upstreams of proxies. They serve a blocking
+query with default consistency only if it has to wait. `?near`, `?merge-central-config`, a service that the
+token may not read, and DNS for a service without a passing instance always go to a server.
+
+A server sends a heartbeat every second, or up to every 15 s if it has many clients. Once one is a second
+late, only `?cached` and DNS still read the view, and the client tries another server. DNS does so within
+`max_stale`, until its token expires. A revoked token gets no further changes, but in another datacenter the
+views of a local token last for up to two more heartbeats.
 """
 
 from __future__ import annotations

@@ -4,6 +4,9 @@ The primary is the hub, as for federation states: the leader of a secondary send
 servers, and every server fetches the lists whose digests differ. So the replication token goes only to the
 primary, which needs no token itself. Other datacenters, such as those of Consul, are read without a token.
 The lists never decide where calls go.
+
+A new name arrives within about 20 s. With ACLs, the lists stay as they are while the primary is down. A list
+that is too long loses the end of the alphabet.
 """
 
 from __future__ import annotations

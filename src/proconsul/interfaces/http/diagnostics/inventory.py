@@ -1,4 +1,4 @@
-"""Reports about all datacenters, which Consul lacks. docs/reference/all-datacenters.md describes them.
+"""Reports about all datacenters, which Consul lacks. docs/reference/http-federation.md describes them.
 
 `routes` loads this module with the first request, since most agents never need it.
 """

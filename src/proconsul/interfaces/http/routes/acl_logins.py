@@ -261,9 +261,10 @@ OPERATIONS = (
         handler=permissions.permissions,
         cost=Cost.ROWS,
         description=(
-            "Lists the effective rules of a token. [Permissions of a "
-            "token](all-datacenters.md#permissions-of-a-token) describes the response. Consul "
-            "lacks this route."
+            "Lists the effective rules of a token. Each has the `Access` that wins, and the "
+            "`Policies` that have a rule for its name. With `resource`, `Trial` says whether that "
+            "access is allowed, and which rule decides. Its `Rule` is null if none matches, or if "
+            "several decide together. Consul lacks this route."
         ),
         needs=["acl:read"],
         acl_note="Without `accessor`, none is needed.",

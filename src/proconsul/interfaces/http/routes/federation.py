@@ -274,8 +274,10 @@ OPERATIONS = (
         handler=Deferred("proconsul.interfaces.http.diagnostics.removal", "plan"),
         cost=Cost.ROWS,
         description=(
-            "Reports what the removal of a datacenter would do. [Removing a "
-            "datacenter](federation-api.md#removing-a-datacenter) describes the response."
+            "Reports what the removal of a datacenter would do. `Servers`, `Gateways`, `Tokens` "
+            "and `Invitations` are forgotten or revoked. `References` has the settings that name "
+            "it, and `Exposures` the secrets that it keeps, with the commands that rotate them. "
+            "`Unconfirmed` has the remaining servers that did not respond."
         ),
         needs=["operator:write", "acl:write"],
         parameters=[

@@ -47,7 +47,7 @@ OPERATIONS = (
         cost=Cost.EVERYBODY,
         description=(
             "Lists the findings of each site, with the services that have no healthy instance. "
-            "[The sites](federation-api.md#the-sites) describes the response."
+            "[The sites](diagnostics.md#the-sites) describes the response."
         ),
         needs=["operator:read"],
         acl_note="It names only the services that the token may read.",
@@ -77,7 +77,7 @@ OPERATIONS = (
         handler=probes.matrix,
         cost=Cost.EVERYBODY,
         description=(
-            "Reports which datacenter reaches which. [The matrix](federation-api.md#the-matrix) "
+            "Reports which datacenter reaches which. [The matrix](diagnostics.md#the-matrix) "
             "describes the response."
         ),
         needs=["operator:read"],
@@ -90,7 +90,7 @@ OPERATIONS = (
         handler=probes.path,
         cost=Cost.ROWS,
         description=(
-            "Tests one path, hop by hop. [The path test](federation-api.md#the-path-test) "
+            "Tests one path, hop by hop. [The path test](diagnostics.md#the-path-test) "
             "describes the ends and the response."
         ),
         needs=["operator:read"],
@@ -108,8 +108,9 @@ OPERATIONS = (
         handler=probes.links,
         cost=Cost.EVERYBODY,
         description=(
-            "Reports on the links of a datacenter. [The links](federation-api.md#the-links) "
-            "describes the response."
+            "Reports on the links of a datacenter. It has the `Datacenters` and the `Findings` "
+            "about links of [the status](diagnostics.md#the-status), and the healthy `Gateways`. "
+            "It fails if that datacenter does not respond, or runs Consul."
         ),
         needs=["service:read on all services", "node:read on all nodes"],
         supports=Supports.DC,
@@ -134,8 +135,12 @@ OPERATIONS = (
         handler=probes.servers,
         cost=Cost.EVERYBODY,
         description=(
-            "Reports on the servers of a datacenter. [The servers](federation-api.md#the-servers) "
-            "describes the response."
+            "Reports on the servers of a datacenter. `Advice` lists "
+            "[findings](diagnostics.md#findings), root causes first. `Health` and "
+            "`FailureTolerance` are null without a leader. If a server is silent or runs Consul, "
+            "its `Problem` says why `Raft`, `Disk` and `Metrics` are missing. A metric has a pair "
+            "of Unix seconds and a value for every 10 s of the last minute, so ask every 5 to 10 "
+            "s."
         ),
         needs=["operator:read"],
         supports=Supports.DC,
@@ -147,8 +152,12 @@ OPERATIONS = (
         handler=ui.services_everywhere,
         cost=Cost.ROWS,
         description=(
-            "Lists the services of all datacenters. [Services](all-datacenters.md#services) "
-            "describes the response."
+            "Lists the services of all datacenters. `Instances` counts those that are passing, "
+            "warning and critical, including the checks of their sidecars. A datacenter's "
+            "`Status` is `ok`, `loading`, `unreachable`, `offline` or `denied`. `Unknown` names "
+            "the unreachable datacenters that had the service, because servers remember about "
+            "10,000 names for each. The index is valid only for this agent and token. An agent "
+            "follows 32 tokens, and further ones get 429."
         ),
         needs=[],
         filtered_by=["service:read on the service", "node:read on the node"],
@@ -161,8 +170,11 @@ OPERATIONS = (
         handler=Deferred("proconsul.interfaces.http.diagnostics.inventory", "calls"),
         cost=Cost.ROWS,
         description=(
-            "Lists which service calls which. [Calls](all-datacenters.md#calls) describes the "
-            "response."
+            "Lists which service calls which. It has the upstreams of sidecars and ingress "
+            "gateways, but no calls from peers. A target's `Role` is `used`, `standby`, `skipped` "
+            "(unreachable), `absent` or `drained`. Its `Decision` is `allow`, `deny`, `depends` "
+            "(on the HTTP request) or `unknown`. `Gaps` has the datacenters that did not respond "
+            "within two seconds. It reads all catalogs, so repeat it at most every ten seconds."
         ),
         needs=["service:read on any service", "node:read on any node"],
         acl_note="It shows only the services, nodes, intentions and queries that the token may read.",
@@ -176,7 +188,7 @@ OPERATIONS = (
         cost=Cost.ROWS,
         description=(
             "Predicts the effects of a loss. Give at least one parameter; each may be repeated. "
-            "[What if](all-datacenters.md#what-if) describes the response."
+            "[What if](diagnostics.md#what-if) describes the response."
         ),
         needs=["operator:read"],
         acl_note="It is filtered like the calls.",
@@ -198,8 +210,10 @@ OPERATIONS = (
         handler=Deferred("proconsul.interfaces.http.diagnostics.inventory", "impact"),
         cost=Cost.ROWS,
         description=(
-            "Lists the services and calls that depend on links between datacenters. [Affected "
-            "services](all-datacenters.md#affected-services) describes the response."
+            "Lists the services and calls that depend on links between datacenters. The `Causes` "
+            "of [the matrix](diagnostics.md#the-matrix) name such links. `RemainsIn` and "
+            "`FailsOverTo` name the datacenters that can take over. These are dependencies and "
+            "not measurements, so sidecars may still reach the instances that they know."
         ),
         needs=["operator:read"],
         acl_note="It is filtered like the calls.",
@@ -218,7 +232,7 @@ OPERATIONS = (
         cost=Cost.EVERYBODY,
         description=(
             "Lists when the findings of each site began and ended, and who did what. [The "
-            "history](federation-api.md#the-history) describes the response."
+            "history](diagnostics.md#the-history) describes the response."
         ),
         needs=["operator:read"],
         acl_note=(
@@ -242,8 +256,12 @@ OPERATIONS = (
         handler=Deferred("proconsul.interfaces.http.diagnostics.inventory", "certificates"),
         cost=Cost.ROWS,
         description=(
-            "Lists what expires in all datacenters. "
-            "[Certificates](all-datacenters.md#certificates) describes the response."
+            "Lists what expires in all datacenters, soonest first. `Status` is `ok`, `ends-soon`, "
+            "`expired`, `not-yet-valid` or `retired`. A certificate ends soon in its last 28 "
+            "days, or in the last 40% of its life if that is shorter. `SignedBy` is the `ID` of "
+            "another row, and `Rotation` counts the leaves that the present CA has signed. Each "
+            "agent reports about 100 certificates at most. Those of Consul's agents, and files "
+            "that only Envoy reads, are missing."
         ),
         needs=["operator:read"],
         acl_note="It is filtered by `node:read`, `service:read` and `acl:read`.",
@@ -255,8 +273,9 @@ OPERATIONS = (
         handler=probes.peering_status,
         cost=Cost.ROWS,
         description=(
-            "Diagnoses the cluster peerings of a datacenter. [The "
-            "peerings](federation-api.md#the-peerings) describes the response."
+            "Diagnoses the cluster peerings of a datacenter. A peer's `Health` is the worst state "
+            "of its `Problems`, which are [findings](diagnostics.md#findings). The peer chooses "
+            "`Addresses`, `TrustDomain`, `Imported` and parts of a `Reason`, so escape them."
         ),
         needs=["peering:read"],
         acl_note="It uses only the upstreams, config entries and intentions that the token may read.",
