@@ -6,7 +6,6 @@ Set PROCONSUL_CONSUL_BIN to run them against another version of Consul.
 from __future__ import annotations
 
 import io
-import re
 import subprocess
 import sys
 import threading
@@ -34,7 +33,6 @@ from proconsul.client.recipes.watch import PAUSE_S_MAX
 from proconsul.domain.errors import AccessChoiceError, PermissionDeniedError
 from tests.interop.agent_support import (
     OURS,
-    ROOT,
     THEIRS,
     AgentProcess,
     Agents,
@@ -43,6 +41,7 @@ from tests.interop.agent_support import (
 )
 from tests.support.certs import TestAuthority
 from tests.support.client_flavours import FLAVOURS, open_client
+from tests.support.plugin_users import client_examples
 
 pytestmark = [*needs_consul, pytest.mark.ci]
 
@@ -288,8 +287,7 @@ def test_a_registration_lasts_as_long_as_its_block(client: Client, name: str) ->
 
 
 def test_the_examples_run() -> None:
-    page = (ROOT / "docs/how-to/python.md").read_text()
-    code = "".join(re.findall(r"(?s)```python\n(.*?)```", page))
+    code = client_examples()
     assert code
     done = subprocess.run(
         [sys.executable, "-c", code], capture_output=True, text=True, timeout=100, check=False

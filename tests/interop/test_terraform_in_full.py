@@ -81,7 +81,8 @@ def test_the_files_cover_the_schema_of_the_provider(agent: AgentProcess, tmp_pat
 
 
 def test_the_example_of_the_guide_works_with_its_rules(agent: AgentProcess, tmp_path: Path) -> None:
-    guide = (Path(__file__).parents[2] / "docs/how-to/terraform.md").read_text(encoding="utf-8")
+    page = (Path(__file__).parents[2] / "docs/how-to/integrations.md").read_text(encoding="utf-8")
+    guide = page.partition("\n## Terraform\n")[2]
     rules, example = re.findall(r"(?s)```hcl\n(.*?)```", guide)
     terraform = Terraform(tmp_path, agent, "provider", rules)
     (tmp_path / "provider.tf").write_text(example)

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 ROOT = Path(__file__).parents[2]
-PAGE = ROOT / "docs/how-to/testing.md"
+PAGE = ROOT / "docs/how-to/python.md"
 
 
 def example(name: str) -> str:
@@ -19,6 +19,12 @@ def example(name: str) -> str:
     found = re.search(rf"<!-- {name} -->\n```python\n(.*?)```", PAGE.read_text("utf-8"), re.DOTALL)
     assert found
     return found[1]
+
+
+def client_examples() -> str:
+    """Returns the manual's examples of the client as one program, without those of the plugin."""
+    text = PAGE.read_text("utf-8").partition("\n## Test your program\n")[0]
+    return "".join(re.findall(r"(?s)```python\n(.*?)```", text))
 
 
 def run_as_user(pytester: pytest.Pytester, *options: str) -> pytest.RunResult:

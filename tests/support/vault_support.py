@@ -1,4 +1,4 @@
-"""A real Vault with TLS, and the policy of docs/how-to/vault.md for the mesh's CA."""
+"""A real Vault with TLS, and the policy of docs/how-to/integrations.md for the mesh's CA."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from tests.support import peers
 from tests.support.certs import TestAuthority
 
 NAME = "server.vault.consul"
-GUIDE = Path(__file__).parents[2] / "docs" / "how-to/vault.md"
+GUIDE = Path(__file__).parents[2] / "docs" / "how-to/integrations.md"
 
 
 class Vault:

@@ -6,7 +6,6 @@ import copy
 import inspect
 import json
 import pickle
-import re
 import subprocess
 import sys
 from pathlib import Path
@@ -17,6 +16,7 @@ from proconsul.client import ApiResponse, calls, models
 from proconsul.client.api import ApiGroups
 from proconsul.interfaces.http.openapi import describe
 from scripts.client.packages import ROOT, existing_files, generate
+from tests.support.plugin_users import client_examples
 
 USER_CODE = """
 from typing import assert_type
@@ -127,8 +127,7 @@ def test_the_synchronous_client_imports_nothing_heavy() -> None:
 @pytest.mark.ci
 def test_mypy_accepts_the_guide_and_finds_mistakes(tmp_path: Path) -> None:
     """An unused `type: ignore` is an error, so each one proves that its mistake is found."""
-    examples = re.findall(r"(?s)```python\n(.*?)```", (ROOT / "docs/how-to/python.md").read_text())
-    (tmp_path / "user.py").write_text("".join(examples) + USER_CODE)
+    (tmp_path / "user.py").write_text(client_examples() + USER_CODE)
     command = [sys.executable, "-m", "mypy", "--strict", "--follow-imports=silent", "user.py"]
     environment = {"MYPYPATH": str(ROOT / "src")}
     done = subprocess.run(

@@ -43,7 +43,7 @@ def test_single_use_of_jwts_is_not_promised() -> None:
 
 
 def test_nested_blocks_configure_the_login_to_vault() -> None:
-    access = parse_vault(example("how-to/vault.md", 1, SERVER).connect.ca_config).access
+    access = parse_vault(example("how-to/integrations.md", 4, SERVER).connect.ca_config).access
     assert dict(access.auth_params)["role_id_file_path"] == "/run/secrets/vault/role-id"
 
 

@@ -61,6 +61,6 @@ def test_the_readme_names_the_same_versions() -> None:
 
 
 def test_one_table_explains_the_version_numbers() -> None:
-    text = _section("docs/reference/compatibility.md", "Version numbers")
+    text = _section("docs/reference/divergence.md", "Version numbers")
     assert f"\n| {CONSUL_VERSION} |" in text
     assert f"\n| {WIRE_VERSION} |" in text
