@@ -20,14 +20,10 @@ PICTURES = ROOT / "build/screenshots"
 DOCUMENTED = (
     "federation",
     "broken-federation-dark",
-    "broken-services",
     "recovered-timeline",
-    "path-test",
     "what-if",
-    "service",
     "traffic",
     "traffic-failover",
-    "servers-dark",
 )
 
 

@@ -1,4 +1,4 @@
-"""Real Envoys and a real Prometheus for the traffic screen, configured as in docs/how-to/traffic.md."""
+"""Real Envoys and a real Prometheus for the traffic screen, configured as in docs/monitoring."""
 
 from __future__ import annotations
 
@@ -17,8 +17,9 @@ from tests.e2e.console_browser import Console
 from tests.e2e.console_world import token_with
 from tests.support import peers
 
-GUIDE = (Path(__file__).parents[2] / "docs/how-to/traffic.md").read_text()
-*_, RULES, SCRAPING, FEDERATING = re.findall(r"```\w+\n(.*?)```", GUIDE, re.DOTALL)
+GUIDE = (Path(__file__).parents[2] / "docs/monitoring/scrape-envoys.yml").read_text()
+RULES = "\n".join(re.findall(r"(?m)^# +(\w+_prefix .*)$", GUIDE))
+SCRAPING, _ = GUIDE.split("\n# 3. ")
 PORT = 9090
 _ROWS = """[...document.querySelectorAll("table[aria-label=Calls] tr[aria-rowindex]")]
   .map((row) => [...row.cells].map((cell) => cell.textContent))"""
@@ -42,7 +43,7 @@ def local_address(mesh: Mesh, host: Host, port: int = PORT) -> str:
 def start_prometheus(mesh: Mesh, host: Host, upstream_port: int = 0, every: str = "1s") -> Process:
     """Follows step 2 of the guide, and with `upstream_port` step 3."""
     world = mesh.world
-    text = SCRAPING + (FEDERATING if upstream_port else "")
+    text = GUIDE if upstream_port else SCRAPING
     token = token_with(mesh.primary, f"prometheus-{host.label}", RULES)
     mesh.token("prometheus")  # waits for the replication of both tokens
     for documented, actual in {

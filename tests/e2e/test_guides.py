@@ -164,7 +164,8 @@ def test_a_second_datacenter_joins_with_copied_files(tmp_path: Path, packages: P
     """Of the three servers in each datacenter only the first is started."""
     peers.namespaces()
     steps = {
-        name: MORE_SERVERS.sub("", text) for name, text in steps_of("how-to/own-ca.md").items()
+        name: MORE_SERVERS.sub("", text)
+        for name, text in steps_of("how-to/certificates.md").items()
     }
     with some_machines(tmp_path, (1, 5, 6, 9), only_gateways((1, 5), (6, 9))) as machines:
         s1, gw1, t1, gw2 = machines

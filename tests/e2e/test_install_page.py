@@ -92,7 +92,7 @@ def test_three_servers_are_installed_upgraded_and_taken_back(
     tmp_path: Path, packages: Path
 ) -> None:
     peers.namespaces()
-    steps = package_steps() | steps_of("how-to/own-ca.md")
+    steps = package_steps() | steps_of("how-to/certificates.md")
     with some_machines(tmp_path, range(1, 5)) as machines:
         first, second, _, web1 = machines
         install(machines, packages)

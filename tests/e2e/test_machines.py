@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.e2e.bare_machines import ROOT, SLOW_S, install, packages
+from tests.e2e.bare_machines import SLOW_S, install, packages, steps_of
 from tests.e2e.typed_machines import only_gateways, some_machines, until_seen
 from tests.support import peers
 
@@ -22,8 +22,7 @@ def test_machines_survive_an_older_snapshot_and_a_deleted_token_but_not_a_revoca
     tmp_path: Path, packages: Path
 ) -> None:
     peers.namespaces()
-    page = (ROOT / "docs/how-to/machines.md").read_text(encoding="utf-8")
-    list_all, revoke, invite_group, new_token = re.findall(r"```sh\n(.*?)```", page, re.DOTALL)
+    steps = steps_of("how-to/machines.md") | steps_of("how-to/take-access-away.md")
     with some_machines(tmp_path, (1, 2, 3, 4), only_gateways((1, 2), (3, 4))) as machines:
         install(machines, packages)
         s1, gw1, t1, web7 = machines
@@ -49,12 +48,12 @@ def test_machines_survive_an_older_snapshot_and_a_deleted_token_but_not_a_revoca
         own = t1.types("proconsul acl token read -self -token $(cat /etc/proconsul/tokens/gateway)")
         s1.types("proconsul acl token delete -id " + re.findall(r"AccessorID: +(\S+)", own)[0])
         until_seen(t1, "cat /run/proconsul.log", "the gateway still has its deleted token")
-        t1.types(new_token, SLOW_S)
+        t1.types(steps["new_token"], SLOW_S)
         until_seen(s1, *WHOLE)
 
-        assert "Arrived in 2 of 2 sites." in s1.types(revoke)
-        assert re.search(r"dc2 +web7 +client +revoked", t1.types(list_all))
+        assert "Arrived in 2 of 2 sites." in s1.types(steps["revoke"])
+        assert re.search(r"dc2 +web7 +client +revoked", t1.types(steps["list_machines"]))
         assert web7.tries("proconsul catalog nodes", SLOW_S)[1] != 0
         assert "web7" not in t1.types("proconsul catalog nodes; proconsul members")
 
-        s1.types(invite_group)
+        s1.types(steps["invite_group"])

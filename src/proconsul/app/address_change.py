@@ -3,6 +3,8 @@
 Raft, gossip and the check for copies take a new address only at a start. So the agent exits, and its service
 manager restarts it. The gateway's Envoy keeps running, and gets its new listener by xDS.
 
+Without systemd, or if the machine has had that address before, as with a virtual IP, it only logs an error.
+
 See docs/design/tunnels.md.
 """
 

@@ -1,4 +1,12 @@
-"""Fetches a client's settings from the servers, before the agent is built (`auto_config`)."""
+"""Fetches a client's settings from the servers, before the agent is built (`auto_config`).
+
+The client's own settings override those from the servers, which it keeps in `auto-config-settings.json`. It
+asks again at every start, and uses that file if its JWT has expired. The certificate is not stored, so every
+start waits for a server.
+
+Servers of Consul must also set `auto_encrypt.allow_tls`, and are asked only at the first start. While Consul
+leads a mixed quorum, `server_addresses` must contain one of its servers.
+"""
 
 from __future__ import annotations
 

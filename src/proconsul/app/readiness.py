@@ -3,6 +3,10 @@
 Programs take the first response from that port as the sign that the agent is ready: a leader is known, and
 the catalog has the node with `serfHealth`. The agent waits for this only if it will happen without help.
 Otherwise operators need the port immediately, to join the agent or to find out what is missing.
+
+A sole server waits for up to 10 s. Any other agent waits up to 1 s for a response from the servers, and then
+up to 2 s for the catalog. Unlike Consul, it does not wait for `retry_join` to succeed, so a dead address does
+not hold up the boot. A client whose token may not read its own node does not wait for `serfHealth`.
 """
 
 from __future__ import annotations

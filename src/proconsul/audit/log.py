@@ -2,6 +2,24 @@
 
 The envelope, `auth`, `request` and `response.status` follow the documentation of Consul Enterprise. Nothing
 here waits for a disk or for another server while a request is in flight.
+
+An event is one line of JSON with `created_at`, `event_type` and `payload`. docs/how-to/people.md has the main
+fields of the payload. These are the others:
+
+    auth.accessor_id           "unknown" if the token does not exist or no server could be asked, and
+                               "agent-recovery" for that token. A login is anonymous: its token is in `object`
+    request.user_agent, host,  HTTP headers, which the caller can set freely
+      forwarded_for
+    request.sender             the datacenter that reported a change of the membership, unless it is our own
+    object.op                  the change, such as that of a `MembershipEvent`
+    object.secrets             how many secrets a read has returned. `secrets_of` names the first 16
+    object.secrets_forwarded   this server has forwarded a delta of tokens, and the responding one has counted
+    object.events              in a `SinkEvent`, how many events were lost
+    response.status, error     the HTTP status, and the kind of error if it is a common one
+
+A check-and-set that did not match is a `failure`. A list from which ACLs only removed rows is not a denial.
+Unsuccessful requests without a valid token may write 64 MiB, and then 4 KiB per second. Beyond that they are
+only counted, so a flood through a gateway adds less than 400 MiB per day.
 """
 
 from __future__ import annotations

@@ -4,6 +4,10 @@
 
 Callers choose their names, and some of them choose secrets too, so redaction must not let them hide what they
 have changed. A name that is not written in full is therefore identified by its digest.
+
+The digest follows the name, as `key_sha256` or `endpoint_sha256`, and equals `printf %s NAME | sha256sum`.
+A legacy token may have any name as its secret. So in a request that may have taken effect, the caller's
+secret is hidden in names only if it is a UUID, or appears in the agent's configuration.
 """
 
 from __future__ import annotations

@@ -2,6 +2,9 @@
 
 Events wait in a bounded queue until they are written. Those that do not fit are counted, and one line with
 their number takes their place.
+
+Denied and failed requests get only half of the queue. An agent starts with a full disk, but not with a path
+that it may not write to. After a crash, a `start` follows without a `stop`, and events may be missing.
 """
 
 from __future__ import annotations

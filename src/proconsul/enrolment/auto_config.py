@@ -1,6 +1,12 @@
 """Enrols a client that shows a JWT in place of an invitation (agent/consul/auto_config_endpoint.go).
 
 The client gets a token here, and with that token a certificate from `AutoEncrypt.Sign`.
+
+Unlike in Consul, the name of a server or of another living node is refused. A node proves that it is the same
+one with its earlier token, and keeps that token. Without ACLs, only its node ID is compared, and the servers
+also need `auto_encrypt.allow_tls`. A JWT alone never gets a token to which permissions were added.
+
+Consul's clients do not receive `default_intention_policy`, so they are refused if only that denies calls.
 """
 
 from __future__ import annotations

@@ -73,7 +73,7 @@ def test_a_sink_without_enabled_causes_a_warning() -> None:
 
 
 def test_the_unit_may_write_to_the_path_of_the_guide() -> None:
-    page = (Path(__file__).parents[3] / "docs/how-to/audit-log.md").read_text()
+    page = (Path(__file__).parents[3] / "docs/how-to/people.md").read_text()
     (sink,) = load("-hcl", page.split("```hcl")[1].split("```")[0]).config.audit.sinks
     directory = Path(sink.path).parent.relative_to("/var/log")
     assert f"\nLogsDirectory={directory}\n" in agent_unit("/usr/bin/proconsul")

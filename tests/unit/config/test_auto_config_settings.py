@@ -23,8 +23,14 @@ def example(page: str, number: int, more: str) -> AgentConfig:
     return load_config(flags, to_run_here=False).config
 
 
+def auto_config_example(number: int, more: str) -> AgentConfig:
+    blocks = (DOCS / "how-to/certificates.md").read_text().split("```")[1::2]
+    numbers = [at for at, block in enumerate(blocks) if block.startswith("text\nauto_config")]
+    return example("how-to/certificates.md", numbers[number], more)
+
+
 def test_a_node_name_cannot_change_an_assertion() -> None:
-    rules = example("how-to/auto-config.md", 0, SERVER).auto_config.rules
+    rules = auto_config_example(0, SERVER).auto_config.rules
     assert rules is not None
     assert rules.assertions_for("Web-1") == ['value.node_name == "web-1"']
     with pytest.raises(ProconsulError, match="node_name"):
@@ -33,13 +39,13 @@ def test_a_node_name_cannot_change_an_assertion() -> None:
 
 def test_a_client_sends_its_jwt_only_to_verified_servers() -> None:
     with pytest.raises(ProconsulError, match="needs ca_file and verify_outgoing"):
-        example("how-to/auto-config.md", 1, "server = false")
+        auto_config_example(1, "server = false")
 
 
 def test_single_use_of_jwts_is_not_promised() -> None:
     once = "auto_config { authorization { static { allow_reuse = false } } }"
     with pytest.raises(ProconsulError, match="allow_reuse = false cannot be enforced"):
-        example("how-to/auto-config.md", 0, f"{SERVER} {once}")
+        auto_config_example(0, f"{SERVER} {once}")
 
 
 def test_nested_blocks_configure_the_login_to_vault() -> None:

@@ -1,4 +1,8 @@
-"""The public keys of an issuer: from PEM, from a JWKS (RFC 7517), or by OpenID Connect Discovery 1.0."""
+"""The public keys of an issuer: from PEM, from a JWKS (RFC 7517), or by OpenID Connect Discovery 1.0.
+
+Fetched keys are used for five minutes. A JWT with an unknown key causes a new fetch, at most once a second,
+so a rotation needs no action. To drop the keys immediately, write the auth method again.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Verifies the tokens of service accounts with the TokenReview API of Kubernetes."""
+"""Verifies the tokens of service accounts with the TokenReview API of Kubernetes.
+
+The annotation `consul.hashicorp.com/service-name` of an account replaces its name for binding rules.
+"""
 
 from __future__ import annotations
 

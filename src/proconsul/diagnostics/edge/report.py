@@ -1,4 +1,4 @@
-"""The report on API gateways. Its JSON is public, and docs/how-to/troubleshoot-the-edge.md describes it."""
+"""The report on API gateways. Its JSON is public, and has no key, path of a file, or value of a match."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Finds the datacenters in which API gateways run, and fetches their summaries."""
+"""Finds the datacenters in which API gateways run, and fetches their summaries.
+
+Branches are not searched, since they could claim any host. Servers of Consul have no summary.
+"""
 
 from __future__ import annotations
 

@@ -2,6 +2,9 @@
 
 The catalog does not know firewalls, hung proxies or leaf certificates. A handshake from this agent shows
 whether the route works. If it does not, the diagnosis of `federation status` says why. This does no I/O.
+
+An agent outside of the source's datacenter goes through its own gateways, and relies on the probes of the
+source's servers for the call's route. It makes no handshake across datacenters for a call without gateways.
 """
 
 from __future__ import annotations

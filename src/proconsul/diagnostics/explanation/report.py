@@ -1,4 +1,4 @@
-"""The response of `mesh why`. Its JSON is public, and docs/how-to/mesh-why.md describes it."""
+"""The response of `mesh why`. Its JSON is public."""
 
 from __future__ import annotations
 

@@ -1,6 +1,14 @@
 """Writes the counters of all proxies in Prometheus's text format.
 
 Metrics have Envoy's names and Consul's labels, so that a query also works for directly scraped Envoys.
+
+    envoy_cluster_upstream_rq_xx, _rq_time       responses by class, and their latency
+    envoy_cluster_zone_upstream_rq_*             the same for each `consul_failover_target`
+    envoy_cluster_upstream_cx_*                  attempts to connect, their failures, and bytes
+    envoy_cluster_ssl_connection_error           failed handshakes
+    envoy_cluster_grpc_{server,client}_errors    failed gRPC calls
+
+Each datacenter has an equal claim to `DOCUMENT_BYTES_MAX`, and its further proxies are gaps.
 """
 
 from __future__ import annotations

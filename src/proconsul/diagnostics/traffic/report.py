@@ -1,4 +1,19 @@
-"""The response of `mesh top`. Its JSON is public, and docs/how-to/traffic.md describes it."""
+"""The response of `mesh top`. Its JSON is public.
+
+These rules and limits apply to the figures:
+
+- gRPC's statuses count only if the protocol is `grpc`. The errors are `UNKNOWN`, `DEADLINE_EXCEEDED`,
+  `UNIMPLEMENTED`, `INTERNAL`, `UNAVAILABLE` and `DATA_LOSS`.
+- A call that no instance answers counts for the target that was requested. TCP that fails over without
+  gateways counts for the first target whose checks pass, and a prepared query for its present result.
+- Abandoned requests count as errors only while the destination sends that proxy no response at all.
+- A TCP connection that the destination accepts and then closes is not an error.
+- Percentiles are exact to 1 ms or a tenth, and Envoy updates them every 5 s.
+- From 2,500 proxies, a datacenter is read only about every 12 s.
+- An API gateway's own responses are sums over all hosts. They omit failed handshakes, malformed requests,
+  CORS preflights and the responses of extensions. On a port that redirects some host, the status 500 of an
+  invalid route counts as a redirect, because Envoy has one counter for both.
+"""
 
 from __future__ import annotations
 

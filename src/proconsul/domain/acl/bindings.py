@@ -1,4 +1,10 @@
-"""Computes the names that binding rules give to the identity of a login."""
+"""Computes the names that binding rules give to the identity of a login.
+
+Unlike in Consul, a login fails if a missing or empty claim would shorten a name, so `admin${value.x}` never
+grants `admin`. A service or node identity with capitals is granted in both spellings, unless the token's
+policies deny the lower-case one at that time. Later policies must therefore name both. Proxies that Consul
+configures compare names exactly, so their services need an intention that denies `*`.
+"""
 
 from __future__ import annotations
 

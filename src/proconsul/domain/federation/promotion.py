@@ -12,7 +12,7 @@ from proconsul.domain.system_metadata import Record
 
 MANUAL_PROCEDURE = (
     "edit primary_datacenter and restart the agents "
-    "(docs/how-to/operating.md#change-the-primary-by-hand)"
+    "(docs/how-to/runbooks/lost-primary.md#change-the-primary-by-hand)"
 )
 HANDOVER_S = 30.0
 """A planned promotion is given up after this time, and the primary accepts writes again."""

@@ -1,6 +1,10 @@
 """The leader routine that retires absent clients whose invitation had `-retire-after`.
 
 It is for autoscaling groups, whose machines nobody revokes. No other machine is ever retired for its absence.
+
+A client counts as absent if it has left, has failed or has never started. The evidence is gossip, which a
+holder of the gossip key can disturb, and a new leader counts from zero. A retirement closes no connection and
+leaves the invitation open. A change of the machine's roles ends the option.
 """
 
 from __future__ import annotations

@@ -2,6 +2,9 @@
 
 Settings and permissions are those of `UIMetricsProxy` in Consul's agent/ui_endpoint.go. This is not a
 general reverse proxy: only the path and the query go out, and only the status and the body come back.
+
+No header of the browser is forwarded, and redirects are neither followed nor passed on. Four queries run at a
+time, and each may take 20 s and return 16 MiB.
 """
 
 from __future__ import annotations

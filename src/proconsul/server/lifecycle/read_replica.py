@@ -1,6 +1,11 @@
 """A read replica announces in gossip whether clients should read from it (docs/design/reads.md).
 
 Clients therefore need no probes. Autopilot decides about votes, and `cluster.router` chooses a replica.
+
+A replica sets the tag `reads=1` ten seconds after it has caught up, and `reads=0` while it lags or is cut off
+from the leader. A voter that returns as a replica keeps voting until the leader has demoted it, and the last
+voter keeps leading until another server votes. So `operator raft recover` also works on a replica. No commit
+waits for a replica, so it may then lack the last acknowledged writes.
 """
 
 from __future__ import annotations

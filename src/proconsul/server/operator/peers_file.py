@@ -2,6 +2,14 @@
 
 The file counts only if `peers.info` exists, which the first start writes. Otherwise a file of a very old
 Consul could be mistaken for an order. The file is deleted as soon as it has been obeyed.
+
+A file that lists only its own server always takes effect. One that lists other voters has three exceptions:
+
+- At the start, one of them runs without the file, and a majority of the present voters responds. The file is
+  renamed to `peers.json.refused`, and the server starts as usual.
+- At the start, this server has no state, but one of them has. It renames the file likewise, and joins them.
+- Later, the servers that it needs for a quorum follow a leader without the file. It exits, and sets its data
+  aside at its next start.
 """
 
 from __future__ import annotations

@@ -1,4 +1,9 @@
-"""The primary datacenter as the source of a secondary's replication."""
+"""The primary datacenter as the source of a secondary's replication.
+
+A primary that has lost its data is another cluster, and replication is suspended until it is restored or an
+operator runs `federation follow-primary`. Without ACLs, a secondary that has missed a rotation of the CA
+until the old root was removed raises a false alarm. So may a very old snapshot.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""The interface of the places that keep snapshots, and the one that is a directory. All calls block."""
+"""The interface of the places that keep snapshots, and the one that is a directory. All calls block.
+
+Snapshots never take the last 256 MiB of the data directory's disk, and old ones are not deleted to make
+space. No cluster deletes the series of another one.
+"""
 
 from __future__ import annotations
 

@@ -141,7 +141,7 @@ class Calls:
                 self._review(route, connection)
 
     def _review(self, route: Route, connection: Connection) -> None:
-        """Follows "Open connections" in docs/how-to/take-access-away.md."""
+        """Follows "Who has to connect again" in docs/how-to/take-access-away.md."""
         has_namesakes = self._allows_namesake(route)
         if self._has_expelled_caller(route):
             connection.must_end = "its caller was withdrawn, revoked or removed"

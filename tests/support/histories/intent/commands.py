@@ -239,7 +239,7 @@ class Commands:
         return DONE if is_any_away and result.status == UNCONFIRMED else result
 
     def replace(self, site: str) -> Result:
-        """Follows "Replace it" in docs/how-to/changing-machines.md, with its boot script."""
+        """Follows "Replace a machine" in docs/how-to/machines.md, with its boot script."""
         federation = self._federation
         old = federation.of(site)[-1]
         old.lose_disk()

@@ -1,6 +1,6 @@
 """What a forced promotion does with the changes that the lost primary never sent.
 
-It follows "When the former primary returns" in docs/how-to/changing-the-primary.md. The new primary lacks
+It follows "When the former primary returns" in docs/how-to/runbooks/lost-primary.md. The new primary lacks
 these changes until then. That is the only way in which access returns without a command that says so.
 """
 

@@ -318,6 +318,6 @@ SINGLE_GATEWAY = PlainCause(
     "A hub has three or more servers, but its spokes and branches all depend on one gateway.",
     investigate(
         "run a second gateway on another machine: `proconsul federation invite {datacenter} -role"
-        " gateway`. docs/how-to/changing-machines.md shows how a server gets that role"
+        " gateway`. docs/how-to/machines.md shows how a server gets that role"
     ),
 )

@@ -98,7 +98,7 @@ def exposures(context: ServerContext, datacenter: str) -> Iterator[Exposure]:
     elif config.rpc_tls.has_ca:
         yield Exposure(
             "The key of your agents' CA, if you copied it there, and any certificate that names no"
-            " datacenter or a remaining one. In these cases, replace the CA (docs/how-to/operating.md)."
+            " datacenter or a remaining one. In these cases, replace the CA (docs/how-to/certificates.md)."
         )
     yield from _shared_secrets(context, of_server=True)
 

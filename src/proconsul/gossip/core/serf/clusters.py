@@ -3,6 +3,9 @@
 A server belongs to the cluster in its tag. Any other node belongs to that of the servers that it sees alive,
 so it can follow a recovery once those have failed. Members without tags are accepted, as in Serf.
 
+Agents of Consul do not check, and the WAN pool is not checked. If a foreign server takes the address of one
+of ours, clients call it until gossip notices, which it does not if the name is the same, too.
+
 See docs/design/gossip.md.
 """
 

@@ -1,4 +1,4 @@
-/** The frame around all screens, and the start of the console. docs/how-to/console.md explains how the parts fit. */
+/** The frame around all screens, and the start of the console. ../__init__.py explains how the parts fit. */
 
 import { hasSessionEnded } from "./lib/api.js";
 import { keepDrawing, patch, redraw } from "./lib/draw.js";

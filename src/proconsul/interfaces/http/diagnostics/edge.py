@@ -1,4 +1,4 @@
-"""The reports on API gateways, which Consul lacks. docs/how-to/troubleshoot-the-edge.md describes them."""
+"""The reports on API gateways, which Consul lacks."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`/v1/internal/mesh/why`, which Consul does not have. docs/how-to/mesh-why.md describes it."""
+"""`/v1/internal/mesh/why`, which Consul does not have."""
 
 from __future__ import annotations
 

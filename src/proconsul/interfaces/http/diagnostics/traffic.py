@@ -1,4 +1,4 @@
-"""The measured calls of all datacenters, which Consul lacks. docs/how-to/traffic.md describes them."""
+"""The measured calls of all datacenters, which Consul lacks."""
 
 from __future__ import annotations
 

@@ -288,8 +288,12 @@ OPERATIONS = (
         handler=mesh_why.why,
         cost=Cost.ROWS,
         description=(
-            "Explains how a call travels, or why it fails. [Its guide](../how-to/mesh-why.md) "
-            "describes the response."
+            "Explains how a call travels, or why it fails. The status is 200 for every "
+            "[`Verdict`](../how-to/troubleshoot.md#a-call-fails). `Problem` is the hop to look at "
+            "first, or null. `Caveat` says why real calls do not confirm `works`, and `Assumption` "
+            "is set if the verdict holds only for `connect dial`. Each of the `Paths` has a "
+            "`Target`, a `Verdict`, its `Hops` and a `Role`: `used`, `skipped`, `standby`, `absent` "
+            "or `drained`. A hop has the fields of a finding, a `Verdict` and `Details`."
         ),
         needs=[],
         acl_note=(
@@ -317,7 +321,10 @@ OPERATIONS = (
         cost=Cost.ROWS,
         description=(
             "Reports on the API gateways of all datacenters, or of the one that `dc` names. "
-            "[Its guide](../how-to/troubleshoot-the-edge.md#http) describes the response."
+            "It lists `Gateways` with their `Listeners`, `Routes`, and `Certificates` with "
+            "`ValidUntil` in Unix seconds. `Problems` has findings with the `Kind` and `Name` of an "
+            "entry, and `Gaps` the datacenters that could not be asked. For monitoring, alert "
+            "unless both are empty."
         ),
         needs=["service:read on all services", "node:read on all nodes"],
         supports=Supports.DC,
@@ -330,7 +337,7 @@ OPERATIONS = (
         cost=Cost.ROWS,
         description=(
             "Explains how a request travels through an API gateway, or why it fails. "
-            "[Its guide](../how-to/troubleshoot-the-edge.md#http) describes the response."
+            "The response is that of `GET /v1/internal/mesh/why`, with an empty `Source`."
         ),
         needs=[],
         acl_note="The verdict is `unknown` unless the token may read all services and nodes.",
@@ -351,7 +358,12 @@ OPERATIONS = (
         cost=Cost.ROWS,
         description=(
             "Reports the current rates, errors and latency of calls in all datacenters. "
-            "[Its guide](../how-to/traffic.md#the-json) describes the response."
+            "Each of the `Calls` has its `Source`, `Destination`, their datacenters and the "
+            "`Protocol`. `Rate`, `Errors`, `Rejected` (4xx) and `Bytes` are per second, averaged "
+            "over `WindowSeconds`. `Open` counts TCP connections, and `P50`, `P95` and `P99` are "
+            "milliseconds. `LocalReply` says why an API gateway has responded itself. `Measured` "
+            "lists the callers that were read, and `Gaps` has a finding for all that is missing. "
+            "The first request takes about three seconds."
         ),
         needs=["service:read on any service"],
         acl_note="It shows a call only if the token may read both services.",
@@ -368,7 +380,7 @@ OPERATIONS = (
         cost=Cost.ROWS,
         description=(
             "Serves the counters of all proxies to Prometheus. "
-            "[Its guide](../how-to/traffic.md#keep-a-history-in-prometheus) lists them."
+            "[Its guide](../how-to/monitoring.md#keep-a-history-of-the-traffic) lists them."
         ),
         needs=["service:read on any service", "node:read on any node"],
         acl_note="It shows only the proxies and upstreams that the token may read.",

@@ -39,7 +39,7 @@ const PERIODS = [
   ["1h", "1 hour"],
   ["1d", "1 day"],
 ];
-const GUIDE = "The guide “See the traffic between services” (`docs/how-to/traffic.md`) has all steps.";
+const GUIDE = "The guide “Monitor and alert” (`docs/how-to/monitoring.md`) has all steps.";
 
 /** @type {{inputs: unknown[], calls: ListedCall[], graph: ServiceGraph} | undefined} It is kept until an input changes. */
 let latest;
