@@ -1,4 +1,4 @@
-"""The commands of compose.yaml in network namespaces, and the installation from the wheel."""
+"""The commands of compose.yaml in network namespaces, and the installation from the wheel and from git."""
 
 from __future__ import annotations
 
@@ -10,9 +10,11 @@ from typing import Any
 
 import pytest
 
-from tests.e2e.bare_machines import OLD, SLOW_S, boot, packages, run, steps_of
+from proconsul import VERSION
+from tests.e2e.bare_machines import OLD, ROOT, SLOW_S, boot, packages, run, steps_of
 from tests.e2e.containers import compose_services, container, image, process
 from tests.e2e.typed_machines import Machine, some_machines, until_seen
+from tests.support import peers
 
 __all__ = ["image", "packages"]
 
@@ -80,7 +82,29 @@ def test_the_wheel_is_installed_with_locked_versions(tmp_path: Path, packages: P
         machine.types("for deb in /mnt/machines/cache/*.deb; do dpkg-deb -x $deb /; done")
         machine.types("export PIP_NO_INDEX=1 PIP_FIND_LINKS=/mnt/machines/cache")
         assert f"proconsul v{OLD}," in machine.types(
-            steps_of("how-to/install-options.md")["wheel"], SLOW_S
+            steps_of("tutorials/install.md")["wheel"], SLOW_S
         )
         machine.types("/opt/proconsul-*/bin/pip check")
         machine.types("proconsul setup -node s1 -role server,gateway", SLOW_S)
+
+
+def test_an_installation_from_a_git_url_runs_a_server_and_a_gateway(tmp_path: Path) -> None:
+    """The URL of this checkout stands for the public one, so pip installs the last commit."""
+    peers.namespaces()
+    if not (ROOT / ".git").exists():
+        peers.missing("this tree is not a git checkout")
+    step = steps_of("tutorials/install.md")["git"]
+    url = f"file://localhost{ROOT}"  # The pip of Debian 12 refuses a git URL without a host.
+    printed = run("env", "-C", tmp_path, f"URL={url}", "bash", "-ec", step)
+    assert f"proconsul v{VERSION}," in printed
+    with some_machines(tmp_path, [1]) as [machine]:
+        machine.types(f"export PATH={tmp_path}/proconsul-venv/bin:/usr/bin:/bin")
+        setup = "proconsul setup -dir dc1 -node s1 -address 127.0.0.1 -role server,gateway"
+        commands = [line for line in machine.types(setup).splitlines() if line.startswith("/")]
+        assert len(commands) == 2
+        for command in commands:
+            assert f"{tmp_path}/proconsul-venv/" in command
+            machine.types(f"{command} >> units.log 2>&1 &")
+        until_seen(machine, "proconsul status -dir dc1 && echo fine", "fine$", SLOW_S)
+        until_seen(machine, "ss -Hltnp 'sport = 8443'", '"envoy"')
+        assert "<html" in machine.types("curl -fs 127.0.0.1:8500/ui/")
