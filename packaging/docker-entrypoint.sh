@@ -1,5 +1,17 @@
 #!/bin/sh
-# The entry point of the image. It follows the conventions of Consul's image: see docs/how-to/containers.md.
+# The entry point of the image. It follows the conventions of Consul's image.
+#
+# The first argument is `agent`, another command of proconsul, or a program such as `sh`. The variables are:
+#
+#   CONSUL_LOCAL_CONFIG             JSON that is written to local.json in the configuration directory
+#   CONSUL_BIND_INTERFACE           sets -bind to the first IPv4 address of that interface
+#   CONSUL_CLIENT_INTERFACE         does the same for -client
+#   CONSUL_BIND, CONSUL_CLIENT      the whole flag, such as -bind=10.0.0.1, which overrides the interface
+#   CONSUL_DATA_DIR                 another path for /consul/data
+#   CONSUL_CONFIG_DIR               another path for /consul/config
+#   CONSUL_UID, CONSUL_GID          the user and group that own both and run proconsul, by default 100 and 1000
+#   CONSUL_DISABLE_PERM_MGMT        if set, neither the user nor any owner is changed
+#   CONSUL_ALLOW_PRIVILEGED_PORTS   if set, proconsul may listen at ports below 1024 after the change of user
 set -eu
 # The Helm chart bypasses the image's ENTRYPOINT. Process 1 loses every signal for which it has no handler yet,
 # and has to reap the orphans of probes and checks.

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import shlex
 import sys
 from graphlib import TopologicalSorter
@@ -100,7 +101,7 @@ def test_an_installation_from_a_git_url_runs_a_server_and_a_gateway(tmp_path: Pa
     with some_machines(tmp_path, [1]) as [machine]:
         machine.types(f"export PATH={tmp_path}/proconsul-venv/bin:/usr/bin:/bin")
         setup = "proconsul setup -dir dc1 -node s1 -address 127.0.0.1 -role server,gateway"
-        commands = [line for line in machine.types(setup).splitlines() if line.startswith("/")]
+        commands = re.findall(r"(?m)^ *(/.*)", machine.types(setup))
         assert len(commands) == 2
         for command in commands:
             assert f"{tmp_path}/proconsul-venv/" in command

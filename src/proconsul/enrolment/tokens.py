@@ -2,6 +2,16 @@
 
 They are ordinary global tokens, or local ones in a branch. `domain.federation.token_ledger` decides which
 of them are valid.
+
+A machine gets these tokens. Operators may change their policies. The tokens end with their machine, which
+regains lost ones by its key.
+
+    token         for        policy
+    agent         all        none; its node identity writes its own node, and reads services
+    dns           all        `proconsul-dns` reads nodes, services and prepared queries
+    edge          edges      `proconsul-edge` writes `edge`, and reads the mesh and its web sites' keys
+    gateway       gateways   `proconsul-gateway` writes `mesh-gateway`, and reads nodes and services
+    replication   servers    `proconsul-replication` has the rules for replication
 """
 
 from __future__ import annotations

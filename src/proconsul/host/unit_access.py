@@ -22,7 +22,7 @@ _HIDDEN_DIRECTORIES = {
     "a temporary directory": ("/tmp/", "/var/tmp/"),  # PrivateTmp
 }
 _UNIT_PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin"
-_GUIDE = "docs/reference/platforms.md#install-with-uv-or-pipx"
+_GUIDE = "docs/tutorials/install.md#from-a-git-url"
 
 
 def check_installation(program: str) -> None:

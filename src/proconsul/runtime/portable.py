@@ -2,9 +2,22 @@
 
 The commands, the client and the agent use them through this module, which `scripts/conventions.py` checks.
 Code that cannot work without Linux calls `require_linux`. A fallback may lose a measurement or an
-optimization, but it never lets a security check pass. docs/reference/platforms.md lists the effects.
+optimization, but it never lets a security check pass.
 
 Every command loads this module, so slow imports are inside the functions.
+
+    subject                        without Linux
+    durable writes                 `F_FULLFSYNC` replaces `fsync`, if the file system supports it
+    private keys                   OpenSSL loads them from a temporary file, which a kill can leave behind
+    the user of a local listener   is unknown, so a client that requires one sends no token
+    the user of a local caller     comes from `lsof`, which delays each connection
+    container bridges              are not detected, so a gateway needs an agent on Linux
+    a peer that vanishes           is detected only by keepalive probes and the timeouts of requests
+    Unix sockets                   have paths of at most 103 bytes
+    address templates              do not know the default route, and `.MTU` is an error
+    DNS at a wildcard address      responds from an address that the kernel chooses
+    a restarted agent              does not notice a reboot, and knows a copied Raft log only by its inode
+    metrics and profiles           lack used memory, CPU time and uptime
 """
 
 from __future__ import annotations

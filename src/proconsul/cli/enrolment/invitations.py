@@ -81,6 +81,15 @@ def invite(parsed: Parsed) -> None:
     $ proconsul federation invite -role client -service web -uses 20 -ttl 8h dc1
     $ proconsul federation invite -role client -uses 500 -ttl 720h -retire-after 1h dc1
     $ proconsul federation invite -kubernetes https://192.0.2.10:6443 dc3
+
+    An invitation admits at most 500 machines, and lasts at most 720h. It has the present
+    addresses of the datacenter's servers and of the primary's gateways, and a machine must
+    reach one of them. The servers and gateways of a new datacenter can join in any order.
+    Invite its clients once it is connected.
+
+    A machine can join under the name of a node that has failed or left, which ends the old
+    machine. Only -replace passes its grants on. A name is reserved for an hour after an
+    enrolment, and while its datacenter does not respond. To release it, revoke its machine.
     """
     datacenter = only_argument(parsed, "datacenter")
     roles = [role for value in parsed["role"] for role in value.split(",")]
@@ -201,6 +210,10 @@ def list_all(parsed: Parsed) -> None:
     """Lists the invitations, and the nodes that have joined with each. It needs acl:read.
 
     $ proconsul federation invitations
+
+    With a "used" invitation, only the listed nodes can repeat their join. One is "void" after a
+    change of the primary, or a rotation of the agents' CA. An invitation leaves the list a day
+    after it expires. No restore reopens one that was used up or revoked.
     """
     if parsed.args:
         raise UsageError("This command takes no arguments")

@@ -33,6 +33,12 @@ def confine(parsed: Parsed) -> int:
 
     $ proconsul federation confine -dry-run shop7
     $ proconsul federation confine shop7
+
+    The datacenter need not respond, but calls to and from it fail until its servers have the
+    change. The tokens of its machines stop working in other datacenters, and it moves to its
+    own root for the mesh within a minute. Its local connections that an earlier revocation or
+    withdrawal would have closed are closed once. The command also starts a rotation of the
+    agents' CA, which voids open invitations.
     """
     target = only_argument(parsed, "datacenter")
     federation = connect(parsed).federation

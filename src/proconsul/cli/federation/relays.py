@@ -23,6 +23,10 @@ def relays(parsed: Parsed) -> None:
 
     $ proconsul federation relays dc1
     $ proconsul federation relays -none
+
+    A detour around a direct link has one relay, and a route from or to a spoke has at most two.
+    After a repair, new connections take the direct link within seconds, and open ones stay
+    where they are. A datacenter of Consul gets no detour, and cannot be a spoke.
     """
     names = datacenter_names(parsed.args)
     if parsed["none"] and names:

@@ -41,6 +41,15 @@ def remove(parsed: Parsed) -> int:
 
     $ proconsul federation remove -dry-run dc3
     $ proconsul federation remove dc3
+
+    Tokens that you made by hand stay. So do resolvers, queries, intentions and policies that
+    name it. The report does not search configuration files. If the servers do not federate
+    through gateways, all connections of the mesh are closed.
+
+    The removal outlasts restarts, restores and promotions. A server accepts the datacenter
+    until it reaches one that knows of the removal. The command refuses while a remaining
+    datacenter has servers of Consul. After -undo, the old agents are accepted again, so stop
+    them or rotate the CAs first.
     """
     target = only_argument(parsed, "datacenter")
     if parsed["undo"] and parsed["dry-run"]:

@@ -38,6 +38,15 @@ def site(parsed: Parsed) -> None:
     $ proconsul federation site
     $ proconsul federation site -outbound-only -often-offline shop7 shop8
     $ proconsul federation site -often-offline=false shop7
+
+    Upgrade a branch before you change it, because the primary does not know its version. After
+    -outbound-only=false, the site remains a spoke. A restore does not undo these changes.
+
+    If an often-offline site does not respond, "tls ca rotate" skips it after 20 s, and "keyring
+    -rotate" after 5 s. Neither shuts a lost site out. Promotions, removals and confinements do
+    not wait for it, and server_rejoin_age_max does not apply to its servers. If its public
+    address may change while it is away, it must also be outbound-only, or have a DNS name as
+    its -wan-address.
     """
     names = datacenter_names(parsed.args)
     wanted = {flag: parsed[flag] for flag in PROPERTIES if flag in parsed.given}

@@ -70,6 +70,11 @@ def show(parsed: Parsed) -> int:
     As for "proconsul status", the exit status is 1 if a finding is critical or something
     could not be checked, 2 if there is no report, and otherwise 0. Warnings do not count,
     nor does an often-offline datacenter that is away.
+
+    A datacenter is reachable PARTLY if this server's calls arrive, but those of services do
+    not. A probe has 3 s, so on a slow link, repeat a report that shows a timeout. Only other
+    datacenters notice that one of several gateways is unreachable, so check a new gateway from
+    one of them.
     """
     if parsed["matrix"]:
         from proconsul.cli.federation.matrix import show_matrix  # It loads asyncio.

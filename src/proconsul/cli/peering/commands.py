@@ -176,6 +176,11 @@ def delete(flags: Parsed) -> int:
 
     $ proconsul peering delete -name acme
     $ proconsul peering delete -name acme -purge
+
+    The other side shows the peering as TERMINATED until it deletes it too. If the servers were
+    not connected, it does not learn of the deletion, so tell its operator. If one of your
+    datacenters does not respond, or the token lacks operator = "read", -purge fails and keeps
+    the intentions. The peer loses its access nevertheless, and you can purge later.
     """
     name = required(flags, "name")
     with error_prefix(f"Error deleting peering for {name}"):

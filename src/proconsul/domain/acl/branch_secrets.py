@@ -1,4 +1,10 @@
-"""The secret that a token has in a branch (docs/design/branches.md). It works nowhere else."""
+"""The secret that a token has in a branch (docs/design/branches.md). It works nowhere else.
+
+The centre replaces the token of a request that it forwards to a branch. A token that is local to the centre,
+or grants nothing in the branch, is anonymous there. One whose secret is not a UUID is refused. The centre
+does not forward restores, logins, writes of ACLs, or the branch's local tokens. A prepared query in a branch
+shows its captured token derived, so an update from the centre has to send the real one again.
+"""
 
 from __future__ import annotations
 

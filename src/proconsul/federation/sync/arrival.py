@@ -2,6 +2,12 @@
 
 A command calls it after its write. It does not follow single writes: a datacenter that has the present state
 has every earlier write, too. It says nothing about agents or proxies.
+
+A branch also counts as arrived if the change does not concern it. A site that runs Consul, or does not
+replicate that kind, can never confirm, so nobody waits for it. A promotion or a restore of the primary ends
+the wait, because it may undo the change. Any token gets the numbers, even one that the command has just
+deleted. The names need a global token with `operator:read`, because they show where a revoked token still
+works.
 """
 
 from __future__ import annotations

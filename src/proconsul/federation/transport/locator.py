@@ -14,6 +14,10 @@ remain candidates, at the end of the list.
 
 Everything that influences the order of the gateways is in this file. `federation.transport.dialer` decides
 when the next one is tried.
+
+`setup` writes the gateways of the primary, or of a spoke's relays, into `primary_gateways`. That list is also
+the last resort, as after the gateways of all datacenters have moved together. It may still lead through a
+former primary or relay, until the operator updates it.
 """
 
 from __future__ import annotations

@@ -1,6 +1,10 @@
 """Decides whether other datacenters reach a new gateway. There is no I/O here.
 
 Its own machine cannot tell: a check only dials the local address, and a NAT need not lead back inside.
+
+`setup` therefore reports a gateway as ready only after another datacenter has reached it, and fails if that
+does not happen within `-wait`. If no other datacenter exists or responds, it prints `Not verified`, and
+succeeds.
 """
 
 from __future__ import annotations

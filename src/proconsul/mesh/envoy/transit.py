@@ -4,6 +4,10 @@ The number of PROXY headers before a stream is its hop limit. A relay sends a st
 than it has received, which is what prevents loops.
 
 See docs/design/tunnels.md.
+
+A relay forwards up to 15,360 connections of services to each datacenter. With several relays, the calls from
+and to spokes count towards its gateway's own `limits`, and may use half of `MaxConnections`. Its access log
+has one line for each relayed stream, with the address that the PROXY header claims.
 """
 
 from __future__ import annotations

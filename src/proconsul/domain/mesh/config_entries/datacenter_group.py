@@ -1,6 +1,10 @@
 """The config entry `datacenter-group`: one name for several datacenters, in reads and in intentions.
 
 Consul does not have this kind. `federation.groups` serves the reads.
+
+A group cannot have a name that DNS reserves, or that a datacenter or an open invitation has. If a datacenter
+later joins under its name, that datacenter wins in lookups, and inherits no intention of the group. A group
+cannot be deleted while an intention names it.
 """
 
 from __future__ import annotations
