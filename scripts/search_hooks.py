@@ -18,7 +18,7 @@ WORDS = tomllib.loads(WORDS_FILE.read_text(encoding="utf-8"))
 WEIGHTS = {
     "tutorials/": 1.0,
     "how-to/": 1.0,
-    "glossary": 1.0,
+    "concepts": 1.0,
     "overview": 1.0,
     "explanation/simulation": 0.3,
     "explanation/": 0.7,
