@@ -4,9 +4,7 @@ Envoy connects to a loopback address as if that were the gateway, so its tunnels
 here. It never learns the proxy's password, which its admin interface would show.
 
 While the proxy does not lead to a gateway, the splicer refuses connections at that address, so that Envoy
-tries the next gateway. A proxy may drop idle connections silently, so the site replaces each spare after at
-most 50 idle seconds. Failed logins can lock an account, so a refused password is repeated only after 15 s, 1
-min, 4 min, and then every 10 min. A changed URL is tried immediately.
+tries the next gateway.
 """
 
 from __future__ import annotations
