@@ -1,4 +1,4 @@
-# A tag such as v1.2.3 becomes a draft of a release. See "Release" in CONTRIBUTING.md.
+# A tag such as v1.2.3 becomes a draft of a release. See "Release" in docs/testing.md.
 name: Release
 
 on:

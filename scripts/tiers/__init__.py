@@ -1,6 +1,6 @@
 """Runs the tests of `make test`, `make ci` and `make test-all`.
 
-One mark decides a test's tier (CONTRIBUTING.md). Selecting tests by the changed code would save little, since
+One mark decides a test's tier (docs/testing.md). Selecting tests by the changed code would save little, since
 nearly every test depends on nearly all of it.
 
 `make test-all` runs batches of files as processes. One run of pytest-xdist has a single number of workers for

@@ -1,4 +1,4 @@
-"""Runs tiers of tests. Further arguments go to pytest. See "Three tiers" in CONTRIBUTING.md."""
+"""Runs tiers of tests. Further arguments go to pytest. See "Three tiers" in docs/testing.md."""
 
 from __future__ import annotations
 

@@ -68,7 +68,7 @@ class Duration(NamedTuple):
     seconds: float
     cpu_s: float
     source: str
-    """It is "measured" for the results of a run. CONTRIBUTING.md explains the other values."""
+    """It is "measured" for the results of a run, "guess" for a file without a row, or "skipped"."""
 
 
 Durations = Mapping[tuple[str, Lane], Duration]

@@ -2,6 +2,10 @@
 
 etcd, the API server, the controller manager, kube-proxy, kubectl and Helm are real. node.py replaces the
 rest. Other machines reach only the API server and the services of the type LoadBalancer.
+
+Resource limits, liveness and startup probes, anti-affinity and host ports are not enforced. Envoy is the one
+in `.venv`. The tested consul-k8s and consul-dataplane were built from their tags. That consul-k8s 2.0.3
+lacks the cloud providers of go-discover, and takes its fork of the Gateway API from the same tag.
 """
 
 from __future__ import annotations

@@ -1,4 +1,16 @@
-"""The steps and the safety invariants of histories with branches (docs/design/branches.md)."""
+"""The steps and the safety invariants of histories with branches (docs/design/branches.md).
+
+dc3 is an honest branch, and dc4 a hostile one. After every step, the attacker sends an honest server forged
+roles, rows, certificates and requests, with a management token. It dials servers and sidecars directly, so
+that no gateway hides a fault. These checks get no second attempt:
+
+- No such request is served, and no server's state has anything forged.
+- No forged leaf passes a sidecar, and a service that squats on a name gets no call and no DNS lookup.
+- Five seconds after a removal or a revocation in a working federation, sidecars refuse its leaves. No
+  restore or new invitation undoes that.
+- Neither the disks of a branch nor the traffic that it decrypts has a secret of another datacenter.
+  A confined datacenter may keep those from before.
+"""
 
 from __future__ import annotations
 

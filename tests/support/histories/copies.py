@@ -2,6 +2,9 @@
 
 It uses what the steps did to the disks, and reads only who leads and how long each log is. It knows nothing
 of the generations and the fencing that it checks.
+
+Two servers have met once they could reach each other for 15 s. After an excused loss, each key may return
+once to an earlier value.
 """
 
 from __future__ import annotations

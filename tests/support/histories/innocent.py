@@ -1,6 +1,13 @@
 """The steps and invariants of histories in which nobody makes a mistake, and so nobody applies a remedy.
 
 The operator only sets up the machines that replace others, with their services.
+
+Faults accumulate until a `calm`, and calls have no budget meanwhile. Three minutes after it, all calls
+pass, every server has its vote and all acknowledged writes, and no status has an error. The roots of both
+CAs never change, and no loss is excused.
+
+A step waits for a `calm` if it would give a second server of a datacenter a new disk, or change the last
+address by which machines or datacenters can find each other.
 """
 
 from __future__ import annotations

@@ -1,6 +1,28 @@
 """What must hold in a federation. The checks use only public interfaces.
 
 An `AssertionError` is about liveness, for which the runner may wait. A `SafetyViolation` ends the history.
+
+Safety holds at all times:
+
+- The operations of each datacenter are linearizable. A restore counts as a write of its snapshot's values.
+  `copies` has the only excuses for a lost write.
+- A call that no intention has ever allowed never passes, and calls fail only within the `budgets`.
+- After every step, each server that knows of a revocation or a removal refuses the thief.
+- A refusal has a known message, and the model knows of a cause for it (`refusals`).
+
+Liveness must come to hold after the faults end:
+
+- All servers name the same primary and epoch. Exactly the servers vote, and a rotation ends.
+- Every machine reaches every leader, and has working tokens and DNS.
+- Every server has every acknowledged write, unless a restore or a forced promotion gave it up.
+- Calls between all datacenters pass, fail within 20 seconds of a denial, and pass again.
+- No expelled key or token is accepted. If all copies of an expulsion were lost, the operator repeats it.
+- `federation status` is green in every datacenter.
+
+If that is not so after about a minute, the operator carries out the remedies that the status names, up to
+five times. A problem that outlasts them, or two minutes of a green status, fails the history. So does an
+unexpected exception in an agent. A write that a consistent read lacks, a late denial and an accepted
+expelled key get no second attempt.
 """
 
 from __future__ import annotations

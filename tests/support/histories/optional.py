@@ -1,4 +1,8 @@
-"""Turns on the optional features of a history that need more than settings."""
+"""Turns on the optional features of a history that need more than settings.
+
+Calls from the peer and the gateway must follow the intentions in the end, but have no budget. The peer has
+no accidents, and the operator establishes a disconnected peering again without asking why it failed.
+"""
 
 from __future__ import annotations
 

@@ -1,6 +1,12 @@
 """Relays, spokes and links in a history: what the operator does about them, and what must hold.
 
 The rules are those of docs/how-to/add-a-site.md. They do not use the product's `Topology`, which they check.
+
+- If a link fails in a working federation and every pair still has a route, calls and writes pass 15 seconds
+  later, and replication follows.
+- All servers have the same relays and spokes, and only a command has changed them.
+- No stream or check passes a gateway twice, or more than two relays.
+- Within a minute after the last link is repaired, new calls and pooled RPCs take the direct link.
 """
 
 from __future__ import annotations

@@ -1,4 +1,12 @@
-"""The steps and invariants of histories with outbound-only sites, often offline sites and read replicas."""
+"""The steps and invariants of histories with outbound-only sites, often offline sites and read replicas.
+
+- No server's configuration gives a replica a vote. In the end, clients read from a replica.
+- No member dials an outbound-only site.
+- In a working federation, calls pass 15 s after a tunnel was lost. A removed site has no tunnel after 5 s.
+- During a voyage, each rotation ends and the status is green. Three minutes after the voyage, calls pass
+  without any remedy.
+- A pruned machine is not listed again, and its key and tokens stay out like all revoked ones.
+"""
 
 from __future__ import annotations
 

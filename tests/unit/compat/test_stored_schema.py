@@ -15,7 +15,7 @@ def test_a_capability_stores_exactly_what_it_did_when_it_was_added() -> None:
     for name, lines in frozen().items():
         assert found.get(name) == lines, (
             f"Released servers announce {name} and would drop what was added. Name a new Capability for "
-            "it, as docs/architecture.md shows. Edit the file only for a renamed class or a new record"
+            "it, as docs/how-to-add.md shows. Edit the file only for a renamed class or a new record"
         )
 
 

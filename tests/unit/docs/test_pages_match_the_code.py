@@ -31,26 +31,12 @@ def headings(page: Path) -> set[str]:
     return {re.sub(r"[^\w\- ]", "", title.lower()).replace(" ", "-") for title in titles}
 
 
-def test_the_map_has_one_line_for_every_folder_with_code() -> None:
-    page = (ROOT / "docs/architecture.md").read_text(encoding="utf-8")
-    section = page.partition("\n## The map\n")[2].partition("\n## ")[0]
-    mapped = re.findall(r"(?m)^\| `([\w/]+)` \|", section)
-    folders = {path.parent for path in SOURCE.rglob("*.py") if path.name != "__init__.py"}
-    assert sorted(mapped) == sorted(
-        str(folder.relative_to(SOURCE)) for folder in folders if folder != SOURCE
-    )
-
-
-def test_the_picture_and_the_map_show_the_layers_of_the_import_contract() -> None:
+def test_the_picture_shows_the_layers_of_the_import_contract() -> None:
     project = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))
     layers = project["tool"]["importlinter"]["contracts"][0]["layers"]
     picture = (ROOT / "docs/assets/layers.svg").read_text(encoding="utf-8")
     boxes = re.findall(r'"bold">(\w+)<', picture)
     assert ["__main__", *boxes] == re.findall(r"\w+", " ".join(layers))
-    page = (ROOT / "docs/architecture.md").read_text(encoding="utf-8")
-    section = page.partition("\n## The map\n")[2].partition("\n## ")[0]
-    mapped = re.findall(r"(?m)^\| `(\w+)", section)
-    assert mapped == sorted(mapped, key=boxes.index)
 
 
 @pytest.mark.ci

@@ -1,1 +1,1 @@
-"""The `operator` and `keyring` commands."""
+"""The `operator`, `keyring` and `migrate` commands."""

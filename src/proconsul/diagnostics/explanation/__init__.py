@@ -1,1 +1,4 @@
-"""Explains how a call travels through the mesh. Only `collector` does I/O."""
+"""Explains how a call travels through the mesh. Only `collector` does I/O.
+
+It shares `domain/mesh/rules.py` with the code that configures the proxies.
+"""

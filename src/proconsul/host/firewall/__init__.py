@@ -1,1 +1,4 @@
-"""The rules by which the kernel keeps the other users of a machine from its loopback ports."""
+"""The rules by which the kernel keeps the other users of a machine from its loopback ports.
+
+They are rules of iptables, and protect the upstreams and the agent's own ports.
+"""

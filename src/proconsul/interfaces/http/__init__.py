@@ -1,1 +1,1 @@
-
+"""The HTTP API: its router, and one module of handlers for each subsystem."""

@@ -1,1 +1,4 @@
-"""The proxy of `connect proxy`, for services without Envoy. It uses only the HTTP API of its agent."""
+"""The proxy of `connect proxy`, for services without Envoy. It uses only the HTTP API of its agent.
+
+This package also makes the single call of `connect dial`.
+"""

@@ -2,5 +2,7 @@
 
 Every mesh gateway runs one, so this package imports no third-party library.
 
+It also leads its gateway's connections through an HTTP proxy.
+
 See docs/design/tunnels.md.
 """

@@ -2,6 +2,16 @@
 
 Calls and open connections pass through the sidecars and gateways, so each is decided by the resources that
 the called site's proxies have. Keys and tokens are read in each site.
+
+- Each command succeeds or fails as the model says, and a refusal gives the expected reason.
+- A call passes exactly if the called site's intentions allow it, and neither service was expelled.
+- A connection has ended if it was disconnected, or if its caller has lost its access. Any other one is
+  still open, unless Envoy cannot tell it from such a connection.
+- Each site has exactly the keys of the model, and accepts exactly its tokens.
+
+These checks get one attempt, three seconds after a command. After a departure, a return, a promotion, a
+restore, a confinement, a grant or a replacement, they may take two minutes.
+`tests/support/planted_faults.py` has deliberate faults, which generated histories must find.
 """
 
 from __future__ import annotations
