@@ -23,7 +23,7 @@ import uuid
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from datetime import datetime
-from functools import cache
+from functools import cache, lru_cache
 from types import FunctionType, ModuleType, SimpleNamespace
 from typing import Any
 
@@ -103,7 +103,7 @@ def _clocks(patch: pytest.MonkeyPatch) -> None:
 
 
 def _replace_defaults(patch: pytest.MonkeyPatch, simulated: dict[int, Any]) -> None:
-    for function in _functions():  # such as `wall: Callable[[], float] = time.time`
+    for function in _functions(len(sys.modules)):  # such as `wall: Callable[[], float] = time.time`
         if any(id(value) in simulated for value in function.__defaults__ or ()):
             defaults = tuple(simulated.get(id(value), value) for value in function.__defaults__)
             patch.setattr(function, "__defaults__", defaults)
@@ -112,19 +112,29 @@ def _replace_defaults(patch: pytest.MonkeyPatch, simulated: dict[int, Any]) -> N
                 patch.setitem(function.__kwdefaults__, name, simulated[id(value)])
 
 
-def _functions() -> Iterator[FunctionType]:
-    for name in [name for name in sys.modules if name.startswith("proconsul.")]:
-        yield from _functions_with_defaults(sys.modules[name])
+@lru_cache(1)
+def _functions(_module_count: int) -> list[FunctionType]:
+    """Searches only after an import, because a fork copies the memory of each object that it looks at."""
+    modules = [
+        module for name, module in sys.modules.copy().items() if name.startswith("proconsul.")
+    ]
+    return [
+        function for module in modules for function in _functions_with_callable_defaults(module)
+    ]
 
 
 @cache
-def _functions_with_defaults(module: ModuleType) -> list[FunctionType]:
+def _functions_with_callable_defaults(module: ModuleType) -> list[FunctionType]:
     members: list[Any] = []
     for value in vars(module).values():
         is_own_class = isinstance(value, type) and value.__module__ == module.__name__
         members += vars(value).values() if is_own_class else (value,)
     functions = [member for member in members if type(member) is FunctionType]
-    return [function for function in functions if function.__defaults__ or function.__kwdefaults__]
+    return [function for function in functions if any(map(callable, _defaults(function)))]
+
+
+def _defaults(function: FunctionType) -> list[Any]:
+    return [*(function.__defaults__ or ()), *(function.__kwdefaults__ or {}).values()]
 
 
 @contextmanager
