@@ -6,6 +6,7 @@ import json
 import re
 import tempfile
 from collections.abc import Sequence
+from itertools import chain
 from pathlib import Path
 
 from scripts.tiers import results
@@ -25,12 +26,12 @@ Stage = Sequence[Queue]
 
 IN_TEST = "not ci and not nightly"
 IN_CI = "ci and not nightly"
+FEDERATIONS = "tests/sim/federation"
 SHARDS = {
-    "federations": ["tests/sim/federation"],
-    "servers": ["tests/unit/server", "tests/unit/federation", "tests/unit/enrolment"],
-    "protocols": ["tests/unit/raft", "tests/unit/rpc", "tests/unit/peering", "tests/unit/mesh"],
+    "servers": ["server", "federation", "enrolment", "state", "cluster", "reads", "audit"],
+    "protocols": ["raft", "rpc", "peering", "mesh", "gossip", "net", "interfaces"],
 }
-"""Each shard is one process. Under xdist, each worker would import all tests, and build all federations."""
+"""Folders of tests/unit. Each shard is one process, since each worker of xdist would import all tests."""
 _BY_FILE = ("-n", "3", "--dist", "loadfile", "--no-loadscope-reorder", "--timeout=300")
 """Tests with whole agents wait more than they compute, so three fit on two cores."""
 _DOTS = re.compile(r"(?m)^[.sxXFE]+ *\[ *\d+%\]\n")
@@ -39,38 +40,44 @@ _NO_TESTS_COLLECTED = 5
 
 def of_test(extra: Sequence[str]) -> list[Stage]:
     """Returns the stages of `make test`. Each run of pytest also gets the arguments `extra`."""
-    others = _ignoring([folder for folders in SHARDS.values() for folder in folders])
-    shards = [
-        Command(name, _without_peers(IN_TEST, "-n0", *paths, *extra), is_reproducible=True)
-        for name, paths in (SHARDS | {"others": others}).items()
-    ]
-    return [[_lint("ruff")], [Queue(shards, slots=len(shards))]]
+
+    def shard(name: str, paths: Sequence[str], niceness: int) -> Queue:
+        arguments = ["nice", f"-n{niceness}", *_without_peers(IN_TEST, "-n0", *paths, *extra)]
+        return Queue([Command(name, arguments, is_reproducible=True)])
+
+    units = {name: [f"tests/unit/{part}" for part in parts] for name, parts in SHARDS.items()}
+    others = _ignoring([FEDERATIONS, *chain.from_iterable(units.values())])
+    # The federations compute longest. With an equal share, they would end alone, on one core.
+    shorter = [shard(name, paths, 2) for name, paths in (units | {"others": others}).items()]
+    return [[Queue([_lint("ruff")]), shard("federations", [FEDERATIONS], 0), *shorter]]
 
 
 def of_ci(extra: Sequence[str]) -> list[Stage]:
-    """Returns the stages that `make ci` adds."""
+    """Returns the stages that `make ci` adds. Linters and simulations use the time that the others leave."""
+
+    def with_peers(name: str, marks: str, *arguments: str) -> Command:
+        return Command(name, [*PYTEST, "-p", "no:randomly", "-m", marks, *arguments, *extra])
+
+    waiting = [
+        with_peers("interop", IN_CI, *_BY_FILE, "tests/interop"),
+        with_peers("e2e", f"{IN_CI} and not alone", *_BY_FILE, "tests/e2e"),
+    ]
     units = _without_peers(IN_CI, "-n0", *_ignoring(SIMULATIONS), *extra)
     simulations = _without_peers(IN_CI, "-n2", "--timeout=900", *SIMULATIONS, *extra)
-    beside_interop = [
+    computing = [
         Command("units", units, is_reproducible=True),
         Command("simulations", ["nice", *simulations], is_reproducible=True),
     ]
-
-    def with_peers(name: str, marks: str, *arguments: str) -> Queue:
-        command = Command(name, [*PYTEST, "-p", "no:randomly", "-m", marks, *arguments, *extra])
-        return Queue([command])
-
+    alone = with_peers("e2e-alone", f"{IN_CI} and alone", "-p", "no:xdist", "tests/e2e")
     return [
-        [_lint("console")],
-        [_lint("types"), _lint("python")],
-        [with_peers("interop", IN_CI, *_BY_FILE, "tests/interop"), Queue(beside_interop)],
-        [with_peers("e2e", f"{IN_CI} and not alone", *_BY_FILE, "tests/e2e")],
-        [with_peers("e2e-alone", f"{IN_CI} and alone", "-p", "no:xdist", "tests/e2e")],
+        [Queue([_lint("console")])],  # It installs tools that tests of the console need.
+        [Queue(waiting), Queue(computing), Queue([_lint("python"), _lint("types")])],
+        [Queue([alone])],
     ]
 
 
-def _lint(name: str) -> Queue:
-    return Queue([Command(f"lint-{name}", ["scripts/lint", name])])
+def _lint(name: str) -> Command:
+    return Command(f"lint-{name}", ["nice", "scripts/lint", name])
 
 
 def _ignoring(folders: Sequence[str]) -> list[str]:
