@@ -19,8 +19,7 @@ RUNS = int(os.environ.get("PROCONSUL_SIM_RUNS", "200"))
 BASE_SEED = int(os.environ.get("PROCONSUL_SIM_SEED", "20260"))
 VIRTUAL_S = 30.0
 TESTS = min(10, RUNS)
-MARKS = {0: (), 1: pytest.mark.ci}
-PARTS = [pytest.param(part, marks=MARKS.get(part, pytest.mark.nightly)) for part in range(TESTS)]
+PARTS = [pytest.param(part, marks=pytest.mark.nightly if part else ()) for part in range(TESTS)]
 
 
 @pytest.mark.timeout(300 + 10 * RUNS // TESTS)
@@ -58,8 +57,13 @@ def test_safety_with_emptied_old_and_copied_disks(part: int) -> None:
         assert sum(report.lost_disks for report in reports) > 5 * len(reports)
 
 
-@pytest.mark.ci
-@pytest.mark.parametrize("seed", range(BASE_SEED, BASE_SEED + 20))
+@pytest.mark.parametrize(
+    "seed",
+    [
+        pytest.param(BASE_SEED + n, marks=pytest.mark.ci if n < 5 else pytest.mark.nightly)
+        for n in range(20)
+    ],
+)
 def test_restores_that_reach_only_a_minority_heal_without_an_operator(seed: int) -> None:
     assert run_seed(seed, VIRTUAL_S, ("restore", "isolate leader", "crash")).commits
 

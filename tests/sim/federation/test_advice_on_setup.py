@@ -25,6 +25,7 @@ def findings(machine: Machine, cause: str) -> list[str]:
     return [row["Reason"] for row in site["Findings"] if row["Cause"] == cause]
 
 
+@pytest.mark.ci
 @starts_from(hub_and_branch)
 def test_each_command_that_writes_an_intention_warns_of_an_unknown_datacenter(
     federation: Federation, tmp_path: Path
@@ -39,6 +40,7 @@ def test_each_command_that_writes_an_intention_warns_of_an_unknown_datacenter(
     assert "No datacenter dc12 is known" in s1.run("intention create -deny dc:dc12/till stock")
 
 
+@pytest.mark.ci
 @starts_from(hub_and_branch)
 def test_the_primary_reports_an_unknown_datacenter_until_it_is_invited(
     federation: Federation,

@@ -174,6 +174,7 @@ def test_probing_a_live_leader_costs_it_no_handshake(federation: Federation) -> 
     assert follower.wait(transport.refuses(address))
 
 
+@pytest.mark.ci
 @starts_from(two_datacenters)
 def test_a_server_that_has_never_joined_is_not_advised_to_recover(federation: Federation) -> None:
     stray = federation.machine("dc2", "t2", "server")

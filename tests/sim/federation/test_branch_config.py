@@ -161,6 +161,7 @@ def test_an_older_branch_blocks_no_write_and_has_a_denial_until_its_upgrade(
     assert json.loads(copy())["Sources"][0].items() >= source.items()
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize("name", ["s1", "t1"])
 @starts_from(hub_and_branch)
 def test_a_chosen_protocol_outlasts_a_later_default(federation: Federation, name: str) -> None:

@@ -34,6 +34,7 @@ def test_the_first_command_succeeds(federation: Federation, options: str) -> Non
     assert result, result.output
 
 
+@pytest.mark.ci
 def test_a_branch_without_a_first_contact_says_so_and_does_not_ask_for_a_grant(
     federation: Federation,
 ) -> None:
@@ -48,6 +49,7 @@ def test_a_branch_without_a_first_contact_says_so_and_does_not_ask_for_a_grant(
     assert result, result.output
 
 
+@pytest.mark.ci
 def test_a_refused_token_is_named_beside_the_missing_grant(federation: Federation) -> None:
     refusal = start_box(federation).as_root(ADD, token="9d1f6c0e-unknown").output
     assert "no grant of the name till" in refusal

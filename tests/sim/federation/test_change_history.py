@@ -192,6 +192,7 @@ def test_a_call_has_its_outcome_and_is_found_by_its_person(federation: Federatio
         assert s1.http("GET", f"{HISTORY}?{query}").status == 400
 
 
+@pytest.mark.ci
 @starts_from(client_in_secondary)
 def test_routine_lines_are_hidden_but_no_first_certificate_and_no_expiry(
     federation: Federation,
@@ -219,6 +220,7 @@ def test_a_local_token_is_a_stranger_to_the_history_of_the_primary(federation: F
     assert t1.http("GET", f"{HISTORY}?kind=service-intentions", token=local).status == 403
 
 
+@pytest.mark.ci
 @starts_from(three_servers)
 def test_changes_outlive_their_leader_and_a_power_cut(federation: Federation) -> None:
     federation.sleep(20)

@@ -132,6 +132,7 @@ def test_prune_and_conflicts_outlast_a_promotion(federation: Federation, is_appl
     federation.until(lambda: _records(s1) == _records(federation["t1"]), 5)
 
 
+@pytest.mark.ci
 @starts_from(hub_and_branch)
 def test_a_change_of_the_default_protocol_names_the_services_that_inherit_it(
     federation: Federation,

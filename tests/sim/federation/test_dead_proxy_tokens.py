@@ -45,6 +45,7 @@ def problem(machine: Machine, command: str, token: str | None = None) -> Any:
     return json.loads(machine.try_run(command, token=token).stdout)["Problem"]
 
 
+@pytest.mark.ci
 @starts_from(calls_with_a_shop)
 def test_the_hub_doubts_calls_to_and_from_a_shops_proxy_until_it_has_a_new_token(
     federation: Federation,
@@ -91,7 +92,9 @@ def test_a_token_learns_no_more_than_federation_status_shows_it(federation: Fede
     assert "printer" not in output
 
 
-@pytest.mark.parametrize(("machine", "source"), [("c1", "job"), ("t1", "dc:dc2/job")])
+@pytest.mark.parametrize(
+    ("machine", "source"), [pytest.param("c1", "job", marks=pytest.mark.ci), ("t1", "dc:dc2/job")]
+)
 @starts_from(calls_with_a_shop)
 def test_a_denial_reaches_a_sidecar_without_a_token_on_a_client_and_in_a_branch(
     federation: Federation, machine: str, source: str

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import json
 
+import pytest
+
 from proconsul.client import calls
 from proconsul.mesh.builtin_proxy.certificates import Certificates
 from proconsul.mesh.builtin_proxy.dialer import MeshDialer
@@ -43,6 +45,7 @@ def outcome(machine: Machine, service: AddedService) -> tuple[str, str]:
     return report["Verdict"], report["Problem"]["Cause"] if report["Problem"] else ""
 
 
+@pytest.mark.ci
 @starts_from(outbound_sites)
 def test_a_dial_to_a_shop_works_exactly_if_mesh_why_says_so(federation: Federation) -> None:
     s1 = federation["s1"]

@@ -8,6 +8,8 @@ from collections.abc import Callable
 from functools import cache
 from pathlib import Path
 
+import pytest
+
 from proconsul.net import tcp
 from proconsul.util.errors import ProconsulError
 from tests.sim.federation.layouts import starts_from
@@ -86,7 +88,7 @@ def everything_on(federation: Federation) -> Profile:
     return profile
 
 
-pytestmark = starts_from(everything_on)
+pytestmark = [pytest.mark.ci, starts_from(everything_on)]
 
 
 def test_all_features_work_together(federation: Federation) -> None:

@@ -112,6 +112,7 @@ def test_the_copy_of_a_branch_does_not_say_what_other_branches_contribute(
     assert (nodes.status, b"Permission denied" in nodes.body) == (403, True)
 
 
+@pytest.mark.ci
 def test_a_silent_member_keeps_critical_instances_until_it_is_removed(
     federation: Federation,
 ) -> None:
@@ -168,6 +169,7 @@ def test_last_known_rows_end_with_the_permissions_that_fetched_them(
     federation.until(lambda: b"dc2" not in watcher.last.body, 3)
 
 
+@pytest.mark.ci
 def test_watchers_share_followers_which_end_when_nobody_asks(federation: Federation) -> None:
     define(federation, **WITH_BRANCHES)
     s1 = federation["s1"]
@@ -211,6 +213,7 @@ def test_invented_names_use_a_bounded_share_and_make_room_again(federation: Fede
     assert s1.http("GET", "/v1/health/service/y?dc=eu", token="")
 
 
+@pytest.mark.ci
 def test_an_unknown_index_returns_soon_but_no_client_spins(federation: Federation) -> None:
     define(federation)
     s1 = federation["s1"]
@@ -230,6 +233,7 @@ def test_an_unknown_index_returns_soon_but_no_client_spins(federation: Federatio
     federation.until(lambda: b"no longer a group" in watcher.last.body, 0.5)
 
 
+@pytest.mark.ci
 def test_dns_keeps_equal_nodes_of_two_members_apart(federation: Federation) -> None:
     define(federation)
     c1 = federation["c1"]
@@ -247,6 +251,7 @@ def test_dns_keeps_equal_nodes_of_two_members_apart(federation: Federation) -> N
     assert c1.dig("web.connect.eu.consul") == "NXDOMAIN"
 
 
+@pytest.mark.ci
 def test_only_the_rows_of_other_datacenters_get_wan_addresses(federation: Federation) -> None:
     define(federation)
     c1 = federation["c1"]

@@ -7,6 +7,7 @@ from itertools import count
 from typing import Any
 from unittest import mock
 
+import pytest
 from msgspec.structs import replace
 
 from proconsul.domain.catalog.types import IndexedServices
@@ -44,6 +45,7 @@ def test_a_few_clients_cannot_take_all_capacity(federation: Federation) -> None:
     assert places(s1.get(WEB)) == ["dc1/n1", "dc2/n1"]
 
 
+@pytest.mark.ci
 def test_invented_names_in_a_branch_leave_it_most_of_its_lookups(federation: Federation) -> None:
     """Each name is followed by a lookup that blocks. Both limits are scaled down alike."""
     define(federation)
@@ -59,6 +61,7 @@ def test_invented_names_in_a_branch_leave_it_most_of_its_lookups(federation: Fed
             assert places(u1.get("/v1/health/service/web?dc=dc1")) == ["dc1/n1"]
 
 
+@pytest.mark.ci
 def test_a_member_that_stalls_delays_only_the_first_lookup(federation: Federation) -> None:
     """It responds to probes, as a server does that has had no leader since its start."""
     define(federation)
@@ -99,6 +102,7 @@ def test_a_branch_cannot_wake_watchers_at_any_rate(federation: Federation) -> No
     assert 2 <= len(watcher.responses) <= 15
 
 
+@pytest.mark.ci
 def test_the_excess_of_a_branch_is_neither_kept_nor_fetched_in_a_loop(
     federation: Federation,
 ) -> None:
@@ -146,6 +150,7 @@ def test_a_branch_cannot_make_a_whole_response_look_stale(federation: Federation
     assert response.headers["X-Consul-LastContact"] == "0"
 
 
+@pytest.mark.ci
 def test_the_consistent_reads_of_one_client_queue_without_delaying_others(
     federation: Federation,
 ) -> None:

@@ -95,7 +95,7 @@ WRONG_PASTS = {
 @pytest.mark.parametrize(
     "text",
     [
-        pytest.param(text, id=name, marks=pytest.mark.ci if number < 2 else pytest.mark.nightly)
+        pytest.param(text, id=name, marks=pytest.mark.nightly if number else pytest.mark.ci)
         for number, (name, text) in enumerate(WRONG_PASTS.items())
     ],
 )

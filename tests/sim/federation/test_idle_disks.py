@@ -45,6 +45,7 @@ def schedule_snapshots(server: Machine) -> None:
     server.run("reload")
 
 
+@pytest.mark.ci
 @starts_from(hub_and_branch)
 def test_an_idle_shop_and_its_hub_write_only_the_mark_of_their_history(
     federation: Federation,
@@ -106,6 +107,7 @@ def pass_hours(server: Machine, hours: int) -> int:
     return len(list((server.data / "snapshots").glob("*.snap")))
 
 
+@pytest.mark.ci
 @starts_from(one_server)
 def test_an_unchanged_state_gets_one_snapshot_a_day_and_a_change_gets_the_next_one(
     federation: Federation,
@@ -129,6 +131,7 @@ def test_an_unchanged_state_gets_one_snapshot_a_day_and_a_change_gets_the_next_o
     assert pass_hours(s1, 1) == 5
 
 
+@pytest.mark.ci
 @starts_from(one_server)
 def test_a_new_node_and_a_large_move_reach_those_who_watch_the_coordinates(
     federation: Federation,

@@ -70,6 +70,7 @@ def assert_passes(history: History) -> None:
     assert outcome.counts["stayed open"]
 
 
+@pytest.mark.ci
 def test_each_command_of_a_short_history_has_its_effect() -> None:
     assert_passes(SHORT)
 
@@ -110,6 +111,7 @@ def test_the_short_history_finds_the_planted_fault(fault: Fault) -> None:
         assert fault.symptom in play(SHORT).failure
 
 
+@pytest.mark.ci
 def test_sixty_seeds_have_every_kind_of_step() -> None:
     steps = (step for seed in INTENT_SEEDS[:60] for step in generate(seed).steps)
     kinds = {command.split()[0] for step in steps for command in step.split("&")}

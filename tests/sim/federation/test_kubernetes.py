@@ -159,7 +159,7 @@ def test_a_revoked_server_keeps_no_token_and_the_others_replicate(
     federation.until(lambda: survivor.http("GET", "/v1/agent/self", token=replacement), 30)
 
 
-@pytest.mark.parametrize("has_same_secret", [True, False])
+@pytest.mark.parametrize("has_same_secret", [pytest.param(True, marks=pytest.mark.ci), False])
 def test_the_token_of_a_replaced_pod_stays_only_if_its_successor_has_it(
     federation: Federation, release: Release, has_same_secret: bool
 ) -> None:

@@ -90,7 +90,7 @@ def test_a_name_with_an_apostrophe_is_removed_in_another_site_too(federation: Fe
     assert not any([held, HeldCall(saved, ssh, PEOPLE)])
 
 
-@pytest.mark.parametrize("signer", ["s1", "t1"])
+@pytest.mark.parametrize("signer", [pytest.param("s1", marks=pytest.mark.ci), "t1"])
 @starts_from(hub_and_branch)
 def test_a_removal_holds_on_both_sides_of_a_branchs_border(
     federation: Federation, signer: str
@@ -353,7 +353,7 @@ def test_each_role_reads_the_reports_and_only_the_administrator_removes(
     assert "person dial" not in s1.run("acl token list")
 
 
-@pytest.mark.parametrize("signer", ["s1", "t1"])
+@pytest.mark.parametrize("signer", [pytest.param("s1", marks=pytest.mark.ci), "t1"])
 @starts_from(hub_and_branch)
 def test_the_expiry_of_his_last_token_closes_only_the_identity_as_which_he_has_dialled(
     federation: Federation, signer: str

@@ -96,6 +96,7 @@ def three_kinds_of_sites(federation: Federation) -> None:
     federation.add_branch("dc3", u1="server,gateway")
 
 
+@pytest.mark.ci
 @starts_from(three_kinds_of_sites)
 def test_sites_that_confirm_keep_their_connections_and_are_asked_only_once(
     federation: Federation,
@@ -121,7 +122,7 @@ def test_sites_that_confirm_keep_their_connections_and_are_asked_only_once(
     assert all([from_branch, from_member])
 
 
-@pytest.mark.parametrize("event", ["restore", "reboot"])
+@pytest.mark.parametrize("event", ["restore", pytest.param("reboot", marks=pytest.mark.ci)])
 @starts_from(two_datacenters)
 def test_the_primary_finishes_a_removal_after_an_interruption(
     federation: Federation, event: str

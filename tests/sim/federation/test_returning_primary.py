@@ -48,9 +48,8 @@ def await_leader(federation: Federation, server: Machine) -> None:
     "write",
     [
         "denial",
-        "restore",
-        "registration",
-        *(pytest.param(name, marks=pytest.mark.ci) for name in ("deletion", "invitation")),
+        *(pytest.param(name, marks=pytest.mark.ci) for name in ("restore", "registration")),
+        *(pytest.param(name, marks=pytest.mark.nightly) for name in ("deletion", "invitation")),
     ],
 )
 @starts_from(two_datacenters)
@@ -123,6 +122,7 @@ def test_a_primary_that_was_deposed_by_force_passes_a_denial_on(federation: Fede
     assert t1.get(DENIAL[1])["Action"] == "deny"
 
 
+@pytest.mark.ci
 @starts_from(two_datacenters)
 def test_a_server_that_reaches_nobody_works_and_later_names_the_data_that_may_be_lost(
     federation: Federation,

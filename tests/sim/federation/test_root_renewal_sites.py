@@ -92,7 +92,9 @@ def test_the_invitations_of_a_branch_outlast_a_renewal(federation: Federation) -
 
 
 @pytest.mark.ci
-@pytest.mark.parametrize("layout", [two_datacenters, hub_and_branch])
+@pytest.mark.parametrize(
+    "layout", [pytest.param(two_datacenters, marks=pytest.mark.nightly), hub_and_branch]
+)
 def test_no_call_is_lost_while_all_roots_rotate(federation: Federation, layout: Layout) -> None:
     layout(federation)
     office, till = _office_and_till(federation)
@@ -126,7 +128,14 @@ def test_sites_that_run_eight_hours_a_day_rotate_without_a_dead_machine(
 
 
 @pytest.mark.ci
-@pytest.mark.parametrize("phase", ["trust", "reissue", "retire"])
+@pytest.mark.parametrize(
+    "phase",
+    [
+        pytest.param("trust", marks=pytest.mark.nightly),
+        "reissue",
+        pytest.param("retire", marks=pytest.mark.nightly),
+    ],
+)
 @starts_from(client_in_secondary)
 def test_a_site_returns_after_four_years_from_each_phase_and_the_hub_resumes(
     federation: Federation, phase: str
@@ -171,7 +180,7 @@ def test_a_site_that_was_shut_out_while_away_returns_by_no_path(
 
 
 @pytest.mark.ci
-@pytest.mark.parametrize("kind", ["-branch", "-full"])
+@pytest.mark.parametrize("kind", ["-branch", pytest.param("-full", marks=pytest.mark.nightly)])
 def test_a_site_that_has_outlasted_its_root_is_admitted_by_the_command_in_its_status(
     federation: Federation, kind: str
 ) -> None:
@@ -214,7 +223,15 @@ def test_a_primary_that_has_outlasted_its_roots_follows_the_runbook(federation: 
 
 
 @pytest.mark.ci
-@pytest.mark.parametrize(("wrong", "years"), [("s1", 6), ("t1", 6), ("s1 t1", 11), ("s1 t1", -6)])
+@pytest.mark.parametrize(
+    ("wrong", "years"),
+    [
+        ("s1", 6),
+        pytest.param("t1", 6, marks=pytest.mark.nightly),
+        ("s1 t1", 11),
+        pytest.param("s1 t1", -6, marks=pytest.mark.nightly),
+    ],
+)
 @starts_from(hub_and_branch)
 def test_a_clock_that_is_wrong_for_half_a_day_replaces_no_root_of_the_primary(
     federation: Federation, wrong: str, years: float
@@ -378,7 +395,7 @@ def test_a_restore_from_before_a_renewal_keeps_the_new_roots(
 
 
 @pytest.mark.ci
-@pytest.mark.parametrize("datacenter", ["dc1", "dc2"])
+@pytest.mark.parametrize("datacenter", [pytest.param("dc1", marks=pytest.mark.nightly), "dc2"])
 @starts_from(hub_and_branch)
 def test_each_view_at_the_hub_warns_of_a_root_that_is_not_renewed(
     federation: Federation, datacenter: str

@@ -89,6 +89,7 @@ def recorded_calls(client: Machine) -> Iterator[Counter[str]]:
         yield calls
 
 
+@pytest.mark.ci
 @starts_from(server_and_client)
 def test_watches_share_their_attempts_report_errors_and_find_the_server_again(
     federation: Federation,
@@ -109,6 +110,7 @@ def test_watches_share_their_attempts_report_errors_and_find_the_server_again(
     assert calls[HEALTH_SERVICE_NODES.name] == 0
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize("working", ["s1", "s2", "s3"])
 @starts_from(three_servers_and_client)
 def test_a_call_moves_to_the_next_server_without_a_pause(
@@ -124,6 +126,7 @@ def test_a_call_moves_to_the_next_server_without_a_pause(
     assert max(dials.values()) == 1
 
 
+@pytest.mark.ci
 @starts_from(server_and_client)
 def test_gossip_ends_the_long_pause_of_a_large_datacenter(federation: Federation) -> None:
     client = federation["c1"]

@@ -183,7 +183,7 @@ class History:
 
 
 @pytest.mark.parametrize(
-    "seed", [pytest.param(n, marks=pytest.mark.nightly if n else ()) for n in range(8)]
+    "seed", [pytest.param(n, marks=pytest.mark.nightly if n else pytest.mark.ci) for n in range(8)]
 )
 @starts_from(hub_and_branch)
 def test_generated_edits_leave_a_site_with_the_keys_of_the_oracle(

@@ -211,6 +211,7 @@ def test_a_site_without_a_report_never_looks_healthy(federation: Federation, fau
         shows(s1, timeout_s=75)
 
 
+@pytest.mark.ci
 @starts_from(two_shops)
 def test_a_branch_whose_report_lacks_a_field_of_the_baseline_is_too_old(
     federation: Federation,
@@ -226,6 +227,7 @@ def test_a_branch_whose_report_lacks_a_field_of_the_baseline_is_too_old(
     shows(s1, "dc3 release-outdated critical", timeout_s=45)
 
 
+@pytest.mark.ci
 @starts_from(client_in_secondary)
 def test_an_outdated_agent_is_named_until_it_is_upgraded(federation: Federation) -> None:
     s1, _, c2 = federation.machines.values()

@@ -53,7 +53,12 @@ def prefer(client: Machine, server: Machine) -> None:
 
 
 @pytest.mark.parametrize(
-    ("fault", "leads"), [(full_disk, False), (full_disk, True), (stuck_state_machine, False)]
+    ("fault", "leads"),
+    [
+        pytest.param(full_disk, False, marks=pytest.mark.ci),
+        (full_disk, True),
+        (stuck_state_machine, False),
+    ],
 )
 @starts_from(three_servers_and_client)
 def test_a_stalled_server_serves_neither_old_data_nor_a_deleted_token(

@@ -30,6 +30,8 @@ SYNONYMS = {"server-down": "server-unreachable"}
 """A dead server has one name in its own datacenter and another one outside, with the same remedy."""
 HELPFUL_ERROR = r"`proconsul (federation )?status|its disk is full"
 OF_HUB_GATEWAY = ("hub gateway", "hub token")
+IN_CI = {fault.cause: name for name, fault in reversed(FAULTS.items())}.values()
+"""The first fault with each cause."""
 PAIRS = random.Random(86).sample(
     [pair for pair in combinations(FAULTS, 2) if FAULTS[pair[0]].site != FAULTS[pair[1]].site], 24
 )
@@ -104,7 +106,7 @@ def check_alone(federation: Federation, name: str) -> None:
 @pytest.mark.parametrize(
     "name",
     [
-        pytest.param("branch gateway", marks=pytest.mark.ci),
+        pytest.param("branch gateway", marks=pytest.mark.nightly),
         pytest.param("hub gateway", marks=pytest.mark.ci),
         pytest.param("shop gateway", marks=pytest.mark.nightly),
         pytest.param("member outbound link", marks=pytest.mark.nightly),
@@ -154,8 +156,13 @@ def test_a_stopped_gateway_is_named_with_its_own_remedy(
     assert "`proconsul federation remove dc3`" in federation["s1"].status().output
 
 
-@pytest.mark.ci
-@pytest.mark.parametrize("name", FAULTS)
+@pytest.mark.parametrize(
+    "name",
+    [
+        pytest.param(name, marks=pytest.mark.ci if name in IN_CI else pytest.mark.nightly)
+        for name in FAULTS
+    ],
+)
 @starts_from(four_sites)
 def test_all_views_name_the_fault_until_it_ends(federation: Federation, name: str) -> None:
     check_alone(federation, name)

@@ -61,7 +61,7 @@ def lose_power_after_writes(federation: Federation, accident: str) -> list[str]:
 
 
 @starts_from(three_servers)
-@pytest.mark.parametrize("accident", ["emptied", "copied"])
+@pytest.mark.parametrize("accident", [pytest.param("emptied", marks=pytest.mark.ci), "copied"])
 def test_a_disk_that_has_lost_writes_awaits_the_intact_one(
     federation: Federation, accident: str
 ) -> None:

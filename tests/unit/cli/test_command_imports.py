@@ -16,6 +16,8 @@ import pytest
 import proconsul
 from proconsul.cli.main import COMMANDS
 
+pytestmark = pytest.mark.ci
+
 SOURCE = Path(proconsul.__file__).parent.parent
 OF_SERVERS = "proconsul.raft", "proconsul.state"
 DO_MORE_THAN_ASK = {

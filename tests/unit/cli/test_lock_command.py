@@ -79,6 +79,7 @@ def test_a_signal_ends_the_whole_job(agent: DevAgent, number: int) -> None:
         until(lambda: not is_running(pid))
 
 
+@pytest.mark.ci
 def test_a_killed_shell_leaves_no_job_behind(agent: DevAgent) -> None:
     with holding(agent, JOB) as (holder, pid, _):
         os.kill(os.getpgid(pid), signal.SIGKILL)

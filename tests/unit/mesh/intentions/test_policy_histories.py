@@ -6,6 +6,8 @@ from itertools import product
 from pathlib import Path
 from typing import Any
 
+import pytest
+
 from proconsul.testing.agent import running_agent
 from tests.support.policy_histories import (
     CALLS,
@@ -65,6 +67,7 @@ def actions_of(sources: list[Any]) -> dict[str, str | None]:
     return {source["Name"]: source.get("Action") for source in sources}
 
 
+@pytest.mark.ci
 def test_all_commands_and_routes_change_one_policy_for_each_destination(tmp_path: Path) -> None:
     model = Model()
     accepted = set()

@@ -119,7 +119,10 @@ def test_an_upload_that_cannot_be_read_stays_and_displaces_nothing(bucket: Bucke
     assert sorted(bucket.objects) == bucket.snapshots()
 
 
-@pytest.mark.parametrize(("retain", "writes"), [(2, 1), (2, 2), (0, 1)])
+@pytest.mark.parametrize(
+    ("retain", "writes"),
+    [pytest.param(2, 1, marks=pytest.mark.ci), (2, 2), pytest.param(0, 1, marks=pytest.mark.ci)],
+)
 def test_an_outage_during_an_upload_displaces_nothing(
     bucket: Bucket, retain: int, writes: int
 ) -> None:

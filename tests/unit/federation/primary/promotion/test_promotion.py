@@ -207,7 +207,7 @@ async def test_data_that_a_forced_primary_lacks_is_saved_wherever_it_was(tmp_pat
         assert not fed.conflicts("dc1")
 
 
-@pytest.mark.parametrize("force", [True, False])
+@pytest.mark.parametrize("force", [True, pytest.param(False, marks=pytest.mark.ci)])
 async def test_the_later_of_competing_promotions_wins(tmp_path: Path, force: bool) -> None:
     async with federation(tmp_path, 3) as fed:
         fed.partition("dc2")
