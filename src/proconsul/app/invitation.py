@@ -1,5 +1,7 @@
 """Enrols a server with `agent_ca.invitation` before it is built, where nobody can run `setup`.
 
+The Helm chart's Secret has this invitation. A certificate there would need new pods at every rotation.
+
 See docs/design/envoy.md.
 """
 

@@ -1,5 +1,13 @@
 """Decides where a machine may become an edge, whose token reads the private keys of sites.
 
+No invitation has this role by default. A grant would be too routine for a name that reads private keys and
+may call every published service. So that name cannot be granted, and a stored grant of it blocks the role
+until it is withdrawn.
+
+The role's token reads the catalog and the mesh's entries, and writes only its own node's service `edge`. A
+branch can run a gateway of that name, but gets no key, and the edge's intentions do not apply to its calls
+elsewhere.
+
 See docs/design/edge.md.
 """
 

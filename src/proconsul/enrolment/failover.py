@@ -1,5 +1,16 @@
 """Keeps the `service-failover` entries of added services, and reports names without a choice.
 
+A choice is part of the machine's signed claim, and the primary handles one claim at a time. It asks every
+catalog once for instances that were registered by hand, and refuses a new protocol unless every catalog
+responds. A machine cannot overrule another datacenter's choice.
+
+No proxy watches an unlisted datacenter. If that has an instance, its leader records the name, and its own
+calls stay local. A choice that a restore has lost means no failover, and a warning.
+
+A datacenter stays listed after it removes a shared service, so an instance that is later registered there by
+hand counts as shared. `federation what-if` wrongly predicts failover once all instances are deregistered in a
+datacenter without a choice.
+
 See docs/design/calls.md.
 """
 

@@ -3,6 +3,9 @@
 That is the primary, except that a branch does all three for itself. The primary also invites and grants for a
 branch, so that it never depends on one, but it issues none of its tokens.
 
+A branch's machines have local tokens. The primary itself serves the invitations and grants that are made
+there, so that a hostile or lost branch can neither forge nor block them.
+
 See docs/design/branches.md.
 """
 

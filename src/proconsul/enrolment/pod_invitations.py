@@ -3,6 +3,8 @@
 The pod calls their ordinary HTTPS API with the chart's token, which may create invitations anyway. So
 servers have no further rule of admission. It trusts the chart's CA, which outlasts rotations of ours.
 
+Accepting the chart's token at enrolment instead would make a leaked Secret usable from the internet.
+
 See docs/design/envoy.md.
 """
 

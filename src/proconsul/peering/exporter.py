@@ -2,6 +2,9 @@
 
 There is no queue of messages. The exporter notes which resources may have changed, and encodes each from the
 current state when the stream can take it. So a peer that does not read costs one mark for each resource.
+
+A peer gets the health of a service as one check, and our gateways in place of its proxies. Imported services
+are never exported again.
 """
 
 from __future__ import annotations

@@ -3,6 +3,12 @@
 An old secret would break a peering, or let in a peer that has been shut out. An old trust bundle or address
 could not reach the peer. Imported catalogs are rewound, because the next stream replaces them.
 
+Each peering in the snapshot gets its current row, secrets and trust bundle, or is marked as deleted if it is
+gone. A peering that the snapshot lacks is lost. Exports and intentions are rewound.
+
+New servers, and a leader of Consul, restore a peering as it is in the snapshot. An outdated secret then needs
+a new token, and a later deletion must be repeated.
+
 See docs/design/peering.md.
 """
 

@@ -2,6 +2,11 @@
 
 It follows `agent/consul/leader_peering.go`. A peering has at most one session, and its data are removed only
 after that has ended. Nothing here loads protobuf until there is a peering.
+
+After a reboot or a new leader, the dialer reconnects, and calls continue meanwhile with the stored imports.
+Beside servers of Consul 1.16, the leader maintains the stream, whichever program it runs. Beside an older
+Consul, a peering cannot be created, changed or deleted, but 1.14 and 1.15 have rules of their own
+(docs/design/compatibility.md).
 """
 
 from __future__ import annotations

@@ -2,6 +2,10 @@
 
 A route names the service itself if the edge's calls reach it anyway. Otherwise it names an alias, whose
 resolver redirects to one datacenter. The service's own routing is never changed.
+
+A redirect of the service itself would move the calls of all callers. A route without an alias follows a
+namesake that is later added in the edge's own datacenter. A new protocol needs consent if the service has
+other callers.
 """
 
 from __future__ import annotations

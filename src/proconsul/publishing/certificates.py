@@ -1,4 +1,8 @@
-"""Chooses the certificates of published hosts, and retires those that no host needs any more."""
+"""Chooses the certificates of published hosts, and retires those that no host needs any more.
+
+A certificate is deleted only after its successor is issued. A listener never loses its last one, which would
+turn TLS off.
+"""
 
 from __future__ import annotations
 

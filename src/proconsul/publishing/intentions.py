@@ -2,6 +2,9 @@
 
 The owner of a published service writes its discovery chain, and can lead it to any other service. So a
 chain widens an intention only while its own service is being published.
+
+The intention names no hosts. A branch gets no condition on a header's value, and a whole web site would need
+permissions, which only Envoy enforces.
 """
 
 from __future__ import annotations

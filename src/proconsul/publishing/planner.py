@@ -1,6 +1,12 @@
 """Plans `services publish` and `services unpublish`. A refusal comes before the first write.
 
 Each prefix of a plan is safe, and a repeated command plans what remains.
+
+An entry belongs to the command while it has the command's mark, and the command could have generated it. So
+an operator's edit protects it. A plan is checked with the gateway's own rules. It needs `-force` if it makes
+a route fail, opens a path that has a JWT, or lists a further service behind a backend.
+
+An interrupted `unpublish` needs `-host` when it is repeated. All edges serve all web sites.
 """
 
 from __future__ import annotations

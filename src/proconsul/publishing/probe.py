@@ -1,4 +1,7 @@
-"""Requests a published page from an edge, as a visitor would."""
+"""Requests a published page from an edge, as a visitor would.
+
+The response must have the route's own header. Otherwise the route for `/` would pass the check for `/api`.
+"""
 
 from __future__ import annotations
 

@@ -3,6 +3,23 @@
 Consul ignores entries until it has migrated, and its migration overwrites them with the rows. A snapshot
 with entries therefore always shows Consul the migrated state. Our own records travel in a field that
 Consul drops, so that we restore exactly what was saved (docs/design/envoy.md).
+
+                             not migrated                                     migrated
+    stored                   rows, or the entry of a destination that has     entries
+                             ever needed one
+    a new intention is       a source if it has permissions or its            a source
+                             destination has an entry, and otherwise a row
+    entries in the log       have a type that Consul skips                    have Consul's type and rules
+    servers of Consul 1.8    may join while there are no entries, which       may not join
+                             are then refused
+
+The primary migrates once any datacenter has a server of Consul 1.9 or later, and secondaries follow. A
+datacenter waits while it has a server of 1.8. So a federation that has met only 1.8 can go back, after its
+entries are replaced by rows. After the migration, going back needs an earlier snapshot.
+
+Rows for `db` and for `DB` become one entry, with the denials of both and the allowances of one. Until then,
+writing that entry is refused. If Consul migrates a snapshot by itself, it turns the namespace `*` into
+`default`, which can change the precedence.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""`Federation.Findings`: combines the reports of the sites into the findings that one token may see."""
+"""`Federation.Findings`: combines the reports of the sites into the findings that one token may see.
+
+Only the primary reports about other sites, for example that their shared keys lag, or that it refuses their
+new machine. Its leader remembers one refusal for each open invitation, for ten minutes.
+"""
 
 from __future__ import annotations
 

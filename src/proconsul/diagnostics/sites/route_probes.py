@@ -2,6 +2,11 @@
 
 So an alert, `federation status SITE` and `federation status` name the same cause for an absent site. While
 all sites respond, nothing is probed.
+
+A silent site is probed every 30 s, or every 5 minutes if it is often offline. A site that reports a possible
+consequence of a broken route is probed too, but only hourly while the route works and the findings stay the
+same. A spoke that neither responds nor calls has most likely lost its power or its uplink, unless its gateway
+responds or a new machine tries to join it.
 """
 
 from __future__ import annotations

@@ -5,6 +5,9 @@ called, and its last report is not used.
 
 It does not use `SiteClient`. These calls go from server to server without a token, and must choose their
 connection. A failure is no finding yet, because the collector first probes the route.
+
+A call returns when the site's report changes, or after 15 minutes. The primary's leader always follows the
+sites, and another server for ten minutes after a scrape. Commands read them once.
 """
 
 from __future__ import annotations

@@ -4,6 +4,9 @@ Any service may run in a branch, so it gets the protocols, routes and intentions
 called datacenter or group arrive as ordinary ones if they apply there, and otherwise not at all. It does not
 get the fields in which operators keep credentials, unless the entry's `Meta` names it. A kind or a field that
 is not listed here is withheld. The result changes only with the entries, so it needs no index of its own.
+
+The primary cannot select entries by the services that a branch runs, since a hostile one would claim them
+all.
 """
 
 from __future__ import annotations

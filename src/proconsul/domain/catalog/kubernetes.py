@@ -1,5 +1,8 @@
 """How a datacenter that HashiCorp's Helm chart has installed shows in the state of a federation.
 
+If the highest pod is evicted and never scheduled again, the status takes that for a smaller StatefulSet.
+After a restore, it reports pods that have left as missing until they are revoked.
+
 See docs/design/envoy.md.
 """
 

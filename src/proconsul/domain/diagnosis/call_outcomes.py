@@ -1,4 +1,8 @@
-"""How a person's call went, as her command reports it for the history. `connect dial` loads this module."""
+"""How a person's call went, as her command reports it for the history. `connect dial` loads this module.
+
+The report travels in the request for a leaf. A modified client can lie, so the history marks it as the
+client's own claim. The server that signs a certificate records that itself.
+"""
 
 from __future__ import annotations
 

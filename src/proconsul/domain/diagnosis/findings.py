@@ -1,6 +1,11 @@
 """A `Cause` declares something that can be wrong, and a `Finding` says where it was observed.
 
 Detection belongs to the features, and their JSON reports show each finding as a `FindingRow`.
+
+A cause resembles a `Warnable` of Tailscale. It refers to the causes from which it follows as objects, so
+their graph has no cycles. A table in TOML could not be type-checked. Where a public report has one name for
+different causes, each keeps that name as `reported_as`. A reader replaces an unknown cause by a stand-in.
+Reasons contain names and the output of checks, so they have no code spans.
 """
 
 from __future__ import annotations

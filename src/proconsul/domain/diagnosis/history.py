@@ -2,6 +2,10 @@
 
 A history says when a site was observed, and which findings it had. All other times are unknown. Times are
 whole Unix seconds. There is no I/O here, and Consul has none of these types.
+
+Remedies are not kept, because they become wrong. A period ends with the site's last packet, and not when its
+silence is noticed. A site's own account does not know the callers in other sites, so it may have
+`service-unhealthy` where the primary would have `service-down`.
 """
 
 from __future__ import annotations

@@ -1,5 +1,9 @@
 """The service names for which a branch may get calls and DNS queries that do not name it.
 
+The membership record has these names. The list in `service-failover` would not do: a restore rewinds it, a
+service's token can write it, and prepared queries do not read it. A sidecar reaches a branch only through its
+own datacenter's gateways, and verifies it only with that branch's root.
+
 See docs/design/branches.md.
 """
 

@@ -24,6 +24,9 @@ two sides can compare digests.
 
 All rows are found by indexes, so the clients of other sites cost nothing (docs/design/membership-record.md).
 
+Checking the owner of each revocation would not replace the scope, because that check would fail wherever a
+copy lacks the victim's row.
+
 See docs/design/branches.md.
 """
 

@@ -3,6 +3,18 @@
 All pods of a cluster read that token from one Secret, and its row names no machine. So all such tokens of a
 datacenter are revoked when any of its servers is revoked or replaced, or gives up its role. The other servers
 replicate with their own tokens.
+
+The chart's installer needs the token in advance. So the command chooses its secret, and the primary creates
+it when the first server enrols. Two datacenters cannot share one.
+
+    event        the cluster's token              the chart's auth method in the primary, and its tokens
+    restore      the cluster returns it           are restored; `helm upgrade` creates the method again
+    promotion    stays                            the tokens stay; `helm upgrade` creates the method
+    removal      revoked, also after a restore    are refused and deleted, also after a restore
+
+A removal finds the auth method by the datacenter in its name. If that name is invited again, a snapshot from
+before the removal brings back the old method, and the operator has to delete it. The same holds after the
+promotion of a former primary that has missed the removal.
 """
 
 from __future__ import annotations

@@ -2,6 +2,11 @@
 
 Each server keeps its own copy outside Raft. Consul has none of these types.
 
+Whole catalogs would be large, and outdated health misleads, so only names are kept. They travel through the
+primary, and digests keep unchanged lists off the WAN. Reading them directly would send the replication token
+to any datacenter that gossip names. A server filters a list by the policies that are valid in the list's
+datacenter.
+
 See docs/design/diagnosis.md.
 """
 

@@ -1,4 +1,13 @@
-"""What a server tells gateways and spokes about its links to other datacenters (docs/design/tunnels.md)."""
+"""What a server tells gateways and spokes about its links to other datacenters (docs/design/tunnels.md).
+
+A relay that reaches the other relays takes its own detours. Otherwise it reports the datacenters that it does
+not reach. Failing its checks instead would also take the only surviving relay out of use.
+
+If some relays have lost a destination and another has not, a spoke gives that destination a route of its own,
+with those relays last. That needs running agents at the spoke and at those relays. A site that is merely
+switched off changes nothing at other spokes. A lying relay can only move calls away from itself, or keep
+them.
+"""
 
 from __future__ import annotations
 

@@ -3,6 +3,14 @@
 They are rounded up to a few steps, because Envoy replaces a cluster when its timeout changes. A busy
 machine or a full link also delays responses, so a step follows only a change that lasts.
 
+Each server estimates the round trips from its WAN coordinates, which cost no traffic. A forged coordinate can
+only select another step.
+
+A step changes only if all measurements of half an hour agree. Without that delay, thirty sites on two cores
+never recovered from replacing their clusters. A rise above 500 ms needs only 90 s, because the default
+timeouts end at 800 ms. In the first 90 s of a link's measurements, a rise above 800 ms needs 10 s, since
+calls may be failing.
+
 See docs/design/calls.md.
 """
 

@@ -13,6 +13,11 @@ unknown branches, and send the whole endorsement only if the excerpts differ. Fo
 the excerpt for `shop1` stays the same, and nothing is sent to `shop1`. If a later change does send the
 endorsement, `shop1` verifies it, and drops what it says about `shop9`.
 
+An excerpt keeps all revocations and withdrawn names, which honest branches must bring back after the loss of
+the primary. Every branch learns of one that was removed or confined. Commands at a branch, such as `catalog
+datacenters`, know only the related ones. If the only full member returns from a snapshot, a later branch
+proves itself when it calls, but the other branches may not know it.
+
 See docs/design/tunnels.md.
 """
 

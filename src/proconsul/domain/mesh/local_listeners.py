@@ -1,6 +1,10 @@
 """The settings by which a sidecar listens differently from Consul's (docs/design/calls.md).
 
 All are in free-form fields of the registration, so any server stores them.
+
+A program that only calls has the metadata `outbound-only`. Consul's servers refuse a proxy without a port, so
+its sidecar keeps one on the loopback. That closes every connection, and lets the usual check see that Envoy
+runs. Consul ignores the metadata, so its DNS lists such an instance.
 """
 
 from __future__ import annotations

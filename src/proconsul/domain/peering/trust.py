@@ -3,6 +3,9 @@
 A bundle's roots verify only the calls from and to its own peer. So proxies never compare the bundles of two
 peers: roots and trust domains are public, and a peer that copied them could otherwise shut out their owner.
 The importer refuses a bad bundle. Proxies check again, because a leader of Consul stores any bundle.
+
+A bundle cannot claim our own trust domain. If a peer copies another cluster's bundle before that cluster
+becomes our peer, it gets that cluster's server names at our gateways, and those calls fail.
 """
 
 from __future__ import annotations

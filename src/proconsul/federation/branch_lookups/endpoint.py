@@ -1,4 +1,7 @@
-"""`Catalog.BranchLookup`, the only method by which a branch reads another datacenter's catalog."""
+"""`Catalog.BranchLookup`, the only method by which a branch reads another datacenter's catalog.
+
+It takes no filter, because a filter could test the fields that are hidden from the branch.
+"""
 
 from __future__ import annotations
 

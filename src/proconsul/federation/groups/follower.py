@@ -3,6 +3,8 @@
 The instances of a service come through a materialized view where the member serves those. All else
 is an ordinary blocking query. Both take the same route as a direct request of the caller, and so return the
 same rows. "Follower" has nothing to do with Raft here.
+
+A lost connection alone does not make a member silent, so a restart of one of its servers drops no instance.
 """
 
 from __future__ import annotations

@@ -1,6 +1,13 @@
 """Answers one read of a group: it blocks, collects what each member contributes, and adds the metadata.
 
 `federation.groups.endpoints` says how the rows of each method are merged.
+
+The last known rows of a silent member depend on the ACL rows of their token. Each request compares the token,
+its roles and all their policies with those that fetched the rows. The local authorizer would not do, since a
+policy may be valid only in the silent member. A token that cannot be verified gets no last known rows.
+
+A member that has not yet learned of a revocation responds with the old permissions. If it falls silent in
+that moment, those rows become the last known ones.
 """
 
 from __future__ import annotations

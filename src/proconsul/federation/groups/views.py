@@ -3,6 +3,14 @@
 A *subject* is a read without its options, such as the instances of `web`. A *view* follows one subject in one
 group with one token, and has a *follower* for each member. Requests with different tags, filters or orders
 use the same view, so they cost the members nothing. Groups with a common member share its followers.
+
+A view's index is a counter of this server, which starts at a random number above 2^40. So an index from
+another process almost surely differs. A query with a lower one returns immediately, and one with a higher
+index after half a second. A sum of the members' indexes could stay equal after a restore. A hash would often
+fall, and clients would then start again from 0.
+
+Only servers have views of groups. On client agents, each would subscribe across the WAN, and Consul's agents
+would get nothing.
 """
 
 from __future__ import annotations

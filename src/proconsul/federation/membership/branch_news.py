@@ -15,6 +15,9 @@ a permission or a route must never wait. The rules are therefore an allow-list:
     changes the primary, the relays or the roots of the agents' CA    no
 
 A change with several parts may wait only if each part may.
+
+A join still costs more in a larger fleet, since the roles, the signers and the relay's listeners are each
+written whole.
 """
 
 from __future__ import annotations

@@ -1,6 +1,10 @@
 """`Federation.Confine` and `Federation.Obstacles`, which Consul does not have (docs/design/branches.md).
 
 A confinement is one write to the membership record. Every server enforces it as soon as it has that.
+
+The mark lasts for the datacenter's whole incarnation, and the primary's signature on a machine's row covers
+it. If a promotion overlaps with the mark during a split, the promotion is void. That is the only case in
+which an epoch goes back.
 """
 
 from __future__ import annotations

@@ -1,6 +1,9 @@
 """Moves a server's connections away from mesh gateways that are being drained (docs/design/calls.md).
 
 A server cannot see which gateway of another datacenter a connection passes, so it renews all that may.
+
+It renews them twice, and only if another gateway remains. Writes finish on the old connection, and blocking
+queries continue on the new one with their remaining wait.
 """
 
 from __future__ import annotations

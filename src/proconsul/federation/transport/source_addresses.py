@@ -3,6 +3,11 @@
 They are tags in the LAN pool. The leader verifies them over TLS, and copies them to the service `consul`.
 Binding to the advertised address would not do: a pod does not own it, and a gateway may have no route to it.
 
+The tag `source_ips` has up to two addresses. A pod adds its node as `host_ip`, which counts only at gateways
+on a host's network. Until the leader has copied them, a secondary's server dials the primary's gateways
+itself. If a firewall prevents that, the secondary needs `acl.enable_token_replication` to resolve its
+gateway's token.
+
 See docs/design/tunnels.md.
 """
 

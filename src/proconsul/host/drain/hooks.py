@@ -2,6 +2,10 @@
 
 A stop has its own critical check, so that a start never ends an operator's maintenance. The agent removes
 that check when its TTL has passed, in case the start cannot.
+
+The check's ID is `_stopping:` with the proxy's ID, and other services cannot register it. The hooks run as
+Envoy's user, with its token. Their failure does not fail the unit, or systemd would kill a working Envoy
+because the servers are down.
 """
 
 from __future__ import annotations

@@ -1,4 +1,11 @@
-"""An operator's drain: puts an instance into maintenance, and waits for the effect on its calls."""
+"""An operator's drain: puts an instance into maintenance, and waits for the effect on its calls.
+
+Envoy's `/healthcheck/fail` moves the callers that keep their connections. It can be undone, cuts no request,
+and ignores Envoy's drain time.
+
+A drain does not notice a caller that is cut off from its servers and pauses for over 3 s. Two instances that
+are drained at the same moment are both out of use for an instant, until the commands look again and give up.
+"""
 
 from __future__ import annotations
 

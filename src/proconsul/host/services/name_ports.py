@@ -13,6 +13,9 @@ catalog of a branch other than our own datacenter is never read, because a branc
     none declares a port, and all listen on 9090     9090
     one declares 8080, and one declares 8081         8080 and 8081, so the operator has to choose
 
+A config entry would be invisible to peers, and rewound by a restore. Two first instances that are added
+concurrently can declare different ports, until the operator gives `-name-port`.
+
 See docs/design/calls.md.
 """
 

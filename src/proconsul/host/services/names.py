@@ -2,6 +2,10 @@
 
 The address selects the sidecar, and so the caller's identity. It also leaves the service's own port free.
 
+The address is in 127.128.0.0/10, and follows from a hash, so that a cached address is not soon reused. Each
+of these `local_bind_aliases` is a listener of its own, so adding one cuts no connection. All sidecars have
+`CAP_NET_BIND_SERVICE`, since granting it later would need a restart.
+
 See docs/design/calls.md.
 """
 

@@ -2,6 +2,18 @@
 
 The files contain nothing about the cluster, so they need no token. They are read for each request, and
 an agent whose console nobody opens spends no memory on them. The HTTP API compresses them.
+
+The page has no build step, since a library would need npm. HTML from the agent would cost the agent time at
+every keystroke, and scripts would not get the same API. Types are JSDoc comments. `tsc` does not check a
+template's markup, so tests open every screen in Chromium. The page needs a browser from the middle of 2024 or
+later.
+
+All modules load at the start. Every screen can then say that the agent is gone, and an upgrade does not mix
+two versions in a tab. The Content-Security-Policy requires Trusted Types, and allows no policy for them.
+
+A tab has at most two blocking queries, because browsers open six HTTP/1.1 connections for all tabs together.
+Further reads are polled, and a hidden tab sends nothing. Without HTTPS, three visible tabs can still use up
+the connections to one agent.
 """
 
 from __future__ import annotations

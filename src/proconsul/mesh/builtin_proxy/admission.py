@@ -2,6 +2,9 @@
 
 The servers report a machine to the gateways when they sign its leaf, so its first call can be faster than
 that report. If the refusal lasts, the servers have lost their note, and a new leaf makes them write it again.
+
+A machine behind NAT, without enrolment, or with servers of Consul is never admitted in this way. It needs
+`federation_source_cidrs`.
 """
 
 from __future__ import annotations

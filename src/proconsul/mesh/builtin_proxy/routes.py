@@ -2,6 +2,13 @@
 
 It asks the agent for each connection, like Consul's connect/resolver.go. Unlike that, it follows the
 discovery chain for TCP, which has redirects, subsets and failover, but neither routers nor splitters.
+
+Targets in a cluster peer are left out. With the mode `remote` and no local gateway, it dials those of the
+other datacenter. A branch's root verifies only calls to that branch, and with an agent of Consul no branch is
+reached.
+
+A gateway chooses among the instances of a service. To dial one machine of several, each needs a name of its
+own.
 """
 
 from __future__ import annotations

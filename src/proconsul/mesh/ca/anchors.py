@@ -1,5 +1,15 @@
 """Computes the trust anchors of a datacenter's proxies from its roots and the membership record.
 
+These limits remain:
+
+- An intermediate without a holder in its subject is replaced, but a copy of its key counts until the root is
+  replaced.
+- Without `verify_server_hostname`, the primary has to believe the requester of an intermediate.
+- `remove -undo` admits the datacenter's earlier intermediate again, like its agents. Servers of Consul would
+  not replace it for months.
+- If all copies of the record have lost a full member, an invitation of its name as a branch does not exclude
+  its intermediate. `federation remove` does.
+
 See docs/design/envoy.md.
 """
 

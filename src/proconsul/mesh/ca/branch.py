@@ -2,6 +2,8 @@
 
 The branch renews and rotates it as a primary does, and publishes it in the membership record. It copies the
 primary's anchors, with which its proxies verify all other datacenters.
+
+A datacenter that was confined also publishes its last intermediate, so that its leaves keep working.
 """
 
 from __future__ import annotations

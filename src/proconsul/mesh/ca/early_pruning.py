@@ -3,6 +3,10 @@
 A server holds a signing key, and can get further ones. No constraint tells them from those of its datacenter,
 so only the end of their root makes them invalid.
 
+In the week after such a revocation, leaders delete the old root once all full members sign under the new one.
+Agents first get five minutes, plus 0.2 s for each machine, to renew their leaves. Deleting a root closes no
+connection.
+
 See docs/design/envoy.md.
 """
 

@@ -2,6 +2,16 @@
 
 Before an entry changes, the rows of its destination move into it, which changes no decision. One command
 then replaces the whole policy. All writes run inside `exclusively`.
+
+An entry stands for all intentions of its destination. Reads show rows as sources with a `LegacyID`, and the
+`ModifyIndex` is the highest of the parts. A change over rows logs three commands:
+
+1. It writes the entry as reads show it. A source hides the row between the same services.
+2. It deletes the rows, which no longer decide anything.
+3. It writes or deletes the entry. So a failure leaves either the old policy or the new one.
+
+As in Consul, writing an entry discards the IDs of its intentions. Before the migration, local sources keep
+them if the entry has a source with a peer or a datacenter.
 """
 
 from __future__ import annotations

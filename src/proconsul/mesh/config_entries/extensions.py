@@ -1,5 +1,12 @@
 """The checks of a write that concern Envoy extensions, and need the state or Envoy's types.
 
+Any change needs `mesh:write`. That includes a removal, and a change of the protocol or the exposed paths that
+would avoid a guard. Beside a server before Consul 1.16, a new guard for sidecars is refused. Consul's proxies
+apply extensions in their own way, and need `Required`, a `Timeout` and the upstream.
+
+Scripts and headers may be secret. Unless an entry names a branch, that branch gets only the scope of each
+mandatory extension, and denies those calls.
+
 See docs/design/envoy.md.
 """
 

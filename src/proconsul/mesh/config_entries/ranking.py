@@ -2,6 +2,8 @@
 
 It reads their round trips from the table of pings, and stores the ranking in Raft when it changes. So
 all servers give the same order, and blocking queries notice a change. Without such entries it does nothing.
+
+It ranks by the windowed minimum of the round trips, with hysteresis. Without a leader, the order stays.
 """
 
 from __future__ import annotations

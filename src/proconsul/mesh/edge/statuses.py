@@ -2,6 +2,13 @@
 
 It replaces Consul's controllers (`agent/consul/gateways`), and runs in every datacenter. Our proxies
 do not depend on it. Its readers are users, consul-k8s, and gateways on Consul's agents.
+
+Deriving statuses in the state machine would make a replica of Consul differ. The leader writes only what
+differs, with compare-and-set, and one round reaches the final result. Users and branches cannot write the
+results, and our replication does not copy them.
+
+A status describes entries, and says nothing of Envoys or health. While Consul leads, statuses follow its
+rules, and may deny a route that our gateways serve.
 """
 
 from __future__ import annotations

@@ -3,6 +3,12 @@
 A branch's CA signs any name. So its root is trusted only in filter chains of its own, which have only the
 intentions for that branch. A caller selects them by a hint in the handshake, and without the hint it reaches
 a chain that does not know its root. A branch that may not call has no chain.
+
+The hint is an ALPN name, because gateways need the server name for routing. Full members share the usual
+chains, but a caller that only its datacenter's intention allows gets its own.
+
+An intention that lets 100 branches call one service gives it 200 chains. That is a listener of 360 kB, and
+takes 12 to 17 MB in Envoy.
 """
 
 from __future__ import annotations

@@ -1,5 +1,17 @@
 """When a proxy stops using an endpoint that the catalog calls healthy: Envoy's outlier detection.
 
+An endpoint is ejected for 8 s after a failed TCP connect, or after five failed HTTP requests without a
+connected one in between. Across the WAN it takes three failed connects in a row, because fewer may be only a
+loss of packets. A remote target that has a failover target is ejected for 20 s, and never for a single
+failure. An application's 5xx eject at most a tenth of the instances, as in Consul. A `PassiveHealthCheck`
+replaces all these rules with Consul's.
+
+Envoy counts a request's timeout like a failed connect. So five requests that time out together can eject an
+endpoint, and with it a remote target.
+
+Envoy ejects on its main thread. If that is busy with new clusters for half a second, a TCP connection can
+spend all its attempts on a dead target. So a failover through gateways changes only endpoints.
+
 See docs/design/calls.md.
 """
 

@@ -6,6 +6,9 @@ applications read `x_user` as `x-user`, so such twins go too. All other names wi
 A sidecar or terminating gateway keeps the claims only if the caller has the name of an `api-gateway` entry,
 and is in neither a peer nor another datacenter that is a branch. Forwarding headers such as `X-Forwarded-For`
 pass inside the mesh, because a caller may be a proxy itself.
+
+Signing the header for claims would not help, since an application that verifies it could verify the token
+instead. With servers of Consul, a sidecar protects only the headers of its own intentions' providers.
 """
 
 from __future__ import annotations

@@ -1,6 +1,9 @@
 """The clusters and filter chains by which a mesh gateway reaches servers and other datacenters.
 
 `mesh_gateway` decides which routes there are. This module writes them for Envoy.
+
+A branch's gateway has two default routes to the relays, for services and for servers. Their clusters have
+`~branches` in place of the datacenter, so the join of another branch does not change them.
 """
 
 from __future__ import annotations

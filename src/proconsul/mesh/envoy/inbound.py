@@ -3,6 +3,20 @@
 Envoy can close connections only by their filter chain. So allowed sources have chains of their own, which end
 with their intentions. A caller selects its chain by a hint in the handshake (ALPN). The hint grants nothing,
 since each chain checks the certificate. docs/design/envoy.md have the alternatives.
+
+Envoy's RBAC filter evaluates a connection by the rules from its beginning. Rules as a separate resource
+(ECDS) reach only new connections, and continuous enforcement looks only when the caller sends something. With
+one chain for all callers, every new intention would disconnect them all.
+
+The RBAC filter also waits for the caller's first byte, so a silent caller would hear all that a TCP service
+sends. TCP chains therefore check the identity in the handshake, too. Envoy counts these denials in the
+listener's `ssl.fail_verify_san`, and not in `rbac.denied`. A denied name of more than 256 characters is left
+to the filter.
+
+Retired chains share the routes, and so the intentions for HTTP. Three changes rename the routes: of the set
+of JWT providers, from HTTP to TCP, and the end of the last export. A connection then keeps its earlier
+intentions for up to 45 s or one more HTTP/1 request, because the new rules would deny tokens that the old
+chain cannot verify.
 """
 
 from __future__ import annotations

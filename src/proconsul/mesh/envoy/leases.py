@@ -3,6 +3,17 @@
 A chain holds leases, such as "web may call db". Its connections last while every later version of the
 listener renews them all. The builders note leases in a chain's metadata, and `xds.retirement` enforces them.
 
+    chain                          its connections last while
+    of one caller                  it may send some request, from every datacenter from which it could
+    shared by callers              that holds for all callers from this cluster or branch
+    of a peer's HTTP requests      no caller of that peer has lost its access
+    of a gateway for an export     the export exists
+    of an ingress gateway          its route exists, and TLS stays on or off
+
+A lease has a generation, which disconnects, removals and revocations raise. A generation that falls, as in a
+restore, closes nothing. A retired chain must also have the marks of all current guards, so that no open
+connection avoids a new authorizer.
+
 See docs/design/envoy.md.
 """
 

@@ -2,6 +2,18 @@
 
 Each check sends a ClientHello on a new connection, and expects a banner. That costs about 1 kB. So a healthy
 link is checked just often enough to leave it within a minute, and the servers report suspicions sooner.
+
+Envoy cannot check only under traffic, since it knows only whether a cluster has ever had a call. A gateway
+leaves a healthy endpoint only after two failed checks, because checks also time out while Envoy's main thread
+is busy. No check closes a connection.
+
+The short interval of 5 s applies to a suspected link, to a tunnel's stand-in that has a detour, and among
+several gateways of one datacenter once they have had a call. The last case costs a computed 0.5 GB a month
+for each gateway.
+
+Envoy runs no checks while it builds clusters, so a fault at that moment gets its detour later. A change of
+the relays, or of the step of a relay's round trip, rebuilds most clusters. With four gateways on two busy
+cores, such a detour took 13 s.
 """
 
 from __future__ import annotations

@@ -3,6 +3,8 @@
 Every sidecar has a cluster `local_app` and a secret `callers`. Here each resource gets the proxy's ID as a
 suffix, and so does each reference to it. Members then share no resource, not even equal roots, so one whose
 inputs are stale cannot hold back those of another. This step comes after all others.
+
+A script in an extension must name a cluster with its suffix, such as `local_app@plc-sidecar-proxy`.
 """
 
 from __future__ import annotations

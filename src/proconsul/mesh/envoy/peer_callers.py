@@ -5,6 +5,14 @@ chain trusts the roots of two clusters. The server name of a call says which pee
 selects chains that have only this peer's roots and intentions, and that go away with the peering.
 
 HTTP requests arrive with the certificate of our mesh gateway instead: see `forwarding`.
+
+That server name is `<service>.default.default.<peer>.external.<our domain>`. A peer's roots are a secret
+(SDS), so a rotation closes no connection, and roots that Envoy rejects affect only their peer. For HTTP, our
+gateway selects this peer's chain by ALPN, so that a change of one peer's intentions spares the streams of
+others.
+
+When a route of an exported service stops leading to a proxy, that proxy accepts the peer for 10 more seconds,
+within the intentions. It does not if the exports or a peering have changed too, or with servers of Consul.
 """
 
 from __future__ import annotations

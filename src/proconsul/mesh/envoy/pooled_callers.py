@@ -3,6 +3,19 @@
 A filter chain gets a *renewal filter*, a separate resource (ECDS) that is named after those settings and does
 nothing. When they change, the resource disappears. Envoy then runs the filter's default, which closes each
 connection of the retired chain after a response. This step comes last, so that it sees all settings.
+
+An open connection keeps the JWT keys, TLS settings and anchors that admitted it. So a called proxy normally
+asks callers to reconnect after 30 s, and then accepts HTTP/2 requests for 15 s more, or one more HTTP/1
+request. Our callers select chains by ALPN whose age is 15 minutes. An Envoy before 1.37, and a listener above
+1.3 MiB, apply the age of 30 s to every caller.
+
+The filter's default is a short Lua script, for which each retired chain holds a state in each thread. It
+closes an HTTP/2 connection 15 s after its next response. A caller that avoids all responses by cancelling its
+requests gets a 503 after 30 s.
+
+Closing an HTTP/1 connection can cut off a reader that stalls for over a second. So the script does that only
+after a response of up to 4 KiB, or once the caller has gone on for 30 s. Our callers see the same change in
+their digest, and close the connection themselves.
 """
 
 from __future__ import annotations

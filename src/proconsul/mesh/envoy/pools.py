@@ -2,6 +2,22 @@
 
 Nothing here closes a connection that carries a call, and nothing sends pings. `proxycfg.pools` finds out
 which targets allow long-lived pools, and `pooled_callers` is the called side.
+
+Between sites, the local age of 5 s would make infrequent calls take 3.1 round trips instead of 1.0 (`python
+-m bench.links --http`). These limits apply there, and need no agent. A dash changes nothing:
+
+    target                                         HTTP/1 idle    HTTP/1 age              HTTP/2 age
+    one instance, one route                        45 s           10 minutes              45 s
+    several remote gateways, a detour, a tunnel    13 s           -                       13 s
+      or a failover target, or between branches
+    several instances behind the gateways          -              45 s or 150 requests    13 s
+
+Each of Envoy's threads has its own pool. A sidecar's listener for a remote upstream therefore uses exact
+balancing, which gives all infrequent calls to the first thread. Calls still alternate between gateways, and
+between an edge's threads, so each connection sees longer pauses than the application makes.
+
+A call after the idle time or the age takes up to three round trips, which count towards a `RequestTimeout`. A
+busy HTTP/1 connection returns from a detour only at its age.
 """
 
 from __future__ import annotations

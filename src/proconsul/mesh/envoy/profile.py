@@ -4,6 +4,19 @@ The reference is the same call without a proxy, and docs/reference/proxied-traff
 differences. Rules on paths and hosts must not rely on a normalisation, since there is none. `edge.clients`
 adds the limits for visitors.
 
+Retries and scripts get a buffer of 1 MiB from their route. A larger buffer for each connection would also
+grow with every unread download. HTTP/1 has no trailers: one setting covers both directions, and some servers
+merge a request's trailers into its headers, past our rules. Only WebSockets upgrade a connection, since no
+intention would see the requests within another tunnel.
+
+Envoy's `delayed_close_timeout` says both how long it waits for a stalled reader, and how long it keeps the
+socket afterwards. With 0, it waits for the reader without a limit, and then closes immediately. We use five
+minutes for HTTP/2 at the edge and at called proxies, 1 s for HTTP/1 at called proxies, and otherwise 0. An
+API gateway therefore has separate filter chains for HTTP/2.
+
+An HTTP/1 caller that is still uploading when the response ends may see only a reset. That hit up to 2 of 20
+rejected uploads of 20 MB. A wait of 1 s would avoid most of that, but would truncate successful downloads.
+
 See docs/design/calls.md.
 """
 

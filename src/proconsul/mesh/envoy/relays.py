@@ -1,6 +1,27 @@
 """How Envoy takes a detour, and how a relay forwards it. docs/design/tunnels.md says why none loops.
 
 `mesh_gateway` decides which routes get these settings.
+
+A gateway's listener passes everything that is not TLS to the transit listener on the loopback, which removes
+one PROXY header. If a second header follows, the onward listener removes it, and uses the relay's own route
+to the destination. That may be a detour with one header.
+
+    route                           endpoints                                   checked for
+    with a direct link              the destination's gateways, and then each   the destination's banner,
+                                    relay's as a priority, with one header      except in the last priority
+    without one, and one relay      the relay's gateways, with one header       nothing (see below)
+    without one, and more relays    see `uplinks`
+    from a transit listener         the destination's gateways                  the destination's banner
+
+If a single relay has several gateways, all services share one check of each. Consul's gateways have no
+banner. Such a datacenter is dialled directly and without checks, unless the caller is a spoke or the setting
+of the relays names that datacenter.
+
+Simpler rules do not prevent loops. If relays never took detours, two datacenters that disagree about who
+relays would still loop. Detours only for local callers fail because load balancers and NAT hide where a
+connection comes from. Detours only through a relay that reaches the destination fail because two relays
+believe that of each other for seconds after it has died. A second port would have to be opened in every
+firewall and every Kubernetes service.
 """
 
 from __future__ import annotations

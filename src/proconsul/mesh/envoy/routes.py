@@ -1,4 +1,11 @@
-"""Turns the routers and splitters of a discovery chain into Envoy's routes. Follows agent/xds/routes.go."""
+"""Turns the routers and splitters of a discovery chain into Envoy's routes. Follows agent/xds/routes.go.
+
+By default, a request is retried only if it was not sent, if HTTP/2 refused its stream, or if the called proxy
+could not connect to the application. That proxy says so in the header `x-proconsul-unreached`.
+
+A repeated request avoids the endpoints that it has tried, and goes to the next failover target after two
+attempts. Routes with retry conditions of their own do not, because an application's errors would move them.
+"""
 
 from __future__ import annotations
 

@@ -4,6 +4,12 @@ Their CAs sign any names. Authorizers and Wasm modules get the first URI, but RB
 DNS name and the subject. A handshake can only demand that one name fits, so this filter checks them all.
 It runs at the caller's first byte.
 
+We know no way to check earlier. Name constraints see only a URI's host, the SPIFFE validator accepts further
+URIs, and choosing a cluster after the handshake needs a runtime flag that Envoy leaves off. Connecting to the
+application only after the first byte would break services that speak first.
+
+DNS names without a slash pass, because ingress gateways need them.
+
 See docs/design/branches.md.
 """
 

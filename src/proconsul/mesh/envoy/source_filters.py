@@ -4,6 +4,15 @@ Peers and other datacenters choose the addresses of their routes. If they could 
 could reach any address through our gateway. Each list of callers is a resource of its own (ECDS), so that a
 change closes no connection.
 
+Servers may use all names, and proxies only those of services. `federation_source_cidrs` only adds callers, so
+a mistake in it cannot block the replication of its correction. A gateway responds to three reserved names, of
+which two are behind these filters. Diagnoses can thus tell a refusal from a broken link.
+
+Filtering the destinations would not do. Many WANs have private addresses. And if a gateway refused the
+addresses in our catalog, any service's token could cut off a datacenter by registering its address. Verifying
+a peer's addresses by TLS health checks would need a handshake for each service and address, by which the peer
+could make our gateway flood a third party.
+
 See docs/design/tunnels.md.
 """
 

@@ -2,6 +2,20 @@
 
 Each takes a step of `domain.federation.round_trips`, in ms, and returns seconds. The step 0 stands for a near
 or unmeasured route. Its timeouts suffice for a round trip of 800 ms, so a link may slow down at any time.
+
+    timeout, for the step r                  default                           at 800 ms    in Consul
+    a gateway's TCP connect, 4 attempts      1.25 s + r, across the WAN 2 s    2.25 s       5 s, once
+                                             or more
+    a sidecar's handshake, 4 or 8 attempts   3 s + 3r                          6 s          5 s, once
+    the check of a route for services        2r, and at least 2.75 s           2.75 s       none
+    a check for servers, or for transit      2.75 s + 2r                       4.75 s       none
+
+A handshake gets at least 5 s if there is neither a failover target nor a second local instance. The step 0
+also applies with `disable_coordinates`, and with servers of Consul. Cluster peers, and datacenters that are
+called without gateways, count as 0.75 s. An outbound-only datacenter counts as at least that, because a call
+may have to wait for a spare connection.
+
+A lower `ConnectTimeout` in the resolver speeds up failover on links that are known to be fast.
 """
 
 from __future__ import annotations

@@ -3,6 +3,17 @@
 Envoy checks endpoints once for each cluster. So those routes are aggregates of the same few clusters, and
 the number of checks does not depend on the number of destinations.
 
+With several relays, an aggregate has three clusters:
+
+1. All relays but the last, in order, with two headers. They are checked for the banner of the onward
+   listener.
+2. The last relay, with two headers. It is checked for the same banner, ten times less often.
+3. All relays, with one header and without checks. Those that accept no connection are ejected.
+
+A spoke thus notices a fault between itself and a relay, and the relay one between itself and the destination.
+Checking every destination through every relay would grow with the square of the sites: with 50 sites, each
+spoke would cost the relay 62 connections a second.
+
 See docs/design/tunnels.md.
 """
 

@@ -2,6 +2,9 @@
 
 Envoy has about 120 statistics for each cluster, and tries each tag's expression on each of them before it
 starts. A relay has up to seven clusters for a datacenter. The clusters of services keep all statistics.
+
+With 100 outbound-only sites and two relays, Envoy's extraction of tags takes 10 s of a slow core. It takes
+7 s with `-omit-deprecated-tags`, and 2 s with `envoy_stats_config_json = "{}"`.
 """
 
 from __future__ import annotations

@@ -2,6 +2,8 @@
 
 The snapshot has no sections. A route that leads to a new backend, or a listener that names a new
 certificate, therefore keeps its previous version until everything for the next one is known.
+
+A refused query, or a silent datacenter, delays the snapshot once, by at most 3 s.
 """
 
 from __future__ import annotations

@@ -2,6 +2,8 @@
 
 A subset only selects instances, so serving it for longer allows no further call.
 
+A subset stays for 30 to 60 s. A datacenter whose replication lags by more loses its calls to the subset.
+
 See docs/design/envoy.md.
 """
 

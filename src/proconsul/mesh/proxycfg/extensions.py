@@ -1,4 +1,8 @@
-"""Collects what the Envoy extensions of a proxy depend on. Import it only if the proxy has some."""
+"""Collects what the Envoy extensions of a proxy depend on. Import it only if the proxy has some.
+
+A proxy asks for its extensions itself. The agent's copy in the registration can be switched off, or go stale
+when a token is deleted. The extensions in an upstream's discovery chain are never read.
+"""
 
 from __future__ import annotations
 

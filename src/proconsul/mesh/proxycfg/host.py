@@ -1,5 +1,21 @@
 """Follows what the kernel knows about the agent's machine, for the proxies that run on it.
 
+A container reaches a gateway on its own machine without masquerading. So if a caller is registered there, the
+gateway admits the private networks of the machine's bridges. A bridge is left out if it has a next hop, an
+advertised address, or a port that is not a veth device.
+
+A sidecar connects to its application only after the handshake, which includes the check of intentions. But a
+caller repeats a TCP call only if its handshake fails, so a sidecar whose application is dead would lose the
+call. Active health checks would use up a database's connections, and no filter of Envoy refuses a handshake
+when they fail. So the agent lists the listening ports four times a second. While an application's port has
+lost its listener, the sidecar connects first. The switch closes no connection.
+
+TCP calls are thus lost for up to 0.25 s after an application dies. They are lost until a health check fails
+if the agent has never seen the port: in containers, without an agent, on Unix sockets and behind terminating
+gateways. The same holds if the mesh allows only one TLS curve, or the post-quantum one, because the caller
+then cannot notice the failure during its handshake. After an application's restart, ClientHellos open
+connections to it until the agent has noticed, and each lasts at most 10 s.
+
 See docs/design/tunnels.md.
 """
 

@@ -1,6 +1,21 @@
 """Decides whether a proxy keeps its HTTP connections to another datacenter or a peer (docs/design/calls.md).
 
 It keeps them only while it would learn of every planned change on their route. Otherwise they age quickly.
+
+The cluster's digest covers the instances, the gateways of both sites and of all relays, the trust anchors,
+and the settings of the called proxies. Other sites and measured round trips are not in it, so a join renews
+nothing.
+
+A gateway may learn of a change after the caller, and lead the new connection to the old instance. So for 20 s
+after the last change, connections age after 5 s. That age also stays in these cases:
+
+- A failover target is called without gateways.
+- The caller's token cannot read the instances or the intentions of the service.
+- An instance is not on a node of our agents. Consul's sidecars apply a denial only to new connections.
+
+If a gateway learns of a drain more than 20 s late, a busy HTTP/1 connection stays until its age, and the
+drain reports open calls. While a caller cannot reach the other site's servers, it leaves a critical instance
+only at the age of 45 s. `services drain` does not depend on that.
 """
 
 from __future__ import annotations

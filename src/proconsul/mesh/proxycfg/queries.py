@@ -3,6 +3,19 @@
 Proxies that fetch the same data with the same token share one query, and with `CommonReads` those with other
 tokens do, too. If the servers fail, the last result stays in use, since proxies must survive their servers.
 `fetch` has the requests themselves.
+
+Proxies on client agents share queries only per token, because those agents learn of a changed policy late.
+
+The cost of a change follows its size, and `python -m bench.proxies costs --consul PATH` measures it. These
+costs still grow with the mesh:
+
+- A transparent sidecar depends on all services that it may call.
+- A sidecar, an ingress gateway or a terminating gateway collects its snapshot from all of its upstreams or
+  services at each change.
+- A mesh gateway's resources are listed and compared once per change, and it fetches all instances after a
+  change of servers.
+- A changed policy or role makes a server resolve all tokens in use again. In a secondary without token
+  replication, any change of the ACLs does.
 """
 
 from __future__ import annotations

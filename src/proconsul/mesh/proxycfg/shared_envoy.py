@@ -9,6 +9,17 @@ would have ended that Envoy's stream affects only the member:
     has a refused token                     gets its intentions, and keeps its certificate
     has intentions that nobody can read     loses its listener
     is removed, or replaced by a request    loses its listener
+
+`services add` creates a random secret, and writes its SHA-256 into each sidecar's `config` as `shared_envoy`.
+Envoy connects as `_external` with that secret, which is no ACL token. Extensions and `proxy-defaults` can set
+raw JSON that names another member's key, but they need `mesh:write`.
+
+Envoy would start no listener while one cluster waits for DNS, so clusters do not wait. A port that is in use
+is tried again every 15 s.
+
+Members have no upstreams and no transparent mode. Settings for the bootstrap come from `proxy-defaults`
+alone. Envoy drains HTTP connections only for the whole process, so a drain of one member waits until its
+callers leave.
 """
 
 from __future__ import annotations

@@ -9,6 +9,10 @@ The first row that works applies:
     none                            after `OWN_GRACE_S`, no inbound listener, so it admits nobody
 
 A restore or a rotation can remove a token by accident, which is why allowed calls go on in the third row.
+
+A new stream is admitted for the third row only with the secret of the registration. Any other Envoy with a
+refused token is told to remove its inbound listeners, in a response that only repeats names from its request.
+An outage of the servers is no refusal.
 """
 
 from __future__ import annotations

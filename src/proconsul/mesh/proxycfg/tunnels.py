@@ -2,6 +2,10 @@
 
 A gateway without tunnels sends no further query, and requests no certificate.
 
+A relay counts the revocations that end tunnels from its own membership record, so it needs no help from a
+branch. A branch notes in the record that a client has got a gateway's certificate. If the revocation arrives
+first, the tunnels end with that note. `-keep-connections` spares them.
+
 See docs/design/tunnels.md.
 """
 

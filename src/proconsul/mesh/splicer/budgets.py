@@ -4,6 +4,18 @@ Each kind has a pool of its own. A site gets another call only while it has fewe
 one site takes at most half, and n greedy sites leave about 1/(n+1). These are the dynamic thresholds of
 Choudhury and Hahne (IEEE/ACM Transactions on Networking, 1998). Only an unfinished handshake is evicted.
 
+The evicted call is the oldest whose caller has not replied to the site's first flight. It belongs to the same
+site, or to one with more calls. Envoy's own limits for these routes are higher, because Envoy cannot evict.
+API and ingress gateways mark their visitors by an ALPN name.
+
+These limits remain:
+
+- Visitors can use up the budget of visitors.
+- A stranger that replies to the first flight with a part of a message is not evicted, and keeps its place for
+  up to 13 s. About 160 such connections a second fill a site's share of relayed calls.
+- A call whose site has vanished silently holds its place for up to half an hour.
+- A hostile site can leave 16,384 connections half-closed. They count against Envoy's 50,000.
+
 See docs/design/tunnels.md.
 """
 

@@ -2,6 +2,16 @@
 
 Between the splicers, the bytes travel in frames. Envoy reports a broken connection to a Unix socket as an
 ordinary end of file, so only the empty frame at the end tells a whole transfer from a broken one.
+
+Without that frame, each splicer resets its side, and Envoy passes the reset on. The local hops of calls use
+TCP for that reason.
+
+If the site closes before it has sent more than its first TLS flight and an alert, the caller gets a reset,
+unless it closes within 3 s. A half-close is not affected, because proxies send it within TLS.
+
+If the relay's gateway is killed, or ends a lease outside the tunnel, the caller still sees an orderly end, as
+with direct gateways. Envoy takes a FIN without `close_notify` for an end of file. `SO_LINGER` would turn it
+into a reset, but would also discard the end of whole transfers.
 """
 
 from __future__ import annotations

@@ -1,5 +1,9 @@
 """Starts a splicer from the process that is about to become Envoy, and ties their lives together.
 
+The two processes share a socket pair. The splicer exits at its end of file, and the kernel kills Envoy at the
+other (`F_SETSIG`). Every mesh gateway has a splicer, so that a first outbound-only site needs no restart. Its
+Unix sockets are in a directory with the mode 700.
+
 See docs/design/tunnels.md.
 """
 

@@ -13,6 +13,10 @@ A site ignores other bytes on the control connection, which leaves them to later
 
 The two ends may be of different releases, so the protocol may only grow.
 
+Each pair of gateways has one control connection, and its session ID has 8 bytes. `DIAL` orders a spare, and
+the relay sends `PING` after 5 s of silence. The site starts a new session after 11 s of silence. That
+replaces the spares and the connections of servers, but ends no call of a service.
+
 See docs/design/tunnels.md.
 """
 

@@ -3,6 +3,10 @@
 Envoy has authenticated the site, and has chosen the Unix socket by that identity. Nothing that a site sends
 names a site or a gateway.
 
+A stand-in responds to Envoy's health checks itself, once the site has acknowledged the last message and has
+supplied a spare. So checks cost the site nothing. Diagnoses still fetch the real banner. If a spare stays
+silent for 2.5 s, the relay replaces the older ones.
+
 See docs/design/tunnels.md.
 """
 

@@ -2,6 +2,11 @@
 
 The stock belongs to a control connection, and ends with it. A spare that a call has taken depends on neither.
 The site is hostile: it can make only its own calls fail.
+
+The relay keeps four spares. Each call that had to wait adds one, up to 64, and the stock halves after 30 s
+without a wait. A call with a spare saves the round trip of a TCP handshake, and one without waits three round
+trips for it. The kinds of callers take turns for new spares. At most 128 spares are dialled at a time, which
+allows about 70 new calls a second at a round trip of 600 ms.
 """
 
 from __future__ import annotations

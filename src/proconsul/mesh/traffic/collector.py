@@ -1,6 +1,17 @@
 """The leader's rounds of collection: one gossip query, and one report from each agent that has proxies.
 
 Only a viewer's request starts a round, and all viewers share it. Nothing runs between rounds.
+
+Servers cannot dial the HTTP port of clients, hence the gossip query. Rounds are at least 1.5 s apart. That
+pause grows to 1 s for each 250 proxies, and at most to 10 s. The leader subtracts a sample of about 10 s ago,
+and forgets everything 20 s after the last round.
+
+A report needs `node:write`, and counts only for that node's proxies in the catalog. A service's token can
+falsify its own calls. A gossip member can cause two reports a second, but does not receive them.
+
+The leader keeps 64 MiB of samples. One report may have 800 KiB and 4,096 clusters, and one proxy 512 KiB.
+Anything beyond that is a gap. So are the proxies of consul-dataplane, and a restarted proxy until it has two
+samples.
 """
 
 from __future__ import annotations

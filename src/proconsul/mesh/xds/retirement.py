@@ -4,6 +4,20 @@ Envoy closes the connections of a filter chain that an update lacks, and all con
 the listener changes. So a replaced chain is retired instead: it stays in the listener for as long as its
 leases are renewed, but gets no new connections. This module is pure. `listener_history` keeps the state.
 
+Only the removal of a chain makes Envoy close both a silent TCP connection and an HTTP stream. A failed health
+check only drains HTTP pools. Filters as separate resources (ECDS) cover neither TLS settings nor a change of
+the chains themselves, as when a wildcard replaces named intentions.
+
+A running Envoy keeps its connection balancing, its socket options and its log of unmatched connections until
+it restarts. Three changes cannot wait, and close all connections of a listener:
+
+- A change of its name or address.
+- Permissive mode, if the sidecar's `Mode`, `DialedDirectly` or application port has changed since Envoy's
+  start.
+- A change of the set of ports with host names among a transparent proxy's destinations.
+
+A listener keeps 512 retired chains and 1 MiB, in addition to the number and size of its current ones.
+
 See docs/design/envoy.md.
 """
 

@@ -3,6 +3,13 @@
 Its rows are the pooled connections. Any received byte is proof of life, so a ping is sent only after
 silence, and concurrent callers share it. Callers differ only in the silence that they accept.
 
+    a connection is pinged after    if
+    1.75 s of silence               a call waits, other than a blocking query
+    6 s                             the link has a detour, joins two relays, or leads to the nearest of
+                                    several datacenters for failover
+    6 s                             it passes a relay, and a link on its route is suspected
+    20 s                            otherwise
+
 See docs/design/tunnels.md.
 """
 

@@ -1,4 +1,9 @@
-"""Identifies the branch that has sent a call, confines the request, and applies its quotas."""
+"""Identifies the branch that has sent a call, confines the request, and applies its quotas.
+
+A branch's certificate is its only credential. All servers, also those of other branches, ignore the token in
+its requests, and refuse its gRPC as a whole. A follower names the branch to its leader in the method's name,
+so that a leader that knows no branches refuses the call.
+"""
 
 from __future__ import annotations
 

@@ -2,6 +2,8 @@
 
 gRPC has the options of a request and the index of a response in its metadata (`agent/grpc-external`).
 
+Ours are ordinary RPCs, so that forwarding, blocking queries, limits and the audit log apply unchanged.
+
 See docs/design/peering.md.
 """
 

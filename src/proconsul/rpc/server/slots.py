@@ -2,6 +2,24 @@
 
 All other datacenters and all strangers share the address of a gateway. Refusing new connections would let
 idle ones keep everybody out, so the oldest connection that has proved nothing is evicted instead.
+
+A connection is evictable until it has shown an admitted certificate, or the type byte of a protocol that
+needs none. An enrolment is exempt only while its call runs. At the limit of an address, its oldest evictable
+connection is closed. At 4,096 in all, the address that has the most loses one. So a flood has to open 2,000
+connections during an honest handshake to end it. A limit for each visitor's address would punish sites that
+share one.
+
+The other defences of the port are:
+
+- The newest ClientHello of a host is computed first. Otherwise a backlog would use up the time of every later
+  handshake.
+- A stranger behind a gateway gets a reset, and no FIN, unless it closes first. Envoy would keep a half-closed
+  connection for an hour.
+- Envoy's limits are only a backstop, because it cannot evict: 6,144 connections for each server, and 16,384
+  for the name of any server.
+
+Enrolments have no common rate, since anybody could use it up. Envoy has no lower limit for them either: its
+filter chain would match an ALPN name, which a client could offer to bypass the chain that refuses Raft.
 """
 
 from __future__ import annotations

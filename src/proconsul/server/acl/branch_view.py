@@ -18,6 +18,8 @@ no policies, roles or identities at all is copied with its own rules.
 
 Requests that are forwarded to a branch have their tokens replaced by the same rules.
 
+The real secret is the key of the derivation, so there is no further key to store, rotate or restore.
+
 See docs/design/branches.md.
 """
 

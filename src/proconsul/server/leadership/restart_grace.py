@@ -2,6 +2,13 @@
 
 The grace period needs both the agent's announcement and a proxy that still accepts connections. So it does
 not apply to an accident, and it ends early if the machine shuts down.
+
+At its end, the node is marked as critical, or as left if the agent would have left. Never leaving on SIGTERM
+would keep the machines of an autoscaling group in the catalog for days. A new leader begins the period again.
+All servers of the datacenter need the capability `RESTARTS`.
+
+No check runs during the period, and the node's sessions last until its end. A holder of the gossip key can
+start it.
 """
 
 from __future__ import annotations

@@ -3,6 +3,10 @@
 These are the servers of branches, and in a branch those of all other datacenters. The membership record has
 their names, gateways route by these names, and TLS verifies them. No server is asked to describe itself, so
 a branch supplies no address, version or capability here. It states its capabilities when it replicates.
+
+Pings on pooled connections replace the failure detector and the coordinates. Two idle branches send each
+other nothing, except for the pings that rank a target of failover. For gossip within a branch, the primary
+stores one random key, which all founders of that branch get.
 """
 
 from __future__ import annotations

@@ -1,6 +1,11 @@
 """Selects the entries about changes that one token may read, and summarises them (docs/design/diagnosis.md).
 
 Permissions are evaluated at the time of reading. An entry that the token may not read is left out entirely.
+
+The anonymous token always needs `operator:read`, because it often reads all services for the sake of DNS.
+
+No entry crosses the WAN until somebody reads it. Shared data changes only in the primary, and the primary
+could not verify what a branch reports. A promotion moves no entries.
 """
 
 from __future__ import annotations

@@ -2,6 +2,9 @@
 
 The copies let the history outlive the server that recorded it. An account is a site's own history of a time
 in which the hub did not observe it, for example because its link was cut. The hub fills its gap with that.
+
+Servers copy every 30 s, and before each reading. Those with ACLs but without `verify_server_hostname` copy
+nothing, so each shows only what it has recorded as the leader.
 """
 
 from __future__ import annotations

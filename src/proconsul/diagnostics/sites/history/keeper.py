@@ -2,6 +2,20 @@
 
 A server that knows no leader records only the finding `no-leader`, because it cannot tell its own isolation
 from other faults.
+
+The finding `no-leader` is shown only for times that no leader has observed.
+
+    event                    effect
+    a restore                none, since the files are not in snapshots
+    a primary on new disks   it gets the accounts, but lacks its own history and the causes of absences
+    a promotion              the new primary gets the accounts, and the former one keeps its records
+    a crash                  the last 5 to 30 minutes are unknown, and so are 15 s after the start
+    a dead leader            the last 30 s of its record are missing until it returns; accounts fill the gap
+    a clock jumps over 5 s   all periods end; skipped time is unknown, repeated time has the findings of
+                             both passes, and the future is hidden
+    a full disk              the history goes on in memory and on the other servers; a restart makes the
+                             unsaved time unknown
+    a site runs Consul       it is unknown, with the finding `site-unreported`
 """
 
 from __future__ import annotations

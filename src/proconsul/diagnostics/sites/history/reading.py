@@ -1,6 +1,9 @@
 """`Federation.FindingHistory`: selects from the histories what one token asks for and may read.
 
 Permissions are evaluated at the time of reading. Nothing is cached for a token.
+
+An entry names at most one service or peer, and a hidden one keeps only its cause and its time. Any other
+reason needs the permission to read all services of its site, unless its cause is a `PlainCause`.
 """
 
 from __future__ import annotations

@@ -1,5 +1,16 @@
 """What our proxies trust, and which open connections they end. Consul has only the roots.
 
+The exclusions are a deny-list, so a certificate that names nobody passes. Making all intermediates anchors
+instead would require every renewal to reach every proxy first. RBAC on the issuer would let a refused TCP
+caller hear the greeting, and only the called side would check.
+
+After the removal of a full member, gateways close connections 2 s later, in which the sidecars get the
+anchors. A running datacenter that joins later, or is confined, closes the connections for earlier events
+once. The built-in proxy closes all its inbound connections whenever a sidecar would close any.
+
+`authorize` recognises a revoked machine or a removed person by `ClientCertSerial`, except with Vault. It
+recognises no forged leaf.
+
 See docs/design/envoy.md.
 """
 

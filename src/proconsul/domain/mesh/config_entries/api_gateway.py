@@ -1,4 +1,12 @@
-"""The config entries `api-gateway` and `bound-api-gateway` (`agent/structs/config_entry_gateways.go`)."""
+"""The config entries `api-gateway` and `bound-api-gateway` (`agent/structs/config_entry_gateways.go`).
+
+We know the fields of Consul 1.22 to 2.1 only from its Go client 1.34.5 and from public descriptions, and have
+run none of these versions. Where the sources are silent, we choose the reading that allows less. The
+capability `MESH_SCHEMA_2_1` guards these fields. `TLS`, `Invert` and `ExtAuthz` are restrictions, so a reader
+without that capability gets no such routes, and Consul gets a gateway without listeners.
+
+Those versions add the post-quantum curve if TLS 1.3 is the minimum. We leave that to Envoy and OpenSSL.
+"""
 
 from __future__ import annotations
 

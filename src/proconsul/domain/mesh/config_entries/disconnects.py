@@ -5,6 +5,10 @@ is written or deleted. Only a new one closes connections, so nothing happens if 
 A request means the same callers as a
 denial with its source, so one without a datacenter also means the callers in branches.
 
+A request needs `mesh:write`, which suits a command that also cuts allowed callers. The HTTP API shows the
+requests only in the list of entries, since Terraform would see them as a difference for ever. A branch's copy
+of the entry has the requests and no other metadata.
+
 See docs/design/envoy.md.
 """
 

@@ -1,4 +1,11 @@
-"""The config entry `service-failover`, which Consul does not have (docs/design/calls.md)."""
+"""The config entry `service-failover`, which Consul does not have (docs/design/calls.md).
+
+It is a kind of its own, because Consul 1.8 would accept a new field in `service-resolver` and ignore it.
+
+The compiler of discovery chains turns the leader's ranking into ordinary failover targets. For DNS, servers
+add the ranking to a health response that has no passing instance, and the agent asks these datacenters with
+its own token.
+"""
 
 from __future__ import annotations
 

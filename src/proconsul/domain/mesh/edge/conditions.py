@@ -2,6 +2,23 @@
 
 Types and reasons are Consul's, because its clients accept no others. The messages of failures are
 ours, and name the remedy. The conditions have no transition times: the leader adds them.
+
+    fault                                    effect                         condition
+    an HTTP backend has the protocol tcp     its share gets 500             InvalidDiscoveryChain, but Bound
+                                                                            if there is another backend
+    a TCP backend has another protocol       the route is not attached      InvalidDiscoveryChain and
+                                                                            FailedToBind
+    Consul has stored an invalid route       it is not attached             the same
+    no listener has the route's section,     it is not attached to that     FailedToBind or GatewayNotFound
+      protocol or hostname                   parent
+    a certificate is missing                 the listener uses its others,  InvalidCertificateRef
+                                             or is closed
+    a JWT provider is missing                its tokens are refused         JWTProvidersNotFound or
+                                                                            InvalidJWTProviderRef
+    two routes claim a TCP listener          it is closed, since either     RouteConflict
+                                             service could be wrong
+
+If an invalid route demands a JWT, all requests that it might match get 500.
 """
 
 from __future__ import annotations

@@ -2,6 +2,9 @@
 
 Each builder returns the stored entry itself if that says the same in any order. A leader of ours
 therefore rewrites nothing that is already true, even if Consul wrote it.
+
+A bound entry lists no routes for a listener that lacks its certificate or needs JWTs, because Consul's agents
+would serve it regardless.
 """
 
 from __future__ import annotations

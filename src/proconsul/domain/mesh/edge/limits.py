@@ -2,6 +2,8 @@
 
 All routes to a service share its cluster in Envoy, and so its limits. `route-policy` has the rate limits.
 
+The lowest of the routes' `Limits` apply. A cluster for each route would multiply the connections.
+
 See docs/design/edge.md.
 """
 

@@ -11,6 +11,8 @@ the rule takes over the demand for the requests that a demanding rule names, in 
     demands     skips        404                          404
     demands     (nothing)    the authorizer decides       403
 
+Matching the protected route instead would let `/secret/../login` pass with the JWT of `/secret`.
+
 See docs/design/edge.md.
 """
 

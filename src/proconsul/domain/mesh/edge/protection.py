@@ -6,6 +6,9 @@ of a route of `services publish`.
 
 A backend with `ExternalSNI` could be any service, so it counts as leading to all of them. The port of a
 `tcp-route` to such a backend stays closed while any rule is protected.
+
+Only rules decide which services are protected. If discovery chains did, the owner of one backend could close
+the routes of another.
 """
 
 from __future__ import annotations

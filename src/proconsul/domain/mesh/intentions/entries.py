@@ -2,6 +2,29 @@
 
 A *row* is an intention as Consul 1.8 stores it. A *source* is one in a `service-intentions` entry. Readers
 get both as `Intention`.
+
+A condition that a reader cannot evaluate denies:
+
+    case                                                         result
+    permissions or a JWT, for Consul 1.8, `intention check`      the source is denied
+      and `/v1/agent/connect/authorize`
+    `Contains` or `IgnoreCase`, for Consul's proxies,            the source is denied
+      secondaries and restores
+    an entry lacks its HTTP protocol or JWT provider             the migration denies and logs its
+                                                                 conditional sources
+    a replicated entry has a field that we do not know           all its sources are denied, and
+                                                                 `federation status` reports it
+    a source in a partition                                      it matches no call, and is not listed
+    a source in a peer                                           it never becomes a row
+
+Agents of Consul 1.8 do not get a source in a peer, since they would take it for the local service. Consul
+itself ignores a JWT for a TCP service.
+
+Consul skips unknown fields, and would allow a source with a datacenter everywhere. So such a source has the
+`Type` `datacenter`, which Consul refuses to write back. Its proxies and secondaries get a view without these
+allowances, and with the restrictions as plain denials. A secondary that joins later, and does not know such
+sources, denies the named service in all datacenters. There, a denial of a whole datacenter does not outrank a
+named service.
 """
 
 from __future__ import annotations

@@ -2,6 +2,11 @@
 
 Rows and `service-intentions` entries come in one response, so that an intention that changes its form is
 never missing (docs/design/envoy.md).
+
+Consul's state refuses another `LegacyID` for an existing source. If a source was deleted and created again
+between two rounds, our secondary stores it without the ID. Consul's secondary fails until the entry is
+written with `config write`. A secondary that Consul 1.8 leads cannot copy sources without an ID from a later
+Consul.
 """
 
 from __future__ import annotations

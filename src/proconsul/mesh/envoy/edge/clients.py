@@ -2,6 +2,11 @@
 
 They add to the HTTP profile only limits on the cost of a visitor (docs/design/calls.md). Envoy believes the
 forwarding headers of all connections of a filter chain or of none, so trusted proxies get their own.
+
+Those chains are selected by source address. With a number of trusted hops instead, a client that bypasses the
+load balancer could choose its address. A service gets a single address in `X-Forwarded-For`, so it cannot
+take the wrong end of a list. Visitors reconnect after five minutes, so that a new `gateway-policy` reaches
+them.
 """
 
 from __future__ import annotations

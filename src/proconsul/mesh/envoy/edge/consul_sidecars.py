@@ -9,6 +9,8 @@ For a condition on a header, it removes that name's spellings with underscores.
 
 This applies while an instance's node has another `consul-version` than our agents report. That includes nodes
 without an agent, and datacenters whose catalog the gateway cannot read.
+
+Evaluating those intentions at the gateway would miss rewrites.
 """
 
 from __future__ import annotations

@@ -2,6 +2,9 @@
 
 A router must see the request as the gateway has changed it, but Envoy selects a route only once, before
 any change. Each condition of the router is therefore translated into one for the original request.
+
+`Invert` is a true negation. Envoy's own inversion needs the header to be present, so a caller could avoid a
+protected rule by omitting it.
 """
 
 from __future__ import annotations

@@ -3,6 +3,13 @@
 Each `http-route` is translated on its own, and again only when it or one of its backends changes. If a
 route cannot be translated, its requests get status 500. They never fall through to another route,
 which might not demand the same token.
+
+A port has one route configuration, because with VHDS its routes would not change atomically. So the agent
+sorts all routes at each change, and sends those of the port whole. With 1,000 routes, that takes 0.7 s of CPU
+at first, about 0.1 s for a changed route, and 0.03 s for a changed instance.
+
+Envoy can close only whole filter chains. So an HTTP stream continues after its route or its backend's peering
+is deleted, unless the backend's sidecar closes it.
 """
 
 from __future__ import annotations

@@ -3,6 +3,11 @@
 Resources are immutable bytes, and the results are cached for this proxy alone, so no other proxy sees a
 change. Only Envoy knows whether it accepts a script or a value, and after a refusal it would keep the old
 resource. So each changed resource has fallbacks: first without the optional extensions, and then closed.
+
+Hooks in the builders would not work, since proxies share their results, and hand-written listeners have no
+builder. Envoy does not say which filter it refuses, so all optional extensions of a resource are left out
+together. `ext-authz` is never optional. The old listener serves until an extension is ready, which includes
+up to two minutes for the download of a Wasm module.
 """
 
 from __future__ import annotations
