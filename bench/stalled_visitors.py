@@ -4,6 +4,10 @@
 
 With `PYTHONPATH=another/checkout/src`, it measures that checkout. The application speaks HTTP/1. The kernel's
 socket buffers are not counted, and are kept small so that Envoy's buffers fill quickly.
+
+A stalled upload holds up to 1 MiB. In one run, 1,000 visitors raised the edge's 68 MiB to 88 with unfinished
+headers, and to 294 or 342 with unread downloads by HTTP/1 or HTTP/2. Uploads that stop after 100 kB or 1 MB
+raised it to 235 or 1,170 MiB. The limit of the heap bounds their sum.
 """
 
 from __future__ import annotations

@@ -3,8 +3,6 @@
 Checks begin as critical, and sidecars from files get the lowest free port. Either would interrupt calls. So
 an agent with proxies keeps the statuses and ports in a file, which counts only until a reboot. The file is
 written only when they change. A heartbeat (`SignOfLife`) records until when they were still true.
-
-A status is resumed for up to 60 s. An expired TTL check gets at most 10 s for a new report.
 """
 
 from __future__ import annotations

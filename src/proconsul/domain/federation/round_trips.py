@@ -7,9 +7,7 @@ Each server estimates the round trips from its WAN coordinates, which cost no tr
 only select another step.
 
 A step changes only if all measurements of half an hour agree. Without that delay, thirty sites on two cores
-never recovered from replacing their clusters. A rise above 500 ms needs only 90 s, because the default
-timeouts end at 800 ms. In the first 90 s of a link's measurements, a rise above 800 ms needs 10 s, since
-calls may be failing.
+never recovered from replacing their clusters. A rise that endangers calls counts sooner.
 
 See docs/design/calls.md.
 """

@@ -7,9 +7,6 @@ A server *suspects* a link if a ping is late while a relay responds, or while it
 It also does so after it has replaced a silent connection by dialling past its own gateways. The agents of
 gateways learn of that by the blocking query `Internal.Links`, and shorten the interval of the link's checks.
 
-A suspicion lasts two minutes longer than its cause. After eight suspicions only four a minute begin, apart
-from those of relays.
-
 Idle traffic grows with a site's servers, with its client agents that have remote upstreams, and with the
 datacenters that it ranks for failover.
 

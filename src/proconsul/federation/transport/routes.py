@@ -2,10 +2,6 @@
 
 Envoy chooses the route. A server only observes it, for its metrics, and because its long-lived
 connections would otherwise stay on a detour for ever.
-
-Load must not cause more load. A server that gets no response for a second tries a second connection, but
-waits 4 s longer for a minute after a late response. It ends a bypass of its own gateway at most twice a
-minute, after a burst of three.
 """
 
 from __future__ import annotations

@@ -9,7 +9,7 @@ template's markup, so tests open every screen in Chromium. The page needs a brow
 later.
 
 All modules load at the start. Every screen can then say that the agent is gone, and an upgrade does not mix
-two versions in a tab. The Content-Security-Policy requires Trusted Types, and allows no policy for them.
+two versions in a tab.
 
 A tab has at most two blocking queries, because browsers open six HTTP/1.1 connections for all tabs together.
 Further reads are polled, and a hidden tab sends nothing. Without HTTPS, three visible tabs can still use up

@@ -4,9 +4,6 @@ consul-dataplane changes servers when a stream ends with `RESOURCE_EXHAUSTED`. A
 its share of all proxies plus 10%. Unlike Consul, it refuses no new proxy for that reason: after a crash the
 share is too small until gossip notices, and some proxies can reach only one server.
 While read replicas offer reads, the share of each voter is zero (docs/design/reads.md).
-
-A server sheds each proxy at most once in ten minutes. It then refuses that proxy for 10 s, because Envoy
-retries on the old connection before its dataplane has changed servers.
 """
 
 from __future__ import annotations

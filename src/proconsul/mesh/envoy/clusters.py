@@ -87,7 +87,7 @@ WAN_KEEPALIVE_IDLE_S = 50
 """For gateways' listeners and the routes of servers. Load balancers often forget a connection after 60 s."""
 SEGMENT_BYTES_MAX = 1340
 """Packets between sites then have at most 1,400 bytes, also with IPv6. Smaller segments would cost over a
-tenth of the throughput on a lossy link (docs/design/tunnels.md). Either end's SYN limits both directions."""
+tenth of the throughput on a lossy link. Either end's SYN limits both directions."""
 
 
 def duration(seconds: float) -> Duration:

@@ -2,7 +2,7 @@
 
 Envoy can close connections only by their filter chain. So allowed sources have chains of their own, which end
 with their intentions. A caller selects its chain by a hint in the handshake (ALPN). The hint grants nothing,
-since each chain checks the certificate. docs/design/envoy.md have the alternatives.
+since each chain checks the certificate. See docs/design/envoy.md.
 
 Envoy's RBAC filter evaluates a connection by the rules from its beginning. Rules as a separate resource
 (ECDS) reach only new connections, and continuous enforcement looks only when the caller sends something. With

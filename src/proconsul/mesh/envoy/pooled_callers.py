@@ -13,9 +13,8 @@ The filter's default is a short Lua script, for which each retired chain holds a
 closes an HTTP/2 connection 15 s after its next response. A caller that avoids all responses by cancelling its
 requests gets a 503 after 30 s.
 
-Closing an HTTP/1 connection can cut off a reader that stalls for over a second. So the script does that only
-after a response of up to 4 KiB, or once the caller has gone on for 30 s. Our callers see the same change in
-their digest, and close the connection themselves.
+The script closes an HTTP/1 connection after a small response, or once the caller has gone on for 30 s. A
+reader that then stalls for over a second can lose the end of that response.
 """
 
 from __future__ import annotations

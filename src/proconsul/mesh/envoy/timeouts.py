@@ -11,9 +11,7 @@ or unmeasured route. Its timeouts suffice for a round trip of 800 ms, so a link 
     a check for servers, or for transit      2.75 s + 2r                       4.75 s       none
 
 A handshake gets at least 5 s if there is neither a failover target nor a second local instance. The step 0
-also applies with `disable_coordinates`, and with servers of Consul. Cluster peers, and datacenters that are
-called without gateways, count as 0.75 s. An outbound-only datacenter counts as at least that, because a call
-may have to wait for a spare connection.
+also applies with `disable_coordinates`, and with servers of Consul.
 
 A lower `ConnectTimeout` in the resolver speeds up failover on links that are known to be fast.
 """

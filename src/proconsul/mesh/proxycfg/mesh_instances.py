@@ -5,8 +5,7 @@ the services that have changed since a cursor. Servers that hide rows from the t
 a version of every service instead of a cursor. Consul's servers send all instances each time.
 
 A cursor is valid for one server process, and for tokens that read the whole catalog. A reader that has fallen
-behind the store's bounded list of changes, or has seen a restore, starts from scratch. The services form 128
-shards, and only changed shards are computed again.
+behind the store's bounded list of changes, or has seen a restore, starts from scratch.
 """
 
 from __future__ import annotations

@@ -4,8 +4,7 @@ Envoy has authenticated the site, and has chosen the Unix socket by that identit
 names a site or a gateway.
 
 A stand-in responds to Envoy's health checks itself, once the site has acknowledged the last message and has
-supplied a spare. So checks cost the site nothing. Diagnoses still fetch the real banner. If a spare stays
-silent for 2.5 s, the relay replaces the older ones.
+supplied a spare. So checks cost the site nothing. Diagnoses still fetch the real banner.
 
 See docs/design/tunnels.md.
 """

@@ -16,8 +16,6 @@ it restarts. Three changes cannot wait, and close all connections of a listener:
   start.
 - A change of the set of ports with host names among a transparent proxy's destinations.
 
-A listener keeps 512 retired chains and 1 MiB, in addition to the number and size of its current ones.
-
 See docs/design/envoy.md.
 """
 

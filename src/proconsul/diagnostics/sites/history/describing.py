@@ -3,9 +3,8 @@
 `drafts` compares rows of any size, and may run on a thread. `redacted` then works on a few short lines.
 
 A field outside the allowlist is shown only by its name. So an entry says that a policy's rules have changed,
-but not how. A difference has at most 40 lines and 3,000 characters. If two writes overlap on one row, both
-entries say so. If a write's outcome is unknown, its entry says so, and has the request's fields instead of a
-difference.
+but not how. If two writes overlap on one row, both entries say so. If a write's outcome is unknown, its entry
+says so, and has the request's fields instead of a difference.
 
 See docs/design/diagnosis.md.
 """

@@ -5,8 +5,8 @@ the CA wants an earlier renewal (RFC 9773). A renewal names the certificate that
 from the limits of Let's Encrypt. An order that a change of the leader abandons counts as failed.
 
 An order and its backoff are recorded before the order begins. Writing the entry again ends the backoff, but
-not a pause that the CA demands. A new hostname or account gets three seconds to reach the gateways. If the
-leader fails between the CA's response and its write, another certificate is ordered after the backoff.
+not a pause that the CA demands. If the leader fails between the CA's response and its write, another
+certificate is ordered after the backoff.
 """
 
 from __future__ import annotations

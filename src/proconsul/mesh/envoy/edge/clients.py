@@ -5,8 +5,7 @@ forwarding headers of all connections of a filter chain or of none, so trusted p
 
 Those chains are selected by source address. With a number of trusted hops instead, a client that bypasses the
 load balancer could choose its address. A service gets a single address in `X-Forwarded-For`, so it cannot
-take the wrong end of a list. Visitors reconnect after five minutes, so that a new `gateway-policy` reaches
-them.
+take the wrong end of a list.
 """
 
 from __future__ import annotations
