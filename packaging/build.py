@@ -1,6 +1,32 @@
-"""`make dist`: builds the wheel, its requirements, and the .deb and .rpm packages (docs/design/machines.md).
+"""`make dist`: builds the wheel, its requirements, and the .deb and .rpm packages.
 
 It needs pip 22.3 or newer, and neither root nor .venv. Every download has a hash in requirements.lock.
+
+pip would resolve dependencies anew, and Debian's libraries are too old or missing. So the packages have a
+virtual environment with the locked wheels. The build runs no code of the target, so one machine builds for
+amd64 and arm64. nFPM and dh-virtualenv would be further tools to install. Both formats have the same scripts,
+and the container image installs the same packages.
+
+- The interpreter is the system's, so that it and its OpenSSL get the distribution's security updates. A later
+  version of Python needs a new release, and so does a security fix in a bundled library or in Envoy.
+- One directory serves all supported versions of Python. Extension modules have the version in their file
+  names, so the wheels are unpacked over each other. The build fails if any other file differs, except for
+  metadata. Bytecode is compiled during the installation.
+- Processes run from hard links of their release, because the agent imports modules on demand and must not mix
+  two versions. `postinst` links the files into `releases/`, and switches `releases/current`, which the
+  launcher resolves once. The previous release stays for commands that still run.
+- An upgrade restarts the agent, and no Envoy. A new minor version of Python restarts it too, since the old
+  one may be removed next. The scripts restart only what was running, and do not consult `policy-rc.d`.
+- A purge keeps data and configuration, against Debian's custom. They may hold the only copy of a CA's key.
+- The units come from `host/texts.py`. `setup` writes a unit only if no package has installed it, so upgrades
+  can change units.
+- Envoy and the name `consul` are packages of their own. Most servers need neither, and during a migration
+  Consul has that name.
+
+There is no compiled build. Compiling the 17 modules on the route of reads and writes with mypyc gained at
+most 4% for reads of keys, and 2 to 9% for writes. That does not justify a wheel for each platform and version
+of Python, and a second run of all tests. mypyc also turns generator expressions into lists, which would undo
+the batching of long work.
 """
 
 from __future__ import annotations
@@ -203,7 +229,7 @@ def checksums(algorithm: str, files: Iterable[Path], base: Path) -> str:
 
 
 def parse_options() -> argparse.Namespace:
-    parser = argparse.ArgumentParser(description=__doc__)
+    parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0])
     parser.add_argument("directory", nargs="?", type=Path, default=Path("dist"))
     parser.add_argument(
         "--architectures",

@@ -1,4 +1,4 @@
-"""Compiles a release for the running Python. The packages' scripts run this (docs/design/machines.md).
+"""Compiles a release for the running Python. The packages' scripts run this (packaging/build.py).
 
 Usage: python bytecode.py RELEASE PREVIOUS_RELEASE
 

@@ -2,7 +2,7 @@
 
 After each fault, the tests only switch a machine off and on. They repair nothing there.
 
-See docs/design/gossip.md, docs/design/machines.md.
+See docs/design/gossip.md, and the docstring of `config.last_good`.
 """
 
 from __future__ import annotations

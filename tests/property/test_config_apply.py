@@ -2,7 +2,7 @@
 
 `STATES=n` runs n further histories.
 
-See docs/design/machines.md.
+The docstring of `gitops` has the design.
 """
 
 from __future__ import annotations

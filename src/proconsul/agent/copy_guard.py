@@ -2,6 +2,11 @@
 
 It asks at the agent's former addresses, where gossip shows its name or ID, and through the servers.
 
+Silent addresses delay the start by up to 2 s after a move, and by 1 s otherwise. For 72 hours, the agent
+repeats its requests to former addresses and silent servers: a server every 5 s, and a moved client every 30
+s. A client that sees two addresses for a server's name carries claims between them. A server keeps its
+address in Raft and in the router while it responds there.
+
 See docs/design/gossip.md.
 """
 

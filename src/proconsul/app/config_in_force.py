@@ -1,6 +1,6 @@
 """The configuration with which an agent process runs. It keeps the last working copy current.
 
-See docs/design/machines.md.
+The docstring of `config.last_good` has the design.
 """
 
 from __future__ import annotations

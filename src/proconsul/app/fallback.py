@@ -1,6 +1,23 @@
 """Decides when an agent uses the copy of the operator's files, and keeps that copy current.
 
-See docs/design/machines.md.
+Only an agent under systemd uses the copy, and only if its one configuration directory is from `setup`. Every
+run tries the present files first. They must differ from the copy, and the copy must load. It is then used:
+
+- immediately, if a file is unreadable or invalid
+- after 30 s, if an address is missing and the machine has those of the copy. An address that appears later
+  leaves the agent on the copy until its next start
+- after five consecutive failures with the same files, if the start fails otherwise. If the copy fails too,
+  the count begins again
+- never, if a port of the copy is busy, Raft's directory is locked or damaged, or the machine lacks disk,
+  memory or descriptors.
+
+The critical finding `configuration-not-in-force` names the files and the error, and reaches the primary
+through the leader's roll call, where a holder of the gossip key can forge it. What looks like a secret is
+hidden, and a syntax error has only its position, because the parser quotes the file. A start with the present
+files ends the finding. A reload ends it too, unless the files were valid all along and still differ in a
+setting that needs a restart.
+
+The docstring of `config.last_good` has the design.
 """
 
 from __future__ import annotations

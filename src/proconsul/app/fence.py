@@ -1,4 +1,18 @@
-"""Lets an agent process wait or exit when its machine turns out to be a copy. `CopyGuard` detects that."""
+"""Lets an agent process wait or exit when its machine turns out to be a copy. `CopyGuard` detects that.
+
+A fenced agent exits with status 78. The file `fenced` applies only while the two machines share their
+identity.
+
+A client's fence ends when the original has left. The copy asks the servers that it knew. At least one must
+know that the node has left, and none may list it as alive or failed. A server knows that from gossip, which
+includes `force-leave`, and later from the leader's record of graceful departures. A silent original ends no
+fence, and neither does a server that knows nothing, such as one of Consul.
+
+Under systemd, a fenced client waits, because nobody may be there to start it. It opens no port, makes no
+claim, and asks every 10 s. The original must stay away for two minutes, because a client also leaves for a
+reboot. The copy then exits with status 75, and the next process checks again. The usual contest follows, so a
+forged departure cannot make both run while they reach each other or a server.
+"""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
 """Prepares `unix_sockets.directory`, where no other user can take the agent's place.
 
-See docs/design/machines.md.
+The docstring of `host.sockets` has the design.
 """
 
 from __future__ import annotations

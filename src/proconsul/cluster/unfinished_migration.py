@@ -2,6 +2,12 @@
 
 A missing mark is no proof, because a new datacenter and a damaged file lack it, too. The data must also have
 a trace of an earlier build. Nothing here changes them.
+
+A trace is a machine's row without a signature, a directory with a certificate but no `listing.json`, or a
+snapshot in which agents have checked in although the record has no root.
+
+We still write the revocation of `unlisted` and the row `only-listed-keys`, so that hashes and guards stay the
+same. In migrated data, rows without a signature stay valid.
 """
 
 from __future__ import annotations

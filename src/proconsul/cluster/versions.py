@@ -3,6 +3,13 @@
 A voter can become the leader, and a leader decides what is in the log. So a server whose entries we might be
 unable to apply may follow the log, but must never lead.
 
+We know the types of log entries up to 1.22. Versions 2.0 and 2.1 vote because HashiCorp documents rolling
+upgrades over two releases, so their log must suit 1.22. The feature gates of 2.1 take effect only if all
+servers support them. While their record exists, only servers that can restore it are added.
+
+Of the features after 1.8, Consul makes only virtual IPs depend on the tag `build`. Our servers announce
+1.8.7, and 1.16.4 in the LAN pool once they have seen a server of 1.16 or later there.
+
 See docs/design/compatibility.md.
 """
 

@@ -3,6 +3,15 @@
 Code asks for a capability, and never for a version. `compat.releases` says which releases have which.
 Capabilities do not select how a command is applied, because servers learn of them at different times.
 `compat.rules` does that.
+
+A field names its capability in its annotation, a kind in `NEEDS`, and a command in `COMMAND_NEEDS`. A field
+counts only when it is set, and a leader removes the empty values of our newer fields from a command.
+`tests/unit/compat/schema` freezes what each capability stores. Other servers take the tag from the server
+itself, and not from gossip.
+
+If a service is refused, anti-entropy retries it, and meanwhile sends its checks alone. Federation states
+never carry our newer fields of gateways. A new field of a `Record` is refused beside older servers, but has
+no guard, since they store records without decoding them.
 """
 
 from __future__ import annotations

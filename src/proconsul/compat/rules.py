@@ -1,6 +1,32 @@
 """The rules in which the state machines of Consul 1.8 and 1.16 differ (docs/design/compatibility.md).
 
 The state selects the rule set (`Tables.rules`), so that all servers change it at the same index.
+
+Our leader sets Consul's flag `virtual-ips` when a server of 1.16 joins, or when addresses are first needed.
+It is never removed, because Consul has no command that empties these tables.
+
+A leader of Consul with `connect.enabled = false` never sets the flag, and without ACLs it writes no system
+metadata at all. Until one of ours has led, we apply the rules of 1.8 beside it. Blocking indexes then differ,
+and so do the rows of a node whose name is written in two cases of letters. `migrate check` warns of this.
+
+Our leader works around two further defects of Consul. 1.16.4 checks new `proxy-defaults` by a field
+`Protocol` that its own leader leaves empty, so ours fills it in. And Consul cannot delete an instance whose
+check has the ID in another case of letters, so our leader deletes the check first.
+
+`tests/current/test_current_fuzzer.py` compares all rows and indexes of snapshots with Consul's, except for
+these known differences:
+
+- Consul drops a change of only `Locality` or `SocketPath`. We store it, and keep the row's `ModifyIndex`, so
+  that compare-and-set agrees.
+- Consul loses manual virtual IPs and the `Locality` of nodes in a restore. We keep them.
+- When a wildcard matches a service that a terminating gateway also names, Consul forgets that service's TLS
+  settings. We keep them.
+- We do not maintain the blocking indexes of single nodes, of the mesh topology and of names by kind, nor the
+  `Hash` of config entries. Our snapshots have upper bounds for them, or Consul derives them in the restore.
+- Copies without effect are not kept exactly: later fields in a catalog row's `SidecarService`, an empty
+  `PeerMeta`, and `Ports` in a federation state.
+- Whether the capitals of Unicode 13 and later equal their small letters depends on the Go that built Consul.
+  Here they do not.
 """
 
 from __future__ import annotations

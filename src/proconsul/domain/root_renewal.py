@@ -20,6 +20,13 @@ successor, and more likely means a wrong clock. A leader that has just seen it e
 A new root has its whole lifetime left at the time of its creation, and more at any earlier time. A clock that
 jumps back and forth therefore causes at most one rotation.
 
+A root's ID adds up to 30 days, so that sites rotate on different days. Once a root is due, the leader asks
+each full member and at most 16 branches for their time, once an hour. A site whose leaders never last three
+hours renews no root, and gets the warning. It also keeps its replaced roots, unless a server was revoked.
+
+A leader that starts with a date in the last 45% of a root's life rotates it: its TLS connections fail, so no
+site can contradict it. That costs no call, because every root is valid from 1970.
+
 See docs/design/certificates.md.
 """
 

@@ -2,6 +2,9 @@
 
 A first connection fetches the root certificates without any trust, as kubeadm's discovery does. The secret
 travels on a second one, after OpenSSL has verified a server's certificate against a pinned root.
+
+The errors of an unverified peer are neither shown nor final, since it may be another host with the same
+private address.
 """
 
 from __future__ import annotations

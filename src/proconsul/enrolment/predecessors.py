@@ -12,7 +12,11 @@ operator was shown when creating the invitation:
 The names let the successor report what it lacks. A name that was withdrawn from the predecessor is not passed
 on, even if that happened after the invitation was created. The rules take values and change nothing.
 
-See docs/design/machines.md.
+A successor that is replaced in turn passes on the names that it still lacks. An invitation carries nothing if
+its predecessor is pruned meanwhile, because the withdrawals are forgotten, too. Without an invitation, `setup
+-from-snapshot` shows and passes on the options in the snapshot, and only the names of later instances.
+
+See docs/design/membership-record.md.
 """
 
 from __future__ import annotations

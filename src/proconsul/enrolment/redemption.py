@@ -1,6 +1,18 @@
 """`Invitation.Redeem`: admits a machine by its invitation, and equips it (docs/design/certificates.md).
 
 The holder of an invitation to a branch may be hostile, and so may that branch's servers.
+
+The datacenter's leader checks the name against gossip and the catalog, ignoring case, and the membership
+record reserves it before the machine starts. Replacing a dead server or gateway needs an invitation for that
+role. A node that gossip reports as failed can be replaced, even if it is only rebooting or cut off. After a
+promotion, so can an enrolled replacement that has not started yet. A server that would find no leader is
+refused before it uses its invitation.
+
+While a datacenter does not respond, its new clients are refused. Servers and gateways are admitted, since it
+may need them to recover. Their names are then checked only against enrolled machines.
+
+A client's certificate has none of the addresses that it claims. Every machine gets the gossip key, and a DNS
+token that reads the catalog.
 """
 
 from __future__ import annotations

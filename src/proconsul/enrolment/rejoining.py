@@ -3,6 +3,9 @@
 The keys travel over mutual TLS. An agent takes those of its leader, and a leader takes those of another
 datacenter if they are newer, so all keyrings converge.
 
+A snapshot contains the gossip keys, so rotating them excludes only revoked machines. If only clients survive
+the loss of a datacenter, they return to the snapshot's keys.
+
 See docs/design/consensus.md.
 """
 

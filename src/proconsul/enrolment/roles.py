@@ -1,7 +1,12 @@
-"""Changes the roles of a listed machine, on the inviter's leader (docs/design/machines.md).
+"""Changes the roles of a listed machine, on the inviter's leader (docs/design/certificates.md).
 
 The machine redeems an invitation with the key that it has. It keeps its enrolment, and so its service names
 and their tokens.
+
+The primary signs a later row for the machine's key, and revokes the tokens of the dropped roles. Dropping a
+role needs an invitation too, because the response has secrets. A spent invitation gives no role back, and a
+revocation closes all invitations of the machine. A former server sets its state aside, but the secrets that
+it knew are not revoked.
 """
 
 from __future__ import annotations

@@ -12,6 +12,9 @@ regains lost ones by its key.
     edge          edges      `proconsul-edge` writes `edge`, and reads the mesh and its web sites' keys
     gateway       gateways   `proconsul-gateway` writes `mesh-gateway`, and reads nodes and services
     replication   servers    `proconsul-replication` has the rules for replication
+
+A revocation makes each leader pass over its machines and ACL tokens once. Any change of the record empties a
+server's cache of resolved tokens.
 """
 
 from __future__ import annotations

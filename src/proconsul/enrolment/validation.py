@@ -1,6 +1,6 @@
 """Checks the untrusted responses of an enrolment: a server's, and a branch's.
 
-See docs/design/machines.md.
+See docs/design/certificates.md.
 """
 
 from __future__ import annotations

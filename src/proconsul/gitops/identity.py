@@ -8,6 +8,10 @@ somebody has made for another team. So a directory also has an origin, which onl
     policy/ in a clone of https://host/acme/infra  host/acme/infra/policy
     team-b/ in the same repository                 host/acme/infra/team-b
     outside of git, or without the remote origin   its absolute path
+
+In a checkout with the remote `origin`, the ID follows from the remote and the path, so CI need not commit
+`.directory`. Such an ID is refused if its record has none of the entries, since another directory may have
+had that path. `-prune` asks before it deletes an entry from another origin.
 """
 
 from __future__ import annotations

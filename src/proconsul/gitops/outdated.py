@@ -18,6 +18,10 @@ revert looks the same. So a change counts as committed once `apply` has seen it 
 For example, Ada removes `vendor` from `db.hcl`, commits and applies. Bob has not pulled, so his `db.hcl`
 differs from the primary's entry. Ada's commit is no ancestor of his HEAD, and he gets a conflict. If he pulls
 and reverts her commit, he gets none.
+
+The record also lists the last 4,096 deleted entries. With one commit for the whole record, an outdated
+checkout could replace that commit by a harmless change, and then prune. While a server of a full member lacks
+the capability `CHECKOUTS`, `apply` records no checkouts, and says so.
 """
 
 from __future__ import annotations

@@ -11,6 +11,9 @@ exported version would look like no change:
     intention delete vendor db   web                   web, vendor, so the next apply has a conflict
 
 An `apply` from a checkout that lacks the export does not end its claims, which may be waiting for a merge.
+
+`export` needs only a token that reads. The digests in its file `.directory` cover no secret key, since they
+go into git.
 """
 
 from __future__ import annotations

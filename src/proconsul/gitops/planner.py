@@ -1,4 +1,7 @@
-"""Checks the changes for a directory as the servers will, and commits them as one transaction."""
+"""Checks the changes for a directory as the servers will, and commits them as one transaction.
+
+`config diff` checks them with the rules of Consul 1.8, and only if its token reads all entries.
+"""
 
 from __future__ import annotations
 

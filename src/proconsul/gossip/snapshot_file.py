@@ -3,6 +3,9 @@ long.
 
 If the process dies within `FLUSH_S` of a change, some lines are lost. At worst, an address is then out of
 date. A leave is made durable immediately.
+
+To spare idle disks, our queries that only read are not noted. Such a query can be replayed to a restarted
+agent, which responds again.
 """
 
 from __future__ import annotations

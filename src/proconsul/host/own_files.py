@@ -1,6 +1,6 @@
 """Tells the operator's own configuration files from those of `setup` and `services add`.
 
-See docs/design/machines.md.
+The docstring of `config.last_good` has the design.
 """
 
 from __future__ import annotations

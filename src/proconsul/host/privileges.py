@@ -1,4 +1,8 @@
-"""Lets root work in another user's directory, where a link could lead to any file."""
+"""Lets root work in another user's directory, where a link could lead to any file.
+
+Root enters the data directory as the agent's user, and reads only regular files of limited size. It refuses a
+configuration directory or a file of settings that another user can change.
+"""
 
 from __future__ import annotations
 

@@ -2,7 +2,18 @@
 
 Each function that changes the machine may raise `CommandError` and `OSError`.
 
-See docs/design/machines.md.
+Any local user can listen at a port while the agent is stopped. At the xDS port, that user would receive an
+Envoy's token, and could run programs in it. Envoy's admin port has no authentication. File permissions
+protect both connections. TLS would need a renewed CA file for each Envoy, and would leave the admin port
+open.
+
+`unix_sockets.directory` adds a socket for HTTP and one for gRPC. The bootstrap comes from HTTP, so both are
+needed. Sockets in `addresses` would replace `client_addr`, and would close together with a gRPC port that is
+taken. `status` fails while an Envoy does not use the sockets.
+
+Only the agent can write to that directory, and only the group `proconsul-envoy` can enter it. It is in
+`/var/lib`, so that it also exists after a boot without systemd. Each admin socket is in a directory of its
+own Envoy's user.
 """
 
 from __future__ import annotations

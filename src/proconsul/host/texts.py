@@ -1,4 +1,10 @@
-"""The configuration and the systemd units that `proconsul setup` writes, with either kind of CA."""
+"""The configuration and the systemd units that `proconsul setup` writes, with either kind of CA.
+
+The machine's address is a go-sockaddr template: the recorded address if the machine has it, and otherwise the
+first one of its interface. So nothing runs as root at boot, and an additional address such as keepalived's
+changes nothing. The agent's unit is ready when the agent serves requests, whether or not it has joined.
+Envoy's units do not depend on it.
+"""
 
 from __future__ import annotations
 

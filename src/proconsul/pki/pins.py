@@ -1,4 +1,9 @@
-"""Identifies root certificates by their SHA-256 hashes."""
+"""Identifies root certificates by their SHA-256 hashes.
+
+A renewed root names its predecessor's hash in its subject, so invitations stay valid. A renewal cannot wait
+for them to expire, since an autoscaling group always has one. An operator's rotation names no predecessor and
+voids them, so `tls ca rotate` never merely follows a renewal.
+"""
 
 from __future__ import annotations
 

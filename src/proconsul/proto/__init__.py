@@ -2,6 +2,10 @@
 
 Most agents never need protobuf's runtime. A module that every agent loads therefore writes
 `proto.peering_pb2.Peering`, which imports the generated module when it is first used (PEP 562).
+
+The classes are committed, so an installation needs no compiler. The lowest allowed version of protobuf
+follows that of `grpcio-tools`. Stored messages are encoded deterministically and keep their unknown fields,
+so every server writes the same bytes.
 """
 
 from __future__ import annotations

@@ -4,6 +4,8 @@ Each batch costs every server a sync and several messages, about as much work as
 server handles only a few requests in each loop iteration, so it has to collect them over several iterations.
 A single writer never waits. The rule for siblings resembles PostgreSQL's `commit_delay` and
 `commit_siblings`.
+
+While more writes keep coming, they wait for each other: up to 10 ms between agents, and 30 ms at the leader.
 """
 
 from __future__ import annotations

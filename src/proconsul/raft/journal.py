@@ -8,6 +8,14 @@ The file has a fixed size, and its blocks are allocated when it is created, so t
 Each record begins on a new page, so that an incomplete write cannot damage an earlier record. A record has
 one batch of entries after a header (`_HEADER`) with generation, record number, length and CRC-32. LMDB knows
 the present generation. Records of earlier ones are old and will be overwritten.
+
+Only a small batch that appends goes here. Every other write is a transaction, which also takes over the
+journal's entries and begins a new generation. So the journal never has to be emptied, and a crash in between
+does no harm. A broken last record cannot be told from a write that a crash cut short. Its entries are fetched
+from the leader again, and a sole server has lost them.
+
+`MDB_NOMETASYNC` would also save a sync, but may lose the last transaction, which Raft forbids. A log of
+segments would have to replace what LMDB does well: truncation, reading old entries, and recovery.
 """
 
 from __future__ import annotations

@@ -3,6 +3,21 @@
 A snapshot is durable before the log is truncated, so a crash may leave any combination of both. In addition,
 a restored snapshot, which a leader puts after its log, may never have reached a quorum. The entries of a
 later leader show that.
+
+A restore is not a log entry. If its leader is cut off before the followers have the snapshot, they elect one
+whose history lacks it. A snapshot from that leader would repair the server, but Consul takes none on request,
+and a leader that needs this server for its quorum cannot commit. So when a leader's entries prove that its
+snapshot belongs to another history, the server abandons it, empties its log, and reports index 0.
+
+1. It has forgotten committed entries, which all lie before the abandoned snapshot. It votes as if its log
+   still ended there, and does not campaign until its log has passed that position.
+2. The snapshot stays on disk. A start uses it again, unless the log has an entry of a later term, and thus
+   all the forgotten entries.
+3. The state is rebuilt out of sight, and shown once it has passed that position. Until then the server
+   answers no new stale reads.
+
+If the leader dies meanwhile, and no third server has an entry of its term, there is no election until the
+leader returns or the repairing server restarts.
 """
 
 from __future__ import annotations

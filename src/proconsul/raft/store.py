@@ -4,6 +4,9 @@
 resembles raft-boltdb's: a table `logs` (8-byte big-endian index -> entry) and a table `conf` (format, term
 and vote). LMDB has no checksums, so every value begins with one over key and value. At the start, the whole
 log is checked, and damaged records are refused.
+
+Entries are encoded as on the wire. The file does not shrink, but its free pages are used again. Python has no
+library for Consul's BoltDB, so a server that replaces Consul fetches the state from the leader.
 """
 
 from __future__ import annotations

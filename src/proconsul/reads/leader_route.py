@@ -5,6 +5,11 @@ serve watches with default consistency, because a follower learns of a commit so
 
 This is only a route: a server that does not lead any more forwards or refuses a call as usual. Quiet clients
 stay with the router's server, so that the leader does not need a connection for every agent.
+
+A client counts as busy above 50 calls a second. Twice a second it asks another server who leads, and gives up
+its calls to a silent leader that has a successor. With more than 250 members, the channels of views stay
+spread over all servers. A follower may then wake a watch with default consistency, but never with a lower
+index.
 """
 
 from __future__ import annotations

@@ -3,6 +3,9 @@
 A read runs in the ordinary way, and its tag is compared afterwards. The dependencies of the response are kept
 under the tag. While they hold, by the rules of docs/design/reads.md, the tag is confirmed
 without running the endpoint.
+
+Responses above 512 KiB get no tag. A stored read takes about 2 KiB on the agent and 1 KiB on the leader, up
+to 48 and 32 MiB.
 """
 
 from __future__ import annotations

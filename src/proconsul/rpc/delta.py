@@ -5,6 +5,10 @@ replaces the unchanged chunks by references to it. The caller restores the exact
 digest, so it still compares complete lists. Consul ignores the field, and responds as usual. Config entries,
 intentions and ACLs need this only where `federation.sync` cannot run.
 
+The lists of gateways and of the CA's roots always travel this way. A server that does not know the previous
+response sends the whole list, and a branch can refer only to responses that it has received. The primary
+still computes each list for each secondary.
+
 See docs/design/gossip.md.
 """
 

@@ -4,6 +4,10 @@ A caller that wants to repeat responses runs a request within `collecting`. The 
 `Forwarder.try_call` then note what they used. Later, `Forwarder.still_holds` and the watch compare it
 with the present.
 This is not for blocking queries, which wait for a change (`rpc.blocking`).
+
+A response holds if its index would be the same now, and nothing has touched its watch. The watch alone is not
+enough, since watches call back a few at a time. Responses in the order of `?near`, and the few whose index is
+not computed anew, end with any commit. The lists of the catalog end with each write to their tables.
 """
 
 from __future__ import annotations

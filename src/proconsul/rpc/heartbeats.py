@@ -3,6 +3,9 @@
 A server passes a response on only when it is complete, so a client agent or a follower sees no bytes while
 the far hop is busy. The server therefore sends heartbeats on the caller's stream, and each server in between
 passes them on. The far hop alone decides when the call has stalled. A server that hangs sends no heartbeats.
+
+A heartbeat is a yamux window update of 0 bytes. Those from other datacenters do not count. Waiting for as
+long as the server answers pings would be simpler, but a client cannot know which calls cross a WAN.
 """
 
 from __future__ import annotations

@@ -29,7 +29,7 @@ server that has lost its state, and so has no gateway. The other two waits end w
 `decide` is pure, and names no method. `rpc.gate` collects its arguments and waits. ACLs, quotas and limits of
 memory are checked elsewhere.
 
-See docs/design/consensus.md, docs/design/machines.md, docs/design/branches.md.
+See docs/design/consensus.md, docs/design/branches.md.
 """
 
 from __future__ import annotations

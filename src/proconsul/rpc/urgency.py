@@ -1,4 +1,4 @@
-"""Selects the protected writes that must not wait while a server may be replaced (docs/design/machines.md).
+"""Selects the protected writes that must not wait while a server may be replaced (docs/design/consensus.md).
 
 The wait ends when another datacenter is reached, which takes a gateway. `rpc.methods` names these rules.
 They grant no access: a caller that makes its request look urgent only risks the loss of that request.

@@ -2,6 +2,9 @@
 
 A full budget is handled in one of two ways. Admission control refuses new work (`try_add`, `Account`). If the
 bytes exist already, as in a buffer, the connection that is most likely at fault is evicted and closed.
+
+Permissions are checked before more than 64 KiB of a request is decoded. Limits apply to bytes and to
+amplification, and not to the number of items, because we must accept what Consul accepts.
 """
 
 from __future__ import annotations

@@ -4,6 +4,14 @@ The agent answers requests on its main loop. `LoopThread` runs another one: for 
 never wait for a request, or for checks with TLS, whose handshakes must not delay requests. Only calls
 (`EventLoop.post`), coroutines (`EventLoop.run`) and results of futures (`settle`) pass between loops. Objects
 that belong to one loop are never changed from another.
+
+A server's second loop runs Raft, both gossip pools, the connections through gateways, and the accepting side
+of the server port. Data that both threads read is replaced as a whole, and never changed in place. Threads
+change every millisecond, so the second loop responds even while the main loop computes for ten seconds. But
+one long call into C stops every thread, so work such as encoding a hundred megabytes must be done in batches.
+
+Anybody who reaches the server port can flood the second loop. Both loops therefore serve hosts round-robin
+(`net.backlog`), and compute TLS handshakes on a further thread, since one step can take 300 ms.
 """
 
 from __future__ import annotations

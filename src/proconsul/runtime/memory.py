@@ -3,6 +3,9 @@
 After large bodies and snapshots, the heap has free areas. Using them again after they were returned causes
 page faults, so they are returned only once they add up to `TRIM_BYTES_MIN`. `mallinfo2` reports their size
 (glibc 2.33). With other C libraries, this module does nothing.
+
+A full garbage collection stops all threads, for about 0.2 s with 500,000 keys. `gc.freeze` therefore runs
+after the start and after a restore.
 """
 
 from __future__ import annotations

@@ -2,6 +2,9 @@
 
 This heartbeat is the modification time of an empty file, which is in memory if possible. It need not outlast
 a reboot. All functions block.
+
+The file counts only if the agent's user owns it. Without a `RuntimeDirectory`, it changes an inode on the
+disk every 20 s.
 """
 
 from __future__ import annotations

@@ -2,6 +2,19 @@
 
 A limit on the number of entries bounds a cache, but a small site takes months to reach it. This module adds
 nothing to a hit, and does not decide whether an entry is valid.
+
+One timer runs ten minutes after a cache has stored something:
+
+    cache                                                  at a sweep
+    resolved tokens, rules, scans, bodies, DNS answers     it is cleared, since one request restores an entry
+    HTTP responses, entity tags, tokens of clients         entries unused for ten minutes are removed
+    signatures for delta encoding                          they are removed after an hour
+    tokens, roles and policies from other servers          they are removed after a week without use
+
+The last kind stays that long because `extend-cache` needs it in an outage. The keys of recent changes, the
+local indexes, Raft's latest entries and the memoised results of pure functions only fill up to a fixed
+number. `tests/sim/federation/test_idle_memory.py` shows that the objects level off. It does not measure
+resident memory.
 """
 
 from __future__ import annotations

@@ -2,6 +2,9 @@
 
 Unlike those of `ThreadPoolExecutor`, the threads exit when they are idle, and a call that hangs on a disk or
 in a library does not keep the process from stopping. Short file operations simply use `asyncio.to_thread`.
+
+At most two threads compute concurrently, since each system call of an event loop may wait a millisecond for
+the GIL.
 """
 
 from __future__ import annotations

@@ -2,6 +2,10 @@
 
 New ACLs, a new CA for the mesh or an empty catalog would replace what the survivors still work with.
 
+`bootstrap_expect` is ignored once the membership record shows that the datacenter had a leader. A primary
+without ACLs and without a signer runs no leader routines. It answers only `acl bootstrap` from its own agent,
+and the restore, after which it waits for the other copies of the record like any recovered datacenter.
+
 See docs/design/consensus.md.
 """
 

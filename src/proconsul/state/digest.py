@@ -4,6 +4,17 @@ This is not a checksum of a snapshot, whose bytes depend on the order of writes 
 encoded a row. The hashes of a table's rows are added up (Bellare and Micciancio's AdHash), so that no table
 has to be sorted. That detects accidents. It is not meant to resist an attacker who controls a server.
 
+A table's digest is an HMAC of the sum of its rows' SHA-256 hashes, under the checkpoint's key. Rows are
+hashed without zero values, since the form of empty values depends on history. The digest omits what correct
+replicas may disagree about:
+
+- the data that a restore by Consul derives anew, the modify index of a service's check, and all lookup tables
+  and caches
+- the indexes of blocking queries, except the three that commands read
+- `Locality` and `SocketPath` in the catalog, and the legacy `Type` of a token with policies, because Consul
+  loses them
+- unknown fields, and the records that we only keep for Consul.
+
 See docs/design/consensus.md.
 """
 

@@ -1,6 +1,9 @@
 """The command that changes several config entries and a directory's record at once.
 
-See docs/design/machines.md.
+The command also changes the intention rows of the entries' destinations. It is conditional on the index and
+the owner of each entry, and on the record's revision.
+
+The docstring of `gitops` has the design.
 """
 
 from __future__ import annotations

@@ -5,6 +5,11 @@ exported chain must not lead elsewhere, and one for TCP must not gain targets. C
 such changes, and ours must refuse the same ones. An unsafe chain can be stored nevertheless: Consul does not
 check every chain that a change affects, and a secondary copies whatever the primary has. `state.exports`
 leaves such a chain out.
+
+For a copy of the primary's entry, our leader turns the check off in the command, unless a server is Consul's.
+The commands of our builds without peering are not checked either, so that their logs keep their effect. They
+are recognised by the `Hash` that Consul has since 1.16.4. If an earlier Consul wrote `exported-services`, and
+such a build then accepted an unsafe chain, a replay of its log refuses that write.
 """
 
 from __future__ import annotations

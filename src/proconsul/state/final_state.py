@@ -1,4 +1,4 @@
-"""Whether config entries fit together after several of them have changed at once (docs/design/machines.md).
+"""Whether config entries fit together after several of them have changed at once (see `gitops`).
 
 The rules are those for a single change in `config_graph`, `intention_graph` and `export_graph`. But they
 apply only to the final state, so no valid order of the changes has to exist. For example, a resolver and its

@@ -2,6 +2,16 @@
 
 All functions only read. Those that return `Steps` visit every instance and check.
 
+These data of Consul are stored, but have no effect or a reduced one:
+
+- Resources, unknown kinds, the census and feature gates stay encoded (`state.kept`). `config delete` removes
+  an entry of an unknown kind, under a leader of Consul or once all servers are ours.
+- Unknown fields of config entries, ACL rows and queries are kept (`domain.codec.unknown_fields`). Peerings,
+  their secrets and trust bundles keep theirs as protobuf, in the field `unknown`.
+- Envoy extensions that we cannot apply still reach Consul's agents. Our proxy denies calls if one is required
+  or could check access.
+- A peering in an unknown state has no access, but nothing is removed. The API shows `UNDEFINED`.
+
 See docs/design/compatibility.md.
 """
 

@@ -2,6 +2,13 @@
 
 No log entry names an address. Every server counts for itself, so it must allocate and release at exactly the
 same commands as Consul does (docs/design/compatibility.md). A restore allocates nothing.
+
+Consul remembers only the last free address. It frees an address with the service's last instance, even if a
+sidecar remains. Our leader allocates the missing addresses while transparent mode is in use.
+
+Rows hold offsets, but the catalog holds addresses. If the state machine read `connect.virtual_ip_cidr_v4`,
+servers with different files would differ. The leader therefore stores the range in a guarded record, and that
+one command moves all addresses.
 """
 
 from __future__ import annotations

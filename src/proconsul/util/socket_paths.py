@@ -1,4 +1,4 @@
-"""The names of the Unix sockets of an agent and of its Envoys (docs/design/machines.md)."""
+"""The names of the Unix sockets of an agent and of its Envoys (see `host.sockets`)."""
 
 from __future__ import annotations
 

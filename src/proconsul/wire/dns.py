@@ -3,6 +3,9 @@
 It contains what a name server needs, and is written to be fast. Names are tuples of labels as on the wire.
 Records have their data in parts, so that the names in an answer can be compressed. Compression, escapes in
 text and sizes follow miekg/dns, since Consul uses it to decide how much of an answer fits.
+
+dnslib compresses differently, converts names by IDNA, refuses those that are not UTF-8, and takes seven times
+as long for an answer. Answers of recursors are passed on whole, so unknown types arrive unchanged.
 """
 
 from __future__ import annotations

@@ -7,6 +7,10 @@ UTF-8, keys and values are decoded as `bytes`.
 Every decoder limits the size, the announced number of items in a container, and the nesting (the C extension
 stops at 1,024 levels). The keys of maps must be strings, because a sender could choose numbers or times whose
 hashes collide.
+
+The library allocates lists in their announced length, at each level, so a packet of 7 KB could take 80 MB. A
+large message is therefore first read over without building anything. Streams cannot be read ahead, so they
+have low limits on the number of items, as gossip has.
 """
 
 from __future__ import annotations

@@ -6,6 +6,9 @@ A request is one type byte and a msgpack map. A response is a msgpack string (th
 map (nil after an error). Go's codec puts the fields of the embedded header into the same map, and sorts them
 by name. After `InstallSnapshot` follow exactly `size` raw bytes. Follows `commands.go`, `net_transport.go`
 and `configuration.go`.
+
+hashicorp/raft 1.5 still reads the address fields of 1.1, and needs `AppendedAt` only for a metric, so we do
+not send that. Checkpoints of its log verifier stay in the log, and are not applied.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Machines change their roles, addresses and secrets, and are replaced (docs/design/machines.md)."""
+"""Machines change their roles, addresses and secrets, and are replaced (docs/design/certificates.md)."""
 
 from __future__ import annotations
 

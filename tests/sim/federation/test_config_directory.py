@@ -1,6 +1,6 @@
 """A directory of config entries, with ACLs, client agents, secondaries and branches.
 
-See docs/design/machines.md.
+The docstring of `gitops` has the design.
 """
 
 from __future__ import annotations

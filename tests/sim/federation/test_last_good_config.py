@@ -1,6 +1,6 @@
 """An agent that cannot start with the operator's files uses their last working copy.
 
-See docs/design/machines.md.
+The docstring of `config.last_good` has the design.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """A machine's successor gets its grants from `invite -replace`, and its services from the record.
 
-See docs/design/machines.md.
+See docs/design/membership-record.md.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""What the copy of an operator's files supplies, and what it never brings back (docs/design/machines.md)."""
+"""What the copy of an operator's files supplies, and what it never brings back (see `config.last_good`)."""
 
 from __future__ import annotations
 

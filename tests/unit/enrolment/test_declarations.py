@@ -1,6 +1,6 @@
 """Declarations have the flags of `services add`, and nothing that an untrusted site could abuse.
 
-See docs/design/machines.md.
+See docs/design/membership-record.md.
 """
 
 from __future__ import annotations

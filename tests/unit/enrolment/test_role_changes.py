@@ -1,6 +1,6 @@
 """A listed machine changes its roles by redeeming an invitation with the key that it has.
 
-See docs/design/machines.md.
+See docs/design/certificates.md.
 """
 
 from __future__ import annotations

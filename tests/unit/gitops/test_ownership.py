@@ -1,6 +1,6 @@
 """Which entries a directory may change or delete, and what counts as somebody else's change.
 
-See docs/design/machines.md.
+The docstring of `gitops` has the design.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """The command of `config apply`: its conditions, its final state, and its trace in snapshots.
 
-See docs/design/machines.md.
+The docstring of `gitops` has the design.
 """
 
 from __future__ import annotations

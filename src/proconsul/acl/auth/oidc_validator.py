@@ -1,6 +1,9 @@
 """The client of an OpenID provider: the authorization code flow of OpenID Connect Core 1.0, with PKCE.
 
 `JwtValidator` verifies the ID token. The provider's tokens are neither stored nor logged.
+
+The flow adds only two requests to the method `jwt`. Authlib would bring a second HTTP client and JOSE stack
+to every server.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """Chooses the configuration of a start, and waits for its addresses. Consul exits instead.
 
-An agent under systemd may take the copy of the operator's files (docs/design/machines.md):
+An agent under systemd may take the copy of the operator's files (see `config.last_good`):
 
     the present files                      the copy is used
     cannot be read, or are invalid         immediately

@@ -1,6 +1,6 @@
 """`services restore`: adds the services of the machine that this one has replaced.
 
-See docs/design/machines.md.
+See docs/design/membership-record.md.
 """
 
 from __future__ import annotations

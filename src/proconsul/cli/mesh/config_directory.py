@@ -1,6 +1,6 @@
 """`config export`, `config diff` and `config apply`: a directory of config entries.
 
-See docs/design/machines.md.
+The docstring of `gitops` has the design.
 """
 
 from __future__ import annotations

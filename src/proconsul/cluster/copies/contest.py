@@ -2,6 +2,13 @@
 
 A process yields if a rival's reported seniority exceeds its own present one. Seniority only grows, and a
 process that has yielded reports none, so two cannot yield to each other, whatever the delays and clocks.
+
+Seniority is the time since the process first served, then the time since its start, then its run ID. Both
+times are whole seconds of its monotonic clock. A server of a later generation ranks above all that. No
+operator has to confirm a move, because pods move at every restart.
+
+Without the managed CA, the HMAC of a claim is under a secret in `last-run.json`. A server then also believes
+another server with its ID that it has dialled.
 """
 
 from __future__ import annotations

@@ -1,6 +1,9 @@
 """Carries a claim to another agent, and its response back. It works before Raft and gossip have started.
 
 Each request has a new connection, since a pooled one may lead to an earlier owner of the address.
+
+The request is a field of `Status.RaftStats`, and a user message at the gossip port, because clients have no
+other port.
 """
 
 from __future__ import annotations

@@ -9,6 +9,13 @@ treated like them, because `allow` grants access as a token does. The copy suppl
     was deleted          are none
 
 This module does no I/O.
+
+If one credential of a parsed file is invalid, all files count as if they could not be parsed. Such files keep
+some credentials because a service with its token there may be the way in. An unreadable file counts as
+deleted. A secret inside another string, such as a cloud's key in `retry_join`, stays as in the copy.
+
+If a broken file has lost a key of scheduled snapshots, they are off, because the default schedule would save
+them unencrypted.
 """
 
 from __future__ import annotations

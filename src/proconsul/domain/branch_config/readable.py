@@ -18,6 +18,11 @@ as a restriction, unless it has `Tag.DROPPABLE`:
 
 All entries of a kind are withheld together, because a wider route would take the calls of a missing one.
 `entries.py` decides what a branch may know at all.
+
+The kinds that the table does not name, and ACL rows, have no restriction that a branch may lack. A test fails
+if one is added without a denial. Only a branch's servers count, and not its client agents. A write that is
+forwarded into a branch is not checked, so a test also fails if such a write gains a restriction. That needs a
+new method, which an older branch refuses.
 """
 
 from __future__ import annotations

@@ -14,6 +14,9 @@ that only grows, and is odd while the name is granted. A merge keeps the higher 
 Granting a name that is in force, or withdrawing one that is not, leaves `changes` as it is. If two sides of a
 split change the same grant, the side with more changes wins, even if the other side acted later.
 
+A grant belongs to an enrolment. If it belonged to a node name, any invitation could take over the services of
+a dead machine. Any server can make up a grant, as it can create any token.
+
 See docs/design/certificates.md.
 """
 

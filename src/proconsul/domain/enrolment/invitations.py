@@ -2,6 +2,14 @@
 
 docs/design/certificates.md has the threat model. The line follows kubeadm's bootstrap tokens:
 a secret and a hash of the CA.
+
+The line has 256 random bits, the hashes of the trusted roots, addresses, and a CRC against copying mistakes.
+A whole root would make it several times as long. Servers trust nothing in it but the secret, and store only
+the hash of that. An invitation's ID is a prefix of the hash.
+
+Invitations are not replicated, and a promotion voids them. After a forced one, a lost revocation or use would
+reopen an invitation. If every copy of the membership record is lost, so are the uses and revocations since
+the snapshot.
 """
 
 from __future__ import annotations

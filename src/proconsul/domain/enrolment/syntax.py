@@ -2,7 +2,10 @@
 
 Root writes them into configuration files, units and scripts.
 
-See docs/design/machines.md.
+Invitations and enrolments are therefore validated where they are decoded, the writers of HCL and of units
+quote every value, and printing escapes control characters.
+
+See docs/design/certificates.md.
 """
 
 from __future__ import annotations

@@ -7,6 +7,22 @@ decision. The machine's key and tokens stay invalid, its invitation stays used, 
 Each datacenter prunes its own machines, so that nobody waits for another site. `prunable` has the rules. They
 take values and change nothing. `federation.membership.pruning` applies them, after it has waited for the
 machines' mesh certificates to expire.
+
+A revoked server stays for at least a week, and until its signers are replaced. It then keeps one permanent
+revocation of about 170 bytes, for clients and other branches. A batch of tombstones notes the invitations
+that its machines used, and the connections that their revocations closed.
+
+Endorsements, signers and their revocations are never pruned, because a site that has missed rotations returns
+through them. Nor are the roles and last gateways of a removed datacenter, or the revoked tokens of a living
+machine.
+
+A pruned machine that returns is refused, but fences itself only if a successor has its name. A pruned server
+that has also missed a rotation gets no notice from other datacenters.
+
+A full member's server can prune any machine. If that was active, servers log `revoke-and-prune`, and the
+leader of such a server replaces the signers. But a stolen server can vanish and keep the signers, if it leads
+or first reports its own replacement. No row is then left to revoke, and its mesh certificates get no marker
+in any case. The remedy is `tls ca rotate`, and replacing the other secrets that it knew.
 """
 
 from __future__ import annotations

@@ -10,6 +10,19 @@ reports them.
     person/NAME/TIME/branch/BRANCH/INCARNATION/IDENTITY
                                                  it closes only those of one identity from there
     person/NAME/TIME/settled                     the primary has written the cutoffs for all other sites
+
+TIME is the primary's. It dates a removal no earlier than her tokens, and a new token after her last removal,
+so clocks do not decide that order. After a promotion, a restore can still revive a deleted token that the
+former primary had dated in the future. She then has to be removed again.
+
+All anchors exclude her earlier markers, since any site may have signed for her. A marker is a hash of her
+name and of the time of her last removal, so she can be added again. With a counter instead, a site that
+learns of the removal before her token is deleted would sign with the next count. With a marker for each
+token, every logout would change every proxy in every site.
+
+Anchors exclude the last 128 removed people, and the last 8 removals of each, and these never displace
+machines. Older leaves are accepted again until they expire. The anchors are public, so a stranger who guesses
+a name learns when she was removed. The rows take about 150 bytes each, and are never pruned.
 """
 
 from __future__ import annotations

@@ -36,4 +36,4 @@ class SelfCheck(Struct, frozen=True):
     stale_proxies: tuple[str, ...] = ()
     """The IDs of some proxies whose token no longer works. They get no new certificates."""
     config_fault: str = ""
-    """Why it runs with the copy of the operator's files (docs/design/machines.md)."""
+    """Why it runs with the copy of the operator's files (see `config.last_good`)."""

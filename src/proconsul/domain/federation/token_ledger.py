@@ -12,6 +12,14 @@ token that it revokes does not resolve even if it is stored, and a valid one is 
 
 The third row is how the tokens of older releases enter the record. In a branch, it applies only to the
 branch's own machines. The tokens of a branch's machines are valid only in that branch.
+
+Secrets in the record would be exposed by every copy, and secrets derived from the machine's key could not be
+rotated. A token is also refused if its machine was replaced, or its datacenter removed. Every leader deletes
+such a token, which expires the caches of its agents. A clone is revoked with the same machine. Deleting a
+token revokes only its hash, and the machine then claims a new secret.
+
+The tokens that a stolen server has created are not revoked with it. It knows the management tokens, so their
+origin would prove nothing. If it has revoked those, the ACL bootstrap has to be reset.
 """
 
 from __future__ import annotations

@@ -19,6 +19,11 @@ A branch must not be able to prune another site's machines. So other datacenters
 earlier one. It never covers a token's row. For example, a scoped tombstone from incarnation 0 of `shop7` does
 not cover the same key in `dc1`, nor in incarnation 1 of `shop7`. A tombstone without a scope counts
 everywhere.
+
+Keys are random, so some bytes of each must stay. The index of the tombstones takes about 500 bytes of memory
+for each machine. A causal context would refuse neither a new enrolment of an old key nor a restored token,
+and a restored primary would reuse its sequence numbers. A full Bloom filter would revoke living machines.
+Tombstones are unsigned, because signers retire and a restored primary must accept them from any survivor.
 """
 
 from __future__ import annotations

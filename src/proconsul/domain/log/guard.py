@@ -2,6 +2,15 @@
 
 A decoder skips unknown fields, so such a build would continue with other data than its peers. A guard names
 the capabilities that the data need, and stops a build that lacks one.
+
+An agent's files of services and checks have guards too. A server takes a snapshot at the first use of a
+guarded feature, and when it stops. Consul reads a snapshot's guard as a row of system metadata, so 1.9 and
+later still restore it.
+
+Only commands need `CONFIG_TRANSACTIONS` and `SYNCHRONISATION`, and those commands occur in ordinary
+operation. A server may miss one and return as Consul. Our followers therefore name these capabilities in each
+response to AppendEntries. A follower that lacks one gets a snapshot in place of the command, once the others
+have committed it. A stopping server applies such commands before its last snapshot, and refuses further ones.
 """
 
 from __future__ import annotations

@@ -1,6 +1,11 @@
 """Says which cluster a Raft log belongs to, and which of its generations (docs/design/consensus.md).
 
 Terms and indexes identify an entry only within one lineage, because a recovery uses them again.
+
+`snapshot restore` keeps the lineage, and uses a new index. A rebuild that finds the cluster ID in no copy of
+the membership record stays without one, and the managed CA identifies it. Servers with the same `peers.json`
+derive their new history from the former one and that list. If a recovery cannot learn of the previous one,
+their clocks decide. If the later one loses, it has to be repeated.
 """
 
 from __future__ import annotations

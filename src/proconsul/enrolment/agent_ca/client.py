@@ -4,6 +4,11 @@ The agent checks in with its servers when it starts, when the CA changes, and wh
 certificate's life is over. It keeps its key. Everything is on disk and in use before
 the agent confirms it.
 
+A machine that was off past expiry, or through rotations, finds servers by gossip and calls without a client
+certificate. Tokens play no part. It installs no certificate that is invalid by its own clock. A machine whose
+root has expired verifies nobody. With an invitation, `setup -join` then has its present key certified, so its
+data, grants and tokens stay.
+
 See docs/design/certificates.md.
 """
 

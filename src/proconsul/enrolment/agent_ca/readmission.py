@@ -3,6 +3,15 @@
 A renewal needs the leader of the server's own datacenter, which may have a disk from before the rotation,
 too. So the server asks any other that has refused it. Neither side trusts a retired root for that.
 
+Readmission uses a connection for enrolment, and so needs neither a leader nor gossip. The server gets the
+endorsed roots, its datacenter's generations and a certificate, or else its own revocation. It discards the
+certificate if its own record has an enrolment that the peer lacks, since a stolen signer may have made that.
+Until its revocation, a server's key gets certificates in this way through the gateways, for any IP address.
+
+If the disks of a quorum return from before a rotation, their leader is readmitted, and catches up or learns
+of a later generation. If it reaches no server whose key it knows, or has enrolled a machine meanwhile, the
+others' status asks for a rotation that skips it.
+
 See docs/design/certificates.md.
 """
 

@@ -2,6 +2,17 @@
 
 The phase is part of `Trust`, which is in the membership record. So a new leader resumes a rotation, and so
 does a new primary. An operator starts one, or the leader when the root is due (docs/design/certificates.md).
+
+The primary never skips itself. All datacenters have a new signer before the second phase. Retiring ends all
+older connections between agents, because TLS verifies a chain only once.
+
+A skipped datacenter gets a signer, and goes through the phases alone. Servers accept listed keys under
+retired roots until it takes part in a rotation or is removed. Of two rotations during a split, the one that
+has retired more roots wins, or else the greater key ID. After the restore of an older snapshot, a running
+leader keeps its signer, and otherwise another datacenter certifies a new one.
+
+If no datacenter has a key under the newest root, `tls ca rotate` makes a new root over the connections that
+still work. Nothing can be enrolled until its second phase, so the status names what to skip.
 """
 
 from __future__ import annotations

@@ -2,6 +2,9 @@
 
 The client asks each server whose tag announces news, so a revoked server cannot withhold its revocation. It
 also asks each server whose key it has just refused, which then presents its row.
+
+A conflict over a server's name is resolved by the listed key, because a replaced server may reach nobody who
+can notify it.
 """
 
 from __future__ import annotations

@@ -1,4 +1,13 @@
-"""Serves a datacenter's CA: its public state to agents, and intermediates to other datacenters."""
+"""Serves a datacenter's CA: its public state to agents, and intermediates to other datacenters.
+
+Any full member with a signer certifies another datacenter's key for a listed server. Only a branch's signer
+has name constraints, so a promoted datacenter invites and signs with what it has. The signer of a present or
+former primary can list machines, and any other only by also claiming a promotion.
+
+A revoked signer lists no further machines, but its certificates stay valid for listed keys. The leader makes
+a new signer once the revoked server is cut off. Replacing a dead server revokes no signer, so snapshots stay
+usable.
+"""
 
 from __future__ import annotations
 

@@ -8,6 +8,21 @@ row that only takes access away needs no proof, so that revocations spread even 
 Below, "a primary" is the present one, or a former one that has been neither removed nor confined since. A
 former one counts because it may have enrolled machines during a split. The rules take values and change
 nothing. `gate` applies their results.
+
+The table in docs/design/membership-record.md has the main kinds of rows. *Signed* means by a primary's signer
+that is neither revoked nor under a retired root. These are the other kinds:
+
+    row                       from a full member       from a branch             the merge keeps
+    hash of a token           only new ones            none                      the one with an enrolment
+    declared services         all                      its own                   the later version
+    endorsement               signed                   signed                    each signer's later one
+    generation                of listed servers        its own, full members'    each server's later one
+    the mesh's roots          all                      signed                    the later version
+    a branch's mesh roots     all                      its own                   the later version
+    tombstones                all                      its own, or signed        all batches
+
+A merge of the agents' CA keeps the signers of both copies. The permanent revocation of a pruned server wins
+over an earlier one. A wrong row of gateways or mesh roots is refuted by its writer with a later version.
 """
 
 from __future__ import annotations

@@ -2,6 +2,9 @@
 
 After the loss of the only full member, its branches have the last copies of these rows.
 
+For that case, once there is a branch, endorsements also carry the roles, the mesh's roots, the last 128
+revocations and the last 8 kB of tombstones.
+
 See docs/design/branches.md.
 """
 

@@ -3,6 +3,15 @@
 A server that has just started may have an old membership record, or a superseded generation
 . One that was paused may be superseded, too. A revoked server counts as replaced, because nobody
 would show it a later generation.
+
+A revoked server gets no copy of the record, so the exchange or its readmission shows it only its own
+revocation. After a start, the wait of 15 s for another datacenter begins with the first election, since no
+gateway starts before there is a quorum. In a longer partition, a replaced quorum accepts writes, and sets
+them aside at the first contact.
+
+A write is *protected* by the wait unless its declaration says otherwise. The exceptions are certificates,
+changes of the leader, and writes of which a successor misses nothing. Restores and the secrets of peers count
+as writes. The leader's own routines acknowledge nothing, and do not wait.
 """
 
 from __future__ import annotations

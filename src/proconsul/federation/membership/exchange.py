@@ -3,6 +3,15 @@
 A leader calls other datacenters, and a follower calls its leader. A server without a leader calls both its
 own datacenter and others, since it may lack the very rows that an election needs. Contact in one direction
 is enough.
+
+A connection persists if both hellos say so, because gossip with random partners would need a handshake for
+each contact. An idle one carries the roots of the hash trees every 30 s. A server without a leader closes it
+after one exchange, and a drain renews it. A revocation, removal or confinement closes it. One that has died
+silently delays the next change by 5 s.
+
+Each partner has its own task and is retried within 8 s, so an unreachable site delays no other. A site that
+is often offline is dialled every five minutes, since it calls when it returns. Commands do not wait for it
+once it is known to be off.
 """
 
 from __future__ import annotations

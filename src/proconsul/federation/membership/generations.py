@@ -3,6 +3,17 @@
 `server.standing` does the same among the servers that reach each other. The record also reaches a server or
 a whole quorum that returns in another network than its successors.
 
+The leader signs the row with its machine's key. Only a listed server of that datacenter can make such a row,
+and a revoked server's row stops nobody. A present or former primary can list such a server, as it can revoke
+the real ones. Lost servers may return without revocations, but client agents and forwarded requests use one
+until it learns of the later generation. A secondary checks the generation of a recovered primary before it
+replicates.
+
+`-from-snapshot`, `-start-empty`, `bootstrap-once` and `peers.json` inherit the cluster ID, and exceed every
+generation in their copies of the record. `-start-empty` chooses its generation during `setup`, so an image
+from before the first start supersedes nothing. `bootstrap-once` first looks for a server with state for 3 to
+10 s, because the new generation would win although its data are older.
+
 See docs/design/consensus.md.
 """
 

@@ -11,6 +11,14 @@ recovery from a snapshot calls all datacenters until it is confirmed. A branch n
 
 Enrolments travel along a tree with the primary at its root, and heartbeats repair what the tree misses, as in
 Plumtree (Leitão et al., 2007). All other changes are flooded, and `is_urgent` tells the two apart.
+
+Substitutes are called once the hubs have failed for 3 s, which helps because a relay's gateways work without
+its servers. They are the first two datacenters that respond, of the first eight in a common order. The visit
+to all is needed because some rows count only from their owner or the primary. The hourly one is in case the
+copies disagree about the topology.
+
+New machines, tokens, grants and declarations are batched for 0.2 s, and only their origin and the primary
+push them.
 """
 
 from __future__ import annotations

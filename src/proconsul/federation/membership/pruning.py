@@ -2,6 +2,10 @@
 
 It marks them, waits until their mesh certificates have expired, and then sweeps. The wait counts the time for
 which leaders have run, so no jump of a clock shortens it. Keys and tokens stay revoked whenever it ends.
+
+The wait is `LeafCertTTL`, but at least 72 hours, and a restart loses at most one hour of it. It covers the
+certificates from the machine's own datacenter. One from a datacenter with a longer `LeafCertTTL` can outlast
+it.
 """
 
 from __future__ import annotations

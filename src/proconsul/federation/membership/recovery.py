@@ -4,6 +4,15 @@
 reachable only through this datacenter's gateways, which need a server. `rpc.policy` therefore serves
 those first.
 
+For up to 45 s, the servers hand out no intentions, and accept no writes of ACLs or of the mesh's settings. A
+gateway or server that was revoked since the snapshot is served during that time. The leader contacts the
+agents at their addresses in the snapshot's catalog, until each has joined or is revoked.
+
+A datacenter may have joined after the snapshot. Until a recovered primary has heard from the earlier
+datacenters, it therefore founds one only if the invitation has `-servers`, and can remove one that it does
+not know. Two founded clusters would both have generation 0, so both would serve. If no datacenter responds,
+this ends once a leader has waited for 72 hours.
+
 See docs/design/consensus.md.
 """
 

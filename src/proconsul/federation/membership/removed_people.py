@@ -14,6 +14,15 @@ An expiry is routine, so it assumes nothing of a silent site. A full member clos
 when it learns of the removal. A branch is asked until it responds, and only the identities that it names
 are closed, for the calls from there.
 
+After a removal, the primary waits 10 s. A response counts only once the site knows of the removal, because it
+could otherwise still sign. A site that is cut off goes on signing for her, but the others refuse these
+leaves. A former primary counts as silent until it returns or is removed. Closing all identities includes
+reverse tunnels, and happens even if she has never dialled. After an expiry, each branch is asked for up to a
+day.
+
+Closing only the connections that enter through gateways would not do, because she can take a leaf to a
+machine of another site.
+
 See docs/design/certificates.md.
 """
 

@@ -5,6 +5,9 @@ It is for autoscaling groups, whose machines nobody revokes. No other machine is
 A client counts as absent if it has left, has failed or has never started. The evidence is gossip, which a
 holder of the gossip key can disturb, and a new leader counts from zero. A retirement closes no connection and
 leaves the invitation open. A change of the machine's roles ends the option.
+
+A client is revoked when gossip has not shown it as alive for that long, and a new leader counts from zero.
+This is the only decision about the record that rests on gossip, and it only takes access away.
 """
 
 from __future__ import annotations

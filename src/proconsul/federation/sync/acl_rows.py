@@ -4,6 +4,8 @@ A branch's copy of a token or role also depends on the rows that it links to, be
 policies that are not valid in that branch. For example, if a policy is restricted to `dc1`, the copies of its
 tokens in `shop7` lose their link. So a change of a policy's datacenters encodes all rows that link to it
 again. A change of its rules encodes only the policy.
+
+A revocation or a new branch encodes all ACLs again.
 """
 
 from __future__ import annotations

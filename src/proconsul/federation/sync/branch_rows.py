@@ -2,6 +2,10 @@
 
 Most rows have the same copy in all branches, except for the secret of a token. So the primary keeps that copy
 once, and derives a branch's row when it is hashed or sent. For each branch, only the hashes stay in memory.
+
+One tree for all branches would be cheaper, but a branch could not tell from its hashes whether the stored
+secrets are the derived ones. The primary resolves intentions that name the called site for each branch. A
+change of a group, and of the intentions that it causes there, are thus one commit.
 """
 
 from __future__ import annotations

@@ -11,6 +11,8 @@ request names that state as its `target`, and gets the rest of it although the p
 
 At most one state is pinned for each site. Trees share their unchanged parts, so a pinned state costs only the
 memory of what has changed since.
+
+A response has about 64 KiB. A hostile branch can make the primary keep one earlier state, and no more.
 """
 
 from __future__ import annotations

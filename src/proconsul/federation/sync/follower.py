@@ -2,6 +2,9 @@
 
 Lists are for Consul on either side, and for a replication token that may not read everything. A full member
 uses them only after it has seen such an obstacle, because they do not arrive whole. A branch never does.
+
+A server here that is down and unknown may also be one of Consul. A site whose token was refused asks for
+changes again when the token changes, within 10 s of a change in a list, and otherwise every five minutes.
 """
 
 from __future__ import annotations

@@ -1,4 +1,9 @@
-"""Commits the commands that make a site's rows equal to the received ones, in one transaction."""
+"""Commits the commands that make a site's rows equal to the received ones, in one transaction.
+
+A single change is an ordinary command. Several are enclosed in a guarded batch, whose entries are not checked
+against each other, since the primary has had them together. A command that the site cannot store is left out
+and reported, so that it holds up no revocation.
+"""
 
 from __future__ import annotations
 

@@ -13,6 +13,15 @@ the digests have matched for its state or a later one. For example, for a change
     state 8, while the primary is at state 9                      ARRIVED
 
 Positions are lost when the leader changes. A site is `UNREPORTED` until its first request to the new one.
+
+A report counts for later states only until the site is sent another state. Otherwise the deletion of a new
+token would seem to have arrived in a site that has stored the token and then lost its link. A site that lacks
+an earlier change counts as behind, even if the latest change is outside its view.
+
+A primary without a mesh or without ACLs serves a branch the rows that it has stored. Without ACLs, it serves
+full members no ACLs, because it cannot tell who may read their secrets. A full member may have joined after
+the write of a restriction that it cannot store. It then gets only ACLs, from which it drops unknown fields,
+and a critical finding names the row.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""Keeps the WAN pool complete through gateways, and the addresses of the primary's gateways current."""
+"""Keeps the WAN pool complete through gateways, and the addresses of the primary's gateways current.
+
+Every server, also in the primary, looks every 2 s for datacenters that have a federation state but no living
+member, and joins `*.<dc>`. Nothing is sent while the pool is complete.
+"""
 
 from __future__ import annotations
 

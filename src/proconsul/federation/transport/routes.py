@@ -2,6 +2,9 @@
 
 Envoy chooses the route. A server only observes it, for its metrics, and because its long-lived
 connections would otherwise stay on a detour for ever.
+
+A connection keeps its route, so probes are rare. A short detour can end before the next one, so a connection
+that has replaced a broken one is renewed once more. A route without an alternative is not probed.
 """
 
 from __future__ import annotations

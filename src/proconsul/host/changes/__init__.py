@@ -1,1 +1,1 @@
-"""Changes of this machine as values, and the executor that applies them (docs/design/machines.md)."""
+"""Changes of this machine as values, and the executor that applies them (docs/design/certificates.md)."""

@@ -3,6 +3,10 @@
 Any user can bind a free port, and would get the tokens of applications or answer their DNS queries. The
 firewall cannot prevent the bind, but it drops that user's responses, so no client gets to send anything.
 The agent's unit installs the rules at each start, and they stay when it stops.
+
+With socket units instead, clients would wait for a stopped agent, or start it. A local user can still occupy
+a port, which `status` reports. A SYN cookie has no user, so with `net.ipv4.tcp_syncookies = 2` the firewall
+cannot stop that listener.
 """
 
 from __future__ import annotations

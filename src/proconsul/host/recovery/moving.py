@@ -4,6 +4,9 @@ The copy makes a request, which names its content and its inodes. The source ret
 the receipt, and for one request only. So at most one directory is intact, wherever the steps are interrupted.
 The codes prevent mistakes and are not secret. All functions block, and raise `CommandError`, `ConfigError`
 and `OSError`.
+
+A move makes the copy intact without a proof. A mark that travels with the files would be simpler, but would
+let every backup of them vote.
 """
 
 from __future__ import annotations

@@ -1,5 +1,10 @@
 """The parts of `services add -external`, whose sidecar forwards to another host.
 
+A sidecar needs no further permission or state. A terminating gateway's entry would apply in all datacenters
+and go back with a restore, and that gateway forwards to any address that another holder of the name
+registers. The sidecar's TLS settings count only in the agent's files, since the agent reads the keys that
+they name.
+
 See docs/design/certificates.md.
 """
 

@@ -1,6 +1,9 @@
 """Adds an instance with its token, registration and sidecar, and removes it (docs/design/certificates.md).
 
 The functions raise `CommandError`, `ProconsulError` and `OSError`. A repeated call finishes their work.
+
+The machine keeps only a service definition, the token's file and a unit. These bring the service back without
+the primary.
 """
 
 from __future__ import annotations

@@ -2,7 +2,7 @@
 
 The functions raise `OSError`.
 
-See docs/design/machines.md.
+See docs/design/membership-record.md.
 """
 
 from __future__ import annotations

@@ -1,6 +1,8 @@
 """Turns a predecessor's declarations into requests for the planner of `services add`.
 
-See docs/design/machines.md.
+`services restore` never grants a name, although a branch's server has a token that could.
+
+See docs/design/membership-record.md.
 """
 
 from __future__ import annotations

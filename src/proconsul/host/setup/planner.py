@@ -4,7 +4,11 @@ The order of the actions lets a repeated command finish an interrupted one. `age
 the credentials, and its first line records the options. Until then, a repeated run writes everything
 again. A running agent is stopped before its files change, and every plan ends by starting it.
 
-See docs/design/machines.md.
+`setup` rewrites only the files that it owns. New secrets exist only after the enrolment, so they are no part
+of a plan. A dry run contacts no agent, because a server counts the use of an invitation. So it cannot know
+whether the primary will agree.
+
+See docs/design/certificates.md.
 """
 
 from __future__ import annotations

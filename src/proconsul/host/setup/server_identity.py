@@ -1,4 +1,8 @@
-"""The key under which a rebuilt server returns: its own if the files are left, and otherwise a new one."""
+"""The key under which a rebuilt server returns: its own if the files are left, and otherwise a new one.
+
+The snapshot's signer enrols a new key, and survivors accept the signed row that the server presents. They
+refuse it after a rotation, or after a server of the primary was revoked. The server then needs an invitation.
+"""
 
 from __future__ import annotations
 

@@ -2,6 +2,14 @@
 
 Routing, the reference pages, the OpenAPI description and the client are derived from it. The router checks
 only the switches. Handlers parse all other input and check permissions, since their errors must be Consul's.
+
+Routing is that of Go's `ServeMux`. Operations with the same path prefix form one route, with one `Allow`
+header, one label in the metrics, and the time limit of its most expensive operation. The router removes a
+write's switch whose value is false, so that no handler can take `?recurse=false` for true. The audit log and
+the check for cross-origin requests keep their own lists of paths, so that each security policy can be
+reviewed in one place.
+
+Decorators would fill a registry at import, so handlers could not be loaded on demand.
 """
 
 from __future__ import annotations

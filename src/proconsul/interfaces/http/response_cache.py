@@ -3,6 +3,15 @@
 The invariant: **a stored response is given only if the handler would give the same one at this moment.** The
 key has every part of the request that the response depends on. The rest is validated at each use: by this
 agent if the response came from its state or views, and otherwise by the leader, with an entity tag.
+
+The key is the target, the client's IP address, the agent's default token, and the `KEYED_HEADERS`. It omits
+other headers, so that a tracing header does not defeat the cache. The address is in the key because the RPC
+carries it, and because time is shared by address.
+
+Only the statuses 200 and 404 are stored, so errors and denials always reach the logs. A response is admitted
+at its second request, and a revalidated read is at full speed from its fourth. A reload empties the cache.
+With `limits.rpc_rate`, an agent does not revalidate. With `limits.request_limits`, a server evaluates every
+call.
 """
 
 from __future__ import annotations

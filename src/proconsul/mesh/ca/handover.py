@@ -19,6 +19,20 @@ awaited, and a branch awaits nobody. All waiting ends at the deadline of `_is_ov
 
 The roots in the state show that a handover is pending, so a new leader resumes it.
 
+The deadline is half the `LeafCertTTL` after the start, or as long before the previous certificate expires. If
+that certificate expires while no leader runs, signing may wait three hours for a silent datacenter. After the
+handover, the primary signs with its root, and a secondary gets a new intermediate and the primary's trust
+domain. During the change, callers accept a service's identity in both trust domains, and terminating gateways
+accept both server names. A running Envoy keeps the old domain in the names of its clusters, because renaming
+them would replace them all.
+
+The steps use only Consul's Raft commands, but a leader that runs Consul does not wait, and cannot take the CA
+over. Proxies do not acknowledge roots. One whose agent is cut off for the whole handover refuses new
+certificates until the agent is back.
+
+The old primary cannot be asked to cross-sign, since it may be gone, and an intermediate may not cross-sign.
+The new root cannot be published as an inactive one, because Consul's secondaries copy only the active root.
+
 See docs/design/certificates.md.
 """
 

@@ -4,6 +4,16 @@ Each datacenter notes the identities for which it signs. So neither a sign-in no
 other sites, and the note is still there after the person has logged out. After a removal, the primary
 asks for it (`federation.membership.removed_people`).
 
+A person's leaf expires within an hour, or with her token. The signer refuses her if there is no managed CA,
+if the root forbids markers, or if its datacenter has a server that knows no people. A server of Consul
+excludes nobody, and gives an ordinary leaf to a person with `service:write`. The serial number has 32 bits of
+the marker, for `/v1/agent/connect/authorize`.
+
+A datacenter's note of her identities outlasts a restore, but a promotion does not carry it along. If the site
+that has signed for her has lost its state, her connections stay open. If that site was removed or confined
+before her removal, only those that pass no gateway stay open. `intention disconnect` closes them. An expiry
+closes nothing in a site where she has had more identities than its note can list, and the leader logs that.
+
 See docs/design/certificates.md.
 """
 

@@ -1,5 +1,15 @@
 """The CA of the primary datacenter: its first root, or a new one if it was a secondary before.
 
+The CA's settings belong to each datacenter. A root of the operator's outlasts a promotion only if the new
+primary has its `RootCert` and `PrivateKey` beforehand. Any other key in its settings is removed, because it
+may have been retired for a reason. A stolen key of the former primary is valid until the old root is pruned,
+or that datacenter is removed.
+
+A primary that has lost its state starts with the roots in the membership record, and creates a further one.
+The active root's key is lost, and the snapshot's may have leaked. After a recovery from a snapshot whose root
+was pruned, nothing is signed until the handover ends. With the operator's own CA for agents, the record has
+no roots, so a restore into an empty primary returns to those of the snapshot.
+
 See docs/design/certificates.md.
 """
 

@@ -1,6 +1,14 @@
 """The leader's loop that replaces the CA's own certificates when they are due.
 
 `util.validity` has the rule for intermediates, and `domain.root_renewal` the one for roots.
+
+The old root cross-signs the new one, and each key is made where its predecessor is. An operator's root,
+Vault's, and one that may not cross-sign are not renewed, and get the warning `root-not-renewed` a year ahead.
+
+A full member that returns after years copies the roots and gets an intermediate, over the agents'
+connections. A branch goes on signing under its own root, copies the anchors, and renews its root three hours
+later. A cluster peer learns the new root only over its stream. One that is away until the old root is pruned
+needs a new peering token.
 """
 
 from __future__ import annotations

@@ -1,6 +1,15 @@
 """The endpoints of `config apply`: the records of directories, and the transaction.
 
-See docs/design/machines.md.
+The leader holds the locks of the changed destinations during a transaction, because `intention delete` reads
+an entry before it replaces it. Changing a claim needs the permission to write its entry, and one entry that
+the directory already has. A token reads only the claims for entries that it may read. Full members copy the
+records with the entries, and branches get none.
+
+A transaction may have 8 MiB and 524,288 values. All servers of the primary must know it, and so must those of
+a datacenter that is promoted while there are records. The record of a shared prefix, and the deletion of a
+certificate from ACME, follow in commands of their own.
+
+The docstring of `gitops` has the design.
 """
 
 from __future__ import annotations

@@ -4,6 +4,9 @@ consul-dataplane changes servers when a stream ends with `RESOURCE_EXHAUSTED`. A
 its share of all proxies plus 10%. Unlike Consul, it refuses no new proxy for that reason: after a crash the
 share is too small until gossip notices, and some proxies can reach only one server.
 While read replicas offer reads, the share of each voter is zero (docs/design/reads.md).
+
+Dataplanes still learn of all ready servers, so that they can fall back. One may therefore try several voters
+before it reaches a replica.
 """
 
 from __future__ import annotations

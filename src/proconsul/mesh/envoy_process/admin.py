@@ -1,6 +1,6 @@
 """Requests to the admin interface of an Envoy whose user is less trusted than the caller.
 
-See docs/design/machines.md.
+The docstring of `host.sockets` has the design.
 """
 
 from __future__ import annotations

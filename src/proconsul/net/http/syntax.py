@@ -1,6 +1,10 @@
 """The syntax of HTTP/1.1 requests (RFC 9112), as tolerant as Go's server and no more (docs/design/rpc.md).
 
 These functions get complete heads and lines. `incoming` finds those in the bytes of a connection.
+
+llhttp refuses requests that Go accepts: UTF-8 in a URL, a bare line feed after the request line, and a
+repeated `Content-Length`. Its binding httptools also drops the body of a request that offers an upgrade, as
+Java's do. h11 refuses UTF-8 too. `tests/interop/test_http_fuzzer.py` compares this grammar with real Consul.
 """
 
 from __future__ import annotations

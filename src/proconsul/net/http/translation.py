@@ -1,6 +1,8 @@
 """Translates requests from HTTP/2 to HTTP/1.1, and responses back (RFC 9113, section 8).
 
 One request cannot hide another in the translation, because all its fields are validated first.
+
+The length of a body must also agree with its frames, and no two requests share a parser.
 """
 
 from __future__ import annotations

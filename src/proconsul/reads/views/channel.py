@@ -2,6 +2,13 @@
 
 After any failure it opens a new channel, where views that are still current resume without a snapshot.
 `server/streaming/endpoints.py` is the other end.
+
+Polls are numbered, and a lost response ends the channel. Views then resume by a hash of their rows, at any
+server. A view's age is the time since the last response was made, plus the server's own last contact. A
+blocking query for each view would be silent for minutes, and would send all rows at each change.
+
+While no server can be reached, watches wait for their views, since RPCs of their own would double the work of
+a returning server. Cached HTTP responses and DNS answers are validated by the versions of their views.
 """
 
 from __future__ import annotations

@@ -1,6 +1,12 @@
 """Serves gRPC on one connection.
 
 `net.http2` runs the connection. This module adds a task for each call, and limits.
+
+A peer can send only 64 KiB more than the handler has asked for. Large responses are sent one after another,
+and wait at most 50 ms for each slow reader, which bounds their memory.
+
+Python builds each frame. Large pushes therefore take about 1.4 times the CPU of grpcio, but less than a third
+of its memory. Small pushes cost about the same, and incremental xDS rarely sends large ones.
 """
 
 from __future__ import annotations

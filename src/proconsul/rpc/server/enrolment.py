@@ -2,6 +2,13 @@
 
 They arrive through mesh gateways, so anybody on the internet may open them. Each carries one call.
 
+Such a connection has the SNI `server.<dc>.<domain>`, which gateways already route, the ALPN name
+`proconsul/enrol`, and a TLS context of their own. With optional client certificates on the whole port, one
+missing check would expose RPC.
+
+A call has at most 16 KiB, and deadlines. A server runs 64 of them, 32 from one host or from all gateways, and
+evicts idle connections. A flood at a gateway can therefore delay enrolments, which only a firewall prevents.
+
 See docs/design/certificates.md.
 """
 

@@ -7,6 +7,10 @@ queueing delay as in FAST TCP (Wei et al., 2006), and the empty path is measured
 
 The limit is the amount that the link delivers in one empty round trip plus the allowed delay. At 1 Mbit/s and
 80 ms, that is 125 kB/s * (0.08 s + 0.25 s), or 41 kB. A short call then waits 0.25 s behind bulk data.
+
+The caller asks for pacing by a bit in its pings. Streams take turns, and writes of up to 4 KiB pass them. The
+first 256 KiB of a connection are not paced, since its rate is still unknown. `TCP_NOTSENT_LOWAT` would not
+do, because the queue is in a gateway.
 """
 
 from __future__ import annotations

@@ -12,6 +12,10 @@ more than `STALL_S`. A message outlasts its deadline only while both have time l
 
 The higher rate applies to the whole connection, because concurrent messages share a link. The rate for each
 stream keeps a hostile peer from holding many streams open with the bytes of one.
+
+On a busy connection to another datacenter, a call may be queued for four times its timeout. Servers apply the
+same rates to the requests that they receive and the responses that they send. Reports and probes keep a limit
+for their total time.
 """
 
 from __future__ import annotations

@@ -3,6 +3,20 @@
 A branch sees every request that it forwards. So it gets only its own copy of the token, whose derived secret
 works nowhere else, and it can log out only those tokens that were issued through it.
 
+To enforce that, a token's accessor is derived from its secret and the branch. A hostile branch can still act
+inside itself as a person who signs in there, as with every global token.
+
+The auth method `oidc` follows the documented routes and settings of Consul Enterprise. `ACL.Login` refuses
+such a method, because an ID token alone does not prove who has signed in. The person's name comes from a
+verified claim, and a sign-in may not set `Meta`. The provider accepts a code once, and the present leader
+also remembers the states that have succeeded. The agent returns the token when its own datacenter has it, or
+after 5 s. There is no device flow: many providers lack it, and it makes phishing easier.
+
+At most 16 code exchanges are in flight for each branch, and 16 for all full members. During a flood, a real
+sign-in may have to be repeated. `acl:write` and the primary's snapshots reveal the client secret, with which
+a stolen code can be redeemed. A server of Consul would show it to `acl:read`, so the method must be deleted
+before a downgrade. Nobody can sign in through such a server.
+
 See docs/design/certificates.md.
 """
 

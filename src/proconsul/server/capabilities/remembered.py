@@ -2,6 +2,11 @@
 
 The file is local, and is neither replicated nor part of a snapshot. It can be stale, like all that is known
 of a server that is down. Guards keep the replicas equal in that case.
+
+The file is `raft/capabilities.json`. A damaged file counts as empty, and a failed write deletes it. An entry
+is removed if its server runs Consul, or is neither in Raft nor verified. A restored disk, or a downgrade that
+this server has missed, can leave an entry too generous. If such a capability is in use, the downgraded server
+stops when it returns.
 """
 
 from __future__ import annotations

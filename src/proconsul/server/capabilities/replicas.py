@@ -1,4 +1,8 @@
-"""Tracks the capabilities of the servers in Raft's configuration (docs/design/compatibility.md)."""
+"""Tracks the capabilities of the servers in Raft's configuration (docs/design/compatibility.md).
+
+An absent server may have been replaced by Consul only in a full member, and only if Consul could read the
+state or another server has taken the absent one's address.
+"""
 
 from __future__ import annotations
 

@@ -3,6 +3,12 @@
 Vivaldi never comes to rest: each probe moves a node by a part of the network's jitter. Consul commits each
 report, so its idle servers write to their disks every few seconds.
 
+The leader holds each running agent's latest coordinate, and commits all of them together. Coordinates from
+the API are never held.
+
+A fixed threshold above a busy machine's jitter would hide the differences between racks. Agents cannot
+decide, because they do not know what a restore or a new leader has lost.
+
 See docs/design/consensus.md.
 """
 

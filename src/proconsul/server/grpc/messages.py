@@ -1,4 +1,8 @@
-"""Converts between the event publisher's types and the messages of Consul's `Subscribe`."""
+"""Converts between the event publisher's types and the messages of Consul's `Subscribe`.
+
+The messages have no fields from after Consul 1.16. A source of intentions that needs one is sent as `deny`.
+The topics of Enterprise are empty.
+"""
 
 from __future__ import annotations
 

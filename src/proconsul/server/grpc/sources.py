@@ -3,6 +3,16 @@
 A client that is told to reset has an empty result until its next snapshot, and shows it to blocking queries
 that time out. So both sources yield at most one snapshot, and express all else as deltas.
 
+A restore or a change of permissions is a delta with a higher index. Only an invalid token gets `ABORTED`,
+which makes the agent discard its rows. Errors follow response headers, because gRPC would otherwise retry for
+seconds before it reports them. Consul's agent pauses between failed subscriptions. If it never had a
+snapshot, a query that times out within a pause still gets `200 []`.
+
+For another datacenter, the server runs stale blocking queries with the subscriber's token, so each change
+sends the whole result over the WAN. Relaying the subscription would need those queries anyway, since Consul
+1.8 has no gRPC and later servers can turn streaming off. If the servers there are Consul's, an idle
+subscription notices a revoked token within about a minute, and its list of services includes proxies.
+
 See docs/design/rpc.md.
 """
 

@@ -1,6 +1,18 @@
 """Compares this server's state with that of the others, at checkpoints in the log (docs/design/consensus.md).
 
 Each server fetches the others' digests and decides only about itself, so no request can stop a server.
+
+A server trusts only connections that it has dialled to members of its Raft configuration.
+`Status.StateDigest` needs a server's certificate and a value derived from the checkpoint's key. That key is
+only in the log, so a digest cannot confirm a guessed secret. Only builds with the same version, capabilities
+and `DIGEST_VERSION` compare. Only servers that can vote count towards the quorum. A read replica can confirm
+a sole voter, but replicas never outvote one.
+
+An election does not postpone a checkpoint. Checkpoints are rarer while the state is unchanged. It counts as
+unchanged if it has had no command but coordinates and the notes about snapshots.
+
+The majority can be wrong, for example after a faulty leader has sent its snapshot to a follower. A snapshot
+of Consul can make a replica really differ: it lacks the derived data, and 1.8.7 saves only one auth method.
 """
 
 from __future__ import annotations

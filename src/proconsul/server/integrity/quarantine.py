@@ -1,4 +1,9 @@
-"""Takes this server out of service when a quorum has another state than it has (docs/design/consensus.md)."""
+"""Takes this server out of service when a quorum has another state than it has (docs/design/consensus.md).
+
+The server stops serving and voting, writes its memory to a snapshot, and sets its data aside. If that happens
+again while the report of the last time is still there, it stays quarantined instead: it forwards reads and
+does not vote. Any restart then sets its data aside.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""Verifies the snapshots on disk while the server runs, so that damage is found before they are needed."""
+"""Verifies the snapshots on disk while the server runs, so that damage is found before they are needed.
+
+The check runs at the interval of the checkpoints. It keeps a damaged file, writes a new snapshot, and raises
+the alert.
+"""
 
 from __future__ import annotations
 

@@ -6,6 +6,19 @@ A replica sets the tag `reads=1` ten seconds after it has caught up, and `reads=
 from the leader. A voter that returns as a replica keeps voting until the leader has demoted it, and the last
 voter keeps leading until another server votes. So `operator raft recover` also works on a replica. No commit
 waits for a replica, so it may then lack the last acknowledged writes.
+
+The tag is `reads`. A replica withdraws its offer when it stalls or loses its leader, unless a majority of the
+voters responds and has no leader either. A client could not tell by itself, because a blocking query at a
+server that is cut off stays silent. A client ranks the offering replicas at random, and avoids one after a
+failed read until its next shuffle. When an offer ends, it closes the connection and repeats its blocking
+queries.
+
+Only Raft's configuration gives a vote. A replica never bootstraps, and autopilot does not promote it. If it
+has a vote from its past, it uses that until the leader can safely demote it, and hands over first if it
+leads. Otherwise, restarting two of three voters as replicas would lose the quorum for good. A demotion takes
+the server's own description over TLS, so gossip cannot cause one. Consul's community edition promotes every
+healthy server, so a replica reports the term 0 unless one of our servers leads. The membership record lists a
+replica as a server, with the same trust.
 """
 
 from __future__ import annotations

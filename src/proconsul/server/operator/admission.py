@@ -2,6 +2,16 @@
 
 Our leader checks an older server before it adds it. Consul's leader adds anybody, so our servers check for
 themselves. A voter never withdraws, because that could cost the quorum.
+
+Before it adds a server of Consul, our leader compacts a log that may have entries which Consul skips, so that
+the new server installs a snapshot. The check and the compaction need a server that is new to Raft, so ours
+must `leave` before Consul takes its node ID. If it did not, a leader that saw both programs under that ID
+removes the server and admits it again, unless the quorum needs it. A leader that was elected later cannot
+tell that the program has changed.
+
+While a refused version leads, or a voter of 1.14 or 1.15 has a peering, a server of ours without a vote
+reports the term 0 to autopilot, leaves, and exits with the reason. A voter logs an error every 30 s, and
+hands leadership to Consul. An entry of Enterprise's own types stops any of our servers.
 """
 
 from __future__ import annotations

@@ -10,6 +10,11 @@ state and amends it, so that no revocation can fall between the comparison and t
     of this federation    makes no choice      the same, or `AccessChoiceError` if a difference gives access
 
 A secondary follows the same rules, although replication later corrects its copies: it may be cut off.
+
+The comparison needs no record of deletions. Keeping access keeps all ACLs, intentions and config entries,
+because they refer to each other. That choice and the dry run are operations of their own in the RPC, and the
+dry run has its own route. Consul and 0.4.0 ignore an unknown parameter, and would restore everything. The
+command therefore makes a dry run before it sends `keep`.
 """
 
 from __future__ import annotations

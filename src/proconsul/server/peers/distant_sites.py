@@ -2,6 +2,24 @@
 
 It limits WAN gossip to a few neighbours. It thus measures no round trips to the rest, and asks a relay for
 them, through which all calls between spokes pass.
+
+The other background work between distant datacenters is reduced, too:
+
+- The interval of push/pull is a minute for every eight members, so its bandwidth is constant.
+- All attempts to join them share one rate, which falls to about one a minute.
+- Their servers are neither pinged nor shuffled. A silent one is probed only until a minute after the last
+  call to it.
+- A spoke does not announce the digest of the roles in the WAN, since each new tag makes all servers verify
+  the sender.
+
+Gossip only with the relays would be simpler. But a relay's server would probe each of 100 spokes every eight
+minutes, and nobody would confirm its suspicions. Spokes cannot do without gossip as branches do, because
+Consul's servers and the rotation of gossip keys need it. Invented members can take a neighbour's place, but
+gossip only hints.
+
+A spoke has coordinates only of the servers that it probes, so `rtt -wan` belongs at a relay. A relay of
+Consul supplies no round-trip times. A spoke's `members -wan` shows the servers of branches with the status
+`none`. Failover to the nearest datacenter still watches all others.
 """
 
 from __future__ import annotations

@@ -7,6 +7,13 @@ copies nothing from a cluster with another one.
 Consul has no cluster ID that always exists. The fingerprint therefore consists of values that a snapshot
 keeps, and that a new cluster generates anew. A restored primary passes, and an empty one does not. This
 protects against accidents, and does not authenticate the primary.
+
+Reading these values needs no token, and Consul 1.8 serves them too. After a promotion, the fingerprint keeps
+the trust domain and the ACL system, and learns the roots anew. A primary without a leader counts as failed
+replication.
+
+Federation states are the routes to the primary, so they are written without this check. Only their deletion
+waits for it.
 """
 
 from __future__ import annotations

@@ -1,6 +1,9 @@
 """Proves that ACLs do not filter the primary's lists of config entries and intentions.
 
 Consul 1.8 leaves rows out without saying so. But every token may read its own rules, so we evaluate them.
+
+The leader evaluates the rules before and after each list. If the rules could hide a row, it copies nothing,
+because a visible `allow` without a hidden `deny` would widen access.
 """
 
 from __future__ import annotations

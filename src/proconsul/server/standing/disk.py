@@ -2,6 +2,12 @@
 
 All functions block, and raise `OSError`.
 
+A copy is recognised by the inodes of the log and of `standing.json`, which is replaced at each start and at
+each poll after a write. Files that are overwritten in place with a backup of the last 30 s therefore look
+intact. On a file system without stable inodes, every start counts as a copy.
+
+Setting data aside marks the directory and ends the agent. The next start renames it to `raft.set-aside-TIME`.
+
 See docs/design/consensus.md.
 """
 

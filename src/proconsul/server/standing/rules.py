@@ -2,6 +2,31 @@
 
 `own` is this server's report, and `others` are those that it got just before.
 
+Besides the cases in the table of docs/design/consensus.md, a server follows these rules:
+
+- It sets its data aside if its recovery has had no leader, and needs servers that follow a leader of an
+  earlier generation whose log is not behind.
+- It refuses a `peers.json` if a listed server has a quorum without that file.
+- Within 30 s of its start, if a responding voter has a longer log, it votes only for such a log.
+- It never adds the servers of an unrelated cluster.
+- Entries that only nonvoters have do not count for a proof. A read replica proves its own past, but is no
+  witness for others.
+- A copy has a proof once all voters respond with a log, including one whose removal has not reached a quorum.
+
+The rules have these limits:
+
+- A proof may be too low if all responding servers have missed a change of the voters. For example, one of two
+  servers is cut off while a third is added. If the other is then emptied, and reaches only the first, the two
+  elect a leader without the later writes.
+- If a reverted disk has formed a quorum without the later writes, the servers that have those set their data
+  aside when they return. They do not if their snapshot covers all that they know to be committed, or if the
+  leader sends its own.
+- Without a recovery in between, only the sizes of two quorums say which is the current one.
+- `peers.json` in a directory that was set aside begins a still later generation, which wins.
+- While a server of Consul is in Raft, the cluster gets no ID. Our servers still wait for a proof, but they
+  believe such a leader. A generation's first term keeps single old disks from winning, but not an old quorum.
+- Reports are as trustworthy as Raft's own connections.
+
 See docs/design/consensus.md.
 """
 

@@ -5,6 +5,10 @@ the watch of a subject fires, its query runs again, once for all subscribers, an
 subscriber has no queue. It refers to the last version that it got, so a slow one gets one merged delta.
 
 It knows no transport and no other datacenter.
+
+Rows are filtered by ACLs after the comparison. The token is checked before each event, after each change of
+the ACLs, and periodically. An index resumes a subscription only if it is current, and newer than the last
+restore and the last change of the ACLs. A change costs time in proportion to the instances of its service.
 """
 
 from __future__ import annotations

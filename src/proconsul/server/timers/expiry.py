@@ -2,6 +2,18 @@
 
 It is not for access: whatever the wall clock shows as expired is refused immediately.
 
+A deletion needs both the wall clock and the monotonic clock. This holds for replaced roots, cross-signed
+certificates, the previous key of a handover, tokens and invitations:
+
+    the leader                          it deletes
+    has seen its clock jump forward     as if there had been no jump, for the lifetime of the item
+    is new, or has restored a snapshot  nothing for three hours, or for the item's lifetime if that is shorter
+    has a date before 2025              nothing. After the correction, it counts as new
+
+Nothing is stored, so the next leader does not know of a jump. Caches and streams learn of a token's expiry
+from its deletion. So the leader rewrites each expired token that it keeps, and again if its clock is
+corrected. If the state refuses that batch, the leader deletes the tokens.
+
 See docs/design/certificates.md.
 """
 

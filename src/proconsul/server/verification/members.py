@@ -8,6 +8,20 @@ upon which the server is asked:
     it is silent, and new    it is not a server
 
 Client agents have no port at which they could be asked. They appear as gossip has them.
+
+While gossip has another status or address than a server's description, that server is asked again every two
+seconds. Within a minute of a refuted leave, a silent server can only be marked as failed. Verification delays
+that mark by three seconds, and by six in the WAN. A new cluster waits up to 12 s for a silent new server,
+because it may belong to an existing one. An idle cluster asks nothing.
+
+A server of Consul counts once a server's certificate responds at its address, with its name where
+certificates have node names. Gossip supplies the rest, including a leave. A datacenter cannot prevent its own
+removal by describing its servers as Consul. The servers of branches come from the membership record.
+
+Raft's configuration is a second source of hints. Servers ask the peers that seem absent, and a leader asks
+once more before it removes one. Unverified members remain addresses to try: to renew an expired certificate,
+to present an enrolment, to call a datacenter without a verified server, and for the probes of `federation
+status`. TLS protects each of these.
 """
 
 from __future__ import annotations

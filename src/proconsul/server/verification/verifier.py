@@ -2,6 +2,12 @@
 
 The dialer checks that the peer has the certificate of a server of that datacenter. The response names the
 server's own address, so a relay gains nothing by passing the connection on. `members` decides when to ask.
+
+Under the managed CA, TLS also proves the node name, and that the membership record lists the key. The request
+is a field of `Status.RaftStats`, which Consul ignores. It would log an unknown method.
+
+Signed tags would hardly fit into Serf's 512 bytes. A second gossip key for servers is impossible, because
+clients find servers by gossip, and Consul has one keyring.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""What `config export`, `diff` and `apply` mean (docs/design/machines.md).
+"""What `config export`, `diff` and `apply` mean (see `gitops`).
 
 `apply` changes only entries that are as the directory last saw them, so it undoes no change of somebody else.
 """

@@ -1,4 +1,4 @@
-"""What the servers remember of each directory that `config apply` has applied (docs/design/machines.md).
+"""What the servers remember of each directory that `config apply` has applied (see `gitops`).
 
 A record has the role of Terraform's state file. The command computes and compares its digests, and the
 servers merely store them. Records are portable, so Consul keeps them without reading them.

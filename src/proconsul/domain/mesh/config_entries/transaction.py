@@ -1,4 +1,4 @@
-"""The request that changes several config entries and a directory's record at once (docs/design/machines.md).
+"""The request that changes several config entries and a directory's record at once (see `gitops`).
 
 It is also the command in the log. Consul has nothing like it.
 """

@@ -3,6 +3,9 @@
 After a forced promotion, the former primary and any datacenter that copied from it may have changes that the
 new primary never saw. Apart from the `deletions`, they are not merged, because a wrong merge of ACLs or
 intentions grants access. The status fails until an operator has discarded the saved rows.
+
+A datacenter skips the comparison only if planned promotions alone lead from the last primary that it followed
+to the current one.
 """
 
 from __future__ import annotations

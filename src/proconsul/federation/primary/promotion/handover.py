@@ -2,6 +2,9 @@
 
 That commit is the only decision. Before it, giving up is safe. After it, the target learns of its role like
 every other datacenter. This follows Raft's leadership transfer (Ongaro's thesis, section 3.10).
+
+The promotion begins with a handover record, from which a new leader resumes. The primary waits for the writes
+in flight, and the target completes a round of every replicator that began after that.
 """
 
 from __future__ import annotations

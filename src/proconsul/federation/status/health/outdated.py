@@ -1,4 +1,12 @@
-"""Finds the agents and sites whose release is older than `BASELINE` (docs/design/compatibility.md)."""
+"""Finds the agents and sites whose release is older than `BASELINE` (docs/design/compatibility.md).
+
+Servers find agents by their tags in the LAN pool. Another site counts as outdated if its server lacks a
+method of the baseline, or its report lacks a field. A forged tag can cause or hide the finding, and a branch
+can lie only about itself.
+
+An outdated agent is never credited with more than it announces, and a missing tag counts as the least that
+any agent of ours can read. It still serves its own API as before.
+"""
 
 from __future__ import annotations
 

@@ -1,6 +1,11 @@
 """Copies the primary's config entries into the Raft of a secondary (`agent/consul/config_replication.go`).
 
 Contents are compared, so that a new leader does not rewrite what is equal: every write wakes every proxy.
+
+The entries of one `config apply` arrive one by one. A proxy here can get a condition before its protocol or
+its JWT provider, and then denies. After a forced promotion of such a site, a change that arrived only in the
+directory's record is a conflict, and an entry without its record belongs to no directory until the next
+`apply`.
 """
 
 from __future__ import annotations

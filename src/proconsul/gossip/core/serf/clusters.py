@@ -6,6 +6,12 @@ so it can follow a recovery once those have failed. Members without tags are acc
 Agents of Consul do not check, and the WAN pool is not checked. If a foreign server takes the address of one
 of ours, clients call it until gossip notices, which it does not if the name is the same, too.
 
+A server announces its cluster's ID in the tag `cluster`, and a client repeats it in `client_of`. An agent
+ignores members of another cluster, and refuses a whole table whose live servers are all foreign. A client
+needs up to two minutes to follow a recovery, if the servers return before it has seen them fail. With the
+managed CA there are no such tags: each federation has its own keys, and the membership record decides between
+two sets of servers in one datacenter.
+
 See docs/design/gossip.md.
 """
 

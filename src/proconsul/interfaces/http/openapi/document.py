@@ -1,6 +1,15 @@
 """Builds the OpenAPI 3.1 document from the declared operations.
 
 docs/reference/http-api.md explains its extensions, from which the client is generated.
+
+The names of operations and components are public. Requests and responses share components, so a field is
+required only if it has no default. The document does not promise that an invalid request is refused, or that
+a valid one is accepted. It has one spelling of each field, although handlers ignore case. It cannot say that
+a key may contain `/`, so the agent also accepts `%2F`.
+
+Tests forbid undeclared fields, and Schemathesis sends generated requests to real agents. Like Consul, we
+return 500 for many invalid requests, so those tests recognise an unhandled exception by its traceback in the
+log.
 """
 
 from __future__ import annotations
