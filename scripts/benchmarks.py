@@ -42,6 +42,7 @@ BENCHMARKS = {
         part: Benchmark(f"bench.table --parts {part}", _ONLY_CURRENT)
         for part in ("production", "servers", "idle", "start", "clients")
     },
+    "operations": Benchmark("bench.operations", "--current {}", needs_consul=True),
     "federation": Benchmark("bench.table --parts federation"),
     "growth": Benchmark("bench.table --parts growth"),
     "large": Benchmark("bench.large_datacenter", _ONLY_CURRENT),

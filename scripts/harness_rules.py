@@ -55,7 +55,6 @@ OWN_LOOPS = {
     "bench/table/production.py": 1,
     # These record each attempt.
     "bench/client_restart.py": 3,
-    "bench/registration.py": 1,
     # This waits within another wait, and only the test's timeout ends it.
     "tests/e2e/test_mesh_traffic.py": 1,
 }

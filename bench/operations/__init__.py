@@ -1,0 +1,1 @@
+"""The CPU time of ordinary operations, beside Consul."""

@@ -1,0 +1,117 @@
+"""The CPU time of ordinary operations, beside a later Consul. A ratio below 1 means that we need less.
+
+    make bench NAME=operations CONSUL=path [ARGS="--only 'kv|dns' --sizes 10"]
+
+Each program runs one server with default settings, its log on disk, and ACLs that deny by default. Each
+read follows a change of what it reads, so that no cache has the response. A figure is the median CPU time
+of the server, plus that of the command or the client if there is one. The programs take turns.
+"""
+
+from __future__ import annotations
+
+import argparse
+import itertools
+import json
+import re
+import statistics
+import time
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack
+from functools import partial
+from pathlib import Path
+
+from bench import beside
+from bench.operations import report, state
+from bench.operations.http_api import AREAS
+from bench.operations.operation import Operation, Sample, Server
+from bench.operations.other_interfaces import INTERFACES
+from bench.operations.report import Figure
+
+CONFIG = {
+    "server": True,
+    "bootstrap": True,
+    "primary_datacenter": "dc1",
+    "connect": {"enabled": True, "ca_config": {"csr_max_per_second": 0}},
+    **beside.ACL,
+}
+SETTLE_S = 0.004
+"""A server's work goes on for a moment after its response."""
+START_UP_S = 10.0
+"""A server's work after a start and many writes, such as the snapshot of Raft, is not part of any figure."""
+
+
+def cpu_ms(operation: Operation, sample: Sample) -> tuple[float, bytes]:
+    """Runs one sample. Returns its CPU time and the response."""
+    running = sample.server.running
+    if operation.change:
+        sample.made = json.loads(operation.change(sample) or "null")
+    idle_s = 0.0
+    time.sleep(SETTLE_S)
+    if operation.window_s:
+        before_s = running.cpu_s()
+        time.sleep(operation.window_s)
+        idle_s = running.cpu_s() - before_s
+    before_s = running.cpu_s()
+    response = operation.run(sample)
+    time.sleep(operation.window_s or SETTLE_S)
+    return (running.cpu_s() - before_s - idle_s + sample.caller_cpu_s) * 1e3, response
+
+
+def measure(operation: Operation, servers: Sequence[Server], numbers: Iterator[int]) -> list[float]:
+    """Returns the median for each server. Raises SystemExit if their lists have different lengths."""
+    costs_ms: list[list[float]] = [[] for _ in servers]
+    for number in itertools.islice(numbers, operation.samples):
+        responses = []
+        for server, costs in zip(servers, costs_ms, strict=True):
+            cost, response = cpu_ms(operation, Sample(server, number))
+            costs.append(cost)
+            responses.append(response)
+    lengths = [len(json.loads(response)) for response in responses if response.startswith(b"[")]
+    if lengths and max(lengths) > min(lengths) * 1.1 + 2:  # each program has a few rows of its own
+        raise SystemExit(f"{operation.title}: the programs have returned {lengths} rows")
+    return [max(statistics.median(costs), 0.01) for costs in costs_ms]
+
+
+def figures(options: argparse.Namespace, size: state.Size) -> Iterator[Figure]:
+    with ExitStack() as stack:
+        servers = []
+        for number, program in enumerate(beside.programs(options), 1):
+            host = f"{options.network}.{number}"
+            running = stack.enter_context(beside.agent(program, host, CONFIG))
+            beside.until(partial(beside.leads, host), f"{program.name} leads")
+            state.fill(host, size)
+            servers.append(Server(program, running))
+        time.sleep(START_UP_S)
+        numbers = itertools.count(1)
+        for family in (*AREAS, *INTERFACES):
+            for operation in family(size):
+                if re.search(options.only, f"{family.__name__} {operation.title}"):
+                    chosen = servers if operation.in_consul else servers[:1]
+                    ours, *other = measure(operation, chosen, numbers)
+                    yield Figure(
+                        family.__name__, operation.title, size.factor, ours, *other or [None]
+                    )
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--current", help="the path of Consul 1.16 or later")
+    parser.add_argument("--only", default="", help="a regular expression for `family operation`")
+    parser.add_argument("--sizes", type=int, nargs="+", choices=(1, 10), default=(1, 10))
+    parser.add_argument("--save", type=Path, help="write all figures to this file")
+    parser.add_argument("--network", default="127.59.1", help="the first part of the addresses")
+    parser.set_defaults(consul="", base=None, alone=False)
+    options = parser.parse_args()
+    print(f"{'CPU time in ms':69}{'proconsul':>9}{'Consul':>9}{'ratio':>7}")
+    found = []
+    for factor in options.sizes:
+        for figure in figures(options, state.Size(factor)):
+            print(figure, flush=True)
+            found.append(figure)
+    if options.save:
+        report.save(found, options.save)
+    print(report.summary(found))
+
+
+if __name__ == "__main__":
+    main()
