@@ -45,16 +45,22 @@ def cpu_ms(operation: Operation, sample: Sample) -> tuple[float, bytes]:
     running = sample.server.running
     if operation.change:
         sample.made = json.loads(operation.change(sample) or "null")
-    idle_s = 0.0
     time.sleep(SETTLE_S)
-    if operation.window_s:
-        before_s = running.cpu_s()
-        time.sleep(operation.window_s)
-        idle_s = running.cpu_s() - before_s
+    idle_s = _cpu_s_while_waiting(running, operation.window_s)
     before_s = running.cpu_s()
     response = operation.run(sample)
-    time.sleep(operation.window_s or SETTLE_S)
-    return (running.cpu_s() - before_s - idle_s + sample.caller_cpu_s) * 1e3, response
+    time.sleep(SETTLE_S)
+    direct_s = running.cpu_s() - before_s + sample.caller_cpu_s
+    later_s = max(_cpu_s_while_waiting(running, operation.window_s) - idle_s, 0)
+    return (direct_s + later_s) * 1e3, response
+
+
+def _cpu_s_while_waiting(running: beside.Running, seconds: float) -> float:
+    if not seconds:
+        return 0.0
+    before_s = running.cpu_s()
+    time.sleep(seconds)
+    return running.cpu_s() - before_s
 
 
 def measure(operation: Operation, servers: Sequence[Server], numbers: Iterator[int]) -> list[float]:
@@ -69,7 +75,7 @@ def measure(operation: Operation, servers: Sequence[Server], numbers: Iterator[i
     lengths = [len(json.loads(response)) for response in responses if response.startswith(b"[")]
     if lengths and max(lengths) > min(lengths) * 1.1 + 2:  # each program has a few rows of its own
         raise SystemExit(f"{operation.title}: the programs have returned {lengths} rows")
-    return [max(statistics.median(costs), 0.01) for costs in costs_ms]
+    return [statistics.median(costs) for costs in costs_ms]
 
 
 def figures(options: argparse.Namespace, size: state.Size) -> Iterator[Figure]:
