@@ -1,5 +1,9 @@
 """Collects the facts by which `domain.root_renewal` decides when a leader replaces a root.
 
+Roots that never end would need no timer, but existing ones do end, and a rotation that never runs is not
+known to work. Counting the hours for which leaders have run would be new state, and would say nothing about
+the years in which a site was off.
+
 See docs/design/certificates.md.
 """
 
