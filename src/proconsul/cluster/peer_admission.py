@@ -7,6 +7,8 @@ it. A revocation therefore needs no rotation of the CA.
 
 With another CA, the record lists no machines, and only the removal of whole datacenters is enforced.
 `PeerAdmission.refusal` has the rules.
+
+An agent that has lost its copy of the record accepts any valid certificate until it has another.
 """
 
 from __future__ import annotations

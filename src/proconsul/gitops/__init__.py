@@ -15,4 +15,8 @@ filtered by the permissions for each entry.
 
 After a restore, the records match the entries, and the next `apply` repeats the lost changes. A lost change
 that was made by hand and then exported is a conflict.
+
+What `services add`, `services publish`, ACME and `intention disconnect` write is left out of the comparison,
+and kept. A file can take over what the first two write. Such entries are recognised by their marks, which
+anybody who may write the entry can set.
 """

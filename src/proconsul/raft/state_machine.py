@@ -2,6 +2,10 @@
 
 Committed entries arrive from Raft's loop in batches (`applier.Applier`) and are applied in order. Each
 entry is applied synchronously, and the loop does other work between entries.
+
+Applying commands on a worker thread would need locks or a second copy of the tables, and would still share
+the GIL. Splitting a long command into several entries would lose atomicity, and a leader of Consul would not
+do it.
 """
 
 from __future__ import annotations

@@ -5,6 +5,9 @@ a reboot. All functions block.
 
 The file counts only if the agent's user owns it. Without a `RuntimeDirectory`, it changes an inode on the
 disk every 20 s.
+
+Without this heartbeat, a killed agent would have to resume the statuses of its checks at any age, and could
+publish one that nobody has observed for hours.
 """
 
 from __future__ import annotations

@@ -11,6 +11,9 @@ Only commands need `CONFIG_TRANSACTIONS` and `SYNCHRONISATION`, and those comman
 operation. A server may miss one and return as Consul. Our followers therefore name these capabilities in each
 response to AppendEntries. A follower that lacks one gets a snapshot in place of the command, once the others
 have committed it. A stopping server applies such commands before its last snapshot, and refuses further ones.
+
+Keeping unknown fields in all rows would not replace capabilities and guards. An older server would still
+compare rows without those fields, and so assign other indexes.
 """
 
 from __future__ import annotations

@@ -5,6 +5,9 @@ also asks each server whose key it has just refused, which then presents its row
 
 A conflict over a server's name is resolved by the listed key, because a replaced server may reach nobody who
 can notify it.
+
+A client has only a part of the membership record: the roles, the roots and signers of the agents' CA, the
+latest endorsements, its datacenter's servers, and the revocations of those servers and of signers.
 """
 
 from __future__ import annotations

@@ -3,6 +3,8 @@
 The server stops serving and voting, writes its memory to a snapshot, and sets its data aside. If that happens
 again while the report of the last time is still there, it stays quarantined instead: it forwards reads and
 does not vote. Any restart then sets its data aside.
+
+The report is a file outside of Raft's directory, and the alert lasts until an operator deletes it.
 """
 
 from __future__ import annotations
