@@ -6,6 +6,8 @@ program's name (`proconsul`, or `consul` through a link) makes no difference.
 
 from __future__ import annotations
 
+import atexit
+import gc
 import io
 import os
 import signal
@@ -251,6 +253,7 @@ COMMANDS: dict[str, tuple[str, str]] = {
 
 
 _HELP = frozenset({"-h", "-help", "--help"})
+_GC_ALLOCATIONS = 50_000
 _VERSION = frozenset({"-v", "-version", "--version"})
 
 
@@ -266,6 +269,10 @@ def main(argv: Sequence[str] | None = None) -> int:
     if os.getpid() == 1:
         # Linux drops a signal for which a container's first process has no handler.
         signal.signal(signal.SIGTERM, lambda number, _: os._exit(128 + number))
+    if argv is None and args[:1] != ["agent"]:
+        # Imports and responses create many objects and hardly any cycles. At exit, none needs collecting.
+        gc.set_threshold(_GC_ALLOCATIONS)
+        atexit.register(gc.freeze)
     try:
         return _dispatch(args)
     except KeyboardInterrupt:

@@ -8,7 +8,8 @@ from __future__ import annotations
 
 import base64
 import re
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
+from functools import cache
 from importlib import import_module
 from typing import TYPE_CHECKING, Any, Self, dataclass_transform
 
@@ -18,20 +19,27 @@ _SECRET_FIELD = r"secret|token|password|private|config|header|^(line|keys?|prima
 
 def from_json(annotation: str, value: Any) -> Any:
     """Converts decoded JSON to a type such as "list[Node]". As in Go, null becomes the zero value."""
+    return _converter(annotation)(value)
+
+
+@cache
+def _converter(annotation: str) -> Callable[[Any], Any]:
     if annotation in _ZERO_VALUES:
-        return _ZERO_VALUES[annotation] if value is None else value
+        zero = _ZERO_VALUES[annotation]
+        return lambda value: zero if value is None else value
     if annotation.endswith(" | None"):
-        return None if value is None else from_json(annotation.removesuffix(" | None"), value)
+        present = _converter(annotation.removesuffix(" | None"))
+        return lambda value: None if value is None else present(value)
     if annotation == "bytes":
-        return base64.b64decode(value or "")
+        return lambda value: base64.b64decode(value or "")
     if annotation.startswith("list["):
-        element = annotation[len("list[") : -1]
-        return [from_json(element, item) for item in value or ()]
+        element = _converter(annotation[len("list[") : -1])
+        return lambda value: [element(item) for item in value or ()]
     if annotation.startswith("dict[str, "):
-        element = annotation[len("dict[str, ") : -1]
-        return {key: from_json(element, item) for key, item in (value or {}).items()}
+        element = _converter(annotation[len("dict[str, ") : -1])
+        return lambda value: {key: element(item) for key, item in (value or {}).items()}
     model = getattr(import_module("proconsul.client.models"), annotation.removeprefix("models."))
-    return model.from_raw({} if value is None else value)
+    return lambda value: model.from_raw({} if value is None else value)
 
 
 def to_json(value: Any) -> Any:
@@ -98,8 +106,8 @@ class Model:
         source = self._json.get(declared.json_name)
         if (known := self._containers.get(declared)) and known[0] is source:
             return known[1]
-        value = from_json(declared.annotation, source)
-        if isinstance(value, list | dict | Model):
+        value = _converter(declared.annotation)(source)
+        if isinstance(value, (list, dict, Model)):
             self._containers[declared] = (source, value)
         return value
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterator, Sequence
-from datetime import UTC, datetime
+from datetime import datetime
 from typing import Any
 
 from proconsul.cli.command import out, wants_json
@@ -131,5 +131,6 @@ def go_time(text: str) -> str:
     zone = rest[len(digits) :] if dot else ""
     moment = datetime.fromisoformat(whole + zone)
     fraction = f".{digits.rstrip('0')}" if digits.rstrip("0") else ""
-    name = "UTC" if moment.utcoffset() == UTC.utcoffset(None) else moment.strftime("%z")
-    return f"{moment.strftime('%Y-%m-%d %H:%M:%S')}{fraction} {moment.strftime('%z')} {name}"
+    shown = moment.isoformat(" ")
+    offset = shown[19:].replace(":", "")
+    return f"{shown[:19]}{fraction} {offset} {offset if moment.utcoffset() else 'UTC'}"

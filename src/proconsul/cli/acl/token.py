@@ -13,6 +13,8 @@ from proconsul.cli.command import (
     command,
     connect,
     load_file,
+    out,
+    wants_json,
 )
 from proconsul.cli.mesh.primary import in_primary
 from proconsul.client import ApiCall, Client, calls
@@ -334,8 +336,10 @@ def list_all(parsed: Parsed) -> None:
     tokens = s.attempt(connect(parsed), calls.acl.tokens(), "Failed to retrieve the token list")
     for token in tokens:
         token.raw.setdefault("Legacy", False)
-    shown = "\n".join(_pretty_stub(parsed, token) for token in tokens)
-    formats.show(parsed, [formats.in_order(token, _STUB_FIELDS) for token in tokens], shown)
+    if wants_json(parsed):
+        out(formats.as_json([formats.in_order(token, _STUB_FIELDS) for token in tokens]))
+    elif tokens:
+        out("\n".join(_pretty_stub(parsed, token) for token in tokens))
 
 
 @command(*_ID, _DESCRIPTION, arrival.WAIT_FLAG, *_SHOWN)

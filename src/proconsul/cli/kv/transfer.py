@@ -64,8 +64,8 @@ def export(parsed: Parsed) -> None:
         for entry in found
     ]
     # Consul indents with tabs, and msgspec cannot. Line breaks occur only between JSON tokens.
-    text = msgspec.json.format(to_json([msgspec.to_builtins(e) for e in entries]), indent=1)
-    out_bytes(re.sub(rb"(?m)^ +", lambda indent: b"\t" * len(indent[0]), text))
+    text = msgspec.json.format(to_json(msgspec.to_builtins(entries)), indent=1)
+    out_bytes(text.replace(b"\n  ", b"\n\t\t").replace(b"\n ", b"\n\t"))
 
 
 def _data(parsed: Parsed) -> str:

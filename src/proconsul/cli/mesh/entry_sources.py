@@ -11,7 +11,6 @@ from proconsul.cli.mesh.intention_names import source_of
 from proconsul.cli.mesh.primary import changed_meanwhile
 from proconsul.client import Client, calls
 from proconsul.client.models import Intention, ServiceIntentionsConfigEntry, SourceIntention
-from proconsul.domain.federation.remedies import command_word
 from proconsul.domain.mesh.destination_names import Scope, scope_of
 from proconsul.util.command_errors import CommandError
 from proconsul.util.gocase import go_lower
@@ -48,6 +47,8 @@ def allow(primary: Client, intentions: list[Intention]) -> None:
 
     A source may exist already, but a denial or a source with permissions is never overwritten.
     """
+    from proconsul.domain.federation.remedies import command_word
+
     entry, _ = _read(primary, intentions[0])
     known = {_key(source): source for source in entry.sources}
     added = []

@@ -11,7 +11,6 @@ from proconsul.cli.mesh.intention_names import destination_of, shown, source_of
 from proconsul.cli.mesh.primary import in_primary
 from proconsul.client import ApiError, Client
 from proconsul.client.models import Intention
-from proconsul.domain.federation.remedies import command_word
 from proconsul.domain.mesh.destination_names import scope_of
 
 if TYPE_CHECKING:
@@ -47,6 +46,8 @@ def note_groups_of(client: Client, entry: ConfigEntry) -> None:
 
 def note_exceptions(client: Client, changed: Intention, *, is_deleted: bool = False) -> None:
     """Warns if a caller that was denied or deleted may still call the service in some sites."""
+    from proconsul.domain.federation.remedies import command_word
+
     rows = stored_for(in_primary(client), changed.destination_name)
     sides = source_of(changed), destination_of(changed)
     own = next((row for row in rows if (source_of(row), destination_of(row)) == sides), changed)
