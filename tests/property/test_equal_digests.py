@@ -55,6 +55,12 @@ def _derived(fsm: Fsm) -> list[Any]:
         t.gateway_names,
         t.node_spellings,
         t.check_services,
+        t.check_states,
+        t.node_meta,
+        t.service_upstreams,
+        t.linked_tokens,
+        t.config_kinds,
+        t.peering_ids,
         t.session_checks,
         copies,
     ]

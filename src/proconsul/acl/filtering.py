@@ -8,7 +8,7 @@ from typing import TypeVar
 from msgspec import UNSET, UnsetType
 from msgspec.structs import replace
 
-from proconsul.domain.acl.authorizer import Authorizer
+from proconsul.domain.acl.authorizer import CATALOG, Authorizer, Listed
 from proconsul.domain.catalog import types as c
 from proconsul.domain.errors import MissingPermissionError, PermissionDeniedError
 from proconsul.rpc.table import ResultT
@@ -71,9 +71,16 @@ class AclFilter:
         self.has_hidden |= not is_visible
         return is_visible
 
-    def rows(self, rows: Collection[T], visible: Callable[[T], bool]) -> Steps[list[T]]:
-        """Returns the `visible` rows."""
-        if self.authorizer.is_unrestricted():
+    def rows(
+        self, rows: Collection[T], visible: Callable[[T], bool], *resources: Listed
+    ) -> Steps[list[T]]:
+        """Returns the `visible` rows.
+
+        Name the `resources` if `visible` asks only for permission to read those. A token that reads them
+        under every name then needs no check of each row.
+        """
+        authorizer = self.authorizer
+        if authorizer.is_unrestricted() or (resources and authorizer.reads_all(*resources)):
             return list(rows)
         shown = yield from filter_rows(rows, visible)
         self.note(len(shown) == len(rows))
@@ -88,6 +95,7 @@ class AclFilter:
                 authorizer.node_read(row.node.node)
                 and sees_service(authorizer, row.service.service)
             ),
+            *CATALOG,
         )
 
     def sees_instances(self, service: str) -> bool:

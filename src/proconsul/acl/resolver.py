@@ -35,7 +35,7 @@ ROOTS = frozenset({"allow", "deny", "manage"})
 """Names of default policies, never secrets."""
 ENTRIES_MAX = 10_240
 POLICIES_MAX = 1024
-SHORT_RULES_CHARS = 4096
+SHORT_RULES_CHARS = 16_384
 """Rules up to this length are parsed on the event loop, and longer ones on a thread."""
 
 
@@ -66,7 +66,8 @@ class TokenResolver:
         self._changes = 0
         """How often something changed that permissions depend on."""
         self._failures = LogDeduplicator()
-        self._parse = lru_cache(POLICIES_MAX)(parse_rules)
+        self.parse = lru_cache(POLICIES_MAX)(parse_rules)
+        """The check of a new policy uses it too, so that its first use need not parse it again."""
         self._compiling = WeakValueDictionary[Hashable, asyncio.Lock]()
         self._authorizers: dict[Hashable, Authorizer] = {}
         self._in_use: WeakValueDictionary[Hashable, Authorizer] = WeakValueDictionary()
@@ -234,7 +235,7 @@ class TokenResolver:
         """Frees the memory of unused tokens and rules. No permission changes, so it ends no query."""
         self._known.clear()
         self._authorizers.clear()
-        self._parse.cache_clear()
+        self.parse.cache_clear()
 
     def _follow(self) -> int:
         """Learn of the next change of the rows. Returns how often they changed so far."""
@@ -297,7 +298,7 @@ class TokenResolver:
 
     def _rules(self, policy: ACLPolicy) -> PolicyRules:
         try:
-            return self._parse(policy.rules, Syntax(policy.syntax))
+            return self.parse(policy.rules, Syntax(policy.syntax))
         except (RulesError, ValueError) as error:
             raise RulesError(
                 f'failed to parse the ACL policies: failed to parse "{policy.name}": {error}'

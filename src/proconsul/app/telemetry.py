@@ -87,7 +87,8 @@ def _has_receivers(telemetry: Telemetry) -> bool:
 
 def _allows(telemetry: Telemetry, name: str) -> bool:
     """The longest matching prefix in `prefix_filter` decides, or else `filter_default`."""
-    rules = [(prefix, True) for prefix in telemetry.allowed_prefixes]
-    rules += [(prefix, False) for prefix in telemetry.blocked_prefixes]
-    fitting = [(len(prefix), allowed) for prefix, allowed in rules if name.startswith(prefix)]
+    rules = ((True, telemetry.allowed_prefixes), (False, telemetry.blocked_prefixes))
+    fitting = [
+        (len(p), allowed) for allowed, prefixes in rules for p in prefixes if name.startswith(p)
+    ]
     return max(fitting)[1] if fitting else telemetry.filter_default

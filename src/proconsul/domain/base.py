@@ -153,21 +153,27 @@ def raw_head(size: int) -> bytes:
 
 def bytes_of(raw: Raw) -> bytes:
     """Returns the content of a byte field. nil is empty. Raises `WireError` if it is something else."""
-    return bytes(view_of(raw))
+    return view_of(raw).tobytes()
 
 
 def view_of(raw: Raw | bytes | memoryview) -> memoryview:
     """Does the same as `bytes_of` without copying the content."""
     view = memoryview(raw)
-    if len(view) == 0 or 0xA0 <= view[0] <= 0xC0:
-        return view[1:]
-    header = _RAW_HEADER.get(view[0])
-    if header is None:
-        raise WireError("a field that should be bytes is not")
-    return view[header:]
+    try:
+        return view[_HEADER_BYTES[view[0]] :] if view else view
+    except KeyError:
+        raise WireError("a field that should be bytes is not") from None
 
 
-_RAW_HEADER = {0xC4: 2, 0xC5: 3, 0xC6: 5, 0xD9: 2, 0xDA: 3, 0xDB: 5}
+_HEADER_BYTES = dict.fromkeys(range(0xA0, 0xC1), 1) | {
+    0xC4: 2,
+    0xC5: 3,
+    0xC6: 5,
+    0xD9: 2,
+    0xDA: 3,
+    0xDB: 5,
+}
+"""By the first byte of a short string, nil, `bin` or `str`."""
 
 
 def has_same_bytes(a: Raw, b: Raw) -> bool:
@@ -178,14 +184,12 @@ def has_same_bytes(a: Raw, b: Raw) -> bool:
 
 def is_byte_field(raw: Raw) -> bool:
     """Returns True for bytes, text and nil, which are the values that Go accepts as `[]byte`."""
-    first = memoryview(raw)[0] if len(raw) else 0xC0
-    return 0xA0 <= first <= 0xC0 or first in _RAW_HEADER
+    return not raw or memoryview(raw)[0] in _HEADER_BYTES
 
 
 def is_nil(raw: Raw) -> bool:
     """Returns True if a byte field is nil, which is null in JSON."""
-    view = memoryview(raw)
-    return len(view) == 0 or view[0] == 0xC0
+    return raw == NIL or not raw
 
 
 _PREPARING = threading.RLock()

@@ -4,14 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterator
 from functools import cache, partial
-from itertools import groupby
 from typing import Any
 
 from msgspec import UNSET, Struct
 from msgspec.structs import astuple
 
 from proconsul.domain.base import SelfMarshalled, encode
-from proconsul.domain.catalog.types import is_large_row
+from proconsul.domain.catalog.types import is_large_row, runs_by_size
 from proconsul.runtime.encoder import Encoder, join_batches
 from proconsul.runtime.single_flight import SingleFlight
 
@@ -60,7 +59,7 @@ def encode_rows(rows: Collection[Any]) -> Iterator[bytes]:
     if isinstance(rows, dict):
         yield from join_batches(encode(key) + encode(rows[key]) for key in sorted(rows))
         return
-    for are_large, run in groupby(rows, is_large_row):
+    for are_large, run in runs_by_size(rows):
         if not are_large:
             yield from join_batches(map(encode, run))
             continue

@@ -10,6 +10,7 @@ from collections import Counter, defaultdict
 from collections.abc import Iterable
 from typing import Any, NamedTuple
 
+from msgspec import UNSET
 from msgspec.structs import replace
 
 from proconsul.domain.catalog import types as c
@@ -88,38 +89,66 @@ async def topology(
     call: RpcCaller, name: str, options: dict[str, Any], *, default_allows: bool
 ) -> tuple[c.ServiceDump, str, dict[str, list[Edge]]]:
     """Returns the first read, the service's protocol, and its edges by `Upstream` and `Downstream`."""
-    out = await call(methods.INTERNAL_SERVICE_DUMP, ServiceDumpRequest(**options))
+    request = ServiceDumpRequest(service_names=[name], related_to=name, **options)
+    out = await call(methods.INTERNAL_SERVICE_DUMP, request)
     where = options | {"min_query_index": 0, "filter": ""}
-    instances, called, callers = await run_steps(
-        _registered(out.nodes or (), name, where["datacenter"])
-    )
-    if name in instances and instances[name][0].service.kind == c.INGRESS_GATEWAY:
+    related = await run_steps(_by_service(out.nodes or ()))
+    called, callers = await run_steps(_registered(out.nodes or (), name, where["datacenter"]))
+    if name in related and related[name][0].service.kind == c.INGRESS_GATEWAY:
         called |= await _behind(call, name, where)
-    gateways = {key for key, rows in instances.items() if rows[0].service.kind == c.API_GATEWAY}
+    gateways = {key for key, rows in related.items() if rows[0].service.kind == c.API_GATEWAY}
     if gateways:  # Only then are the servers certain to know the kind.
         backends = await _backends_by_gateway(call, where)
         called |= backends.get(name, set())
         callers |= {gateway for gateway, services in backends.items() if name in services}
-    edges = {}
-    for title, side, declared in (
-        ("Upstream", "source", called),
-        ("Downstream", "destination", callers),
-    ):
-        deciding = await _intentions(call, where, name, side)
-        allowed = {
-            other for other, row in deciding.items() if row.permissions or row.action != "deny"
+    upstream = _Side("source", called, await _intentions(call, where, name, "source"))
+    downstream = _Side("destination", callers, await _intentions(call, where, name, "destination"))
+    is_open = upstream.is_open(default_allows) or downstream.is_open(default_allows)
+    names = UNSET if is_open else sorted(upstream.named() | downstream.named())
+    request = replace(request, service_names=names, related_to=UNSET, min_query_index=0)
+    neighbours = await call(methods.INTERNAL_SERVICE_DUMP, request)
+    instances = await run_steps(_by_service(neighbours.nodes or ()))
+    edges = {
+        "Upstream": await run_steps(upstream.edges(name, instances, default_allows)),
+        "Downstream": await run_steps(downstream.edges(name, instances, default_allows)),
+    }
+    read_protocol = _gateway_protocol if name in gateways else _service_protocol
+    out = replace(out, is_filtered=out.is_filtered or neighbours.is_filtered)
+    return out, await read_protocol(call, name, where), edges
+
+
+class _Side(NamedTuple):
+    """What is known of a service as the `source` or the `destination` of calls."""
+
+    role: str
+    declared: set[str]
+    """The other services that registrations and gateways name."""
+    deciding: dict[str, Intention]
+
+    def allowed(self) -> set[str]:
+        return {
+            other for other, row in self.deciding.items() if row.permissions or row.action != "deny"
         }
-        inferred = await run_steps(_inferred(instances.values(), name, side))
-        is_open = WILDCARD in allowed if WILDCARD in deciding else default_allows
-        sources = (
-            dict.fromkeys(
-                inferred - deciding.keys() if is_open else (),
-                "wildcard-intention" if WILDCARD in deciding else "default-allow",
-            )
-            | dict.fromkeys(allowed, "specific-intention")
-            | dict.fromkeys(declared, "proxy-registration")
-        )
-        edges[title] = [
+
+    def named(self) -> set[str]:
+        return self.declared | self.allowed()
+
+    def is_open(self, default_allows: bool) -> bool:
+        """Returns True if calls are allowed without being named, so that any service may be a neighbour."""
+        return WILDCARD in self.allowed() if WILDCARD in self.deciding else default_allows
+
+    def edges(
+        self, name: str, instances: dict[str, list[c.CheckServiceNode]], default_allows: bool
+    ) -> Steps[list[Edge]]:
+        deciding = self.deciding
+        sources = {}
+        if self.is_open(default_allows):
+            inferred = yield from _inferred(instances.values(), name, self.role)
+            reason = "wildcard-intention" if WILDCARD in deciding else "default-allow"
+            sources = dict.fromkeys(inferred - deciding.keys(), reason)
+        sources |= dict.fromkeys(self.allowed(), "specific-intention")
+        sources |= dict.fromkeys(self.declared, "proxy-registration")
+        return [
             Edge(
                 other,
                 instances[other],
@@ -128,8 +157,6 @@ async def topology(
             )
             for other in sorted(sources.keys() & instances.keys())
         ]
-    read_protocol = _gateway_protocol if name in gateways else _service_protocol
-    return out, await read_protocol(call, name, where), edges
 
 
 async def _backends_by_gateway(call: RpcCaller, where: dict[str, Any]) -> dict[str, set[str]]:
@@ -156,15 +183,23 @@ async def _service_protocol(call: RpcCaller, name: str, where: dict[str, Any]) -
     return out.chain.protocol if out.chain else "tcp"
 
 
+def _by_service(
+    instances: Iterable[c.CheckServiceNode],
+) -> Steps[dict[str, list[c.CheckServiceNode]]]:
+    services = defaultdict[str, list[c.CheckServiceNode]](list)
+    for row in instances:
+        services[row.service.service].append(row)
+        yield
+    return services
+
+
 def _registered(
     instances: Iterable[c.CheckServiceNode], name: str, datacenter: str
-) -> Steps[tuple[dict[str, list[c.CheckServiceNode]], set[str], set[str]]]:
-    """Returns all services, the local upstreams of one, and the services that have it as an upstream."""
-    services = defaultdict[str, list[c.CheckServiceNode]](list)
+) -> Steps[tuple[set[str], set[str]]]:
+    """Returns the local upstreams of a service, and the services that have it as an upstream."""
     called = set()
     callers = set()
     for row in instances:
-        services[row.service.service].append(row)
         owner = row.service.proxy.destination_service_name
         for upstream in row.service.proxy.upstreams or ():
             if (
@@ -177,7 +212,7 @@ def _registered(
                 if upstream.destination_name == name:
                     callers.add(owner)
         yield
-    return services, called, callers
+    return called, callers
 
 
 def _inferred(

@@ -9,6 +9,7 @@ from typing import TypeVar
 from msgspec.structs import replace
 
 from proconsul.acl.filtering import AclFilter
+from proconsul.domain.acl.authorizer import Listed
 from proconsul.domain.errors import DomainError
 from proconsul.domain.filters.filter import EVERYTHING, Filter
 from proconsul.domain.options import QueryMeta, QueryOptions, ServiceSpecificRequest
@@ -91,19 +92,20 @@ def select_rows(
     *,
     fetch: Callable[[AclFilter], QueryResult[Collection[T]] | Steps[QueryResult[Collection[T]]]],
     visible: Callable[[T], bool],
+    resources: tuple[Listed, ...],
     wanted: Filter = EVERYTHING,
     build: Callable[[list[T]], M],
 ) -> Scan[M]:
     """Returns the usual query over many rows, which filters them in steps.
 
-    `fetch` reads the rows from the state. `visible` is the ACL check for one row. `wanted` is the request's
-    filter. `build` returns the response.
+    `fetch` reads the rows from the state. `visible` is the ACL check for one row, which asks for permission
+    to read the `resources`. `wanted` is the request's filter. `build` returns the response.
     """
 
     def query(acl: AclFilter) -> Steps[QueryResult[M]]:
         result = fetch(acl)
         index, found, watch = result if isinstance(result, QueryResult) else (yield from result)
-        rows = yield from acl.rows(found, visible)
+        rows = yield from acl.rows(found, visible, *resources)
         return acl.result(index, build((yield from wanted.select(rows))), watch)
 
     return query

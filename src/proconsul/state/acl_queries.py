@@ -106,11 +106,17 @@ class AclQueries:
         return table.named(self._tables(), go_lower(name))
 
     def all(
-        self, table: Table[Row], wanted: Callable[[Row], bool] = lambda _: True
+        self, table: Table[Row], wanted: Callable[[Row], bool] | None = None, *, link_id: str = ""
     ) -> Steps[QueryResult[list[Row]]]:
-        """All rows that are `wanted`, by their keys: ids, names of methods, secrets of tokens."""
-        result = self._result(table, list(table.rows(self._tables()).values()))
-        found = sorted((yield from filter_rows(result.value, wanted)), key=table.key)
+        """All rows that are `wanted`, by their keys: ids, names of methods, secrets of tokens.
+
+        With a `link_id`, only the tokens that link to this policy or role are looked at.
+        """
+        t = self._tables()
+        rows = table.rows(t)
+        keys = t.linked_tokens.get(link_id, ()) if link_id else rows
+        result = self._result(table, [rows[key] for key in sorted(keys)])
+        found = (yield from filter_rows(result.value, wanted)) if wanted else result.value
         return result._replace(value=(yield from map_rows(found, self.refresher(table))))
 
     def _result(self, table: Table[Any], value: T) -> QueryResult[T]:
@@ -153,7 +159,7 @@ class AclQueries:
                 and method in ("", token.auth_method)
             )
 
-        return self.all(TOKENS, wanted)
+        return self.all(TOKENS, wanted, link_id=policy or role)
 
     def tokens_to_upgrade(self, limit: int) -> QueryResult[list[ACLToken]]:
         """Tokens of before Consul 1.4, which have no accessor yet."""

@@ -7,6 +7,7 @@ the table of the services behind them.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
+from itertools import chain
 from typing import TypeAlias, TypeVar, cast
 
 from msgspec.structs import replace
@@ -210,6 +211,7 @@ def _delete(tx: Transaction, checks: Sequence[_Check], kind: str, name: str) -> 
     _before_change(tx, entry_key(kind, name), None)
     entry = tx.t.config_entries[entry_key(kind, name)]
     tx.remove(tx.t.config_entries, entry_key(kind, name))
+    tx.ungroup(tx.t.config_kinds, entry.KIND, entry_key(kind, name))
     if virtual_ips.holds_address(entry):
         virtual_ips.release(tx, name)
     _note_change(tx, kind)
@@ -241,6 +243,8 @@ def _insert(tx: Transaction, entry: c.ConfigEntry, unknown: Unknown) -> None:
     key = entry_key(entry.KIND, entry.name)
     _before_change(tx, key, entry)
     tx.put(tx.t.config_entries, key, entry)
+    if entry.KIND != c.SERVICE_INTENTIONS:
+        tx.put(tx.group(tx.t.config_kinds, entry.KIND), key, None)
     for service in entry.related_services():
         tx.put(tx.group(tx.t.config_references, service), key, None)
     if unknown:
@@ -305,10 +309,9 @@ class ConfigEntryQueries:
             )
         if kind == c.SERVICE_INTENTIONS:
             return run_to_completion(self.of_intentions())
-        kinds = {kind} if kind else c.ENTRY_TYPES.keys() - {c.SERVICE_INTENTIONS}
-        rows = self._tables().config_entries
-        keys = sorted(key for key in rows if key[0] in kinds)
-        return self._result(kind, [rows[key] for key in keys])
+        t = self._tables()
+        keys = t.config_kinds.get(kind, ()) if kind else chain(*t.config_kinds.values())
+        return self._result(kind, [t.config_entries[key] for key in sorted(keys)])
 
     def all_of_type(self, type_: type[E]) -> QueryResult[list[E]]:
         """Returns the entries of one kind, with a watch for only that kind."""

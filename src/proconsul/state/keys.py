@@ -16,7 +16,7 @@ _UUID_LENGTH = 36
 
 def uuid_key(uuid: str) -> str:
     """Returns the usual spelling of a UUID. Neither case nor the positions of its hyphens matter."""
-    if len(uuid) != _UUID_LENGTH or uuid.count("-") != 4:
+    if uuid[8:24:5] == "----" or len(uuid) != _UUID_LENGTH or uuid.count("-") != 4:
         return uuid.lower()
     digits = uuid.lower().replace("-", "")
     return f"{digits[:8]}-{digits[8:12]}-{digits[12:16]}-{digits[16:20]}-{digits[20:]}"

@@ -45,8 +45,21 @@ def active(t: Tables) -> list[str]:
 
 def with_id(t: Tables, peering_id: str) -> p.Peering | None:
     """Returns the peering with this ID."""
-    key = uuid_key(peering_id)
-    return next((row for row in t.peerings.values() if uuid_key(row.id) == key), None)
+    key = t.peering_ids.get(uuid_key(peering_id))
+    return None if key is None else t.peerings[key]
+
+
+def _put(tx: Transaction, row: p.Peering) -> None:
+    key = go_lower(row.name)
+    if old := tx.t.peerings.get(key):
+        _forget_id(tx, old)
+    tx.put(tx.t.peerings, key, row)
+    tx.put(tx.t.peering_ids, uuid_key(row.id), key)
+
+
+def _forget_id(tx: Transaction, row: p.Peering) -> None:
+    if tx.t.peering_ids.get(uuid_key(row.id)) == go_lower(row.name):
+        tx.remove(tx.t.peering_ids, uuid_key(row.id))
 
 
 def _secrets(t: Tables, peering_id: str) -> p.Secrets:
@@ -54,8 +67,7 @@ def _secrets(t: Tables, peering_id: str) -> p.Secrets:
 
 
 def _store(tx: Transaction, peering: p.Peering) -> None:
-    key = go_lower(peering.name)
-    tx.put(tx.t.peerings, key, tx.stamp(peering, tx.t.peerings.get(key)))
+    _put(tx, tx.stamp(peering, tx.t.peerings.get(go_lower(peering.name))))
     _note_change(tx, PEERINGS)
 
 
@@ -162,6 +174,7 @@ def _delete(tx: Transaction, request: p.NameRequest) -> None:
     if peering := tx.t.peerings.get(key := go_lower(request.name)):
         if not peering.has_ended:
             raise StateError("cannot delete a peering without first marking for deletion")
+        _forget_id(tx, peering)
         tx.remove(tx.t.peerings, key)
         _note_change(tx, PEERINGS)
 
@@ -208,7 +221,7 @@ def insert(tx: Transaction, row: p.Peering | p.TrustBundle | p.Secrets) -> None:
     """Inserts or replaces a row that has its indexes."""
     match row:
         case p.Peering():
-            tx.put(tx.t.peerings, go_lower(row.name), row)
+            _put(tx, row)
         case p.TrustBundle():
             tx.put(tx.t.trust_bundles, go_lower(row.peer_name), row)
         case p.Secrets():

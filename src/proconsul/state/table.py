@@ -121,6 +121,10 @@ class Table(Struct, Generic[Row], frozen=True):
         self.insert(tx, *decode_whole(body, self.type))
 
 
+def _note_links(tx: Transaction, key: str, old: ACLToken | None, new: ACLToken | None) -> None:
+    tx.reindex(tx.t.linked_tokens, key, old.link_ids if old else (), new.link_ids if new else ())
+
+
 TOKENS = Table(
     MessageType.ACL_TOKEN_SET,
     ACLToken,
@@ -128,6 +132,7 @@ TOKENS = Table(
     "acl-tokens",
     key=lambda token: token.secret_id,
     name=lambda token: uuid_key(token.accessor_id),
+    note=_note_links,
 )
 POLICIES = Table(
     MessageType.ACL_POLICY_SET,

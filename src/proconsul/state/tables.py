@@ -102,6 +102,8 @@ class Tables:
         self.index: dict[str, int] = {}
         self.nodes: dict[str, Node] = {}
         self.node_ids: dict[str, str] = {}
+        self.node_meta: dict[tuple[str, str], dict[str, None]] = {}
+        """The keys of the nodes that have a pair in their metadata."""
         self.services: dict[str, dict[str, NodeService]] = {}
         self.node_spellings: dict[str, dict[str, str]] = {}
         """By node and service ID: the node's name as the instance was registered, unless that is the key. In
@@ -116,7 +118,11 @@ class Tables:
         """Proxies and gateways by their kind. Typical services are left out, since they are the majority."""
         self.connect_names: dict[str, dict[InstanceKey, str]] = {}
         """As `service_names`: what answers for a service in the mesh."""
+        self.service_upstreams: dict[str, dict[InstanceKey, None]] = {}
+        """The proxies that have an upstream with exactly this name."""
         self.checks: dict[str, dict[str, HealthCheck]] = {}
+        self.check_states: dict[str, dict[InstanceKey, None]] = {}
+        """Checks by their status. Passing ones are left out, since they are the majority."""
         self.check_services: dict[str, dict[InstanceKey, None]] = {}
         self.node_keys: SortedRows[bool] = SortedRows()
         """The keys of `nodes` in order."""
@@ -151,6 +157,8 @@ class Tables:
         self.autopilot: dict[str, AutopilotConfig] = {}
         self.config_entries: dict[tuple[str, str], ConfigEntry] = {}
         """By `entry_key`."""
+        self.config_kinds: dict[str, dict[tuple[str, str], None]] = {}
+        """The keys of the entries by kind, without those of intentions."""
         self.config_references: dict[str, dict[tuple[str, str], None]] = {}
         """By the name of a service: the config entries that lead to it."""
         self.intention_rows: dict[str, dict[str, Intention]] = {}
@@ -171,6 +179,8 @@ class Tables:
         """By the type of their records in snapshots, and by key: the rows of `state.table`."""
         self.names: dict[int, dict[str, str]] = {}
         """Keys of these rows by another field that is unique."""
+        self.linked_tokens: dict[str, dict[str, None]] = {}
+        """The keys of the tokens that link to a policy or a role, by the ID in the link."""
         self.unknown: dict[tuple[int, Any], dict[bytes, Any]] = {}
         """By type and key: fields of rows that our structs lack (`domain.codec.unknown_fields`)."""
         self.kept: dict[int, dict[Any, bytes]] = {}
@@ -179,6 +189,8 @@ class Tables:
         self.trust_bundles: dict[str, TrustBundle] = {}
         self.imported: dict[str, Tables] = {}
         """The catalog of each peer. These three tables are keyed by the peer's name in lower case."""
+        self.peering_ids: dict[str, str] = {}
+        """The key in `peerings` for each ID."""
         self.peering_secrets: dict[str, Secrets] = {}
         """By the peering's ID."""
         self.needed = Capability.NONE

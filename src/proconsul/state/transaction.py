@@ -107,6 +107,16 @@ class Transaction:
         else:
             self.remove(inner, member)
 
+    def reindex(
+        self, index: dict[K, dict[Any, None]], member: Any, old: Collection[K], new: Collection[K]
+    ) -> None:
+        """Moves `member` from the groups `old` of an index to the groups `new`."""
+        if old != new:
+            for key in old:
+                self.ungroup(index, key, member)
+            for key in new:
+                self.put(self.group(index, key), member, None)
+
     # -- sorted tables
 
     def put_sorted(self, table: SortedRows[V], key: str, row: V) -> None:

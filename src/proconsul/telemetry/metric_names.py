@@ -23,6 +23,7 @@ _ALIASES = {
     "federation.replication.": "leader.replication.federation-state.",
 }
 """A metric whose name begins with a key also appears under the value, which Consul's dashboards expect."""
+_ALIASED = tuple(_ALIASES)
 
 
 class MetricNames(Struct, frozen=True):
@@ -37,7 +38,14 @@ class MetricNames(Struct, frozen=True):
     def of(self, name: str, *, is_gauge: bool = False) -> list[str]:
         """Returns the names that others see: usually one, and none if the metric is filtered out."""
         own = name.removeprefix(_OWN_PREFIX)
-        host = self.host if is_gauge else ""
-        aliases = [new + own[len(old) :] for old, new in _ALIASES.items() if own.startswith(old)]
-        full = (".".join(filter(None, (self.prefix, host, end))) for end in (own, *aliases))
-        return list(filter(self.allows, full))
+        start = self.prefix and f"{self.prefix}."
+        if is_gauge and self.host:
+            start += f"{self.host}."
+        names = [start + own]
+        if own.startswith(_ALIASED):
+            names += (
+                start + new + own[len(old) :]
+                for old, new in _ALIASES.items()
+                if own.startswith(old)
+            )
+        return list(filter(self.allows, names))

@@ -147,7 +147,7 @@ def name_of(text: str) -> Name:
         labels = _split_escaped(text)
     else:
         labels = tuple(text.removesuffix(".").encode("utf-8", "surrogateescape").split(b"."))
-    if not all(0 < len(label) <= LABEL_BYTES_MAX for label in labels):
+    if not all(labels) or max(map(len, labels)) > LABEL_BYTES_MAX:
         raise WireError(f"not a domain name: {text[:80]!r} has an empty or a too long label")
     if name_bytes(labels) > NAME_BYTES_MAX:
         raise WireError(f"not a domain name: {text[:80]!r} is too long")
@@ -198,7 +198,7 @@ def text_of(name: Name) -> str:
 
 def lower(name: Name) -> Name:
     """Returns the name in lower case."""
-    return tuple(label.lower() for label in name)
+    return tuple(map(bytes.lower, name))
 
 
 def name_bytes(name: Name) -> int:
@@ -361,8 +361,12 @@ def opt_record(edns: Edns, *, scope: int = 0) -> ResourceRecord:
 def text_record(name: Name | None, ttl: int, text: str) -> ResourceRecord:
     """Returns a TXT record. A long text is split into several strings."""
     raw = text.encode("utf-8", "surrogateescape")
-    chunks = [raw[at : at + TEXT_BYTES_MAX] for at in range(0, len(raw), TEXT_BYTES_MAX)] or [b""]
-    return ResourceRecord(name, TXT, ttl, (b"".join(bytes((len(p),)) + p for p in chunks),))
+    data = bytearray()
+    for at in range(0, len(raw) or 1, TEXT_BYTES_MAX):
+        chunk = raw[at : at + TEXT_BYTES_MAX]
+        data.append(len(chunk))
+        data += chunk
+    return ResourceRecord(name, TXT, ttl, (bytes(data),))
 
 
 def encode(
@@ -460,7 +464,16 @@ def srv_record(ttl: int, head: bytes, target: Name) -> bytes:
 
 def record_bytes(record: ResourceRecord, own: Name) -> int:
     """Returns the record's size in a message without compression."""
-    size = name_bytes(own if record.name is None else record.name) + _RECORD_TAIL.size
+    return (
+        name_bytes(own if record.name is None else record.name)
+        + _RECORD_TAIL.size
+        + data_bytes(record)
+    )
+
+
+def data_bytes(record: ResourceRecord) -> int:
+    """Returns the size of the record's data without compression."""
+    size = 0
     for part in record.data:
         size += len(part) if isinstance(part, bytes) else name_bytes(part)
     return size

@@ -22,6 +22,7 @@ _TIME = struct.Struct(">Bqih")
 _VERSION = 1
 _UTC_OFFSET = -1
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
+_NAIVE_EPOCH = _EPOCH.replace(tzinfo=None)
 
 
 def encode_time(unix_ns: int) -> bytes:
@@ -35,7 +36,7 @@ def is_time(data: bytes) -> bool:
     return len(data) == _TIME.size and data[0] == _VERSION and 0 <= _TIME.unpack(data)[2] < _NS
 
 
-def decode_time(data: bytes) -> int:
+def decode_time(data: bytes | memoryview) -> int:
     """Returns nanoseconds since the Unix epoch. The zone is ignored, since it does not change the instant.
 
     Empty input (a missing field) is the zero time. Raises `WireError` if other input is not in Go's version
@@ -46,19 +47,18 @@ def decode_time(data: bytes) -> int:
     if len(data) != _TIME.size or data[0] != _VERSION:
         raise WireError(f"not a Go time: {len(data)} bytes")
     _, seconds, ns, _ = _TIME.unpack(data)
-    return (int(seconds) - _UNIX_TO_YEAR_1_S) * _NS + int(ns)
+    unix_ns: int = (seconds - _UNIX_TO_YEAR_1_S) * _NS + ns
+    return unix_ns
 
 
 def format_time(unix_ns: int) -> str:
     """Returns RFC 3339 with as many decimal places as necessary, like Go's JSON for a UTC time."""
     seconds, ns = divmod(unix_ns, _NS)
     try:
-        whole = (_EPOCH + timedelta(seconds=seconds)).strftime("%m-%dT%H:%M:%S")
-        year = (_EPOCH + timedelta(seconds=seconds)).year
+        whole = (_NAIVE_EPOCH + timedelta(0, seconds)).isoformat()
     except OverflowError as error:
         raise WireError("time outside of years 1 to 9999") from error
-    fraction = f".{ns:09d}".rstrip("0") if ns else ""
-    return f"{year:04d}-{whole}{fraction}Z"
+    return f"{whole}.{ns:09d}".rstrip("0") + "Z" if ns else f"{whole}Z"
 
 
 def parse_time(text: str) -> int:

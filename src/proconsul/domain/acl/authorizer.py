@@ -48,6 +48,9 @@ Permission: TypeAlias = Literal[
     "operator:write", "peering:read", "peering:write", "service:read", "service:write", "session:write",
 ]  # fmt: skip
 """Each is checked by the method of that name, such as `Authorizer.key_read`."""
+Listed: TypeAlias = Literal["intention", "node", "service", "session"]
+"""The resources whose rules hide rows from lists."""
+CATALOG: tuple[Listed, ...] = ("node", "service")
 
 
 def _intentions(rules: Iterable[Rule]) -> Iterable[Rule]:
@@ -87,6 +90,13 @@ class Authorizer:
         self._intentions = Names(
             _intentions(rules.exact.get(Resource.SERVICE, ())),
             _intentions(rules.prefix.get(Resource.SERVICE, ())),
+        )
+        listed = {"intention": self._intentions, "node": self._nodes, "service": self._services,
+                  "session": self._sessions}  # fmt: skip
+        self._wholly_readable = frozenset(
+            resource
+            for resource, its_rules in listed.items()
+            if its_rules.all_readable_below("", default_allow=default_allow)
         )
 
     def is_unrestricted(self) -> bool:
@@ -180,6 +190,10 @@ class Authorizer:
     def key_read(self, key: str) -> bool:
         return level >= MAY_READ if (level := self._keys(key)) else self._default
 
+    def key_read_all(self, prefix: str) -> bool:
+        """Returns True if every key below `prefix` is readable."""
+        return self._keys.all_readable_below(prefix, default_allow=self._default)
+
     def key_read_any(self, prefix: str) -> bool:
         """Returns True if any key below `prefix` may be readable."""
         return self._keys.has_scopes(prefix, default_allow=self._default)
@@ -251,16 +265,13 @@ class Authorizer:
     def prepared_query_write(self, name: str) -> bool:
         return level == MAY_WRITE if (level := self._queries(name)) else self._default
 
-    def reads_all(self, resource: str) -> bool:
-        """Returns True if the token may read every `node`, every `service`, or every `intention`."""
-        names = {"node": self._nodes, "service": self._services, "intention": self._intentions}[
-            resource
-        ]
-        return level >= MAY_READ if (level := names.all_allow(MAY_READ)) else self._default
+    def reads_all(self, *resources: Listed) -> bool:
+        """Returns True if the token may read these resources under every name."""
+        return self._wholly_readable.issuperset(resources)
 
     def reads_whole_catalog(self) -> bool:
         """Returns True if no node and no service is hidden from the token."""
-        return self.reads_all("node") and self.reads_all("service")
+        return self.reads_all(*CATALOG)
 
     def service_read(self, service: str) -> bool:
         return level >= MAY_READ if (level := self._services(service)) else self._default

@@ -48,11 +48,17 @@ def level_of(policy: str) -> int:
     return _LEVELS.get(policy.lower(), NO_RULE)
 
 
+def _has_prefix(sorted_names: list[str], prefix: str) -> bool:
+    first = bisect_left(sorted_names, prefix)
+    return first < len(sorted_names) and sorted_names[first].startswith(prefix)
+
+
 class Names:
     """The rules for one resource. Calling it returns the level for a name."""
 
     __slots__ = (
-        "_exact", "_highest", "_levels", "_lowest", "_prefix", "_readable", "_starts", "_unwritable",
+        "_exact", "_highest", "_levels", "_lowest", "_prefix", "_readable", "_starts", "_unreadable",
+        "_unwritable",
     )  # fmt: skip
 
     def __init__(self, exact: Iterable[Rule], prefix: Iterable[Rule]) -> None:
@@ -71,6 +77,7 @@ class Names:
         """The rules that allow reading, by name, with the length of the longest prefix above each, or -1."""
         self._unwritable = [name for name, level in rules if level != MAY_WRITE]
         """The sorted names of the rules that do not allow writing."""
+        self._unreadable = [name for name, level in rules if level < MAY_READ]
 
     def _ranges(self, prefixes: list[str]) -> Iterator[tuple[str, int]]:
         """Yields the first name and the level of each range of names that have the same longest prefix.
@@ -122,8 +129,13 @@ class Names:
             names = (name.encode(errors="surrogateescape") for name in self._unwritable)
             start = prefix.encode(errors="surrogateescape")
             return any(name.startswith(start) for name in names)
-        first = bisect_left(self._unwritable, prefix)
-        return first < len(self._unwritable) and self._unwritable[first].startswith(prefix)
+        return _has_prefix(self._unwritable, prefix)
+
+    def all_readable_below(self, prefix: str, *, default_allow: bool) -> bool:
+        """Returns True if every name that begins with `prefix` may be read."""
+        return self._is_readable(prefix, default_allow) and not _has_prefix(
+            self._unreadable, prefix
+        )
 
     def has_scopes(self, prefix: str, *, default_allow: bool) -> bool:
         """Returns True if `scopes` would return anything, without building that list."""

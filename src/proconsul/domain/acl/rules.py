@@ -157,7 +157,8 @@ def merge_rules(policies: Iterable[PolicyRules]) -> PolicyRules:
                 levels[noun] = level
         for merged, given in ((exact, policy.exact), (prefix, policy.prefix)):
             for resource, rules in given.items():
-                _merge_into(merged[resource], rules)
+                if rules:
+                    _merge_into(merged[resource], rules)
     return PolicyRules(
         exact={resource: tuple(rules.values()) for resource, rules in exact.items()},
         prefix={resource: tuple(rules.values()) for resource, rules in prefix.items()},

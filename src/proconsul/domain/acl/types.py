@@ -17,7 +17,16 @@ from msgspec import UNSET, Raw, UnsetType
 from msgspec.structs import replace
 
 from proconsul.compat.capabilities import Capability
-from proconsul.domain.base import NIL, ZERO_TIME, GoStruct, Int64, Uint64, bytes_of, raw_bytes
+from proconsul.domain.base import (
+    NIL,
+    ZERO_TIME,
+    GoStruct,
+    Int64,
+    Uint64,
+    bytes_of,
+    is_nil,
+    raw_bytes,
+)
 from proconsul.domain.codec.json_view import DurationString
 from proconsul.domain.fields import Tag
 from proconsul.util import defaults
@@ -152,8 +161,15 @@ class ACLToken(GoStruct, frozen=True, gc=False):
     @property
     def expires_ns(self) -> int | None:
         """The expiration time in Unix nanoseconds; None if it never expires. Raises `WireError`."""
+        if is_nil(self.raw_expiration_time):
+            return None
         moment = decode_time(bytes_of(self.raw_expiration_time))
         return None if moment == ZERO_TIME_NS else moment
+
+    @property
+    def link_ids(self) -> list[str]:
+        """The IDs of its policies and roles."""
+        return [link.id for link in (*(self.policies or ()), *(self.roles or ()))]
 
     @property
     def created_ns(self) -> int:

@@ -5,6 +5,8 @@ Their fields also declare their forms in JSON, configuration files and filters (
 
 from __future__ import annotations
 
+from collections.abc import Collection, Iterable
+from itertools import groupby
 from operator import attrgetter
 from typing import Annotated, Any
 
@@ -658,6 +660,12 @@ class IndexedNodeDump(QueryMeta, frozen=True, gc=False):
     dump: list[NodeInfo] | None = None
     imported_dump: list[NodeInfo] | UnsetType | None = UNSET
     """The nodes of all peers, if the request has an empty `peer_name`."""
+
+
+def runs_by_size(rows: Collection[Any]) -> Iterable[tuple[bool, Iterable[Any]]]:
+    """Groups consecutive rows of one type by `is_large_row`. Only those with checks can be large."""
+    has_checks = hasattr(next(iter(rows), None), "checks")
+    return groupby(rows, is_large_row) if has_checks else [(False, rows)]
 
 
 def is_large_row(row: object) -> bool:

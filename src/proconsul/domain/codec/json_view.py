@@ -14,18 +14,18 @@ which is generated like the methods of a dataclass. Its source comes only from d
 
 from __future__ import annotations
 
-from base64 import b64encode
+from binascii import b2a_base64
 from collections.abc import Callable, Iterable
 from itertools import takewhile
 from typing import Annotated, Any, TypeAlias, cast, get_args, get_origin
 
 from msgspec import Raw, Struct
 
-from proconsul.domain.base import Int64, Uint64, bytes_of, is_nil, non_optional
+from proconsul.domain.base import ZERO_TIME, Int64, Uint64, is_nil, non_optional, view_of
 from proconsul.domain.fields import BYTE_FIELDS, Field, Later, Tag, ToJson, declared_fields
 from proconsul.domain.golang.json import free_form, number
 from proconsul.util.goduration import format_duration_ns
-from proconsul.wire.gotime import decode_time, format_time
+from proconsul.wire.gotime import ZERO_TIME_NS, decode_time, format_time
 
 View: TypeAlias = dict[str, Any]
 
@@ -33,6 +33,7 @@ DurationString = Annotated[Int64, ToJson(format_duration_ns)]
 """Nanoseconds that are a string such as "1m30s" in JSON."""
 LaterDuration = Annotated[Later[Int64], ToJson(format_duration_ns), Tag.JSON_FIRST]
 
+_ZERO_TIME_TEXT = format_time(ZERO_TIME_NS)
 _FUNCTIONS: dict[bool, dict[type, Callable[[Any], View]]] = {False: {}, True: {}}
 """The generated functions by `nulls` and struct. `functools.cache` would cost a small row 10% more."""
 
@@ -129,7 +130,7 @@ class _Generator:
 
 
 def _base64(raw: Raw) -> str | None:
-    return None if is_nil(raw) else b64encode(bytes_of(raw)).decode()
+    return None if is_nil(raw) else b2a_base64(view_of(raw), newline=False).decode()
 
 
 def optional_time(raw: Raw) -> str | None:
@@ -138,4 +139,4 @@ def optional_time(raw: Raw) -> str | None:
 
 
 def _time(raw: Raw) -> str:
-    return format_time(decode_time(bytes_of(raw)))
+    return _ZERO_TIME_TEXT if raw == ZERO_TIME else format_time(decode_time(view_of(raw)))

@@ -89,10 +89,11 @@ class Filter(msgspec.Struct, frozen=True):
         pause_at = _STEP_COST
         for row, value in zip(rows, values or rows, strict=True):
             meter.row_start = meter.spent
-            meter.spend(self.row_cost)
+            meter.spent += self.row_cost
             if self.test(value, meter):
                 found.append(row)
             if meter.spent > pause_at:
+                meter.spend(0)  # checks the limits
                 pause_at = meter.spent + _STEP_COST
                 yield
         return found

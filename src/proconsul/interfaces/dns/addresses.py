@@ -78,10 +78,10 @@ def service_port(settings: DnsSettings, dc: str, service: NodeService) -> int:
 
 def is_healthy(instance: CheckServiceNode, *, only_passing: bool) -> bool:
     """Returns True if answers include the instance."""
-    return not is_outbound_only(instance.service.meta) and not any(
-        check.status == "critical" or (only_passing and check.status != "passing")
-        for check in instance.checks or ()
-    )
+    for check in instance.checks or ():
+        if check.status == "critical" or (only_passing and check.status != "passing"):
+            return False
+    return not is_outbound_only(instance.service.meta)
 
 
 def weight(instance: CheckServiceNode) -> int:

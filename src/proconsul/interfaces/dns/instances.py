@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import struct
-from collections.abc import Hashable, Iterable
+from collections.abc import Hashable, Sequence
 from typing import NamedTuple
 
 from proconsul.domain.catalog.types import CheckServiceNode, Node
@@ -17,6 +17,8 @@ from proconsul.wire.dns import Name, ResourceRecord
 _EITHER = frozenset({dns.SRV, dns.ANY, dns.NS, dns.TXT})
 _SRV = struct.Struct("!HHH")
 PRIORITY = 1
+TCP_SRV_RECORDS_MAX = 1024
+"""More SRV records never fit."""
 
 
 class InstanceRecords(NamedTuple):
@@ -73,11 +75,12 @@ def alias_of(settings: DnsSettings, node: Node, host: str) -> Name:
     return alias
 
 
-def instances_of(common: Shape, rows: Iterable[CheckServiceNode]) -> Steps[list[InstanceRecords]]:
+def instances_of(common: Shape, rows: Sequence[CheckServiceNode]) -> Steps[list[InstanceRecords]]:
     """Returns the instances of the rows. Rows without records or without a valid name are left out."""
     found: list[InstanceRecords] = []
     meta_of: dict[tuple[str, str], tuple[ResourceRecord, ...]] = {}
     has_meta = common.qtype == dns.SRV and common.settings.options.enable_additional_node_meta_txt
+    has_meta = has_meta and len(rows) <= TCP_SRV_RECORDS_MAX  # a shortened answer has no metadata
     for row in rows:
         shape = common._replace(datacenter=row.node.datacenter) if common.is_group else common
         try:

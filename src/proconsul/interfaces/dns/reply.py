@@ -7,7 +7,7 @@ from itertools import chain
 
 from msgspec import Struct, field
 
-from proconsul.interfaces.dns.instances import InstanceRecords
+from proconsul.interfaces.dns.instances import TCP_SRV_RECORDS_MAX, InstanceRecords
 from proconsul.interfaces.dns.settings import DnsSettings
 from proconsul.interfaces.dns.srv_entries import SrvEntries
 from proconsul.wire import dns
@@ -20,8 +20,6 @@ DATAGRAM_BYTES_MAX = 65467
 """What fits into an IP packet with the longest headers."""
 TCP_BYTES = 65523
 TCP_RECORDS_MAX = 4096
-TCP_SRV_RECORDS_MAX = 1024
-"""More SRV records never fit."""
 SRV_BYTES_MIN = 18
 """The size of an SRV record without its target, whose name is never compressed."""
 RECORD_BYTES_MIN = 12
@@ -160,7 +158,7 @@ def _empty_bytes(reply: DnsReply) -> int:
 
 
 def _short_bytes(record: ResourceRecord) -> int:
-    return dns.record_bytes(record._replace(name=()), ()) + 1
+    return RECORD_BYTES_MIN + dns.data_bytes(record)
 
 
 def _count_fitting(reply: DnsReply, at_most: int, known: _Additional, compress: bool) -> int:

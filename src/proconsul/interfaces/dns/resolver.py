@@ -16,6 +16,7 @@ from proconsul.domain.queries.types import InAnyOrder
 from proconsul.interfaces.dns import addresses
 from proconsul.interfaces.dns.failover import nearest_instances
 from proconsul.interfaces.dns.instances import (
+    TCP_SRV_RECORDS_MAX,
     InstanceRecords,
     Shape,
     address_record,
@@ -41,7 +42,6 @@ from proconsul.interfaces.dns.reply import (
     SRV_BYTES_MIN,
     TCP_BYTES,
     TCP_RECORDS_MAX,
-    TCP_SRV_RECORDS_MAX,
     UDP_BYTES,
     DnsReply,
     addresses_max,
@@ -289,6 +289,7 @@ class ZoneResolver:
                 reply.choices = len(instances)
                 reply.entries = found.entries
                 count = bytes_max(request.edns, tcp=request.tcp) // SRV_BYTES_MIN + 1
+                count = min(count, TCP_SRV_RECORDS_MAX) if request.tcp else count
             else:
                 reply.is_repeatable = len(instances) <= 1
             instances = self._rng.sample(instances, min(len(instances), count))

@@ -128,7 +128,7 @@ def _wants_prometheus(req: ApiRequest) -> bool:
     if req.first("format") == "prometheus":
         return True
     for part in req.request.header(b"accept")[:LIST_CHARS_MAX].split(","):
-        mime, *parameters = (item.strip() for item in part.split(";"))
+        mime, *parameters = map(str.strip, part.split(";"))
         if mime.lower() == "application/openmetrics-text":
             return True
         if mime.lower() == "text/plain" and parameters[:1] == ["version=0.4.0"]:

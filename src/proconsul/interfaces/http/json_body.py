@@ -7,12 +7,11 @@ those of `to_json` for the converted document.
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterator, Mapping
-from itertools import groupby
 from typing import Any
 
 import msgspec
 
-from proconsul.domain.catalog.types import is_large_row
+from proconsul.domain.catalog.types import runs_by_size
 from proconsul.domain.golang.json import escape_html, to_json, unescaped_json
 from proconsul.runtime.encoder import join_batches
 
@@ -103,7 +102,7 @@ def _encode_rows(
 
     start, end = (b"{", b"}") if is_map else (b"[", b"]")
     separator = start
-    for are_large, run in [(False, rows)] if is_map else groupby(rows, is_large_row):
+    for are_large, run in [(False, rows)] if is_map else runs_by_size(rows):
         if are_large and view is not None:
             for row in run:
                 yield separator + inner

@@ -10,13 +10,13 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable
+from functools import partial
 from typing import Any, TypeVar
 
 from msgspec.structs import replace
 
 from proconsul.acl.resolver import SHORT_RULES_CHARS, TokenResolver
 from proconsul.compat.capabilities import Capability
-from proconsul.domain.acl.parsing import parse_rules
 from proconsul.domain.acl.rules import RulesError, Syntax
 from proconsul.domain.base import GoStruct
 from proconsul.domain.errors import AclDisabledError
@@ -151,12 +151,8 @@ class AclSystem:
         Garbled rules pass only if they are the `stored` ones, so that other fields can still be changed.
         """
         try:
-            is_short = len(rules) <= SHORT_RULES_CHARS
-            parsed = (
-                parse_rules(rules, syntax)
-                if is_short
-                else await compute(parse_rules, rules, syntax)
-            )
+            parse = partial(self.resolver.parse, rules, syntax)
+            parsed = parse() if len(rules) <= SHORT_RULES_CHARS else await compute(parse)
         except RulesError as error:
             raise RequestError(str(error)) from error
         if parsed.repeated:

@@ -151,6 +151,7 @@ class Coordinates:
                 readable=acl.reports or authorizer.node_read_any()
             ),
             visible=lambda row: authorizer.node_read(row.node),
+            resources=("node",),
             build=lambda rows: co.IndexedCoordinates(coordinates=rows),
         )
         return await self._scanner.scan("ListNodes", request, call, query)

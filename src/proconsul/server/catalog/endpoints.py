@@ -11,6 +11,7 @@ from msgspec.structs import replace
 from proconsul.acl.filtering import AclFilter, sees_row, sees_service
 from proconsul.compat.capabilities import Capability
 from proconsul.domain import options as o
+from proconsul.domain.acl.authorizer import CATALOG
 from proconsul.domain.catalog import types as c
 from proconsul.domain.catalog.bounds import excess_in_node
 from proconsul.domain.catalog.matching import has_meta
@@ -116,6 +117,7 @@ class Catalog:
                 request.node_meta_filters, readable=acl.reports or authorizer.node_read_any()
             ),
             visible=lambda row: authorizer.node_read(row.node),
+            resources=("node",),
             wanted=wanted,
             build=lambda rows: c.IndexedNodes(nodes=near(self._context, request, rows)),
         )
@@ -134,7 +136,7 @@ class Catalog:
                     request.node_meta_filters, readable=acl.reports or authorizer.service_read_any()
                 )
             shown = yield from acl.rows(
-                found.items(), lambda item: authorizer.service_read(item[0])
+                found.items(), lambda item: authorizer.service_read(item[0]), "service"
             )
             response = c.IndexedServices(services=dict(shown), peer_name=request.peer_name or UNSET)
             return acl.result(index, response, watch)
@@ -149,6 +151,7 @@ class Catalog:
                 readable=acl.reports or authorizer.service_read_any()
             ),
             visible=authorizer.service_read,
+            resources=("service",),
             build=lambda names: c.IndexedServiceList(
                 services=[c.ServiceName(name) for name in names]
             ),
@@ -183,6 +186,7 @@ class Catalog:
         query = select_rows(
             fetch=fetch,
             visible=partial(sees_row, authorizer),
+            resources=CATALOG,
             wanted=wanted,
             build=lambda rows: c.IndexedServiceNodes(
                 service_nodes=near(self._context, request, rows)

@@ -10,6 +10,7 @@ from msgspec.structs import replace
 
 from proconsul.acl.filtering import AclFilter, require, sees_row
 from proconsul.domain import options as o
+from proconsul.domain.acl.authorizer import CATALOG
 from proconsul.domain.catalog import types as c
 from proconsul.domain.catalog.nearest import RANKING
 from proconsul.domain.mesh.config_entries.kinds import SERVICE_FAILOVER
@@ -49,6 +50,7 @@ class HealthEndpoints:
         query = select_rows(
             fetch=fetch,
             visible=lambda row: sees_row(call.authorizer, row),
+            resources=CATALOG,
             wanted=wanted,
             build=lambda rows: c.IndexedHealthChecks(health_checks=order(rows)),
         )

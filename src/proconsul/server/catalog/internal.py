@@ -65,9 +65,9 @@ class Internal:
 
     async def service_dump(self, request: o.ServiceDumpRequest, call: Call) -> c.ServiceDump:
         catalog, call = catalog_for(self._context, request.peer_name, call)
-        kind = request.service_kind if request.use_service_kind else None
+        kind = _kind_of(request)
         wanted = await load_filter(request.filter, c.CheckServiceNode)
-        fetch = partial(_instances, kind, wanted)
+        fetch = partial(_instances, request, wanted)
 
         def query(acl: AclFilter) -> Steps[QueryResult[c.ServiceDump]]:
             if request.peer_name:
@@ -196,19 +196,30 @@ def _nodes(
     index, rows, watch = yield from catalog.node_dump(
         name, readable=acl.reports or authorizer.node_read_any()
     )
-    if not authorizer.is_unrestricted():
+    if not authorizer.reads_whole_catalog():
         rows = yield from acl.rows(rows, lambda row: authorizer.node_read(row.node))
         rows = yield from map_rows(rows, acl.visible_part)
     return QueryResult(index, (yield from wanted.select(rows)), watch)
 
 
 def _instances(
-    kind: str | None, wanted: Filter, catalog: CatalogQueries, acl: AclFilter
+    request: o.ServiceDumpRequest, wanted: Filter, catalog: CatalogQueries, acl: AclFilter
 ) -> Steps[QueryResult[list[c.CheckServiceNode]]]:
-    """Returns the visible instances of one kind or of all."""
-    index, rows, watch = yield from catalog.service_dump(kind, readable=_may_see_instances(acl))
+    """Returns the visible instances of some services, of one kind, or of all."""
+    readable = _may_see_instances(acl)
+    if request.service_names is UNSET:
+        query = catalog.service_dump(_kind_of(request), readable=readable)
+    else:
+        query = catalog.neighbourhood(
+            request.service_names, request.related_to or "", readable=readable
+        )
+    index, rows, watch = yield from query
     rows = yield from acl.instances(rows)
     return QueryResult(index, (yield from wanted.select(rows)), watch)
+
+
+def _kind_of(request: o.ServiceDumpRequest) -> str | None:
+    return request.service_kind if request.use_service_kind else None
 
 
 def _may_see_instances(acl: AclFilter) -> bool:

@@ -82,7 +82,7 @@ class Kvs:
         def query(acl: AclFilter) -> Steps[QueryResult[kv.IndexedDirEntries]]:
             hidden = HiddenKeys(store, prefix, acl)
             index, rows, watch = yield from store.kv.entries(prefix, authorizer.key_scopes(prefix))
-            if not authorizer.is_unrestricted():
+            if hidden.are_possible:
                 rows = yield from filter_rows(rows, lambda row: hidden.shows(row.key))
             response = kv.IndexedDirEntries(entries=rows or None)
             return acl.result(index, response, hidden.watched(watch))
@@ -98,7 +98,7 @@ class Kvs:
             index, keys, watch = yield from self._context.store.kv.keys(
                 request.prefix,
                 request.separator,
-                None if authorizer.is_unrestricted() else hidden.shows,
+                hidden.shows if hidden.are_possible else None,
                 authorizer.key_scopes(request.prefix),
             )
             return acl.result(index, kv.IndexedKeyList(keys=keys or None), hidden.watched(watch))

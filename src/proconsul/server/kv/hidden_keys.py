@@ -19,11 +19,13 @@ class HiddenKeys:
         self._prefix = prefix
         self._acl = acl
         self._folder = prefix and prefix.removesuffix("/") + "/"
+        self.are_possible = not acl.authorizer.key_read_all(prefix)
+        """If this is False, the listing need not call `shows`."""
         self._stored = self._count()
         self._shown = 0
 
     def _count(self) -> int:
-        if not self._acl.reports:
+        if not (self._acl.reports and self.are_possible):
             return 0
         keys = self._store.tables.kvs
         return keys.count(self._folder) + (self._prefix != self._folder and self._prefix in keys)

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import random
 from collections.abc import Callable
 from functools import partial
 
@@ -106,7 +107,9 @@ class Execution:
         )
         rows = await run_steps(selected(context.store, query, acl.sees_instances, connect=connect))
         rows = await run_steps(acl.instances(rows))
-        context.rng.shuffle(rows)
+        random.Random(context.rng.getrandbits(64)).shuffle(
+            rows
+        )  # one system call, not one for each row
         response = q.PreparedQueryExecuteResponse(
             service=query.service.service,
             nodes=q.InAnyOrder(rows),

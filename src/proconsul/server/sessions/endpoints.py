@@ -124,6 +124,7 @@ class Sessions:
         query = select_rows(
             fetch=lambda acl: rows(acl.reports or authorizer.session_read_any()),
             visible=lambda row: authorizer.session_read(row.node),
+            resources=("session",),
             build=lambda shown: s.IndexedSessions(sessions=shown or None),
         )
         return await self._scanner.scan(method, request, call, query)

@@ -159,15 +159,18 @@ def _raise_former_services(tx: Transaction, check: HealthCheck) -> None:
 def _link_check(tx: Transaction, key: InstanceKey, check: HealthCheck) -> None:
     if name := check.session_name:
         tx.put(tx.group(tx.t.session_checks, (key[0], name)), key[1], None)
+    if check.status != PASSING:
+        tx.put(tx.group(tx.t.check_states, check.status), key, None)
     if check.service_name:
         tx.put(tx.group(tx.t.check_services, go_lower(check.service_name)), key, None)
 
 
 def _unlink_check(tx: Transaction, check: HealthCheck) -> None:
+    key = (go_lower(check.node), go_lower(check.check_id))
     if name := check.session_name:
-        tx.ungroup(tx.t.session_checks, (go_lower(check.node), name), go_lower(check.check_id))
+        tx.ungroup(tx.t.session_checks, (key[0], name), key[1])
+    tx.ungroup(tx.t.check_states, check.status, key)
     if check.service_name:
-        key = (go_lower(check.node), go_lower(check.check_id))
         tx.ungroup(tx.t.check_services, go_lower(check.service_name), key)
         tx.touch(("check-service", go_lower(check.service_name)))
 

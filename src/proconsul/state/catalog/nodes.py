@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Collection
 
 from msgspec.structs import replace
 
@@ -129,10 +130,15 @@ def ensure_node(tx: Transaction, node: Node) -> None:
         tx.put_sorted(t.node_keys, key, True)
     elif stored.node != node.node:  # ACLs may hide the new spelling
         tx.raise_local(NODE_EXTINCTION)
+    tx.reindex(t.node_meta, key, _meta_pairs(stored), _meta_pairs(node))
     tx.put(t.nodes, key, node)
     tx.bump(NODES)
     tx.touch(NODES, ("node", key))
     raise_services_of_node(tx, key)
+
+
+def _meta_pairs(node: Node | None) -> Collection[tuple[str, str]]:
+    return node.meta.items() if node and node.meta else ()
 
 
 def node_by_id(t: Tables, node_id: str) -> Node | None:
@@ -184,6 +190,7 @@ def delete_node(tx: Transaction, name: str) -> None:
         tx.touch(COORDINATES, ("coordinate", key))
     t.node_changes(key)
     tx.remove_sorted(t.node_keys, key)
+    tx.reindex(t.node_meta, key, _meta_pairs(node), ())
     tx.remove(t.nodes, key)
     if node.id and t.node_ids.get(go_lower(node.id)) == key:
         tx.remove(t.node_ids, go_lower(node.id))

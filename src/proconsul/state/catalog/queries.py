@@ -8,7 +8,9 @@ from itertools import chain
 from proconsul.domain.catalog.matching import has_meta, has_tags
 from proconsul.domain.catalog.types import (
     ANY_STATE,
+    API_GATEWAY,
     MESH_GATEWAY,
+    PASSING,
     TERMINATING_GATEWAY,
     TYPICAL,
     CheckServiceNode,
@@ -25,9 +27,11 @@ from proconsul.state.catalog.indexes import kind_index, service_index
 from proconsul.state.catalog.lookup import ServiceLookup
 from proconsul.state.catalog.results import (
     by_node,
+    checks_at,
     in_order,
     instances_of,
     node_info,
+    nodes_with,
     tags_by_service,
 )
 from proconsul.state.catalog.services import own_addresses
@@ -98,8 +102,8 @@ class CatalogQueries:
         """All nodes whose metadata contains `meta`; if they are not `readable`, only their index."""
         t = self._tables()
         index, watch = self._index_and_watch((NODES,), NODES)
-        rows = in_order(t.nodes) if readable else []
-        return QueryResult(index, [row for row in rows if has_meta(row.meta, meta)], watch)
+        keys = nodes_with(t, meta) if readable else ()
+        return QueryResult(index, [t.nodes[key] for key in keys], watch)
 
     def node(self, name: str) -> QueryResult[Node | None]:
         index, watch = self._index_and_watch((NODES,), ("node", go_lower(name)))
@@ -205,8 +209,8 @@ class CatalogQueries:
         t = self._tables()
         tables = (NODES, SERVICES) if node_meta else (SERVICES,)
         index, watch = self._index_and_watch(tables, *tables)
-        keys = [key for key in t.services if readable and has_meta(t.nodes[key].meta, node_meta)]
-        rows = [row for key in keys for row in t.services[key].values()]
+        keys = nodes_with(t, node_meta) if readable else ()
+        rows = [row for key in keys if key in t.services for row in t.services[key].values()]
         found = yield from tags_by_service((row.service, row.tags) for row in rows)
         return QueryResult(index, found, watch)
 
@@ -298,6 +302,22 @@ class CatalogQueries:
             rows = [row for row in rows if not row.service.kind]
         return QueryResult(index, rows, watch)
 
+    def neighbourhood(
+        self, names: Iterable[str], related_to: str, *, readable: bool
+    ) -> Steps[QueryResult[list[CheckServiceNode]]]:
+        """Returns the part of `service_dump` that `ServiceDumpRequest` describes by these two fields."""
+        t = self._tables()
+        index, watch = self._index_and_watch((NODES, SERVICES, CHECKS), NODES, SERVICES, CHECKS)
+        groups: list[Iterable[InstanceKey]] = [
+            t.service_names.get(name, ()) for name in set(map(go_lower, names))
+        ]
+        if related_to:
+            groups.append(t.connect_names.get(go_lower(related_to), ()))
+            groups.append(t.service_upstreams.get(related_to, ()))
+            groups.append(t.service_kinds.get(API_GATEWAY, ()))
+        keys = list(set().union(*groups)) if readable else []
+        return QueryResult(index, (yield from by_node(t, [keys], instances_of)), watch)
+
     def mesh_gateways(self) -> QueryResult[list[CheckServiceNode]]:
         """Returns the mesh gateways synchronously, since a datacenter has few."""
         return run_to_completion(self.service_dump(MESH_GATEWAY))
@@ -348,11 +368,8 @@ class CatalogQueries:
             index, watch = self._index_and_watch(
                 (NODES, CHECKS), ("check-service", go_lower(name)), NODES
             )
-        keys = sorted(t.check_services.get(go_lower(name), ())) if readable else []
-        rows = [
-            t.checks[node][key] for node, key in keys if has_meta(t.nodes[node].meta, node_meta)
-        ]
-        return QueryResult(index, rows, watch)
+        keys = t.check_services.get(go_lower(name), ()) if readable else ()
+        return QueryResult(index, checks_at(t, keys, node_meta), watch)
 
     def checks_in_state(
         self, state: str, node_meta: dict[str, str] | None = None, *, readable: bool = True
@@ -361,10 +378,13 @@ class CatalogQueries:
         t = self._tables()
         tables = (NODES, CHECKS) if node_meta else (CHECKS,)
         index, watch = self._index_and_watch(tables, *tables)
-        keys = [key for key in t.checks if readable and has_meta(t.nodes[key].meta, node_meta)]
-        rows = [row for key in sorted(keys) for row in in_order(t.checks[key])]
-        if state != ANY_STATE:
-            rows = [row for row in rows if row.status == state]
+        if not readable:
+            return QueryResult(index, [], watch)
+        if state not in (ANY_STATE, PASSING):
+            return QueryResult(index, checks_at(t, t.check_states.get(state, ()), node_meta), watch)
+        rows = [row for key in nodes_with(t, node_meta) for row in in_order(t.checks.get(key, {}))]
+        if state == PASSING:
+            rows = [row for row in rows if row.status == PASSING]
         return QueryResult(index, rows, watch)
 
     # --- dumps

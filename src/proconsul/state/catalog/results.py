@@ -10,6 +10,7 @@ from collections import defaultdict
 from collections.abc import Callable, Iterable
 from typing import TypeVar
 
+from proconsul.domain.catalog.matching import has_meta
 from proconsul.domain.catalog.types import (
     CheckServiceNode,
     HealthCheck,
@@ -56,6 +57,23 @@ def tags_by_service(
 def in_order(rows: dict[str, T]) -> list[T]:
     """Returns the rows in the order of their keys."""
     return [rows[key] for key in sorted(rows)]
+
+
+def nodes_with(t: Tables, meta: dict[str, str] | None) -> Iterable[str]:
+    """Returns the sorted keys of the nodes whose metadata contains `meta`."""
+    if not meta:
+        return t.node_keys
+    fewest = min((t.node_meta.get(pair, ()) for pair in meta.items()), key=len)
+    return sorted(key for key in fewest if has_meta(t.nodes[key].meta, meta))
+
+
+def checks_at(
+    t: Tables, keys: Iterable[InstanceKey], node_meta: dict[str, str] | None
+) -> list[HealthCheck]:
+    """Returns those of these checks whose node has the metadata, sorted."""
+    return [
+        t.checks[node][key] for node, key in sorted(keys) if has_meta(t.nodes[node].meta, node_meta)
+    ]
 
 
 def node_info(

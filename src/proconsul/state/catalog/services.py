@@ -139,6 +139,7 @@ def _put(tx: Transaction, node: str, row: NodeService) -> None:
         if (existing.service, existing.kind) != (row.service, row.kind):
             tx.raise_local(("service", go_lower(existing.service)), ("kind", existing.kind))
             _note_extinct_spelling(tx, existing.service)
+    tx.reindex(tx.t.service_upstreams, key, _upstreams(existing), _upstreams(row))
     tx.t.node_changes(key[0])
     tx.put(tx.group(tx.t.services, key[0]), key[1], compact_service(row))
     if node == key[0]:
@@ -172,6 +173,7 @@ def delete_services(tx: Transaction, node: str, service_ids: Iterable[str]) -> N
         tx.ungroup(t.services, node, service_id)
         tx.ungroup(t.node_spellings, node, service_id)
         _unlink_service(tx, (node, service_id), row)
+        tx.reindex(t.service_upstreams, (node, service_id), _upstreams(row), ())
         tx.touch(("instance", node, service_id))
         affected[row.service, row.kind] = None
         if t.rules.services_raise_node_index:
@@ -207,6 +209,10 @@ def _tagged(service: NodeService) -> set[tuple[str, str | None]]:
     if len(service.tags or ()) > _INDEXED_TAGS_MAX:
         return {(name, None)}
     return {(name, go_lower(tag)) for tag in service.tags or ()}
+
+
+def _upstreams(service: NodeService | None) -> list[str]:
+    return [up.destination_name for up in service.proxy.upstreams or ()] if service else []
 
 
 def own_addresses(service: NodeService) -> set[str]:

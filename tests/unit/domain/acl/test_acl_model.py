@@ -44,6 +44,7 @@ def test_checks_of_a_tree_agree_with_those_of_its_keys() -> None:
         is_writable = all(model.allows("write", key) for key in keys)
         assert real.key_write_prefix(tree) == is_writable, (model, tree)
         assert real.key_read_any(tree) == bool(readable), (model, tree)
+        assert real.key_read_all(tree) == (len(readable) == len(keys)), (model, tree)
         assert real.key_list(tree) == model.allows("list", tree), (model, tree)
         scopes = real.key_scopes(tree)
         assert all(scope.name.startswith(tree) for scope in scopes), (model, tree)
@@ -59,12 +60,13 @@ def test_checks_of_any_and_all_names_agree_with_those_of_single_names(resource: 
         names = model.names_below("")
         reads = [model.allows("read", name) for name in names]
         assert getattr(real, f"{resource}_read_any")() == any(reads), model
+        assert real.reads_all(resource) == all(reads), model
         if resource != "session":
-            assert real.reads_all(resource) == all(reads), model
             assert real.reads_whole_catalog() == (all(reads) and model.default_allow), model
         if resource == "service":
             assert real.service_write_any() == any(model.allows("write", n) for n in names), model
             assert [real.intention_read(name) for name in names] == reads, model
+            assert real.reads_all("intention") == all(reads), model
             assert real.intention_read("*") == any(reads), model
             assert real.intention_write("*") == (model.default_allow and not model.rules), model
 

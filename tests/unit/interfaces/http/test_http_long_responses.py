@@ -323,5 +323,5 @@ async def test_tags_that_many_checks_repeat_are_not_encoded_in_one_call(
     }
     response = await send_request(make(found)[0], "GET", f"/v1/{path}{query}")
     assert max(map(len, response.chunks)) < 250_000
-    monkeypatch.setattr("proconsul.interfaces.http.json_body.is_large_row", lambda _: False)
+    monkeypatch.setattr("proconsul.domain.catalog.types.is_large_row", lambda _: False)
     assert whole(response) == whole(await send_request(make(found)[0], "GET", f"/v1/{path}{query}"))
