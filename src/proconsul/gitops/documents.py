@@ -47,6 +47,8 @@ class EntryVersion:
     entry: kinds.ConfigEntry
     notes: dict[str, str] = field(default_factory=dict)
     """The metadata that our commands keep for themselves. It is no part of `entry`."""
+    has_site_disconnects: bool = False
+    """True if the stored entry has those requests. They are no part of `entry`, and the leader keeps them."""
 
     @classmethod
     def of(cls, raw: View) -> EntryVersion:
@@ -54,7 +56,10 @@ class EntryVersion:
         entry = from_map(raw).normalize().replacing(None)
         meta = entry.meta or {}
         notes = {key: value for key, value in meta.items() if key.startswith(_NOTE_PREFIX)}
-        return cls(replace(entry, meta={key: meta[key] for key in meta if key not in notes}), notes)
+        entry = replace(entry, meta={key: meta[key] for key in meta if key not in notes})
+        if isinstance(entry, kinds.MeshConfigEntry) and entry.site_disconnects:
+            return cls(replace(entry, site_disconnects=UNSET), notes, has_site_disconnects=True)
+        return cls(entry, notes)
 
     @property
     def key(self) -> EntryKey:

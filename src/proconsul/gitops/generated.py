@@ -23,7 +23,7 @@ def generator_of(version: EntryVersion) -> str:
         return AUTHOR if entry.sources and all(map(_is_published, entry.sources)) else ""
     if isinstance(entry, kinds.InlineCertificateConfigEntry) and is_issued(entry):
         return ACME
-    if version.notes and version.document == _EMPTY_MESH:
+    if (version.notes or version.has_site_disconnects) and version.document == _EMPTY_MESH:
         return "proconsul intention disconnect"
     if MARK.items() <= meta:
         return AUTHOR

@@ -124,4 +124,4 @@ def _decode(body: View) -> EntryVersion:
         create_index=body.get("CreateIndex", 0),
         modify_index=body.get("ModifyIndex", 0),
     )
-    return EntryVersion(entry, version.notes)
+    return EntryVersion(entry, version.notes, version.has_site_disconnects)

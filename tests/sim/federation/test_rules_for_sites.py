@@ -260,5 +260,10 @@ def test_only_the_proxies_of_the_named_sites_get_a_request_to_disconnect(
     assert callers("s1") == ["all", "eu", "two"]
     assert callers("t1") == ["all", "two"]
     assert callers("u1") == ["all", "three", "eu"]
+    (stored,) = s1.get("/v1/config/mesh")
+    assert [row["Source"] for row in stored["SiteDisconnects"]] == ["two", "three", "eu", "two"]
+    assert not {"Meta", "SiteDisconnects"} & s1.get("/v1/config/mesh/mesh").keys()
+    s1.put("/v1/config", {"Kind": "mesh", "SiteDisconnects": []})
+    assert callers("s1") == ["all"]
     assert "no group us" in refusal(s1, "intention disconnect web group:us/plc")
     assert "no datacenter dc9" in refusal(s1, "intention disconnect web dc:dc9/plc")

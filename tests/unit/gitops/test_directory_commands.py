@@ -161,6 +161,17 @@ async def test_what_servers_and_other_commands_note_is_no_change(
     assert state["acme-certificate", "a"]["Issuance"] == {"Thumbprint": "x"}
 
 
+async def test_a_request_to_disconnect_at_a_site_is_no_change_either(desk: Desk) -> None:
+    request = {"Generation": 1, "Source": "a", "Destination": "b", "DestinationDatacenter": "dc9"}
+    await desk.primary.write({"Kind": "mesh", "SiteDisconnects": [request]})
+    assert "managed by proconsul intention disconnect" in (await desk.run("export")).output
+    for entries in ([{"Kind": "mesh", "ValidateClusters": True}], [protocol("web")]):
+        desk.hold(entries)
+        await desk.run("apply -prune")
+        await desk.run("diff -prune")
+        assert desk.primary.state()["mesh", "mesh"]["SiteDisconnects"] == [request]
+
+
 async def test_secret_keys_are_exported_only_on_request_and_never_lost(
     desk: Desk, certificate: Json
 ) -> None:

@@ -13,41 +13,53 @@ from typing import Any
 from proconsul.cli.command import err
 from proconsul.cli.mesh.primary import changed_meanwhile, in_primary
 from proconsul.client import Client
-from proconsul.client.models import MeshConfigEntry, ServiceIntentionsConfigEntry
-from proconsul.domain.mesh.destination_names import SCOPE_PREFIXES, Scope, scope_of
+from proconsul.client.models import ServiceIntentionsConfigEntry
+from proconsul.domain.mesh.destination_names import Scope, scope_of, with_scope
 from proconsul.domain.mesh.source_names import with_datacenter
 from proconsul.util.command_errors import CommandError
 from proconsul.util.printable import printable
 
+_FOR_SITES = "SiteDisconnects"
 
-def request_disconnect(client: Client, peer: str, source: str, destination: str) -> None:
+
+def request_disconnect(
+    client: Client, peer: str, source: str, destination: str, scope: Scope
+) -> None:
     """Adds a request to the entry `mesh`, with check-and-set. Raises `CommandError`."""
-    from proconsul.domain.mesh.config_entries.disconnects import (
-        KEPT_MAX,
-        Disconnect,
-        displaced_by,
-        with_disconnect,
-    )
+    from proconsul.domain.codec.json_view import json_view
+    from proconsul.domain.mesh.config_entries import disconnects
+    from proconsul.domain.mesh.config_entries.forms import from_map
+    from proconsul.domain.mesh.config_entries.mesh import MESH, MeshConfigEntry
 
     primary = in_primary(client)
-    entry = MeshConfigEntry.from_raw(next(iter(primary.config.list("mesh")), {}))
-    entry.kind = "mesh"
-    request = Disconnect(int(time.time()), peer.lower(), source, destination)
-    displaced = displaced_by(entry.meta, request)
-    entry.meta = with_disconnect(entry.meta, request)
-    if not primary.config.put(entry, cas=entry.modify_index):
-        raise changed_meanwhile("mesh", "mesh")
-    for old in displaced:
+    entry = next(iter(primary.config.list(MESH)), {}) | {"Kind": MESH}
+    meta = entry.get("Meta") or {}
+    # The leader keeps the stored requests for sites. Without them, only a new one needs the capability.
+    stored = from_map({"Kind": MESH, "Meta": meta, _FOR_SITES: entry.pop(_FOR_SITES, None)})
+    assert isinstance(stored, MeshConfigEntry)
+    earlier = stored.disconnects.values()
+    request = disconnects.numbered_after(
+        earlier,
+        disconnects.Disconnect(int(time.time()), peer.lower(), source, destination, scope=scope),
+    )
+    if scope:
+        entry[_FOR_SITES] = [json_view(disconnects.SiteDisconnect.of(request))]
+    else:
+        entry["Meta"] = disconnects.with_disconnect(meta, request)
+    if not primary.config.put(entry, cas=entry.get("ModifyIndex", 0)):
+        raise changed_meanwhile(MESH, MESH)
+    for old in disconnects.displaced_by(earlier, request):
         prefix = f"peer:{old.peer}/" if old.peer and not old.datacenter else old.peer
+        sides = prefix + old.source, with_scope(old.scope, old.destination)
         err(
-            f"Note: Only {KEPT_MAX} requests are kept. If a site has been cut off since the oldest one,"
-            " repeat it when that site is back:\n"
-            f"  proconsul intention disconnect {shlex.join((prefix + old.source, old.destination))}"
+            f"Note: Only {disconnects.KEPT_MAX} requests are kept. If a site has been cut off since the"
+            " oldest one, repeat it when that site is back:\n"
+            f"  proconsul intention disconnect {shlex.join(sides)}"
         )
 
 
 def followed_scope(client: Client, scope: Scope) -> Scope:
-    """Returns the scope for a request to a datacenter or group. Raises `CommandError` if it would be ignored.
+    """Returns the scope for a request to a datacenter or group. Raises `CommandError` if that is unknown.
 
     The only datacenter needs none, so its servers may be of any release.
     """
@@ -60,16 +72,8 @@ def followed_scope(client: Client, scope: Scope) -> Scope:
         members = group.get("Datacenters") or []
     if scope.datacenter and scope.datacenter not in sites:
         raise CommandError(f"no datacenter {scope.datacenter} is known")
-    if len(sites) == 1:
-        return scope if {"*", *sites}.isdisjoint(members) else Scope()
-    # Older servers would pass the request on unresolved, and their proxies would ignore it.
-    rule = client.intention.narrowest(source="*", destination="*")
-    if not rule.destination.startswith(SCOPE_PREFIXES):
-        raise CommandError(
-            "a full member runs Consul or an older release, which cannot limit this to a site:"
-            " upgrade it, or name the service in all datacenters"
-        )
-    return scope
+    is_everywhere = len(sites) == 1 and not {"*", *sites}.isdisjoint(members)
+    return Scope() if is_everywhere else scope
 
 
 def note_spared(sources: list[str], destination: str) -> None:

@@ -37,7 +37,7 @@ from proconsul.client import ApiCall, ApiError, Client, calls
 from proconsul.client.call import required
 from proconsul.client.models import Intention
 from proconsul.config.goflags import Parsed, bool_flag, strings_flag
-from proconsul.domain.mesh.destination_names import SCOPE_PREFIXES, scope_of, with_scope
+from proconsul.domain.mesh.destination_names import SCOPE_PREFIXES, scope_of
 from proconsul.domain.mesh.source_names import DATACENTER_PREFIXES, with_datacenter
 from proconsul.runtime import text_file
 from proconsul.util import json_text
@@ -381,7 +381,7 @@ def disconnect(parsed: Parsed) -> int:
         refuse_mistakes_in_rule(client, intention, unless_stored=False)
         if scope := scope_of(intention):
             scope = followed_scope(client, scope)
-        request_disconnect(client, place, names[0], with_scope(scope, names[1]))
+        request_disconnect(client, place, *names, scope)
     return arrival.conclude(
         parsed,
         client,

@@ -607,6 +607,7 @@ class MeshConfigEntry(Model):
     tls: models.MeshTlsConfig | None = json_field("TLS")
     http: models.MeshHttpConfig | None = json_field("HTTP")
     peering: models.PeeringMeshConfig | None = json_field("Peering")
+    site_disconnects: list[models.SiteDisconnect] = json_field("SiteDisconnects")
     meta: dict[str, str] = json_field("Meta")
     create_index: int = json_field("CreateIndex")
     modify_index: int = json_field("ModifyIndex")
@@ -963,6 +964,17 @@ class SharedKeysConfigEntry(Model):
     meta: dict[str, str] = json_field("Meta")
     create_index: int = json_field("CreateIndex")
     modify_index: int = json_field("ModifyIndex")
+
+
+class SiteDisconnect(Model):
+    """An object of `config.put` and other operations."""
+
+    generation: int = json_field("Generation")
+    source_place: str = json_field("SourcePlace")
+    source: str = json_field("Source")
+    destination: str = json_field("Destination")
+    destination_datacenter: str = json_field("DestinationDatacenter")
+    destination_group: str = json_field("DestinationGroup")
 
 
 class SourceIntention(Model):

@@ -22,10 +22,7 @@ from proconsul.domain.enrolment.grants import MANAGED_BY
 from proconsul.domain.enrolment.namesakes import Choices
 from proconsul.domain.mesh.called_sites import FindGroup, entry_enforced_in
 from proconsul.domain.mesh.config_entries import kinds as c
-from proconsul.domain.mesh.config_entries.disconnects import (
-    disconnects_for_branch,
-    entry_resolved_for,
-)
+from proconsul.domain.mesh.config_entries.disconnects import disconnects_for_branch
 from proconsul.domain.mesh.config_entries.extensions.scope import placeholders
 from proconsul.domain.mesh.config_entries.jwt_provider import JWTForwardingConfig, claim_headers
 from proconsul.domain.mesh.config_entries.service_intentions import SourceIntention
@@ -87,8 +84,8 @@ def entry_for(
         entry = entry_enforced_in(entry, find_group, branch, is_branch=True)
         if not entry.sources:
             return None
-    if entry.KIND == c.MESH:
-        entry = entry_resolved_for(entry, branch, find_group, is_branch=True)
+    if isinstance(entry, c.MeshConfigEntry):
+        entry = entry.resolved_for(branch, find_group, is_branch=True)
     copy = _disclosed(entry, branch)
     if copy and entry.KIND == c.MESH:
         requests = disconnects_for_branch(entry.meta, branches - {branch})

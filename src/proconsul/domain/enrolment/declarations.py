@@ -31,8 +31,12 @@ RESERVED_META = frozenset({*MANAGED_BY, OUTBOUND_ONLY, NAME_PORT})
 CHECK_INTERVAL = "5s"
 NO_CHECK = "none"
 CHECK_INTERVAL_KEY = "proconsul-check-interval"
-"""In the `meta` of a declaration, it has another interval, or `NO_CHECK`. A new field is not possible,
-because older servers would drop it, and then reject the machine's signature."""
+"""In the `meta` of a declaration, it has another interval, or `NO_CHECK`.
+
+It is no field, because the machine signs its row, and servers of all full members verify it. A server of
+0.4.0 would drop the field, reject the signature, and forget all services of that machine. A capability
+cannot prevent that: nobody may reduce a signed row, and a branch does not know the others' releases.
+"""
 ALL_OPTIONS = "options"
 ESSENTIAL = frozenset({"-address", "-external", "-tls-ca-file", "-tls-cert-file", ALL_OPTIONS})
 """Without one of these, the calls would go elsewhere or be less secure."""

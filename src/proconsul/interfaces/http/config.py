@@ -11,7 +11,6 @@ from proconsul.domain.errors import UnknownKindError
 from proconsul.domain.golang.parse import parse_json, with_floats
 from proconsul.domain.golang.weak_decode import WeakDecodeError, weak_decode
 from proconsul.domain.mesh.config_entries import kinds as c
-from proconsul.domain.mesh.config_entries.disconnects import disconnect_notes, without_disconnects
 from proconsul.domain.mesh.config_entries.entry import ConfigEntryError
 from proconsul.domain.mesh.config_entries.forms import from_map, make
 from proconsul.domain.mesh.config_entries.messages import (
@@ -203,9 +202,9 @@ def get(api: HttpApi, req: ApiRequest) -> HandlerResult:
 
 def _as_written(entry: c.ConfigEntry) -> c.ConfigEntry:
     """Leaves out the requests of `intention disconnect`, which Terraform would try to remove for ever."""
-    if entry.KIND != c.MESH or not disconnect_notes(entry.meta):
-        return entry
-    return replace(entry, meta=without_disconnects(entry.meta) or None)
+    if isinstance(entry, c.MeshConfigEntry) and entry.disconnects:
+        return entry.with_disconnects([])
+    return entry
 
 
 async def _kept(api: HttpApi, req: ApiRequest, kind: str, name: str | None) -> Response:

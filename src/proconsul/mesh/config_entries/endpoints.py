@@ -102,7 +102,7 @@ class ConfigEntries:
             await run_steps(check_chain_sizes(context.store, entry))
             if entry.kind in (ACME_CERTIFICATE, c.MESH):
                 await context.settled(MessageType.SERVICE_INTENTIONS, request)
-                request = self._replacing(request)
+                request = self._replacing(replace(request, entry=entry))
             elif isinstance(given, c.ServiceIntentionsConfigEntry):
                 request = replace(request, entry=with_kept_ids(context, given))
             elif may_lose_extensions(entry, call.authorizer):

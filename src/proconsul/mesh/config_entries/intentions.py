@@ -81,13 +81,16 @@ def require_kind(context: ServerContext, kind: str) -> None:
 
 
 def require_datacenter_support(context: ServerContext, entry: c.ConfigEntry) -> None:
-    """Raises `RequestError` if a source names a datacenter, and some datacenter could not enforce that."""
+    """Raises `RequestError` if the entry names a datacenter, and some datacenter could not enforce that."""
     sources = entry.sources if isinstance(entry, c.ServiceIntentionsConfigEntry) else None
     if any(source.datacenter for source in sources or ()):
         consequence = "cannot enforce intentions that name a datacenter"
         refuse(context.replicas.refusal_in_federation(Capability.BRANCHES, consequence))
     if any(map(scope_of, sources or ())):  # Branches get ordinary intentions instead.
         consequence = "cannot enforce intentions that name the called datacenter or group"
+        refuse(context.replicas.refusal_in_federation(Capability.DESTINATION_SITES, consequence))
+    if isinstance(entry, c.MeshConfigEntry) and entry.site_disconnects:
+        consequence = "cannot limit a disconnection to a datacenter or group"
         refuse(context.replicas.refusal_in_federation(Capability.DESTINATION_SITES, consequence))
 
 

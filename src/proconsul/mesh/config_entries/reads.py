@@ -22,7 +22,6 @@ from proconsul.domain.mesh.config_entries import kinds as c
 from proconsul.domain.mesh.config_entries import messages as ce
 from proconsul.domain.mesh.config_entries.content import content
 from proconsul.domain.mesh.config_entries.directories import DIRECTORIES, DirectoryRecord
-from proconsul.domain.mesh.config_entries.disconnects import entry_resolved_for
 from proconsul.domain.mesh.config_entries.entry import ConfigEntryError
 from proconsul.domain.mesh.config_entries.forms import make
 from proconsul.domain.mesh.config_entries.opaque import OpaqueEntry, opaque
@@ -79,7 +78,7 @@ class ConfigEntryReads:
         def build(entry: c.ConfigEntry | None) -> ce.ConfigEntryResponse:
             # The stored entry may spell the name differently.
             require(entry is None or entry.can_read(call.authorizer))
-            if entry is not None and entry.KIND == c.MESH:  # Proxies read it with this call.
+            if isinstance(entry, c.MeshConfigEntry):  # Proxies read it with this call.
                 entry = self._for_proxies(entry)
             is_misread = entry is not None and _is_misread(entry, _known_to(request))
             return ce.ConfigEntryResponse(entry=None if is_misread else entry)
@@ -91,18 +90,17 @@ class ConfigEntryReads:
         )
         return await read(self._context, request, query, build, until_changed=True)
 
-    def _for_proxies(self, mesh: c.ConfigEntry) -> c.ConfigEntry:
+    def _for_proxies(self, mesh: c.MeshConfigEntry) -> c.ConfigEntry:
         """Returns the entry `mesh` with the requests of `intention disconnect` that apply here."""
         context = self._context
         find_group = context.store.config_entries.group
-        return entry_resolved_for(mesh, context.datacenter, find_group, is_branch=context.is_branch)
+        return mesh.resolved_for(context.datacenter, find_group, is_branch=context.is_branch)
 
-    def _listed(self, mesh: c.ConfigEntry) -> c.ConfigEntry:
-        """Built-in proxies list `mesh`, and so does the command, which must see every generation.
-
-        So the requests for other sites stay, and match no service. A write cannot change a stored one.
-        """
-        return replace(mesh, meta=mesh.meta and mesh.meta | (self._for_proxies(mesh).meta or {}))
+    def _listed(self, entry: c.ConfigEntry) -> c.ConfigEntry:
+        """Built-in proxies list `mesh` for its `Meta`. The command needs `SiteDisconnects` as well."""
+        if not isinstance(entry, c.MeshConfigEntry):
+            return entry
+        return replace(entry, meta=self._for_proxies(entry).meta)
 
     async def list(self, request: m.ConfigEntryQuery, call: Call) -> ce.IndexedConfigEntries:
         kind = request.kind

@@ -14,9 +14,11 @@ from envoy.extensions.upstreams.http.v3.http_protocol_options_pb2 import HttpPro
 from google.protobuf.wrappers_pb2 import StringValue
 from msgspec.structs import replace
 
+from proconsul.compat.capabilities import Capability
 from proconsul.domain.mesh.config_entries.disconnects import (
     KEPT_MAX,
     Disconnect,
+    SiteDisconnect,
     disconnects_for_branch,
     disconnects_of,
     with_disconnect,
@@ -27,6 +29,7 @@ from proconsul.domain.mesh.config_entries.intention_permissions import (
 )
 from proconsul.domain.mesh.config_entries.mesh import MeshConfigEntry
 from proconsul.domain.mesh.intentions.types import Intention, completed, deciding, rank
+from proconsul.domain.requirements import guarded_needs, guarded_requirements
 from proconsul.mesh.envoy.access import ServiceAccess, access_of
 from proconsul.mesh.envoy.assembly import Assembly
 from proconsul.mesh.envoy.endpoints import ClusterEndpoint
@@ -270,6 +273,23 @@ def test_a_write_or_deletion_of_the_entry_keeps_the_requests_and_revives_no_cove
     assert MeshConfigEntry(meta=outdated).replacing(stored).meta == {"team": "a"} | requests
     assert stored.remainder() == MeshConfigEntry(meta=requests)
     assert MeshConfigEntry(meta={"team": "a"}).remainder() is None
+
+
+def test_a_request_for_a_site_is_stored_in_its_field_and_reaches_only_that_site() -> None:
+    request = SiteDisconnect(3, "", "web", "db", destination_datacenter="dc2")
+    stored = MeshConfigEntry(site_disconnects=[request]).replacing(None)
+    assert stored == MeshConfigEntry().replacing(stored) == stored.remainder()
+    assert stored.meta is None
+    assert stored.resolved_for("dc1", {}.get, is_branch=False) == MeshConfigEntry()
+    there = stored.resolved_for("dc2", {}.get, is_branch=False)
+    assert there == MeshConfigEntry(meta={"proconsul-disconnect-3": '["","web","db"]'})
+    assert there.replacing(stored) == stored, "writing that copy back does not widen it"
+    assert MeshConfigEntry(site_disconnects=[]).replacing(stored) == MeshConfigEntry()
+    wider = MeshConfigEntry(meta=with_disconnect({}, Disconnect(4, "", "*", "db")))
+    assert wider.replacing(stored) == wider
+    assert guarded_needs(guarded_requirements(stored)) == Capability.DESTINATION_SITES
+    nowhere = MeshConfigEntry(site_disconnects=[SiteDisconnect(3, "", "web", "db")])
+    assert "DestinationDatacenter" in next(nowhere.problems())
 
 
 def test_a_repeated_disconnect_displaces_no_other_one() -> None:

@@ -1,13 +1,15 @@
-"""The requests of `intention disconnect`, as the metadata of the config entry `mesh` stores them.
+"""The requests of `intention disconnect`, as the config entry `mesh` stores them.
 
 Every proxy watches that entry, and all servers replicate it. The leader keeps the requests when the entry
 is written or deleted. Only a new one closes connections, so nothing happens if a restore removes some.
-A request means the same callers as a
-denial with its source, so one without a datacenter also means the callers in branches.
+A request means the same callers as a denial with its source, so one without a datacenter also means the
+callers in branches.
 
-A request needs `mesh:write`, which suits a command that also cuts allowed callers. The HTTP API shows the
-requests only in the list of entries, since Terraform would see them as a difference for ever. A branch's copy
-of the entry has the requests and no other metadata.
+    the called service is in     the request is stored
+    any datacenter               in `Meta`, where 0.4.0 reads it
+    one datacenter, or a group   in `SiteDisconnects`
+
+Proxies and branches get only `Meta`, to which a server adds the requests that apply in their datacenter.
 
 See docs/design/envoy.md.
 """
@@ -15,22 +17,24 @@ See docs/design/envoy.md.
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Mapping, Set
+from collections.abc import Iterable, Iterator, Mapping, Set
 from contextlib import suppress
 
 from msgspec import DecodeError, Struct, json
 from msgspec.structs import replace
 
-from proconsul.domain.mesh.config_entries.datacenter_group import DatacenterGroupConfigEntry
-from proconsul.domain.mesh.config_entries.entry import META_PAIRS_MAX, WILDCARD, ConfigEntry
-from proconsul.domain.mesh.destination_names import Scope, split_scope
+from proconsul.domain.base import GoStruct, Int64
+from proconsul.domain.fields import Tag
+from proconsul.domain.mesh.config_entries.entry import WILDCARD
+from proconsul.domain.mesh.destination_names import Scope, is_site_name, scope_of
 from proconsul.domain.mesh.source_names import ALL_BRANCHES, split_datacenter
 from proconsul.util.gocase import ascii_lower
 
 KEPT_MAX = 32
 """A proxy misses a request if this many others follow while it is cut off. An entry may have 64 keys."""
 _PREFIX = "proconsul-disconnect-"
-_KEY = re.compile(_PREFIX + "([0-9]{1,18})")
+_GENERATION_DIGITS = 18
+_KEY = re.compile(_PREFIX + f"([0-9]{{1,{_GENERATION_DIGITS}}})")
 _BRANCHES_KEY = "proconsul-disconnected-branches"
 
 
@@ -43,9 +47,10 @@ class Disconnect(Struct, frozen=True, order=True):
     """The cluster peer of the source in lower case, its prefix `dc:NAME/` or `branches:`, or ""."""
     source: str
     destination: str
-    """As commands spell it. Proxies get a request for a site or a group without that scope, or not at all."""
     is_of_other_branch: bool = False
     """In a branch: True if the source's datacenter is another branch, which need not be known here."""
+    scope: Scope = Scope()
+    """The datacenters of the destination. A proxy's requests have none."""
 
     @property
     def datacenter(self) -> str:
@@ -54,24 +59,48 @@ class Disconnect(Struct, frozen=True, order=True):
             return split_datacenter(self.peer + WILDCARD)[0]
         return ""
 
-    @property
-    def called(self) -> tuple[Scope, str]:
-        """The scope and the service of the destination."""
-        with suppress(ValueError):
-            return split_scope(self.destination)
-        return Scope(), self.destination
-
     def covers(self, other: Disconnect) -> bool:
         """Returns True if this request closes all connections that the other one does."""
-        scope, service = self.called
-        pairs = (self.source, other.source), (service, other.called[1])
-        is_in_scope = scope in (Scope(), other.called[0])
+        pairs = (self.source, other.source), (self.destination, other.destination)
+        is_in_scope = self.scope in (Scope(), other.scope)
         return self.peer == other.peer and is_in_scope and all(_matches(*pair) for pair in pairs)
 
     def closes(self, datacenter: str, source: str) -> bool:
         """Returns True if it may mean this caller of our own cluster. Any datacenter may be a branch."""
         is_of_site = not self.peer or self.datacenter in (datacenter, ALL_BRANCHES)
         return is_of_site and _matches(self.source, source)
+
+
+class SiteDisconnect(GoStruct, frozen=True, gc=False):
+    """The stored form of a `Disconnect` with a scope."""
+
+    FIELD_TAGS = Tag.OMIT_EMPTY
+
+    generation: Int64 = 0
+    source_place: str = ""
+    source: str = ""
+    destination: str = ""
+    destination_datacenter: str = ""
+    destination_group: str = ""
+
+    @classmethod
+    def of(cls, request: Disconnect) -> SiteDisconnect:
+        names = request.peer, request.source, request.destination
+        return cls(request.generation, *names, request.scope.datacenter, request.scope.group)
+
+    @property
+    def request(self) -> Disconnect:
+        names = self.source_place, self.source, self.destination
+        return Disconnect(self.generation, *names, scope=scope_of(self))
+
+    def problems(self) -> Iterator[str]:
+        if not 0 < self.generation < 10**_GENERATION_DIGITS:
+            yield f"Generation must be positive, and have at most {_GENERATION_DIGITS} digits"
+        if not (self.source and self.destination):
+            yield "Source and Destination are required"
+        sites = list(filter(None, (self.destination_datacenter, self.destination_group)))
+        if len(sites) != 1 or not is_site_name(sites[0]):
+            yield "either DestinationDatacenter or DestinationGroup must be a name in lower case"
 
 
 def _matches(pattern: str, service: str) -> bool:
@@ -92,9 +121,23 @@ def _requests(meta: Mapping[str, str] | None) -> dict[str, Disconnect]:
     return found
 
 
-def _stored(request: Disconnect) -> dict[str, str]:
-    names = json.encode((request.peer, request.source, request.destination)).decode()
-    return {f"{_PREFIX}{request.generation}": names}
+def all_requests(
+    meta: Mapping[str, str] | None, for_sites: Iterable[SiteDisconnect] = ()
+) -> dict[int, Disconnect]:
+    """Returns the requests by their generations.
+
+    The list of entries has a request for this site in both forms. The one with the scope counts.
+    """
+    requests = (*_requests(meta).values(), *(row.request for row in for_sites))
+    return {row.generation: row for row in requests}
+
+
+def as_meta(requests: Iterable[Disconnect]) -> dict[str, str]:
+    """Returns the requests in the form of `Meta`, which has no scopes."""
+    return {
+        f"{_PREFIX}{row.generation}": json.encode((row.peer, row.source, row.destination)).decode()
+        for row in requests
+    }
 
 
 def disconnects_of(meta: Mapping[str, str] | None, service: str) -> tuple[Disconnect, ...]:
@@ -102,74 +145,37 @@ def disconnects_of(meta: Mapping[str, str] | None, service: str) -> tuple[Discon
     return tuple(sorted(r for r in _requests(meta).values() if _matches(r.destination, service)))
 
 
-def resolved_for(
-    meta: Mapping[str, str], datacenter: str, is_member: Callable[[str], bool]
-) -> dict[str, str]:
-    """Returns the metadata with the requests that apply in one datacenter, without their scopes.
-
-    `is_member` says whether a group has that datacenter.
-    """
-    resolved = dict(meta)
-    for key, request in _requests(meta).items():
-        scope, service = request.called
-        if scope:
-            del resolved[key]
-        if is_member(scope.group) if scope.group else scope and scope.datacenter == datacenter:
-            resolved |= _stored(replace(request, destination=service))
-    return resolved
-
-
-def entry_resolved_for(
-    entry: ConfigEntry,
-    datacenter: str,
-    find_group: Callable[[str], DatacenterGroupConfigEntry | None],
-    *,
-    is_branch: bool,
-) -> ConfigEntry:
-    """Returns the entry `mesh` as the proxies of one datacenter get it."""
-
-    def is_member(name: str) -> bool:
-        group = find_group(name)
-        return group is not None and group.includes(datacenter, is_branch=is_branch)
-
-    meta = resolved_for(entry.meta or {}, datacenter, is_member)
-    return entry if meta == (entry.meta or {}) else replace(entry, meta=meta or None)
-
-
-def displaced_by(meta: Mapping[str, str], request: Disconnect) -> list[Disconnect]:
-    """Returns the oldest requests, for which the metadata has no space beside a new one."""
-    others = sorted(row for row in _requests(meta).values() if not request.covers(row))
+def displaced_by(earlier: Iterable[Disconnect], request: Disconnect) -> list[Disconnect]:
+    """Returns the oldest requests, for which the entry has no space beside a new one."""
+    others = sorted(row for row in earlier if not request.covers(row))
     return others[: 1 - KEPT_MAX]
 
 
+def numbered_after(earlier: Iterable[Disconnect], request: Disconnect) -> Disconnect:
+    """Returns the request, with its generation raised above the earlier ones if necessary."""
+    generation = max([request.generation, *(row.generation + 1 for row in earlier)])
+    return replace(request, generation=generation)
+
+
 def with_disconnect(meta: Mapping[str, str], request: Disconnect) -> dict[str, str]:
-    """Returns the metadata with a request, whose generation is raised above the others if necessary.
+    """Returns the metadata with a request that has no scope, numbered after the others.
 
     The earlier requests that it covers or displaces are removed.
     """
     earlier = _requests(meta)
-    generation = max([request.generation, *(row.generation + 1 for row in earlier.values())])
-    displaced = displaced_by(meta, request)
+    displaced = displaced_by(earlier.values(), request)
     dropped = {key for key, row in earlier.items() if request.covers(row) or row in displaced}
     kept = {key: value for key, value in meta.items() if key not in dropped}
-    return kept | _stored(replace(request, generation=generation))
+    return kept | as_meta([numbered_after(earlier.values(), request)])
 
 
-def with_stored_disconnects(
-    meta: Mapping[str, str] | None, stored: Mapping[str, str] | None
-) -> dict[str, str]:
-    """Returns the metadata that a user writes, with the stored requests that no later one covers.
-
-    No generation changes, so writing an outdated copy of the entry closes nothing.
-    """
-    own = without_disconnects(meta)
-    requests = sorted((_requests(meta) | _requests(stored)).values(), reverse=True)
+def newest_uncovered(requests: Iterable[Disconnect], count: int) -> list[Disconnect]:
+    """Returns the last `count` of the requests that no later one covers, oldest first."""
     kept: list[Disconnect] = []
-    for request in requests:
-        is_covered = any(later.covers(request) for later in kept)
-        if not is_covered and len(kept) < min(KEPT_MAX, META_PAIRS_MAX - len(own)):
+    for request in sorted(requests, reverse=True):
+        if len(kept) < count and not any(later.covers(request) for later in kept):
             kept.append(request)
-    return own | {key: value for row in reversed(kept) for key, value in _stored(row).items()}
+    return kept[::-1]
 
 
 def without_disconnects(meta: Mapping[str, str] | None) -> dict[str, str]:
@@ -180,7 +186,7 @@ def without_disconnects(meta: Mapping[str, str] | None) -> dict[str, str]:
 
 def disconnect_notes(meta: Mapping[str, str] | None) -> dict[str, str]:
     """Returns the part of `meta` that holds the well-formed requests."""
-    return {key: value for row in _requests(meta).values() for key, value in _stored(row).items()}
+    return as_meta(_requests(meta).values())
 
 
 def disconnects_for_branch(

@@ -2,22 +2,30 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import Annotated, Self
 
+from msgspec import UNSET
 from msgspec.structs import replace
 from typing_extensions import override
 
 from proconsul.compat.capabilities import Capability
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.base import GoStruct
-from proconsul.domain.fields import Tag
+from proconsul.domain.fields import Later, Tag
+from proconsul.domain.mesh.config_entries.datacenter_group import DatacenterGroupConfigEntry
 from proconsul.domain.mesh.config_entries.disconnects import (
-    disconnect_notes,
-    with_stored_disconnects,
+    KEPT_MAX,
+    Disconnect,
+    SiteDisconnect,
+    all_requests,
+    as_meta,
+    newest_uncovered,
+    without_disconnects,
 )
-from proconsul.domain.mesh.config_entries.entry import ConfigEntry, ConfigEntryError
+from proconsul.domain.mesh.config_entries.entry import META_PAIRS_MAX, ConfigEntry, ConfigEntryError
 from proconsul.domain.mesh.config_entries.tls_options import TlsOptions
+from proconsul.domain.mesh.destination_names import Scope
 from proconsul.util.goquote import go_quote as quote
 
 MESH = "mesh"
@@ -101,6 +109,14 @@ class MeshConfigEntry(ConfigEntry, frozen=True, gc=False):
     tls: MeshTlsConfig | None = None
     http: MeshHttpConfig | None = None
     peering: Annotated[PeeringMeshConfig | None, Capability.PEERING] = None
+    site_disconnects: Annotated[
+        Later[list[SiteDisconnect]], Tag.NO_FILTER | Tag.DROPPABLE, Capability.DESTINATION_SITES
+    ] = UNSET
+
+    @property
+    def disconnects(self) -> dict[int, Disconnect]:
+        """The requests of `intention disconnect`, by their generations."""
+        return all_requests(self.meta, self.site_disconnects or ())
 
     @property
     def peers_through_gateways(self) -> bool:
@@ -115,19 +131,59 @@ class MeshConfigEntry(ConfigEntry, frozen=True, gc=False):
 
     @override
     def replacing(self, stored: ConfigEntry | None) -> Self:
-        """Keeps the requests of `intention disconnect`, which a site that is away may not have yet."""
-        if stored is None or not disconnect_notes(stored.meta):
+        """Keeps the requests of `intention disconnect`, which a site that is away may not have yet.
+
+        No stored request changes, so writing an outdated copy of the entry closes nothing. Only an empty
+        `SiteDisconnects` removes those for sites, which servers of 0.4.0 cannot store.
+        """
+        earlier = stored.disconnects if isinstance(stored, MeshConfigEntry) else {}
+        if not earlier and self.site_disconnects is UNSET:
             return self
-        return replace(self, meta=with_stored_disconnects(self.meta, stored.meta))
+        requests = list((self.disconnects | earlier).values())
+        if self.site_disconnects == []:
+            requests = [row for row in requests if not row.scope]
+        count = min(KEPT_MAX, META_PAIRS_MAX - len(without_disconnects(self.meta)))
+        return self.with_disconnects(newest_uncovered(requests, count))
 
     @override
     def remainder(self) -> Self | None:
-        requests = disconnect_notes(self.meta)
-        return type(self)(meta=requests) if requests else None
+        requests = list(self.disconnects.values())
+        return type(self)().with_disconnects(requests) if requests else None
+
+    def with_disconnects(self, requests: list[Disconnect]) -> Self:
+        """Returns the entry with these requests in place of its own."""
+        meta = without_disconnects(self.meta) | as_meta(row for row in requests if not row.scope)
+        for_sites = [SiteDisconnect.of(row) for row in requests if row.scope]
+        return replace(self, meta=meta or None, site_disconnects=for_sites or UNSET)
+
+    def resolved_for(
+        self,
+        datacenter: str,
+        find_group: Callable[[str], DatacenterGroupConfigEntry | None],
+        *,
+        is_branch: bool,
+    ) -> Self:
+        """Returns the entry for the proxies of one datacenter: `Meta` has all requests that apply there."""
+        if not self.site_disconnects:
+            return self
+
+        def applies(scope: Scope) -> bool:
+            if not scope.group:
+                return scope.datacenter == datacenter
+            group = find_group(scope.group)
+            return group is not None and group.includes(datacenter, is_branch=is_branch)
+
+        requests = (row.request for row in self.site_disconnects)
+        meta = (self.meta or {}) | as_meta(row for row in requests if applies(row.scope))
+        return replace(self, meta=meta or None, site_disconnects=UNSET)
 
     @override
     def problems(self) -> Iterator[str]:
         yield from super().problems()
+        for request in self.site_disconnects or ():
+            yield from (f"error in SiteDisconnects: {problem}" for problem in request.problems())
+        if self.site_disconnects and len(without_disconnects(self.meta)) >= META_PAIRS_MAX:
+            yield "Meta is full, but each request to disconnect needs one of its pairs"
         tls = self.tls or MeshTlsConfig()
         for direction, options in (("incoming", tls.incoming), ("outgoing", tls.outgoing)):
             for problem in options.problems() if options else ():
