@@ -1,4 +1,4 @@
-# An image with the conventions of Consul's image: see docs/how-to/containers.md.
+# An image with the conventions of Consul's image: see docs/tutorials/install.md#containers.
 ARG BASE=docker.io/library/debian:13-slim
 
 FROM $BASE AS build

@@ -1,5 +1,5 @@
 # Two datacenters, federated through mesh gateways, with TLS, encrypted gossip and ACLs that deny by default.
-# Each server's RPC and gossip listen only on its datacenter's network. See docs/how-to/containers.md.
+# Each server's RPC and gossip listen only on its datacenter's network. See docs/tutorials/install.md#containers.
 name: proconsul
 
 x-common: &common

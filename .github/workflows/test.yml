@@ -32,7 +32,7 @@ jobs:
   macos:
     runs-on: macos-15
     timeout-minutes: 20
-    continue-on-error: true # until it has passed once; then also update docs/reference/platforms.md
+    continue-on-error: true # until it has passed once; then also update docs/tutorials/install.md#other-ways-to-install
     steps:
       - uses: actions/checkout@v5
         with:

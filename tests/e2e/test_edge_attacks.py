@@ -1,4 +1,4 @@
-"""Clients and the owners of backends try to get past the rules of an API gateway (docs/design/edge.md)."""
+"""Clients and the owners of backends try to get past the rules of an API gateway (docs/design/calls.md#the-edge)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What visitors reach through a real edge after `services publish` (docs/design/edge.md)."""
+"""What visitors reach through a real edge after `services publish` (docs/design/calls.md#the-edge)."""
 
 from __future__ import annotations
 

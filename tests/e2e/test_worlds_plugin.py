@@ -1,4 +1,4 @@
-"""The pytest plugin for others, as docs/how-to/testing.md describes it."""
+"""The pytest plugin for others, as docs/how-to/python.md#test-your-program describes it."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Finds the gateways and routes that would notice a migration, in either direction (docs/design/edge.md)."""
+"""Finds the gateways and routes that would notice a migration, in either direction (docs/design/calls.md#the-edge)."""
 
 from __future__ import annotations
 

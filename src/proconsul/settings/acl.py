@@ -45,7 +45,7 @@ class AclTokens(SettingGroup, frozen=True):
     bootstrap`. A new value needs a restart."""
     replication: Annotated[str, Setting(deprecated="acl_replication_token")] = ""
     """On servers: the token with which a secondary [copies data from the
-    primary](../how-to/federation.md#tokens-and-settings-that-all-datacenters-share)."""
+    primary](../how-to/shared-data.md#what-datacenters-share)."""
     dns: Annotated[str, Setting(debug="")] = ""
     """The token for DNS questions. It needs to read the nodes, services and queries that are asked for.
     Default: the default token."""
@@ -60,7 +60,7 @@ class InitialTokens(SettingGroup, frozen=True):
 
     agent: str = ""
     """A UUID from which the first server of a federation creates its agent token, once. `proconsul setup`
-    writes [these secrets](../how-to/invitations.md#what-a-machine-gets). Consul lacks them."""
+    writes [these secrets](../how-to/add-a-site.md#invitations). Consul lacks them."""
     dns: str = ""
     """The secret of that server's DNS token."""
     replication: str = ""

@@ -32,7 +32,7 @@ class Ports(SettingGroup, frozen=True):
     """The HTTP API and the console with TLS. It needs a certificate, and is usually 8501."""
     grpc: Annotated[int, Setting(dev=GRPC_PORT)] = -1
     """xDS for Envoy, and on servers the API of consul-dataplane, usually 8502. It has no TLS, except in
-    [files for Consul before 1.14](../how-to/operating.md#of-the-https-and-grpc-ports)."""
+    [files for Consul before 1.14](../how-to/certificates.md#secure-the-https-and-grpc-ports)."""
     grpc_tls: int = -1
     """gRPC with TLS. It needs a certificate, except for cluster peers, which servers accept on 8503 unless
     this is set. Default: 8503 on a server with a certificate and without `grpc`, otherwise closed."""

@@ -1,6 +1,6 @@
 """One real agent for a test. It needs neither root nor Envoy, and keeps its state in memory.
 
-docs/how-to/testing.md is its manual. The names in `__all__` are public.
+docs/how-to/python.md#test-your-program is its manual. The names in `__all__` are public.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """The features of Consul that proconsul does not have, and the names by which input asks for them.
 
-Decoders, routes and commands take their errors from here. docs/reference/compatibility.md has a row for
+Decoders, routes and commands take their errors from here. docs/reference/divergence.md has a row for
 each feature.
 """
 

@@ -1,4 +1,4 @@
-"""Random histories of whole federations (docs/explanation/simulation.md). `make explore` plays more."""
+"""Random histories of whole federations (docs/testing.md#the-simulation). `make explore` plays more."""
 
 from __future__ import annotations
 

@@ -6,7 +6,7 @@
         gw2.move_gateway()
         federation.until(s1.status)
 
-docs/explanation/simulation.md says what is real, and what is left out.
+docs/testing.md#the-simulation says what is real, and what is left out.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """What `config export`, `config diff` and `config apply` do with files and secrets.
 
-See docs/design/machines.md.
+See docs/design/certificates.md.
 """
 
 from __future__ import annotations

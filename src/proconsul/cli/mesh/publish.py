@@ -1,4 +1,4 @@
-"""`services publish` and `services unpublish`: the flags, the prompt and the output (docs/design/edge.md)."""
+"""`services publish` and `services unpublish`: the flags, the prompt and the output (docs/design/calls.md#the-edge)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The console: a page for browsers that uses only the HTTP API (docs/how-to/console.md).
+"""The console: a page for browsers that uses only the HTTP API (docs/how-to/monitoring.md#the-console).
 
 To change it, run `proconsul agent -dev`, edit a file, and reload the page.
 

@@ -1,4 +1,4 @@
-"""Removes a caller's values of the headers for which proxies vouch (docs/design/edge.md).
+"""Removes a caller's values of the headers for which proxies vouch (docs/design/calls.md#the-edge).
 
 These are the caller's certificate, the claims of a JWT, and the headers that a gateway sets. Many
 applications read `x_user` as `x-user`, so such twins go too. All other names with underscores pass.

@@ -1,4 +1,4 @@
-"""Which keys a site holds, by "Share keys" in docs/how-to/federation.md.
+"""Which keys a site holds, by "Share keys" in docs/how-to/shared-data.md.
 
 A site follows the primary through every edit of the entries, but never loses a value unasked that it has
 written itself, or that the primary never had. No two writes of a history have the same value.

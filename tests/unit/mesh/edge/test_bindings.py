@@ -1,4 +1,4 @@
-"""Which routes a listener serves, and what the leader stores about that (docs/design/edge.md)."""
+"""Which routes a listener serves, and what the leader stores about that (docs/design/calls.md#the-edge)."""
 
 from __future__ import annotations
 

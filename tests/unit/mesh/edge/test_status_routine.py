@@ -1,4 +1,4 @@
-"""The leaders of a federation store statuses, each for its own datacenter (docs/design/edge.md)."""
+"""The leaders of a federation store statuses, each for its own datacenter (docs/design/calls.md#the-edge)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The config entry `gateway-policy`, which Consul does not have (docs/design/edge.md)."""
+"""The config entry `gateway-policy`, which Consul does not have (docs/design/calls.md#the-edge)."""
 
 from __future__ import annotations
 

@@ -22,7 +22,7 @@ export interface Sample {
   value: [time: number, value: string];
 }
 
-/** Rates are per second, and percentiles are in milliseconds. docs/how-to/traffic.md defines the figures. */
+/** Rates are per second, and percentiles are in milliseconds. docs/how-to/monitoring.md#see-the-traffic defines the figures. */
 export type Measures = Pick<
   MeasuredCall,
   "Protocol" | "Rate" | "Errors" | "Rejected" | "Open" | "Bytes" | "P50" | "P95"

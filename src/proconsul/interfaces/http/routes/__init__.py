@@ -105,7 +105,7 @@ AREAS = (
         title="Operators",
         intro=(
             "Raft, autopilot, snapshots, gossip keys and the agents' CA. [Operating "
-            "proconsul](../how-to/operating.md) says when to use them."
+            "proconsul](../how-to/machines.md) says when to use them."
         ),
         operations=operator.OPERATIONS + machines.OPERATIONS + people.OPERATIONS,
     ),

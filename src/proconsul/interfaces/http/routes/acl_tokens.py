@@ -27,7 +27,7 @@ OPERATIONS = (
         description=(
             "Creates the first management token, and returns it. The body may choose a UUID as "
             "`BootstrapSecret`. It works once, and [then gets "
-            "403](../how-to/operating.md#if-all-tokens-are-lost)."
+            "403](../how-to/runbooks/lost-token.md#bootstrap-again)."
         ),
         needs=[],
         traits=Trait.NEEDS_ACLS | Trait.IGNORES_NAMESPACE,

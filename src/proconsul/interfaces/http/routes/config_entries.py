@@ -99,7 +99,7 @@ OPERATIONS = (
         handler=config.directories,
         cost=Cost.ROWS,
         description=(
-            "Lists what each [directory](../how-to/operating.md#keep-config-entries-in-git) has applied. "
+            "Lists what each [directory](../how-to/shared-data.md#keep-config-entries-in-git) has applied. "
             "The read is always consistent."
         ),
         needs=[],

@@ -43,12 +43,12 @@ OPERATIONS = (
         cost=Cost.WRITE,
         description=(
             "Creates an invitation. Only `Datacenter` is required; "
-            "[Invitations](../how-to/invitations.md) has the defaults. It returns the invitation, "
+            "[Invitations](../how-to/add-a-site.md#invitations) has the defaults. It returns the invitation, "
             "its secret `Line`, and `Warnings` for the operator. `RetireAfter` is a duration for "
             "[autoscaling groups](../how-to/machines.md#autoscaling-groups). A new datacenter "
-            "[may need](../how-to/invitations.md#a-branch-or-a-full-member) `Branch` or `Full`. The "
+            "[may need](../how-to/add-a-site.md#choose-the-kind-of-site) `Branch` or `Full`. The "
             "response says whether it is `New`, and has its `Trust`: `branch` or `full`. "
-            "`Replaces` names a [predecessor](../how-to/changing-machines.md#replace-it). The response "
+            "`Replaces` names a [predecessor](../how-to/machines.md#replace-a-machine). The response "
             "then has its grants in `Services`, and its services in `Declared`."
         ),
         needs=["operator:write", "acl:write"],
@@ -120,7 +120,7 @@ OPERATIONS = (
         cost=Cost.WRITE,
         description=(
             "Makes a datacenter the primary. It returns the plan, or 409 with the refusals. A "
-            "forced [promotion](../how-to/changing-the-primary.md) is then done. A planned one has "
+            "forced [promotion](../how-to/runbooks/lost-primary.md#a-planned-change) is then done. A planned one has "
             "begun: follow it with `primary` in the current primary."
         ),
         needs=["operator:write", "acl:write"],
@@ -220,7 +220,7 @@ OPERATIONS = (
         cost=Cost.POINT,
         description=(
             "Reports which datacenters have the primary's present state of one kind of data. Send it "
-            "after a write to learn [where that change is](../how-to/federation.md#see-where-a-change-is). "
+            "after a write to learn [where that change is](../how-to/shared-data.md#see-where-a-change-is). "
             "`Sites` counts all datacenters, and `Pending` lists those whose servers have not confirmed it. "
             "An `Unknown` one may have it nevertheless, and waiting does not help for a `Final` one. If "
             "`History` differs between two responses, the primary was changed, recovered or restored, and "

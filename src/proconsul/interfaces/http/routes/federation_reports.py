@@ -33,7 +33,7 @@ OPERATIONS = (
         cost=Cost.EVERYBODY,
         description=(
             "Reports the route to every datacenter, or where it fails. It is the report of "
-            "[`federation status`](../how-to/federation.md). A client passes on that of a server."
+            "[`federation status`](../how-to/shared-data.md). A client passes on that of a server."
         ),
         needs=["operator:read"],
         acl_note="A server also accepts its `agent_recovery` token.",

@@ -42,7 +42,7 @@ OPERATIONS = (
         cost=Cost.WRITE,
         description=(
             "Starts to replace the root of the managed CA. It returns `true` if a "
-            "[rotation](../how-to/operating.md#rotate-the-agents-ca) is now in progress."
+            "[rotation](../how-to/certificates.md#rotate-the-agents-ca) is now in progress."
         ),
         needs=["operator:write"],
         parameters=[
