@@ -7,6 +7,9 @@ The first part measures the CPU time of one digest, and its longest step. It als
 The second part needs an idle one, and `-rounds 0` skips it. Two quorums of three servers with that state
 take turns under saturating writes. One never compares, and the other does so once per turn. That is far
 more often than in production, so that the loss stands out from the noise. It is then scaled back.
+
+With the default sizes, a digest took 0.7 s of CPU, in steps of at most 2 ms. The effect on writes is not
+settled: single rounds on two shared cores lost up to 6%.
 """
 
 from __future__ import annotations

@@ -3,6 +3,15 @@
 Three servers and a client agent, first ours and then Consul 1.8.7's, get the same state, the same hostile
 requests and the same number of tries. Meanwhile, a bystander reads, writes and renews a session. Each line
 shows its slowest request during one scenario. The exit status is 0 if all our verdicts are "ok".
+
+    slow, SLOW  the delay exceeded the limit: by less than a factor of two, or by more
+    REFUSED     a request of the bystander failed, in a scenario that is not administrative
+    LOST        there was an election, an agent exited or was declared failed, or it grew by more than 2 GiB
+    ERROR       the scenario could not be carried out, for example because its set-up was refused
+
+Only a slow scenario is tried again. The bystander's six kinds of requests run staggered, each every 40 ms. A
+pause of the whole server can thus be underestimated by 7 ms, and one of writes alone by 40 ms. Floods that
+stay well within the promise for ordinary requests are not marked as floods, so that a regression shows.
 """
 
 from __future__ import annotations
