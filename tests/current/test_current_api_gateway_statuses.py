@@ -1,4 +1,4 @@
-"""Consul's leader and ours derive the same from generated gateways and routes (docs/design/calls.md#the-edge).
+"""Consul's leader and ours derive the same from generated gateways and routes (docs/design/calls.md).
 
 The inputs avoid the deliberate differences, which `tests/unit/mesh/edge/test_bindings.py` covers.
 """

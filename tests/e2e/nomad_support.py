@@ -1,4 +1,4 @@
-"""A real Nomad beside a client agent of a world, set up as docs/how-to/integrations.md#nomad says, and jobs for it."""
+"""A real Nomad beside a client agent, set up as docs/how-to/integrations.md says, and jobs for it."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Clients and the owners of backends try to get past the rules of an API gateway (docs/design/calls.md#the-edge)."""
+"""Clients and the owners of backends try to get past the rules of an API gateway (docs/design/calls.md)."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
 """What clients get from an API gateway with a real Envoy and a token like that of consul-k8s.
 
-See docs/design/calls.md#the-edge.
+See docs/design/calls.md.
 """
 
 from __future__ import annotations

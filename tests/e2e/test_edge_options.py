@@ -1,6 +1,6 @@
 """The fields that gateways, routes and `mesh` gained up to Consul 2.1, in real Envoys with ACLs.
 
-See docs/design/calls.md#the-edge.
+See docs/design/calls.md.
 """
 
 from __future__ import annotations

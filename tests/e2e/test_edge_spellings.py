@@ -2,7 +2,7 @@
 
 Each spelling is also sent directly, which shows that the generator finds some that the server accepts.
 
-See docs/design/calls.md#the-edge.
+See docs/design/calls.md.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """A site whose service runs behind NAT in a branch, while another branch has a namesake.
 
-See docs/design/calls.md#the-edge.
+See docs/design/calls.md.
 """
 
 from __future__ import annotations

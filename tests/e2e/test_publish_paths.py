@@ -1,4 +1,4 @@
-"""What visitors reach through a real edge after `services publish` (docs/design/calls.md#the-edge)."""
+"""What visitors reach through a real edge after `services publish` (docs/design/calls.md)."""
 
 from __future__ import annotations
 

@@ -245,7 +245,7 @@ def _expiring(certificate: str, issuer_key: str, in_s: float) -> str:
 
 def test_an_expired_certificate_from_your_own_ca(machines: list[Machine]) -> None:
     steps = steps_of("how-to/runbooks/expired-certificates.md")
-    guide = steps_of("how-to/own-ca.md")
+    guide = steps_of("how-to/certificates.md")
     s1, s2, s3, *_ = machines
     for machine in (s1, s2, s3):
         machine.types(guide["user"])

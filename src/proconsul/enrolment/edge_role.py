@@ -8,7 +8,7 @@ The role's token reads the catalog and the mesh's entries, and writes only its o
 branch can run a gateway of that name, but gets no key, and the edge's intentions do not apply to its calls
 elsewhere.
 
-See docs/design/calls.md#the-edge.
+See docs/design/calls.md.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Finds the gateways and routes that would notice a migration, in either direction (docs/design/calls.md#the-edge)."""
+"""Finds the gateways and routes that would notice a migration, in either direction (docs/design/calls.md)."""
 
 from __future__ import annotations
 

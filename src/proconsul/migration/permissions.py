@@ -1,4 +1,4 @@
-"""Finds the permissions of intentions that deny more requests than they do in Consul (docs/design/calls.md#the-edge).
+"""Finds the permissions of intentions that deny more requests than they do in Consul (docs/design/calls.md).
 
 The results name no value of a header except the host, since it may be a credential.
 """

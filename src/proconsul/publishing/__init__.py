@@ -1,1 +1,1 @@
-"""Publishes services at the edge by ordinary config entries, through the HTTP API (docs/design/calls.md#the-edge)."""
+"""Publishes services at the edge by ordinary config entries, through the HTTP API (docs/design/calls.md)."""

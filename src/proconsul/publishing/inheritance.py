@@ -1,4 +1,4 @@
-"""Gives a published path the JWT and the rate limit of the nearest wider path (docs/design/calls.md#the-edge).
+"""Gives a published path the JWT and the rate limit of the nearest wider path (docs/design/calls.md).
 
 The gateway applies only the rule that takes a request, as the Gateway API demands. So the command copies
 both settings, and notes in the route's metadata which of them are inherited or were turned off.

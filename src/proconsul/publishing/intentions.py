@@ -1,4 +1,4 @@
-"""Plans the edge's intentions, which admit only the paths that were published (docs/design/calls.md#the-edge).
+"""Plans the edge's intentions, which admit only the paths that were published (docs/design/calls.md).
 
 The owner of a published service writes its discovery chain, and can lead it to any other service. So a
 chain widens an intention only while its own service is being published.

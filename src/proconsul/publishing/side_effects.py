@@ -1,6 +1,6 @@
 """Finds what a plan would do beyond its purpose: the routes that fail, and what opens.
 
-See docs/design/calls.md#the-edge.
+See docs/design/calls.md.
 """
 
 from __future__ import annotations

@@ -54,8 +54,8 @@ class AgentConfig(SettingGroup, frozen=True):
     """The name of this agent's datacenter."""
     primary_datacenter: Annotated[str, Setting(deprecated="acl_datacenter")] = ""
     """The datacenter that owns ACLs, config entries and the mesh's root CA. Give all agents of a federation
-    the same value. A [promotion](../how-to/runbooks/lost-primary.md#a-planned-change) overrides it. Default: the agent's
-    datacenter."""
+    the same value. A [promotion](../how-to/runbooks/lost-primary.md#a-planned-change) overrides it. Default:
+    the agent's datacenter."""
     server: Annotated[bool, Setting(dev=True, debug="ServerMode")] = False
     """Makes this agent a server, which stores the state and takes part in Raft. Otherwise it is a client."""
     data_dir: str = ""

@@ -79,8 +79,8 @@ class UiMetrics(SettingGroup, frozen=True):
     block = Block("ui_config.metrics_proxy.{}", debug="", reloadable=True)
 
     provider: Annotated[str, Setting("ui_config.metrics_provider")] = ""
-    """`prometheus` lets the console also show [past traffic](../how-to/monitoring.md#see-the-traffic), through the
-    metrics proxy."""
+    """`prometheus` lets the console also show [past traffic](../how-to/monitoring.md#see-the-traffic),
+    through the metrics proxy."""
     base_url: str = ""
     """The URL to which the agent forwards the console's queries, such as `http://prometheus:9090`."""
     path_allowlist: tuple[str, ...] = ()

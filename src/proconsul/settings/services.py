@@ -103,7 +103,8 @@ class Connect(SettingGroup, frozen=True):
     """On servers: the [range of virtual IPs](../how-to/proxies.md#virtual-ips). Default: the
     range in use, at first `"240.0.0.0/4"`."""
     ca_provider: Annotated[str, Setting(rule=_provider)] = ""
-    """`consul` for the built-in CA, or [`vault`](../how-to/integrations.md#vault-as-the-meshs-ca). Default: the built-in CA."""
+    """`consul` for the built-in CA, or [`vault`](../how-to/integrations.md#vault-as-the-meshs-ca). Default:
+    the built-in CA."""
     ca_config: Annotated[Mapping[str, Any], Setting(rule=_go_names, debug="", secret=True)] = {}
     """The [settings of the CA](#settings-of-the-meshs-ca). Like the provider, they count only until the
     datacenter has a CA."""

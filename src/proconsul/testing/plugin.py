@@ -1,4 +1,4 @@
-"""The pytest plugin: the fixtures of docs/how-to/python.md#test-your-program, and agents' logs in the reports of failures.
+"""The pytest plugin: the fixtures of docs/how-to/python.md, and agents' logs in the reports of failures.
 
 pytest loads it in every run where proconsul is installed. So it imports nothing of ours until a test uses
 a fixture. PYTEST_DONT_REWRITE: `worlds.py` may import it before pytest does, which would cause a warning.

@@ -6,8 +6,8 @@
 
 PYTEST_DONT_REWRITE: tests import names from here before pytest loads it as a plugin, and would be warned.
 
-docs/how-to/python.md#test-your-program is its manual. The names in `__all__` are public: they stay, and so do their
-parameters.
+docs/how-to/python.md#test-your-program is its manual. The names in `__all__` are public: they stay, and so do
+their parameters.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """Only a machine that was invited as an edge gets the identity that reads the keys of sites.
 
-See docs/design/calls.md#the-edge.
+See docs/design/calls.md.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""`services publish` and `services unpublish`: the flags, the prompt and the output (docs/design/calls.md#the-edge)."""
+"""`services publish` and `services unpublish`: flags, prompt and output (docs/design/calls.md)."""
 
 from __future__ import annotations
 

@@ -1251,7 +1251,9 @@ class AclOperations(ApiGroup[ClientT]):
     ) -> ApiCall[models.TokenPermissions]:
         """Lists the effective rules of a token.
 
-        Permissions of a token describes the response. Consul lacks this route.
+        Each has the `Access` that wins, and the `Policies` that have a rule for its name. With
+        `resource`, `Trial` says whether that access is allowed, and which rule decides. Its `Rule`
+        is null if none matches, or if several decide together. Consul lacks this route.
 
         Permissions: acl:read.
 

@@ -336,7 +336,9 @@ class FederationOperations(ApiGroup[ClientT]):
     ) -> ApiCall[models.RemovalReport]:
         """Reports what the removal of a datacenter would do.
 
-        Removing a datacenter describes the response.
+        `Servers`, `Gateways`, `Tokens` and `Invitations` are forgotten or revoked. `References` has
+        the settings that name it, and `Exposures` the secrets that it keeps, with the commands that
+        rotate them. `Unconfirmed` has the remaining servers that did not respond.
 
         Permissions: operator:write, acl:write.
 
@@ -463,7 +465,8 @@ class FederationOperations(ApiGroup[ClientT]):
     ) -> ApiCall[models.ProbeReport]:
         """Reports on the links of a datacenter.
 
-        The links describes the response.
+        It has the `Datacenters` and the `Findings` about links of the status, and the healthy
+        `Gateways`. It fails if that datacenter does not respond, or runs Consul.
 
         Permissions: service:read on all services, node:read on all nodes.
 
@@ -490,7 +493,10 @@ class FederationOperations(ApiGroup[ClientT]):
     def servers(self, *, dc: str | None = None) -> ApiCall[models.ServersReport]:
         """Reports on the servers of a datacenter.
 
-        The servers describes the response.
+        `Advice` lists findings, root causes first. `Health` and `FailureTolerance` are null without
+        a leader. If a server is silent or runs Consul, its `Problem` says why `Raft`, `Disk` and
+        `Metrics` are missing. A metric has a pair of Unix seconds and a value for every 10 s of the
+        last minute, so ask every 5 to 10 s.
 
         Permissions: operator:read.
         """
@@ -505,7 +511,11 @@ class FederationOperations(ApiGroup[ClientT]):
     def services(self) -> ApiCall[models.FederatedServices]:
         """Lists the services of all datacenters.
 
-        Services describes the response.
+        `Instances` counts those that are passing, warning and critical, including the checks of
+        their sidecars. A datacenter's `Status` is `ok`, `loading`, `unreachable`, `offline` or
+        `denied`. `Unknown` names the unreachable datacenters that had the service, because servers
+        remember about 10,000 names for each. The index is valid only for this agent and token. An
+        agent follows 32 tokens, and further ones get 429.
         """
         return ApiCall(
             "GET", "/v1/internal/federation/services", returns="FederatedServices", can_block=True
@@ -515,7 +525,11 @@ class FederationOperations(ApiGroup[ClientT]):
     def calls(self, *, service: str | None = None) -> ApiCall[models.CallsReport]:
         """Lists which service calls which.
 
-        Calls describes the response.
+        It has the upstreams of sidecars and ingress gateways, but no calls from peers. A target's
+        `Role` is `used`, `standby`, `skipped` (unreachable), `absent` or `drained`. Its `Decision`
+        is `allow`, `deny`, `depends` (on the HTTP request) or `unknown`. `Gaps` has the datacenters
+        that did not respond within two seconds. It reads all catalogs, so repeat it at most every
+        ten seconds.
 
         Permissions: service:read on any service, node:read on any node.
 
@@ -569,7 +583,9 @@ class FederationOperations(ApiGroup[ClientT]):
     def impact(self, *, links: str) -> ApiCall[models.Impact]:
         """Lists the services and calls that depend on links between datacenters.
 
-        Affected services describes the response.
+        The `Causes` of the matrix name such links. `RemainsIn` and `FailsOverTo` name the
+        datacenters that can take over. These are dependencies and not measurements, so sidecars may
+        still reach the instances that they know.
 
         Permissions: operator:read.
 
@@ -624,9 +640,13 @@ class FederationOperations(ApiGroup[ClientT]):
 
     @operation
     def certificates(self) -> ApiCall[models.CertificatesReport]:
-        """Lists what expires in all datacenters.
+        """Lists what expires in all datacenters, soonest first.
 
-        Certificates describes the response.
+        `Status` is `ok`, `ends-soon`, `expired`, `not-yet-valid` or `retired`. A certificate ends
+        soon in its last 28 days, or in the last 40% of its life if that is shorter. `SignedBy` is
+        the `ID` of another row, and `Rotation` counts the leaves that the present CA has signed.
+        Each agent reports about 100 certificates at most. Those of Consul's agents, and files that
+        only Envoy reads, are missing.
 
         Permissions: operator:read.
         """

@@ -36,7 +36,11 @@ class MeshOperations(ApiGroup[ClientT]):
     ) -> ApiCall[models.CallExplanation]:
         """Explains how a call travels, or why it fails.
 
-        Its guide describes the response.
+        The status is 200 for every `Verdict`. `Problem` is the hop to look at first, or null.
+        `Caveat` says why real calls do not confirm `works`, and `Assumption` is set if the verdict
+        holds only for `connect dial`. Each of the `Paths` has a `Target`, a `Verdict`, its `Hops`
+        and a `Role`: `used`, `skipped`, `standby`, `absent` or `drained`. A hop has the fields of a
+        finding, a `Verdict` and `Details`.
 
         Args:
             source: The calling service
@@ -65,7 +69,9 @@ class MeshOperations(ApiGroup[ClientT]):
     def edge(self, *, dc: str | None = None) -> ApiCall[models.EdgeReport]:
         """Reports on the API gateways of all datacenters, or of the one that `dc` names.
 
-        Its guide describes the response.
+        It lists `Gateways` with their `Listeners`, `Routes`, and `Certificates` with `ValidUntil`
+        in Unix seconds. `Problems` has findings with the `Kind` and `Name` of an entry, and `Gaps`
+        the datacenters that could not be asked. For monitoring, alert unless both are empty.
 
         Permissions: service:read on all services, node:read on all nodes.
         """
@@ -85,7 +91,7 @@ class MeshOperations(ApiGroup[ClientT]):
     ) -> ApiCall[models.CallExplanation]:
         """Explains how a request travels through an API gateway, or why it fails.
 
-        Its guide describes the response.
+        The response is that of `GET /v1/internal/mesh/why`, with an empty `Source`.
 
         Args:
             url: The URL that a client requests
@@ -112,7 +118,12 @@ class MeshOperations(ApiGroup[ClientT]):
     ) -> ApiCall[models.TrafficReport]:
         """Reports the current rates, errors and latency of calls in all datacenters.
 
-        Its guide describes the response.
+        Each of the `Calls` has its `Source`, `Destination`, their datacenters and the `Protocol`.
+        `Rate`, `Errors`, `Rejected` (4xx) and `Bytes` are per second, averaged over
+        `WindowSeconds`. `Open` counts TCP connections, and `P50`, `P95` and `P99` are milliseconds.
+        `LocalReply` says why an API gateway has responded itself. `Measured` lists the callers that
+        were read, and `Gaps` has a finding for all that is missing. The first request takes about
+        three seconds.
 
         Permissions: service:read on any service.
 

@@ -26,7 +26,8 @@ class PeeringOperations(ApiGroup[ClientT]):
     def status(self, *, dc: str | None = None) -> ApiCall[models.PeeringReport]:
         """Diagnoses the cluster peerings of a datacenter.
 
-        The peerings describes the response.
+        A peer's `Health` is the worst state of its `Problems`, which are findings. The peer chooses
+        `Addresses`, `TrustDomain`, `Imported` and parts of a `Reason`, so escape them.
 
         Permissions: peering:read.
         """

@@ -1,4 +1,4 @@
-"""What `services add` has declared on a machine, as the membership record keeps it (docs/design/certificates.md).
+"""What `services add` has declared on a machine, as the membership record keeps it.
 
 A declaration comes from an untrusted site, and root applies it on another machine. So it has only the values
 of flags, each in a narrow form, and no field for a command, a file or a secret.

@@ -1,4 +1,4 @@
-"""The names by which the external services of a machine share one Envoy (docs/design/envoy.md#the-shared-envoy).
+"""The names by which the external services of a machine share one Envoy (docs/design/envoy.md).
 
 Each service keeps its sidecar's registration and its token. A sidecar is a *member* of the shared Envoy if
 its definition in the agent's files has the digest of that Envoy's secret.

@@ -14,7 +14,7 @@ malformed host counts as every restricted one.
 A regular expression that allows covers no path with a dot segment or a backslash. One that restricts also
 covers the unusual paths that have its literal beginning in any spelling.
 
-See docs/design/calls.md#the-edge.
+See docs/design/calls.md.
 """
 
 from __future__ import annotations

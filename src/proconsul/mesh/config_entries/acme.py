@@ -1,4 +1,4 @@
-"""What the write or the deletion of an `acme-certificate` means for other entries (docs/design/calls.md#the-edge).
+"""What the write or the deletion of an `acme-certificate` means for other entries (docs/design/calls.md).
 
 Only a request to delete the `acme-certificate` deletes the issued certificate, because the absence of that
 entry proves nothing after a promotion. An operator's own certificate is neither replaced nor deleted.

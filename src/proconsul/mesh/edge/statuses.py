@@ -1,4 +1,4 @@
-"""The leader's routine that stores the statuses of API gateways and routes (docs/design/calls.md#the-edge).
+"""The leader's routine that stores the statuses of API gateways and routes (docs/design/calls.md).
 
 It replaces Consul's controllers (`agent/consul/gateways`), and runs in every datacenter. Our proxies
 do not depend on it. Its readers are users, consul-k8s, and gateways on Consul's agents.

@@ -1,4 +1,4 @@
-"""Removes a caller's values of the headers for which proxies vouch (docs/design/calls.md#the-edge).
+"""Removes a caller's values of the headers for which proxies vouch (docs/design/calls.md).
 
 These are the caller's certificate, the claims of a JWT, and the headers that a gateway sets. Many
 applications read `x_user` as `x-user`, so such twins go too. All other names with underscores pass.

@@ -1,4 +1,4 @@
-"""Serves the sidecars of many external services to one Envoy (docs/design/envoy.md#the-shared-envoy).
+"""Serves the sidecars of many external services to one Envoy (docs/design/envoy.md).
 
 Each member is followed as if an Envoy of its own had connected with the token of its registration. What
 would have ended that Envoy's stream affects only the member:

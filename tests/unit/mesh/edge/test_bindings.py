@@ -1,4 +1,4 @@
-"""Which routes a listener serves, and what the leader stores about that (docs/design/calls.md#the-edge)."""
+"""Which routes a listener serves, and what the leader stores about that (docs/design/calls.md)."""
 
 from __future__ import annotations
 

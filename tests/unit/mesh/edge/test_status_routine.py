@@ -1,4 +1,4 @@
-"""The leaders of a federation store statuses, each for its own datacenter (docs/design/calls.md#the-edge)."""
+"""The leaders of a federation store statuses, each for its own datacenter (docs/design/calls.md)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""No caller can forge the claims of a JWT, or another header that proxies vouch for (docs/design/calls.md#the-edge)."""
+"""No caller can forge the claims of a JWT, or another header that proxies vouch for."""
 
 from __future__ import annotations
 

@@ -2,7 +2,7 @@
 
 The entry holds no secret. The result is the `inline-certificate` of the same name. Consul lacks this kind.
 
-See docs/design/calls.md#the-edge.
+See docs/design/calls.md.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The config entry `route-policy`, which Consul does not have (docs/design/calls.md#the-edge)."""
+"""The config entry `route-policy`, which Consul does not have (docs/design/calls.md)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Decides which routes and certificates each listener of an API gateway serves (docs/design/calls.md#the-edge).
+"""Decides which routes and certificates each listener of an API gateway serves (docs/design/calls.md).
 
 The rules are those of the Kubernetes Gateway API for attaching routes. The result depends on no
 stored status, so proxies, the leader and diagnoses reach it independently. `conditions` reports it

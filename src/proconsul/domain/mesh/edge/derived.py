@@ -1,4 +1,4 @@
-"""Builds what a leader stores about API gateways: statuses and `bound-api-gateway` (docs/design/calls.md#the-edge).
+"""Builds what a leader stores about API gateways: statuses and `bound-api-gateway` (docs/design/calls.md).
 
 Each builder returns the stored entry itself if that says the same in any order. A leader of ours
 therefore rewrites nothing that is already true, even if Consul wrote it.

@@ -5,7 +5,7 @@ The owner of any backend can redirect it to a limited service, whose intentions 
 Only the path and the method are compared. If a path is rewritten, it is enough that it may contain the
 limited path's last segment. A rule that names the limited service itself is not counted.
 
-See docs/design/calls.md#the-edge.
+See docs/design/calls.md.
 """
 
 from __future__ import annotations

@@ -3,7 +3,7 @@
 The mark in `Meta` is a digest of the certificate. So an entry belongs to the operator as soon as its
 certificate is replaced, even if the rest was copied from `config read`.
 
-See docs/design/calls.md#the-edge.
+See docs/design/calls.md.
 """
 
 from __future__ import annotations

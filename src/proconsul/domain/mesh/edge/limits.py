@@ -4,7 +4,7 @@ All routes to a service share its cluster in Envoy, and so its limits. `route-po
 
 The lowest of the routes' `Limits` apply. A cluster for each route would multiply the connections.
 
-See docs/design/calls.md#the-edge.
+See docs/design/calls.md.
 """
 
 from __future__ import annotations

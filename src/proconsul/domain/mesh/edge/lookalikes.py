@@ -13,7 +13,7 @@ the rule takes over the demand for the requests that a demanding rule names, in 
 
 Matching the protected route instead would let `/secret/../login` pass with the JWT of `/secret`.
 
-See docs/design/calls.md#the-edge.
+See docs/design/calls.md.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Finds the rules that take a part of a protected path, but lack its protection (docs/design/calls.md#the-edge).
+"""Finds the rules that take a part of a protected path, but lack its protection (docs/design/calls.md).
 
 A gateway applies only the rule that takes a request, as Consul and the Gateway API do. `services publish`
 copies the protection to narrower paths. For other routes, this module causes a warning.

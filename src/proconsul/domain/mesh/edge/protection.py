@@ -1,4 +1,4 @@
-"""Closes the ways around a rule that demands a JWT, or an authorizer (docs/design/calls.md#the-edge).
+"""Closes the ways around a rule that demands a JWT, or an authorizer (docs/design/calls.md).
 
 The owner of another backend could lead that service's requests to the protected one, whose intentions
 allow the gateway. `lookalikes` covers the other spellings of a path, and `published` the further limits

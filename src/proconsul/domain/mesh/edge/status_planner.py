@@ -3,7 +3,7 @@
 It notes which entries each evaluation has read, and repeats only the evaluations whose inputs have
 changed. It does no I/O: `mesh.edge.statuses` commits the writes.
 
-See docs/design/calls.md#the-edge.
+See docs/design/calls.md.
 """
 
 from __future__ import annotations

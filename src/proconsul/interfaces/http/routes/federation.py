@@ -120,8 +120,8 @@ OPERATIONS = (
         cost=Cost.WRITE,
         description=(
             "Makes a datacenter the primary. It returns the plan, or 409 with the refusals. A "
-            "forced [promotion](../how-to/runbooks/lost-primary.md#a-planned-change) is then done. A planned one has "
-            "begun: follow it with `primary` in the current primary."
+            "forced [promotion](../how-to/runbooks/lost-primary.md#a-planned-change) is then done. "
+            "A planned one has begun: follow it with `primary` in the current primary."
         ),
         needs=["operator:write", "acl:write"],
         parameters=[

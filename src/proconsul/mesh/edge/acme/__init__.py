@@ -1,4 +1,4 @@
-"""Orders and renews the public certificates of API gateways by ACME (RFC 8555, docs/design/calls.md#the-edge).
+"""Orders and renews the public certificates of API gateways by ACME (RFC 8555, docs/design/calls.md).
 
 If each gateway ordered its own, a challenge could reach another gateway, and Let's Encrypt issues only five
 equal certificates in a week. DNS-01 would need a client and credentials for each provider of DNS.

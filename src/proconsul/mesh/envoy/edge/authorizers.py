@@ -3,7 +3,7 @@
 Extensions add the authorizers to listeners, which reach Envoy apart from the routes. So each listener has a
 placeholder, which the first authorizer replaces. It denies the requests whose route demands an authorizer.
 
-See docs/design/calls.md#the-edge.
+See docs/design/calls.md.
 """
 
 from __future__ import annotations

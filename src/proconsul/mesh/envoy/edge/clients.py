@@ -1,4 +1,4 @@
-"""How API and ingress gateways treat HTTP clients outside of the mesh (docs/design/calls.md#the-edge).
+"""How API and ingress gateways treat HTTP clients outside of the mesh (docs/design/calls.md).
 
 They add to the HTTP profile only limits on the cost of a visitor (docs/design/calls.md). Envoy believes the
 forwarding headers of all connections of a filter chain or of none, so trusted proxies get their own.

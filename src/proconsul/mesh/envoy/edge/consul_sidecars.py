@@ -1,4 +1,4 @@
-"""Keeps the spellings that Consul's sidecars misread away from them (docs/design/calls.md#the-edge, CVE-2024-10005).
+"""Keeps the spellings that Consul's sidecars misread away from them (docs/design/calls.md, CVE-2024-10005).
 
 They compare paths and the names of headers as written. The gateway does not evaluate their intentions. It
 only asks whether those depend on a spelling.

@@ -1,4 +1,4 @@
-"""The snapshot of an API gateway, and the Envoy resources that follow from it (docs/design/calls.md#the-edge).
+"""The snapshot of an API gateway, and the Envoy resources that follow from it (docs/design/calls.md).
 
 The gateway accepts calls from outside of the mesh, and calls services under its own name. It binds
 routes to listeners itself, and so never waits for the statuses that the leader stores.

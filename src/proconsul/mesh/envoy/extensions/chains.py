@@ -167,7 +167,8 @@ def _add_http_filter(chain: FilterChain, added: ChainAddition, settings: Message
         for earlier in reversed(added.before_http):
             filters.insert(index, earlier)
         if added.decides_by_path and not _has_chosen_normalization(manager):
-            # We cannot see the filter's rules, so any of them may depend on a spelling (docs/design/calls.md#the-edge).
+            # We cannot see the filter's rules, so any of them may depend on a spelling
+            # (docs/design/calls.md).
             check = refusing_filter("proconsul.plain_paths", [path_may_fit(UNNORMALIZED_PATH)])
             filters.insert(index, check)
         # The filter may wait for the body, which the client would send only when the application asks.

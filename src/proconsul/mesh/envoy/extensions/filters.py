@@ -168,7 +168,8 @@ def _headers(headers: Sequence[ExtensionHeader]) -> list[HeaderValue]:
 
 
 def _ambiguity_check(config: ext_authz.AuthzConfig) -> HttpFilter:
-    """Refuses requests that the authorizer and the application may read differently (docs/design/calls.md#the-edge)."""
+    """Refuses requests that the authorizer and the application may read differently
+    (docs/design/calls.md)."""
     response = (config.http_service or ext_authz.AuthzHttpService()).authorization_response
     verified = filter(
         HEADER_NAME.fullmatch, (row.exact for row in response.allowed_upstream_headers)
