@@ -25,6 +25,7 @@ from proconsul.federation.membership.summary import BUCKETS
 from proconsul.host.setup.saved_state import SavedState
 from proconsul.net import trust
 from proconsul.pki import agent_ca, ca
+from proconsul.pki.certificates import load_key
 from proconsul.rpc.dialer import Purpose
 from proconsul.rpc.methods import REPLICATION_CHANGES
 from proconsul.rpc.table import Method
@@ -109,14 +110,14 @@ class StolenServer:
         uri = f"spiffe://{self._trust_domain}/ns/default/dc/{datacenter}/svc/{service}"
         key = agent_ca.new_key()
         leaf = ca.sign_leaf(
-            agent_ca.signing_request(key),
+            load_key(key).public_key(),
             ca.LeafSubject(service, uri),
             ca.Authority(signer.signing_cert, signer.private_key),
             1 << 40,
             datetime.now(UTC),
             timedelta(days=1),
         )
-        return leaf + signer.signing_cert + key
+        return leaf.pem + signer.signing_cert + key
 
     def open_call(self, service: str, identity: str, hints: Sequence[str]) -> socket.socket | None:
         """Returns a connection on which a service of dc1 has sent its greeting, or None if it is refused."""

@@ -107,7 +107,7 @@ async def test_anchors_exclude_the_holders_and_markers_that_vault_has_signed(
         of_dc2 = await (await made_secondary(dc1)).leaf()
         marker = machine_marker("dc1.0", "stolen")
         key, csr = signing_request(LeafRequest("dc1", "web"), dc1.ca.provider().trust.host)
-        marked = await dc1.signer.sign(csr, await dc1.signer.identify(csr), (marker,)), key
+        marked = await dc1.signer.sign(await dc1.signer.check(csr), (marker,)), key
     root = (TrustAnchor(dc1.ca.active_root().root_cert),)
     for anchors, kept, ended in (
         (AnchorSet(root, excluded_holders=("dc2.0",)), marked, of_dc2),

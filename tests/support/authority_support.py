@@ -88,6 +88,10 @@ class Datacenter:
         clock._began -= PROBATION_S
         return clock
 
+    @property
+    def applied_index(self) -> int:
+        return self.index
+
     def unix_ns(self) -> int:
         return self.now_ns
 
@@ -147,8 +151,7 @@ class Datacenter:
     ) -> tuple[ca.IssuedCert, str]:
         key = generate()
         request = leaf_request(LeafSubject(identity.common_name, identity.uri, dns_names), key)
-        found = await self.signer.identify(request)
-        return await self.signer.sign(request, found), key_pem_of(key)
+        return await self.signer.sign(await self.signer.check(request)), key_pem_of(key)
 
     async def rotate(self, **config: Any) -> None:
         """New settings; by default with a new key."""

@@ -55,7 +55,5 @@ class Signer:
 
     def _issue(self, subject: ca.LeafSubject) -> IssuedCert:
         key = generate()
-        pem = ca.sign_leaf(
-            ca.leaf_request(subject, key), subject, self._authority, 4, self.now, DAY
-        )
+        pem = ca.sign_leaf(key.public_key(), subject, self._authority, 4, self.now, DAY).pem
         return IssuedCert(cert_pem=pem + self.pem + self.issuers, private_key_pem=key_pem_of(key))

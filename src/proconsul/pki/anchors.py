@@ -52,9 +52,9 @@ def bundle(anchors: AnchorSet) -> str:
     return "".join(pems)
 
 
-def markers_in(chain_pem: str) -> frozenset[str]:
-    """Returns the markers of the leaf with which a chain begins. Raises `CertificateError`."""
-    values = (extension.value for extension in load_certificate(chain_pem).extensions)
+def markers_in(leaf: x509.Certificate) -> frozenset[str]:
+    """Returns the names by which anchors can exclude a leaf."""
+    values = (extension.value for extension in leaf.extensions)
     names = (value for value in values if isinstance(value, x509.SubjectAlternativeName))
     return _email_subtrees(list(next(names, ())))
 

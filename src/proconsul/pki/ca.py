@@ -9,6 +9,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
 from ipaddress import IPv4Address, IPv6Address
+from typing import NamedTuple
 
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes
@@ -178,20 +179,33 @@ def check_leaf(pem: str, subject: LeafSubject) -> None:
         raise SigningRequestError(f"the CA has added or dropped these names: {listed}")
 
 
+class SignedLeaf(NamedTuple):
+    """A certificate in PEM, with its serial number and the Unix times of its validity."""
+
+    pem: str
+    serial: int
+    begins_s: int
+    ends_s: int
+
+    @classmethod
+    def of(cls, leaf: x509.Certificate) -> SignedLeaf:
+        times = leaf.not_valid_before_utc, leaf.not_valid_after_utc
+        return cls(pem_of(leaf), leaf.serial_number, *(int(at.timestamp()) for at in times))
+
+
 def sign_leaf(
-    request_pem: str,
+    public: PublicKey,
     subject: LeafSubject,
     authority: Authority,
     serial: int,
     now: datetime,
     valid: timedelta,
-) -> str:
-    """Returns a certificate (PEM) for a service or an agent, for both sides of TLS.
+) -> SignedLeaf:
+    """Returns a certificate for a service or an agent, for both sides of TLS.
 
-    Only the key is taken from the request. The certificate does not outlive its issuer. Raises the same
-    errors as `sign_intermediate`.
+    `public` is the key of a verified request. The certificate does not outlive its issuer. Raises
+    `CertificateError`.
     """
-    _, public = load_request(request_pem)
     issuer = load_certificate(authority.certificate_pem)
     builder = (
         _builder_for_issuer(
@@ -207,7 +221,7 @@ def sign_leaf(
         .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
         .add_extension(subject.names(), critical=True)  # RFC 5280, 4.2.1.6
     )
-    return pem_of(builder.sign(load_key(authority.key_pem), hashes.SHA256()))
+    return SignedLeaf.of(builder.sign(load_key(authority.key_pem), hashes.SHA256()))
 
 
 def cross_sign(

@@ -217,16 +217,22 @@ def facts_of(pem: str) -> CertificateFacts:
     return facts(load_certificate(pem))
 
 
-def authorities_of(chain_pem: str) -> list[str]:
-    """Returns the IDs of the keys that signed the certificates of a chain, the leaf's first.
-
-    Raises `CertificateError`.
-    """
+def load_chain(chain_pem: str) -> list[x509.Certificate]:
+    """Returns the certificates of a chain that our own CA has made. Raises `CertificateError`."""
     try:
-        chain = x509.load_pem_x509_certificates(chain_pem.encode("utf-8", "surrogateescape"))
+        return x509.load_pem_x509_certificates(chain_pem.encode("utf-8", "surrogateescape"))
     except _UNREADABLE as error:
         raise CertificateError(f"certificate cannot be read: {error}") from error
+
+
+def authorities_in(chain: Iterable[x509.Certificate]) -> list[str]:
+    """Returns the IDs of the keys that signed the certificates of a chain, the leaf's first."""
     return [_authority_key_id(certificate).hex(":") for certificate in chain]
+
+
+def authorities_of(chain_pem: str) -> list[str]:
+    """Does the same as `authorities_in` for a chain in PEM. Raises `CertificateError`."""
+    return authorities_in(load_chain(chain_pem))
 
 
 def key_id(public: PublicKey) -> bytes:

@@ -22,6 +22,8 @@ def field(der: bytes, *path: int) -> bytes:
 
 def has_more_parts(der: bytes, parts_max: int) -> bool:
     """Returns True if there are more values than this. Octet strings are searched for extensions."""
+    if len(der) < 2 * parts_max:  # Each value has a header of two bytes or more.
+        return False
     left = [memoryview(der)]
     for _ in range(parts_max):
         if not left:

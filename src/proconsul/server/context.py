@@ -287,6 +287,11 @@ class ServerContext:
         """Returns once all earlier entries of the log are applied. Raises Raft's errors."""
         await self._raft.barrier(self._clock() + APPLY_S)
 
+    @property
+    def applied_index(self) -> int:
+        """The index of the last entry that this server has applied."""
+        return self._raft.applied_index
+
     async def apply(
         self, type_: MessageType, request: Any, *, may_ignore: bool = False, peer: str = ""
     ) -> Any:

@@ -23,7 +23,7 @@ from proconsul.mesh.ca.branch import BranchCa
 from proconsul.mesh.ca.leaf_request import LeafRequest, signing_request
 from proconsul.mesh.envoy.names import caller_hints, datacenter_hint, source_hint
 from proconsul.pki.anchors import markers_in
-from proconsul.pki.certificates import facts_of
+from proconsul.pki.certificates import facts_of, load_certificate
 from proconsul.rpc import methods
 from tests.sim.federation.layouts import (
     clients_in_both,
@@ -166,7 +166,9 @@ def test_her_certificate_names_her_and_ends_within_an_hour_and_with_her_token(
         pem = leaf_of(s1, add(s1, f"{arguments} ada")).cert_pem
         validity = facts_of(pem).validity
         assert life_s - 10 < validity.ends_s - validity.begins_s <= life_s
-        assert any(marker.endswith("@people.invalid") for marker in markers_in(pem))
+        assert any(
+            marker.endswith("@people.invalid") for marker in markers_in(load_certificate(pem))
+        )
 
 
 @starts_from(one_server)

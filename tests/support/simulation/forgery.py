@@ -35,6 +35,7 @@ from proconsul.domain.options import DCSpecificRequest
 from proconsul.pki import agent_ca, ca
 from proconsul.pki.agent_listings import sign_listing
 from proconsul.pki.agent_proofs import claims_of
+from proconsul.pki.certificates import load_key
 from proconsul.rpc import methods
 from tests.support.simulation.machine import Machine
 from tests.support.simulation.replicas import server_of
@@ -72,10 +73,10 @@ class Forger:
         """Yields a service's certificate chain and key from each of the mesh's signers."""
         uri = f"spiffe://{self.trust_domain}/ns/default/dc/{datacenter}/svc/{service}"
         subject = ca.LeafSubject(service, uri)
-        request = agent_ca.signing_request(key := agent_ca.new_key())
+        public = load_key(key := agent_ca.new_key()).public_key()
         for authority in self.authorities:
-            leaf = ca.sign_leaf(request, subject, authority, 4711, self._now, timedelta(hours=1))
-            yield ca.chain(leaf, authority.certificate_pem, self._intermediates) + key
+            leaf = ca.sign_leaf(public, subject, authority, 4711, self._now, timedelta(hours=1))
+            yield ca.chain(leaf.pem, authority.certificate_pem, self._intermediates) + key
 
     def servers(self, datacenter: str) -> Iterator[tuple[str, ListedMachine]]:
         """Yields the identity and the signed row of an invented server from each of the agents' signers."""

@@ -48,10 +48,10 @@ class Servers:
         assert method == "AutoEncrypt.Sign"
         request = decode(body, CASignRequest)
         assert request.token == "agent-token"
-        identity = await self.primary.signer.identify(request.csr)
+        checked = await self.primary.signer.check(request.csr)
         return encode(
             SignedResponse(
-                issued_cert=await self.primary.signer.sign(request.csr, identity),
+                issued_cert=await self.primary.signer.sign(checked),
                 connect_ca_roots=await self.primary.roots(DCSpecificRequest()),
                 verify_server_hostname=True,
             )

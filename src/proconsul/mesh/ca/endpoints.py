@@ -119,7 +119,8 @@ class ConnectCa:
         # This precedes the work of reading the request.
         require(authorizer.writes_anything() or authorizer.dial_any())
         personal = await self.people.token_of(request.token, authorizer)
-        identity = await self._signer.identify(request.csr)
+        checked = await self._signer.check(request.csr)
+        identity = checked.identity
         name = ""
         if isinstance(identity, SpiffeServiceId):
             name = identity.service
@@ -138,7 +139,7 @@ class ConnectCa:
             require(bool(of_servers) and hmac.compare_digest(of_servers.encode(), shown))
         person = await self.people.record(personal, name) if personal and name else None
         markers = await record_leaf(self._context, request, name) if name else ()
-        leaf = await self._signer.sign(request.csr, identity, markers, person)
+        leaf = await self._signer.sign(checked, markers, person)
         if isinstance(identity, SpiffeServiceId):
             usual_ns = self._authority.provider().config.leaf_ttl_ns if person else 0
             await note_holder(self._context, request, leaf, usual_ns)

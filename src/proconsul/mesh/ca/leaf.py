@@ -23,7 +23,7 @@ from msgspec.structs import replace
 from proconsul.domain.errors import CaNotReadyError, DomainError, RateLimitedError
 from proconsul.domain.mesh.ca.types import CASignRequest, IndexedCARoots, IssuedCert, Requester
 from proconsul.domain.options import DCSpecificRequest
-from proconsul.mesh.ca.leaf_request import LeafRequest, key_ids, markers, signers, signing_request
+from proconsul.mesh.ca.leaf_request import LeafRequest, key_ids, read_chain, signing_request
 from proconsul.mesh.ca.roots import mesh_anchors, mesh_roots
 from proconsul.reads.agent_cache.cache import Cache
 from proconsul.reads.agent_cache.types import CA_ROOTS
@@ -34,7 +34,7 @@ from proconsul.runtime.backoff import Backoff
 from proconsul.runtime.scope import TaskScope
 from proconsul.runtime.wakeup import Signal
 from proconsul.runtime.wall_clock import WallClock, until_clock_jumps
-from proconsul.runtime.workers import compute
+from proconsul.runtime.workers import load
 from proconsul.util.clock import Rng
 from proconsul.util.errors import ProconsulError
 from proconsul.util.validity import Validity
@@ -192,7 +192,7 @@ class LeafManager:
         `authorities` are the ids of the keys that signed its chain, the leaf's own signer first.
         """
         entry = self._entry(request, asyncio.get_running_loop().time())
-        self._take(entry, cert, authorities[0], frozenset(authorities))
+        self._take(entry, cert, authorities)
 
     def _entry(self, request: LeafRequest, now: float) -> _Entry:
         entry = self._entries.get(request)
@@ -305,12 +305,13 @@ class LeafManager:
         if not roots.trust_domain:
             raise CaNotReadyError("cluster has no CA bootstrapped yet")
         request = entry.request
-        key_pem, csr = await compute(signing_request, request, roots.trust_domain)
+        await load("proconsul.pki.ca")
+        key_pem, csr = signing_request(request, roots.trust_domain)
         sign = CASignRequest(datacenter=request.datacenter, csr=csr, token=request.token)
         if request.is_for_dataplane:
             sign = replace(sign, requester=Requester(request.datacenter))
         reply = await self._caller(methods.CONNECT_CA_SIGN, sign)
-        signer, authorities = await compute(signers, reply.cert_pem)
+        authorities, markers = read_chain(reply.cert_pem)
         validity = reply.validity
         now = self._wall()
         if not validity.may_replace(entry.validity, now) and await self._usable(entry):
@@ -318,17 +319,15 @@ class LeafManager:
                 f"the new leaf {validity.fault(now)}: compare the clocks here and on the servers"
             )
         if request.service:
-            self._watch_markers(entry, await compute(markers, reply.cert_pem))
-        self._take(entry, replace(reply, private_key_pem=key_pem), signer, authorities)
+            self._watch_markers(entry, markers)
+        self._take(entry, replace(reply, private_key_pem=key_pem), authorities)
         if (await self._current_roots()).roots != roots.roots:  # `_keep` has missed this change
             asyncio.get_running_loop().call_later(RETRY_S_MIN, self._roots_changed.fire)
 
-    def _take(
-        self, entry: _Entry, cert: IssuedCert, signer: str, authorities: frozenset[str]
-    ) -> None:
+    def _take(self, entry: _Entry, cert: IssuedCert, authorities: list[str]) -> None:
         entry.cert = cert
-        entry.signer = signer
-        entry.authorities = authorities
+        entry.signer = authorities[0]
+        entry.authorities = frozenset(authorities)
         entry.validity = cert.validity
         entry.share = self._rng.uniform(RENEW_FROM, RENEW_TO)
         entry.retry_at = 0.0

@@ -1,12 +1,14 @@
 """What a request for a leaf certificate contains, and who has signed a chain.
 
-The functions take long enough for a thread, and load the X.509 library, which only agents with leaves need.
+The functions load the X.509 library, which only agents with leaves need. After that, each takes less time
+than handing it to a thread would.
 """
 
 from __future__ import annotations
 
 from dataclasses import dataclass, field
 from ipaddress import IPv4Address, IPv6Address
+from typing import NamedTuple
 
 from proconsul.domain.errors import DomainError
 from proconsul.domain.mesh.ca.spiffe import (
@@ -58,19 +60,20 @@ def key_ids(pems: tuple[str, ...]) -> frozenset[str]:
     return frozenset(facts_of(pem).subject_key_id for pem in pems)
 
 
-def signers(chain_pem: str) -> tuple[str, frozenset[str]]:
-    """The key ID of the CA that signed the leaf, and those of all CAs in the chain."""
-    from proconsul.pki.certificates import authorities_of
+class ChainFacts(NamedTuple):
+    authorities: list[str]
+    """The key IDs of all CAs in the chain. The first one has signed the leaf."""
+    markers: frozenset[str]
+    """The names by which anchors can exclude the leaf."""
 
-    ids = authorities_of(chain_pem)
-    return ids[0], frozenset(ids)
 
-
-def markers(chain_pem: str) -> frozenset[str]:
-    """Returns the names by which anchors can exclude the leaf. Raises `CertificateError`."""
+def read_chain(chain_pem: str) -> ChainFacts:
+    """Parses the chain of a new leaf. Raises `CertificateError`."""
     from proconsul.pki.anchors import markers_in
+    from proconsul.pki.certificates import authorities_in, load_chain
 
-    return markers_in(chain_pem)
+    chain = load_chain(chain_pem)
+    return ChainFacts(authorities_in(chain), markers_in(chain[0]))
 
 
 def signing_request(request: LeafRequest, trust_domain: str) -> tuple[str, str]:

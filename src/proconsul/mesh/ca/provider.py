@@ -11,7 +11,7 @@ import asyncio
 import hashlib
 from collections.abc import Awaitable, Callable
 from datetime import datetime, timedelta
-from typing import TYPE_CHECKING, Self
+from typing import TYPE_CHECKING, NamedTuple, Self
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -29,6 +29,7 @@ from proconsul.pki.ca import (
     PLAUSIBLE_FROM,
     Authority,
     LeafSubject,
+    SignedLeaf,
     authority_request,
     create_root,
     cross_sign,
@@ -36,6 +37,7 @@ from proconsul.pki.ca import (
     sign_leaf,
 )
 from proconsul.pki.certificates import (
+    PublicKey,
     check_intermediate,
     check_key,
     check_root,
@@ -67,6 +69,13 @@ class CaError(DomainError):
 
 class UninitializedCaError(CaError, CaNotReadyError):
     """This CA has no provider, root or key yet."""
+
+
+class SigningRequest(NamedTuple):
+    """A request in PEM, and the key that has signed it."""
+
+    pem: str
+    key: PublicKey
 
 
 class CaProvider(Struct, frozen=True):
@@ -256,27 +265,27 @@ class CaProvider(Struct, frozen=True):
 
     async def sign_leaf(
         self,
-        request_pem: str,
+        request: SigningRequest,
         subject: LeafSubject,
         state: ca.CAConsulProviderState,
+        serial: int,
         ends_ns: int | None = None,
-    ) -> str:
-        """Returns a leaf (PEM) that the key in `state` signs. It expires no later than Unix time `ends_ns`.
+    ) -> SignedLeaf:
+        """Returns a leaf that the key in `state` signs. It expires no later than Unix time `ends_ns`.
 
-        Raises `SigningRequestError` and `CaError`.
+        `serial` is a result of `next_serial`, which Vault ignores. Raises `CertificateError` and `CaError`.
         """
         if state.in_vault:
             ttl_ns = self._leaf_ttl_ns(ends_ns and ends_ns - VAULT_SLACK_NS)
-            return await self.vault_keys.sign_leaf(request_pem, subject, state, ttl_ns)
+            return await self.vault_keys.sign_leaf(request.pem, subject, state, ttl_ns)
         signer = Authority(state.signing_cert, state.private_key)
-        serial = await self.next_serial()
         if subject.markers:
             serial = marked_serial(subject.markers, serial)
         now = self.now()
         # The lifetime counts from the backdated beginning.
         ttl_ns = self._leaf_ttl_ns(ends_ns and ends_ns + BACKDATE.seconds * 10**9)
         valid = timedelta(microseconds=ttl_ns // 1000)
-        return await asyncio.to_thread(sign_leaf, request_pem, subject, signer, serial, now, valid)
+        return await asyncio.to_thread(sign_leaf, request.key, subject, signer, serial, now, valid)
 
     def _leaf_ttl_ns(self, ends_ns: int | None) -> int:
         if ends_ns is None:

@@ -13,7 +13,6 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from proconsul.domain.base import raw_time
-from proconsul.domain.log.messages import MessageType
 from proconsul.domain.mesh.ca import spiffe
 from proconsul.domain.mesh.ca import types as ca
 from proconsul.domain.mesh.ca.spiffe import (
@@ -29,11 +28,16 @@ from proconsul.domain.mesh.ca.stream_names import server_name
 from proconsul.domain.mesh.config_entries.kinds import IngressGatewayConfigEntry
 from proconsul.domain.mesh.gateways import services_behind
 from proconsul.mesh.ca.authority import CertificateAuthority
-from proconsul.mesh.ca.provider import NOT_INITIALIZED, CaError, UninitializedCaError
+from proconsul.mesh.ca.provider import (
+    NOT_INITIALIZED,
+    CaError,
+    SigningRequest,
+    UninitializedCaError,
+)
 from proconsul.pki import ca as x509
 from proconsul.pki.anchors import permits_markers
 from proconsul.pki.ca import LeafSubject
-from proconsul.pki.certificates import RequestedNames, facts_of, load_request, requested_names
+from proconsul.pki.certificates import RequestedNames, load_request, requested_names
 from proconsul.runtime.workers import compute
 
 log = logging.getLogger("proconsul.connect.ca")
@@ -48,6 +52,14 @@ class PersonalLimits(NamedTuple):
     ends_ns: int
 
 
+class CheckedRequest(NamedTuple):
+    """A request for one identity of this datacenter, with the names that its certificate may have."""
+
+    request: SigningRequest
+    identity: LeafId
+    names: RequestedNames
+
+
 class LeafSigner:
     """Signs with the datacenter's CA."""
 
@@ -57,14 +69,18 @@ class LeafSigner:
         self._datacenter = identity.datacenter
         self._domain = identity.domain.rstrip(".").lower()
 
-    async def identify(self, request_pem: str) -> LeafId:
-        """Returns the identity that a request asks for. Raises `ProconsulError` with Consul's messages."""
-        found, _ = await self._read(request_pem)
-        return found
+    async def check(self, request_pem: str) -> CheckedRequest:
+        """Returns what a request asks for. Raises `ProconsulError` with Consul's messages."""
 
-    async def _read(self, request_pem: str) -> tuple[LeafId, RequestedNames]:
-        """Returns the identity and the names that a request asks for. Raises `CaError`."""
-        names = await compute(lambda: requested_names(load_request(request_pem)[0]))
+        def read() -> tuple[SigningRequest, RequestedNames]:
+            request, key = load_request(request_pem)
+            return SigningRequest(request_pem, key), requested_names(request)
+
+        request, names = await compute(read)
+        return CheckedRequest(request, *self._permitted(names))
+
+    def _permitted(self, names: RequestedNames) -> tuple[LeafId, RequestedNames]:
+        """Returns the identity and the names for the certificate. Raises `CaError`."""
         if len(names.uris) != 1:
             # Consul checked only the first one, and signed all of them (CVE-2022-40716)
             raise CaError(f"CSR SAN contains an invalid number of URIs: {len(names.uris)}")
@@ -109,13 +125,16 @@ class LeafSigner:
 
     async def sign(
         self,
-        request_pem: str,
-        identity: LeafId,
+        checked: CheckedRequest,
         markers: tuple[str, ...] = (),
         person: PersonalLimits | None = None,
     ) -> ca.IssuedCert:
-        """Returns a certificate for `identity`, with the chain to its root. Raises `ProconsulError`."""
-        _, names = await self._read(request_pem)
+        """Returns a certificate with the chain to its root. Raises `ProconsulError`.
+
+        One write commits its serial number before it is signed. That also advances the log, so a renewed
+        certificate has a higher index than the previous one, and ends the blocking queries for it.
+        """
+        request, identity, names = checked
         authority = self._authority
         authority.active_root()  # raises before there is a CA
         provider = authority.provider()
@@ -140,36 +159,25 @@ class LeafSigner:
             subject = LeafSubject(
                 identity.common_name, identity.uri, names.dns, names.addresses, markers=markers
             )
-            leaf = await provider.sign_leaf(request_pem, subject, signer, person and person.ends_ns)
-
-        def read() -> tuple[str, str, int, int]:
-            facts = facts_of(leaf)
-            serial = facts.serial.to_bytes((facts.serial.bit_length() + 7) // 8, "big").hex(":")
-            begins = int(facts.not_before.timestamp())
-            ends = int(facts.not_after.timestamp())
-            chain = x509.chain(leaf, signer.intermediate_cert, root.intermediate_certs or [])
-            return serial, chain, begins, ends
-
-        serial, chain, begins, ends = await compute(read)
-        if person and ends * SECOND_NS > person.ends_ns:
+            serial = await provider.next_serial()
+            index = authority.context.applied_index
+            ends_ns = person and person.ends_ns
+            leaf = await provider.sign_leaf(request, subject, signer, serial, ends_ns)
+        if person and leaf.ends_s * SECOND_NS > person.ends_ns:
             raise CaError(
                 "the CA has signed for longer than requested: compare its clock with ours"
             )
-        index = await authority.context.apply(
-            MessageType.CONNECT_CA_LEAF, ca.CALeafRequest(datacenter=self._datacenter),
-            may_ignore=True,
-        )  # fmt: skip
         return ca.IssuedCert(
-            serial_number=serial,
-            cert_pem=chain,
+            serial_number=leaf.serial.to_bytes((leaf.serial.bit_length() + 7) // 8).hex(":"),
+            cert_pem=x509.chain(leaf.pem, signer.intermediate_cert, root.intermediate_certs or []),
             service=identity.service if isinstance(identity, SpiffeServiceId) else "",
             service_uri=identity.uri if isinstance(identity, SpiffeServiceId) else "",
             agent=identity.agent if isinstance(identity, AgentId) else "",
             agent_uri=identity.uri if isinstance(identity, AgentId) else "",
-            raw_valid_after=raw_time(begins * SECOND_NS),
-            raw_valid_before=raw_time(ends * SECOND_NS),
-            create_index=int(index),
-            modify_index=int(index),
+            raw_valid_after=raw_time(leaf.begins_s * SECOND_NS),
+            raw_valid_before=raw_time(leaf.ends_s * SECOND_NS),
+            create_index=index,
+            modify_index=index,
         )
 
 

@@ -22,8 +22,8 @@ from proconsul.domain.mesh.ca.vault_config import (
     parse_vault,
 )
 from proconsul.mesh.ca.vault_client import VaultClient, VaultError
-from proconsul.pki.ca import LeafSubject, check_leaf
-from proconsul.pki.certificates import facts_of
+from proconsul.pki.ca import LeafSubject, SignedLeaf, check_leaf
+from proconsul.pki.certificates import facts_of, load_certificate
 from proconsul.runtime.workers import compute
 from proconsul.server.context import ServerContext
 
@@ -98,8 +98,8 @@ class VaultKeys:
 
     async def sign_leaf(
         self, request_pem: str, subject: LeafSubject, state: ca.CAConsulProviderState, ttl_ns: int
-    ) -> str:
-        """Returns a leaf (PEM) with exactly the names of `subject`. Raises `ProconsulError`."""
+    ) -> SignedLeaf:
+        """Returns a leaf with exactly the names of `subject`. Raises `ProconsulError`."""
         key = VaultKey.decode(state.private_key)
         body = {
             "csr": request_pem,
@@ -110,8 +110,12 @@ class VaultKeys:
         }
         path = f"issuer/{key.issuer_id}/sign/{ROLE}"
         pem = (await self.client_for(key).call(key.mount, path, body)).certificate
-        await compute(lambda: check_leaf(pem, subject))
-        return pem
+
+        def read() -> SignedLeaf:
+            check_leaf(pem, subject)
+            return SignedLeaf.of(load_certificate(pem))
+
+        return await compute(read)
 
     async def exists(self, reference: str) -> bool:
         """False if Vault no longer has the key, as after a restore on either side. Raises `VaultError`."""

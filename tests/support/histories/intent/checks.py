@@ -26,6 +26,7 @@ from typing import Any
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.net import tcp
 from proconsul.pki.anchors import markers_in
+from proconsul.pki.certificates import load_certificate
 from proconsul.rpc import methods
 from proconsul.util.errors import ProconsulError
 from tests.support.histories.intent.calls import Route
@@ -202,7 +203,11 @@ class IntentChecks:
                 server.agent.rpc(methods.CONNECT_CA_ANCHORS, DCSpecificRequest())
             ).local_markers
             for (name, _), pem in saved:
-                (marker,) = (each for each in markers_in(pem) if each.endswith("@people.invalid"))
+                (marker,) = (
+                    each
+                    for each in markers_in(load_certificate(pem))
+                    if each.endswith("@people.invalid")
+                )
                 is_right = (marker in excluded) == (name in site.removed_tokens)
                 assert is_right, f"{site.name} misjudges a certificate of {name}"
 

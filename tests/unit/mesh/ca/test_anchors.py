@@ -195,7 +195,7 @@ async def test_leaves_keep_to_the_name_constraints_of_an_operators_root(permitte
     await dc1.ca.initialize_primary()
     web = SpiffeServiceId(dc1.ca.provider().trust.host, "default", "dc1", "web")
     request = leaf_request(LeafSubject("web", web.uri), load_key(OTHER.key_pem))
-    leaf = await dc1.signer.sign(request, web, (exclusions.marker_of(MACHINE),))
+    leaf = await dc1.signer.sign(await dc1.signer.check(request), (exclusions.marker_of(MACHINE),))
     assert accepted(leaf, OTHER.key_pem, dc1.roots_pem)
     assert bool(serial_tags(leaf.serial_number)) == isinstance(permitted, x509.DNSName)
 

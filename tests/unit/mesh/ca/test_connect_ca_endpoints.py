@@ -60,12 +60,12 @@ class Authority:
     async def sign_intermediate(self, _request_pem: str, _holder: str) -> str:
         return "intermediate"
 
-    async def identify(self, request_pem: str) -> SpiffeServiceId | AgentId:
+    async def check(self, request_pem: str) -> SimpleNamespace:
         if request_pem == "service":
-            return SpiffeServiceId("x.consul", "default", "dc1", "web")
-        return AgentId("x.consul", "dc1", "node")
+            return SimpleNamespace(identity=SpiffeServiceId("x.consul", "default", "dc1", "web"))
+        return SimpleNamespace(identity=AgentId("x.consul", "dc1", "node"))
 
-    async def sign(self, _request_pem: str, *_names: object) -> ca.IssuedCert:
+    async def sign(self, *_arguments: object) -> ca.IssuedCert:
         return SIGNED
 
 

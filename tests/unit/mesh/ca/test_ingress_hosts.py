@@ -52,4 +52,4 @@ async def test_a_gateway_gets_its_hosts_unless_they_could_name_a_server(
     roots = await primary.roots(DCSpecificRequest())
     _, csr = signing_request(LeafRequest("dc1", service, dns_names=(name,)), roots.trust_domain)
     with contextlib.nullcontext() if is_signed else pytest.raises(LeafNameError):
-        await primary.signer.identify(csr)
+        await primary.signer.check(csr)

@@ -46,7 +46,8 @@ from proconsul.mesh.ca.requesters import (
 )
 from proconsul.mesh.ca.signing import PersonalLimits
 from proconsul.net.stream import PeerInfo
-from proconsul.pki.ca import LeafSubject, leaf_request
+from proconsul.pki.ca import LeafSubject, SignedLeaf, leaf_request
+from proconsul.pki.certificates import load_certificate
 from proconsul.pki.mesh_keys import generate
 from proconsul.rpc.table import Call
 from tests.support.authority_support import CLUSTER, made_primary
@@ -112,7 +113,7 @@ async def test_nobody_gets_the_leaf_of_the_servers_before_they_have_a_token() ->
 async def test_a_name_that_would_change_the_identity_is_not_signed() -> None:
     primary = await made_primary()
     with pytest.raises(CaError, match="must be a service or agent ID"):
-        await primary.signer.identify(csr(f"{PEOPLE.uri}%2Fsvc%2Fdb"))
+        await primary.signer.check(csr(f"{PEOPLE.uri}%2Fsvc%2Fdb"))
 
 
 @pytest.mark.parametrize("count", [NAMES_MAX, NAMES_MAX + 1])
@@ -120,7 +121,7 @@ async def test_a_leaf_has_a_limited_number_of_names(count: int) -> None:
     primary = await made_primary()
     request = csr(AGENT.uri, *(f"host{number}.example.com" for number in range(count)))
     with pytest.raises(CaError, match="asks for more than") if count > NAMES_MAX else nullcontext():
-        await primary.signer.identify(request)
+        await primary.signer.check(request)
 
 
 async def test_an_ingress_gateway_without_hosts_gets_its_default_name() -> None:
@@ -136,7 +137,7 @@ async def test_an_ingress_gateway_without_hosts_gets_its_default_name() -> None:
         MessageType.CONFIG_ENTRY, ConfigEntryRequest("upsert", "dc1", from_map(entry))
     )
     gateway = replace(PEOPLE, service="in")
-    assert await primary.signer.identify(csr(gateway.uri, "*.ingress.consul")) == gateway
+    assert (await primary.signer.check(csr(gateway.uri, "*.ingress.consul"))).identity == gateway
 
 
 @pytest.mark.parametrize(
@@ -162,17 +163,19 @@ async def test_a_person_gets_no_leaf_that_outlasts_her_limit(
     primary = await made_primary()
     leaf, _ = await primary.leaf()
     monkeypatch.setattr(
-        type(primary.ca.provider()), "sign_leaf", mock.AsyncMock(return_value=leaf.cert_pem)
+        type(primary.ca.provider()),
+        "sign_leaf",
+        mock.AsyncMock(return_value=SignedLeaf.of(load_certificate(leaf.cert_pem))),
     )
     limits = PersonalLimits(marker_of(APP), int(leaf.validity.ends_s) * 10**9 + limit_ns)
     with nullcontext() if is_issued else pytest.raises(CaError, match="longer than requested"):
-        await primary.signer.sign(csr(PEOPLE.uri), PEOPLE, person=limits)
+        await primary.signer.sign(await primary.signer.check(csr(PEOPLE.uri)), person=limits)
 
 
 async def test_the_leaf_of_a_person_is_shortened_to_her_limit() -> None:
     primary = await made_primary()
     limits = PersonalLimits(marker_of(APP), primary.now_ns + 600 * 10**9)
-    leaf = await primary.signer.sign(csr(PEOPLE.uri), PEOPLE, person=limits)
+    leaf = await primary.signer.sign(await primary.signer.check(csr(PEOPLE.uri)), person=limits)
     assert 0 <= limits.ends_ns / 10**9 - leaf.validity.ends_s < 5
 
 

@@ -96,6 +96,23 @@ async def test_leaves_verify(settings: dict[str, Any]) -> None:
     assert other.modify_index > leaf.modify_index
 
 
+async def test_each_leaf_costs_one_write_and_concurrent_ones_differ_in_their_serial_numbers() -> (
+    None
+):
+    primary = await made_primary()
+    before = primary.index
+    leaves = [leaf for leaf, _ in await asyncio.gather(*(primary.leaf() for _ in range(4)))]
+    assert primary.index == before + len(leaves)
+    assert len({leaf.serial_number for leaf in leaves}) == len(leaves)
+    for leaf in leaves:
+        facts = facts_of(leaf.cert_pem)
+        assert (int(leaf.serial_number.replace(":", ""), 16), leaf.validity) == (
+            facts.serial,
+            facts.validity,
+        )
+        assert before < leaf.modify_index <= primary.index
+
+
 async def test_an_agent_gets_its_trust_domain_corrected() -> None:
     primary = await made_primary()
     leaf, key = await primary.issue(AgentId("unknown", "dc1", "Node-1"), "localhost")
@@ -150,7 +167,7 @@ async def _request_for(primary: Datacenter, *uris: str, more: tuple[Any, ...] = 
     made = builder.add_extension(names, critical=False).sign(
         ec.generate_private_key(ec.SECP256R1()), hashes.SHA256()
     )
-    await primary.signer.identify(made.public_bytes(serialization.Encoding.PEM).decode())
+    await primary.signer.check(made.public_bytes(serialization.Encoding.PEM).decode())
 
 
 async def test_one_request_is_for_one_identity() -> None:
