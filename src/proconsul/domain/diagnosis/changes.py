@@ -8,8 +8,10 @@ See docs/design/diagnosis.md.
 
 from __future__ import annotations
 
-from collections import Counter
+import heapq
+from bisect import insort
 from collections.abc import Iterable
+from typing import TypeAlias
 
 from proconsul.domain.base import GoStruct, ReportRecord
 
@@ -111,32 +113,61 @@ class ChangeEntry(ReportRecord, frozen=True):
     """True for the servers' upkeep, and for the renewal of a certificate."""
 
 
-def merge_pool(first: ChangePool, *others: ChangePool) -> ChangePool:
-    """Returns the union of these parts of one pool, within its capacity.
+ChangeKey: TypeAlias = tuple[int, int]
+"""The time and the ID of an entry."""
+
+
+class KeptChanges:
+    """The union of the parts of one pool that were added, within its capacity.
 
     A busy or hostile author must not evict the entries of others. So every author's newest entry is kept
     first, then everybody's second newest, and so on. Adding entries never brings an evicted one back, so all
-    servers get the same result, in whichever order they merge.
+    servers get the same result, in whichever order they add the parts.
 
         a pool for 1000 gets               it keeps
         5 of Ada, then 9000 of a script    all 5 of Ada, and the newest 995 of the script
         800 of Ada, then 800 of Bob        the newest 500 of each
     """
-    parts = first, *others
-    unique = {(row.at_ns, row.id): row for part in parts for row in part.changes}
-    newest_first = [unique[key] for key in sorted(unique, reverse=True)]
-    ranked = sorted(enumerate(_ranks(newest_first)), key=lambda pair: pair[1])
-    capacity = _CAPACITIES.get(first.name, BRANCH_CAPACITY)
-    evicted = {position for position, _ in ranked[capacity:]}
-    kept = [row for position, row in enumerate(newest_first) if position not in evicted]
-    losses = [part.dropped_until_ns for part in parts]
-    losses += (newest_first[position].at_ns for position in evicted)
-    return ChangePool(first.name, tuple(reversed(kept)), max(losses))
 
+    def __init__(self, name: str) -> None:
+        self.name = name
+        self.changes: dict[ChangeKey, RecordedChange] = {}
+        self.dropped_until_ns = 0
+        self._of_groups: dict[str, list[ChangeKey]] = {}
+        """The keys of each group of authors, oldest first. No list is empty."""
 
-def _ranks(newest_first: Iterable[RecordedChange]) -> Iterable[int]:
-    """Yields for each entry how many newer ones its author has."""
-    counts = Counter[str]()
-    for row in newest_first:
-        yield counts[row.author.group]
-        counts[row.author.group] += 1
+    def add(self, part: ChangePool) -> tuple[set[ChangeKey], set[ChangeKey]]:
+        """Returns the keys that the pool has gained, and those that it has lost."""
+        added = set()
+        for row in part.changes:
+            if (key := (row.at_ns, row.id)) not in self.changes:
+                added.add(key)
+                self.changes[key] = row
+                insort(self._of_groups.setdefault(row.author.group, []), key)
+        evicted = self._evict()
+        losses = self.dropped_until_ns, part.dropped_until_ns, *(at_ns for at_ns, _ in evicted)
+        self.dropped_until_ns = max(losses)
+        return added - evicted, evicted - added
+
+    def _evict(self) -> set[ChangeKey]:
+        """Removes the oldest entry among the authors with the most, until the rest fits."""
+        evicted = set[ChangeKey]()
+        excess = len(self.changes) - _CAPACITIES.get(self.name, BRANCH_CAPACITY)
+        groups = self._of_groups.items() if excess > 0 else ()
+        busiest = [(-len(keys), keys[0], group) for group, keys in groups]
+        heapq.heapify(busiest)
+        for _ in range(excess):
+            _, key, group = heapq.heappop(busiest)
+            evicted.add(key)
+            keys = self._of_groups[group]
+            del self.changes[key], keys[0]
+            if keys:
+                heapq.heappush(busiest, (-len(keys), keys[0], group))
+            else:
+                del self._of_groups[group]
+        return evicted
+
+    def part(self, keys: Iterable[ChangeKey] | None = None) -> ChangePool:
+        """Returns the entries with these keys, or all of them."""
+        rows = (self.changes[key] for key in sorted(self.changes if keys is None else keys))
+        return ChangePool(self.name, tuple(rows), self.dropped_until_ns)

@@ -1,6 +1,7 @@
 """One server's entries about changes, in memory and in its data directory. They are not in Raft.
 
-Each pool has a file, which is written only after that pool has changed.
+Each pool has a file, and a journal to which its new entries are appended. An eviction is not written,
+because adding the same entries at the next start repeats it.
 
 See docs/design/diagnosis.md.
 """
@@ -8,19 +9,18 @@ See docs/design/diagnosis.md.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Collection, Iterable
-from contextlib import suppress
-from itertools import groupby
+from collections.abc import Collection
+from itertools import takewhile
 from pathlib import Path
 from urllib.parse import quote
 
 from proconsul.domain.diagnosis.changes import (
     BRANCH_POOL_PREFIX,
+    ChangeKey,
     ChangePool,
-    RecordedChange,
-    merge_pool,
+    KeptChanges,
 )
-from proconsul.federation.status.history.files import HistoryFile
+from proconsul.federation.status.history.files import HistoryJournal
 
 CHANGES_PER_RESPONSE = 200
 FORMER_BRANCHES_MAX = 64
@@ -31,81 +31,94 @@ class ChangeStore:
 
     def __init__(self, data_dir: Path | None) -> None:
         self._data_dir = data_dir
-        self._files: dict[str, HistoryFile[ChangePool]] = {}
-        self.pools: dict[str, ChangePool] = {}
+        self._pools: dict[str, KeptChanges] = {}
+        self._files: dict[str, HistoryJournal[ChangePool]] = {}
+        self._unsaved: dict[str, set[ChangeKey]] = {}
+        """The pools that have changed since they were saved, with the entries that their files lack."""
         self.version = 0
-        self._arrivals: dict[tuple[str, int, int], tuple[int, RecordedChange]] = {}
+        self._arrivals: dict[tuple[str, ChangeKey], int] = {}
         """All kept entries, each with the `version` at which it arrived, in that order."""
+
+    @property
+    def pools(self) -> dict[str, ChangePool]:
+        """A copy of all entries, by the names of their pools."""
+        return {name: pool.part() for name, pool in self._pools.items()}
 
     def add(self, part: ChangePool) -> None:
         """Merges a part of a pool. Adding it again changes nothing."""
-        before = self.pools.get(part.name, ChangePool(part.name))
-        after = merge_pool(before, part)
-        if after == before:
+        name = part.name
+        pool = self._pools.get(name) or KeptChanges(name)
+        dropped_until_ns = pool.dropped_until_ns
+        added, evicted = pool.add(part)
+        if not added and pool.dropped_until_ns == dropped_until_ns:
             return
-        self.pools[part.name] = after
-        self._file(part.name).is_outdated = True
-        kept = {(part.name, row.at_ns, row.id): row for row in after.changes}
-        for key in {(part.name, row.at_ns, row.id) for row in before.changes} - kept.keys():
-            self._arrivals.pop(key, None)
-        for key, row in kept.items():
-            if key not in self._arrivals:
-                self.version += 1
-                self._arrivals[key] = self.version, row
+        self._pools[name] = pool
+        unsaved = self._unsaved.setdefault(name, set())
+        unsaved |= added
+        unsaved -= evicted
+        for key in evicted:
+            del self._arrivals[name, key]
+        for key in sorted(added):
+            self.version += 1
+            self._arrivals[name, key] = self.version
 
     def since(self, version: int) -> tuple[tuple[ChangePool, ...], int]:
         """Returns a batch of the entries that arrived after a version, and the version to continue from."""
-        if version >= self.version:
-            return (), self.version
-        news = [arrival for arrival in self._arrivals.values() if arrival[0] > version]
-        batch = news[:CHANGES_PER_RESPONSE]
-        reached = self.version if len(batch) == len(news) else batch[-1][0]
-        return self._as_parts(row for _, row in batch), reached
-
-    def _as_parts(self, changes: Iterable[RecordedChange]) -> tuple[ChangePool, ...]:
-        by_pool = groupby(sorted(changes, key=lambda row: row.pool), lambda row: row.pool)
-        return tuple(
-            ChangePool(name, tuple(rows), self.pools[name].dropped_until_ns)
-            for name, rows in by_pool
-        )
+        news = list(takewhile(lambda row: row[1] > version, reversed(self._arrivals.items())))
+        batch = news[-CHANGES_PER_RESPONSE:]
+        by_pool: dict[str, list[ChangeKey]] = {}
+        for (name, key), _ in batch:
+            by_pool.setdefault(name, []).append(key)
+        parts = tuple(self._pools[name].part(keys) for name, keys in sorted(by_pool.items()))
+        return parts, self.version if len(batch) == len(news) else batch[0][1]
 
     async def load(self) -> None:
         """Reads the files. Unreadable ones are renamed, and the other servers fill them again."""
         if self._data_dir is None:
             return
         directory = self._data_dir / "history/changes"
-        for path in await asyncio.to_thread(lambda: sorted(directory.glob("*.json"))):
-            if pool := await HistoryFile(self._data_dir, f"changes/{path.name}", ChangePool).load():
-                self.add(pool)
-                self._file(pool.name).is_outdated = False
+        paths = await asyncio.to_thread(
+            lambda: [*directory.glob("*.json"), *directory.glob("*.journal")]
+        )
+        for stem in sorted({path.stem for path in paths}):
+            file = HistoryJournal(self._data_dir, f"changes/{stem}.json", ChangePool)
+            for part in await file.load():
+                is_saved = part.name not in self._unsaved
+                self.add(part)
+                if is_saved:
+                    self._unsaved.pop(part.name, None)
 
     async def save(self) -> None:
-        """Writes the files of the pools that have changed. Calls must not overlap."""
-        for name, file in list(self._files.items()):
-            if pool := self.pools.get(name):
-                await file.save(pool)
+        """Writes the new entries. Calls must not overlap."""
+        for name in list(self._unsaved):
+            if (keys := self._unsaved.pop(name, None)) is None:
+                continue
+            pool = self._pools[name]
+            is_saved = False
+            try:
+                is_saved = await self._file(name).save(pool.part(keys), pool.part)
+            finally:
+                if not is_saved and name in self._pools:
+                    self._unsaved.setdefault(name, set()).update(keys & pool.changes.keys())
 
     async def forget_former_branches(self, members: Collection[str]) -> None:
         """Deletes the pools of former branches, except the `FORMER_BRANCHES_MAX` with the newest entries."""
         former = sorted(
-            (max((row.at_ns for row in pool.changes), default=0), name)
-            for name, pool in self.pools.items()
+            (max(pool.changes, default=(0, 0)), name)
+            for name, pool in self._pools.items()
             if name.startswith(BRANCH_POOL_PREFIX)
             and name.removeprefix(BRANCH_POOL_PREFIX) not in members
         )
         for _, name in former[:-FORMER_BRANCHES_MAX]:
+            file = self._file(name)
             del self._files[name]
-            for row in self.pools.pop(name).changes:
-                del self._arrivals[name, row.at_ns, row.id]
-            if self._data_dir:
-                with suppress(OSError):
-                    await asyncio.to_thread((self._data_dir / "history" / _path(name)).unlink)
+            self._unsaved.pop(name, None)
+            for key in self._pools.pop(name).changes:
+                del self._arrivals[name, key]
+            await file.delete()
 
-    def _file(self, name: str) -> HistoryFile[ChangePool]:
+    def _file(self, name: str) -> HistoryJournal[ChangePool]:
         if name not in self._files:
-            self._files[name] = HistoryFile(self._data_dir, _path(name), ChangePool)
+            path = f"changes/{quote(name, safe='', errors='replace')}.json"
+            self._files[name] = HistoryJournal(self._data_dir, path, ChangePool)
         return self._files[name]
-
-
-def _path(name: str) -> str:
-    return f"changes/{quote(name, safe='', errors='replace')}.json"

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from pathlib import Path
 from random import Random
+from unittest import mock
 
 import pytest
 from hypothesis import given, settings
@@ -60,10 +61,17 @@ def test_each_write_that_controls_access_is_recorded_or_listed_here() -> None:
     }  # fmt: skip
 
 
+def merged(*parts: c.ChangePool) -> c.ChangePool:
+    pool = c.KeptChanges(parts[0].name)
+    for part in parts:
+        pool.add(part)
+    return pool.part()
+
+
 def test_a_busy_author_evicts_only_its_own_entries() -> None:
     of_ada = [change(at_ns, "ada") for at_ns in range(1, 6)]
     of_script = [change(at_ns, "script") for at_ns in range(10, 9010)]
-    pool = c.merge_pool(c.ChangePool(c.CONFIGURATION, (*of_ada, *of_script)))
+    pool = merged(c.ChangePool(c.CONFIGURATION, (*of_ada, *of_script)))
     assert pool.changes == (*of_ada, *of_script[-995:])
     assert pool.dropped_until_ns == of_script[-996].at_ns
 
@@ -74,10 +82,10 @@ def test_a_busy_author_evicts_only_its_own_entries() -> None:
 )
 def test_the_order_of_merging_does_not_matter(authors: list[str], rng: Random) -> None:
     rows = [change(at_ns, author, "branch-x") for at_ns, author in enumerate(authors, start=1)]
-    whole = c.merge_pool(c.ChangePool("branch-x", tuple(rows)))
-    pool = c.ChangePool("branch-x")
-    for row in rng.sample(rows * 2, 2 * len(rows)):
-        pool = c.merge_pool(pool, c.ChangePool("branch-x", (row,)))
+    whole = merged(c.ChangePool("branch-x", tuple(rows)))
+    pool = merged(
+        *(c.ChangePool("branch-x", (row,)) for row in rng.sample(rows * 2, 2 * len(rows)))
+    )
     assert (pool, len(pool.changes)) == (whole, c.BRANCH_CAPACITY)
 
 
@@ -102,6 +110,74 @@ async def test_a_copy_gets_all_entries_in_batches_and_an_idle_store_writes_nothi
     restarted.add(source.pools[c.ACLS])
     await restarted.save()
     assert (list((tmp_path / "history/changes").iterdir()), source.since(version)[0]) == ([], ())
+
+
+async def record(store: ChangeStore, name: str, *times_ns: int) -> None:
+    store.add(c.ChangePool(name, tuple(change(at_ns, "ada", name) for at_ns in times_ns)))
+    await store.save()
+
+
+async def reopened(data_dir: Path) -> ChangeStore:
+    store = ChangeStore(data_dir)
+    await store.load()
+    return store
+
+
+async def test_a_change_in_a_full_pool_writes_only_its_own_bytes(tmp_path: Path) -> None:
+    store = ChangeStore(tmp_path)
+    await record(store, c.ACLS, *range(1, 1001))
+    file = tmp_path / "history/changes/acls.json"
+    before = file.stat()
+    for at_ns in (1001, 1002, 1003):
+        await record(store, c.ACLS, at_ns)
+    assert (file.stat().st_ino, file.stat().st_mtime_ns) == (before.st_ino, before.st_mtime_ns)
+    assert file.with_suffix(".journal").stat().st_size < before.st_size / 200
+    assert (await reopened(tmp_path)).pools == store.pools
+    assert store.pools[c.ACLS].dropped_until_ns == 3
+
+
+async def test_the_journal_is_compacted_before_it_outgrows_its_file(tmp_path: Path) -> None:
+    store = ChangeStore(tmp_path)
+    file = tmp_path / "history/changes/branch-x.json"
+    for first_ns in range(1, 200, 10):
+        await record(store, "branch-x", *range(first_ns, first_ns + 10))
+        assert sum(path.stat().st_size for path in file.parent.iterdir()) <= 2 * file.stat().st_size
+        assert (await reopened(tmp_path)).pools == store.pools
+
+
+@pytest.mark.parametrize("crash", ["in an append", "in a compaction"])
+async def test_a_crash_loses_no_saved_change(tmp_path: Path, crash: str) -> None:
+    store = ChangeStore(tmp_path)
+    await record(store, c.ACLS, *range(1, 11))
+    await record(store, c.ACLS, 11)
+    journal = tmp_path / "history/changes/acls.journal"
+    line = journal.read_bytes()
+    if crash == "in an append":
+        journal.write_bytes(line + line[:40])
+    else:
+        await record(await reopened(tmp_path), c.ACLS, 12)
+        assert not journal.exists()
+        journal.write_bytes(line)
+    restarted = await reopened(tmp_path)
+    await record(restarted, c.ACLS, 12)
+    await record(restarted, c.ACLS, 13)
+    kept = (await reopened(tmp_path)).pools[c.ACLS].changes
+    assert [row.at_ns for row in kept] == list(range(1, 14))
+    assert not list(tmp_path.rglob("*unreadable*"))
+
+
+async def test_a_change_that_could_not_be_saved_is_saved_later(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("proconsul.federation.status.history.files.RETRY_S", 0.0)
+    store = ChangeStore(tmp_path)
+    await record(store, c.ACLS, *range(1, 11))
+    with monkeypatch.context() as full_disk:
+        full_disk.setattr("tempfile.mkstemp", mock.Mock(side_effect=OSError("no space")))
+        await record(store, c.ACLS, 11)
+    assert (await reopened(tmp_path)).pools != store.pools
+    await store.save()
+    assert (await reopened(tmp_path)).pools == store.pools
 
 
 def test_the_difference_of_a_huge_entry_is_bounded_and_shows_a_change_at_its_end() -> None:
