@@ -1,11 +1,12 @@
-"""What an idle shop and an idle hub of three servers write to their disks, beside Consul. Needs root.
+"""What an idle shop, a cut shop and an idle hub of three servers write to disk, beside Consul. Needs root.
 
     .venv/bin/python -m bench.disk_wear [-settling 60] [-minutes 60] [-base DIRECTORY] [-alone]
 
 Each machine has its own ext4 file system on a loop device, whose counters include the file system's journal.
 Our machines come from `setup`, and their logs are on that disk. The shop is an outbound-only branch with a
-gateway, a service and its sidecar. Consul runs plain servers without a federation, proxies or logs, which
-favours it. `PROCONSUL_CURRENT_CONSUL_BIN` selects a later one than 1.8.7.
+gateway, a service and its sidecar. A second shop is the same, but its router drops all packets from the start
+of the settling time. Consul runs plain servers without a federation, proxies or logs, which favours it.
+`PROCONSUL_CURRENT_CONSUL_BIN` selects a later one than 1.8.7.
 
 The output is a Markdown table, and the exit code is 1 if the goal is missed. A server writes more in its
 first hour. A shorter measurement misses the hourly writes, which `test_idle_disks.py` counts.
@@ -41,6 +42,11 @@ SECTOR_BYTES = 512
 DISK_BYTES = 8 << 30
 MKFS = "mkfs.ext4 -q -b 4096 -J size=16 -E lazy_itable_init=0,lazy_journal_init=0"
 """A lazy initialisation would write in the background."""
+WORK = {
+    "shop": "An idle shop",
+    "cut": "A shop whose link is cut",
+    "hub": "The busiest of a hub's three servers",
+}
 
 
 @dataclass(frozen=True)
@@ -70,15 +76,20 @@ def new_disk(stack: ExitStack, path: Path) -> LoopDisk:
 
 
 def start_ours(stack: ExitStack, directory: Path, source: Path) -> dict[str, list[LoopDisk]]:
-    """Returns the disks by site, once the shop has called the hub."""
-    disks = [new_disk(stack, directory / f"disk{number}") for number in range(4)]
+    """Returns the disks by site, once both shops have called the hub, and one has lost its link."""
+    disks = [new_disk(stack, directory / f"disk{number}") for number in range(5)]
     rules = only_gateways((1, 2, 3))
-    *shells, router = stack.enter_context(some_machines(directory, range(1, 5), rules))
+    machines = stack.enter_context(some_machines(directory, range(1, 6), rules))
     roles = (BOTH, "server", "server")
-    hub = [Node(m, "dc1", f"s{m.number}", role) for m, role in zip(shells, roles, strict=True)]
-    start_router(router)
-    shop = NatSite(router, stack.enter_context(behind(router, directory / "shop", 104)), "shop")
-    for node, disk in zip((*hub, shop), disks, strict=True):
+    hub = [
+        Node(m, "dc1", f"s{m.number}", role) for m, role in zip(machines[:3], roles, strict=True)
+    ]
+    shops = []
+    for router, name in zip(machines[3:], ("shop", "cut"), strict=True):
+        start_router(router)
+        shell = stack.enter_context(behind(router, directory / name, 100 + router.number))
+        shops.append(NatSite(router, shell, name))
+    for node, disk in zip((*hub, *shops), disks, strict=True):
         node.run(f"cd {disk.path}; PATH={Path(peers.envoy()).parent}:$PATH")
         node.run(f"BUILD={source}; {WITH_BUILD}")
     for node in hub:
@@ -86,8 +97,11 @@ def start_ours(stack: ExitStack, directory: Path, source: Path) -> dict[str, lis
             raise SystemExit(error)
         node.run(f"export CONSUL_HTTP_TOKEN=$(cat {disks[0].path}/own/config/tokens/management)")
         node.wait_until_ready()
-    Fleet(hub[0], 0).join(shop)
-    return {"shop": disks[3:], "hub": disks[:3]}
+    fleet = Fleet(hub[0], 0)
+    for shop in shops:
+        fleet.join(shop)
+    netns.run(netns.command(shops[1].router.namespace, ["iptables", "-I", "FORWARD", "-j", "DROP"]))
+    return {"shop": disks[3:4], "cut": disks[4:], "hub": disks[:3]}
 
 
 def _invite(first: Node) -> str:
@@ -125,8 +139,10 @@ def measure(
         before = {disk: disk.written() for disk in disks}
         time.sleep(idle_s)
         after = {disk: disk.written() for disk in disks}
-    for site, work in (("shop", "An idle shop"), ("hub", "The busiest of a hub's three servers")):
+    for site, work in WORK.items():
         for program, sites in programs.items():
+            if site not in sites:
+                continue
             size, flushes = (
                 max(after[disk][column] - before[disk][column] for disk in sites[site])
                 for column in (0, 1)

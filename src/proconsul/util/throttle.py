@@ -2,9 +2,15 @@
 
 from __future__ import annotations
 
+from typing import NamedTuple
+
 LINES = 10
 PERIOD_S = 10.0
 REPEAT_AFTER_S = 30.0
+DOUBLINGS_MAX = 7
+"""So a lasting fault is logged about once an hour."""
+QUIET_S = 600.0
+"""A message that has not occurred for this long counts as a new fault."""
 MESSAGES_MAX = 256
 
 
@@ -33,19 +39,33 @@ class Throttle:
         return suppressed
 
 
+class _Repetition(NamedTuple):
+    logged_at: float
+    seen_at: float
+    doublings: int
+
+
 class LogDeduplicator:
-    """Allows the same message only once in `REPEAT_AFTER_S`, because loops retry much more often."""
+    """Allows the same message again after `REPEAT_AFTER_S`, and doubles that pause while it recurs.
+
+    Loops retry much more often, and a line every 30 s would write over 50 MB a day to a journaling disk.
+    """
 
     def __init__(self) -> None:
-        self._logged: dict[str, float] = {}
+        self._logged: dict[str, _Repetition] = {}
 
     def should_log(self, what: str, now: float) -> bool:
         """Returns True if `what` has not been logged for a while, and records it as logged now."""
-        if now - self._logged.get(what, -REPEAT_AFTER_S) < REPEAT_AFTER_S:
-            return False
-        if len(self._logged) >= MESSAGES_MAX:
+        last = self._logged.get(what)
+        doublings = 0
+        if last and now - last.seen_at < QUIET_S:
+            if now - last.logged_at < REPEAT_AFTER_S * 2**last.doublings:
+                self._logged[what] = last._replace(seen_at=now)
+                return False
+            doublings = min(last.doublings + 1, DOUBLINGS_MAX)
+        if not last and len(self._logged) >= MESSAGES_MAX:
             self._logged.clear()  # clients may choose names in the messages
-        self._logged[what] = now
+        self._logged[what] = _Repetition(now, now, doublings)
         return True
 
 

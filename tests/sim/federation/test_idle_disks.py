@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import logging.handlers
 import signal
 from collections import Counter
 from pathlib import Path
@@ -74,6 +75,31 @@ def test_after_an_idle_hour_no_machine_writes_more_than_twelve_times_an_hour(
     print(f"[measured] {writes}")
     assert all(files.total() <= 2 * 12 for files in writes.values()), writes
     assert federation.journal.summary() == logged
+
+
+@pytest.mark.nightly
+@pytest.mark.timeout(1800)
+def test_in_a_long_outage_neither_end_writes_or_logs_more_than_twelve_times_an_hour(
+    federation: Federation,
+) -> None:
+    (hub,) = federation.add_datacenter("dc1", s1="server,gateway")
+    (shop,) = federation.add_outbound_only("dc2", "-branch", t1="server,gateway")
+    AddedService(shop, "till", ["stock.dc1"])
+    AddedService(hub, "stock")
+    federation.sleep(120)
+    federation.cut_link("dc1", "dc2")
+    federation.sleep(HOUR_S)
+    lines = logging.handlers.BufferingHandler(10_000)
+    lines.setLevel(logging.INFO)
+    lines.addFilter(lambda record: not record.name.startswith("proconsul.simulation"))
+    logging.getLogger("proconsul").addHandler(lines)
+    try:
+        writes = idle_writes(federation, HOUR_S)
+    finally:
+        logging.getLogger("proconsul").removeHandler(lines)
+    logged = [record.getMessage() for record in lines.buffer]
+    print(f"[measured] {writes} {logged}")
+    assert all(files.total() + len(logged) <= 12 for files in writes.values())
 
 
 @starts_from(one_server)

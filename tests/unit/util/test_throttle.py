@@ -31,6 +31,16 @@ def test_the_same_is_logged_once_in_a_while() -> None:
     assert [deduplicator.should_log("a", REPEAT_AFTER_S + at) for at in (0.0, 1.0)] == [True, False]
 
 
+def test_a_lasting_fault_is_logged_ever_less_often_and_a_new_one_promptly() -> None:
+    deduplicator = LogDeduplicator()
+    logged = [at for at in range(0, 12_000, 10) if deduplicator.should_log("a", at)]
+    assert logged == [0, 30, 90, 210, 450, 930, 1890, 3810, 7650, 11_490]
+    assert [at for at in range(12_600, 12_640, 10) if deduplicator.should_log("a", at)] == [
+        12_600,
+        12_630,
+    ]
+
+
 def test_names_that_callers_choose_do_not_pile_up() -> None:
     deduplicator = LogDeduplicator()
     assert all(deduplicator.should_log(str(number), 1.0) for number in range(3 * MESSAGES_MAX))
