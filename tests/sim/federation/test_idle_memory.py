@@ -140,6 +140,22 @@ def test_deleted_tokens_services_keys_and_sessions_leave_the_memory(federation: 
 
 
 @pytest.mark.nightly
+def test_a_client_that_keeps_tokens_for_days_stops_growing_at_its_limit(
+    federation: Federation, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A client is not told which token was deleted, and needs the others in an outage."""
+    monkeypatch.setattr(remote_rows, "UNUSED_S", 7 * 86400)
+    monkeypatch.setattr(remote_rows, "TOKENS_MAX", 8)
+    monkeypatch.setattr(remote_rows, "ROWS_MAX", 8)
+    server_and_client(federation)
+    for number in range(8):
+        churn_data(federation, f"earlier{number}")
+    found = growing(federation, lambda number: churn_data(federation, f"job{number}"), 70)
+    assert not found, "\n".join(map(str, sorted(found.items())))
+    assert count_objects([federation["c1"]])["ACLToken"] == 8
+
+
+@pytest.mark.nightly
 @pytest.mark.timeout(1200)
 def test_removed_proxies_machines_and_sites_leave_only_their_rows_in_the_record(
     federation: Federation,
