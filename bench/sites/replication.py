@@ -28,6 +28,8 @@ MANY = 2000
 CHANGES = 18
 PERIOD_S = 1.2
 """The time between two changes in one primary. Consul replicates at most once a second."""
+WINDOW_S = 30.0
+"""It has the changes and the work that follows them, and each of the servers' inspections once."""
 LAG_S_MAX = 10
 WRITERS = 8
 
@@ -175,21 +177,25 @@ def _figures(kind: _Kind) -> Iterator[Figure]:
 
 
 def _costs(pairs: Sequence[_Pair], kind: _Kind) -> list[_Cost]:
-    """Periods with a change and idle ones alternate, so that other load on the machine affects both."""
+    """Compares a window with changes and an idle one.
+
+    The history and the findings follow a change seconds later. If short periods with and without a change
+    alternated, that work would fall into both, and the difference would hide it.
+    """
     agents = [agent for pair in pairs for agent in (pair.primary, pair.secondary)]
-    totals_s = [0.0] * len(agents)
-    time.sleep(5)
-    for number, sign in product(range(CHANGES), (1, -1)):
+
+    def used_s(changes: int) -> list[float]:
         before = [agent.cpu_s() for agent in agents]
         began = time.monotonic()
-        for turn, pair in enumerate(pairs, 1):
-            if sign > 0:
-                pair.change(kind, number)
-            time.sleep(max(0, began + turn * PERIOD_S / (len(pairs) + 1) - time.monotonic()))
-        time.sleep(max(0, began + PERIOD_S - time.monotonic()))
-        for at, agent in enumerate(agents):
-            totals_s[at] += sign * (agent.cpu_s() - before[at])
-    means_ms = [total / CHANGES * 1e3 for total in totals_s]
+        for turn, (number, pair) in enumerate(product(range(changes), pairs), 1):
+            pair.change(kind, number)
+            time.sleep(max(0, began + turn * PERIOD_S / len(pairs) - time.monotonic()))
+        time.sleep(max(0, began + WINDOW_S - time.monotonic()))
+        return [agent.cpu_s() - earlier for agent, earlier in zip(agents, before, strict=True)]
+
+    time.sleep(WINDOW_S - CHANGES * PERIOD_S)
+    windows = zip(used_s(CHANGES), used_s(0), strict=True)
+    means_ms = [(busy_s - idle_s) / CHANGES * 1e3 for busy_s, idle_s in windows]
     costs = list(map(_Cost, means_ms[::2], means_ms[1::2]))
     print(f"  {kind.title}: {'; '.join(map(str, costs))}", file=sys.stderr)
     return costs
