@@ -52,14 +52,14 @@ class RpcAudit:
         self.log = log
         self._store = store
 
-    async def note_request(self, event: AuditEvent, method: Method, request: Any) -> None:
+    def note_request(self, event: AuditEvent, method: Method, request: Any) -> None:
         """Adds the sender and the object to an event. Call it before the RPC changes them."""
         secret = getattr(request, "token", "")
         if event.principal is None or event.principal.secret != secret:
             event.principal = self.log.identify(secret)
         event.object = objects.of_request(method, request)
         if self._store is not None:
-            event.object["before"] = await objects.stored(self._store, method, request)
+            event.object["before"] = objects.stored(self._store, method, request)
 
     @staticmethod
     def note_response(event: AuditEvent, method: Method, request: Any, response: Any) -> None:
@@ -99,7 +99,7 @@ class RpcAudit:
             nonlocal request
             request = decoded
             if not event.is_routine:
-                await self.note_request(event, method, request)
+                self.note_request(event, method, request)
             response = await serve(request, encoded)
             await self._note_served(event, method, request, response)
             return response

@@ -47,7 +47,6 @@ from proconsul.domain.peering import requests as peering
 from proconsul.domain.queries.types import PreparedQueryRequest
 from proconsul.rpc import methods as m
 from proconsul.rpc.table import Empty, Method
-from proconsul.runtime.scheduler import run_steps
 from proconsul.util.errors import ProconsulError
 
 if TYPE_CHECKING:
@@ -213,13 +212,13 @@ def of_response(method: Method, request: Any, response: Any) -> dict[str, Any]:
     return fields
 
 
-async def stored(store: Store, method: Method, request: Any) -> dict[str, Any]:
+def stored(store: Store, method: Method, request: Any) -> dict[str, Any]:
     """Returns the row that a write names only by its ID, as it is before the write; {} if there is none."""
     token = None
     with suppress(ProconsulError):  # the ID is malformed
         match method:
             case m.INTENTION_APPLY if request.intention and request.intention.id:
-                found = await run_steps(store.intentions.find(request.intention.id))
+                found = store.intentions.find(request.intention.id)
                 return listed_fields(found.value)
             case m.PREPARED_QUERY_APPLY if request.query and request.query.id:
                 query = store.queries.get(request.query.id).value

@@ -95,7 +95,7 @@ async def keep_entries(context: ServerContext, lock: asyncio.Lock) -> None:
             if request := next(_changes(context), None):
                 await context.apply(MessageType.CONFIG_ENTRY, request)
                 continue
-        entries = context.store.config_entries.all(SERVICE_FAILOVER)
+        entries = context.store.config_entries.all_of_type(ServiceFailoverConfigEntry)
         await next_change((entries.watch, context.store.metadata.version().watch))
         await asyncio.sleep(PAUSE_S)
 
@@ -136,7 +136,7 @@ async def keep_local_namesakes(context: ServerContext) -> None:
     """A routine of every leader. It also finds the instances that were not added by `services add`."""
     store = context.store
     while True:
-        entries = store.config_entries.all(SERVICE_FAILOVER)
+        entries = store.config_entries.all_of_type(ServiceFailoverConfigEntry)
         watches = []
         before = set(store.metadata.get(LOCAL_NAMESAKES).value or ())
         names = set()

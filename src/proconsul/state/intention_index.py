@@ -15,6 +15,7 @@ from proconsul.domain.mesh.config_entries.kinds import (
     ServiceIntentionsConfigEntry,
     SourceIntention,
 )
+from proconsul.domain.mesh.intentions.entries import source_id
 from proconsul.domain.mesh.intentions.types import Intention
 from proconsul.state.tables import INTENTIONS_FROM, INTENTIONS_TO
 from proconsul.state.transaction import Transaction
@@ -57,7 +58,29 @@ def note_entry(
             tx.put(tx.group(tx.t.intention_sources, source), (to, _IN_ENTRY), None)
         if not is_alike or before.get(source) != after.get(source):
             tx.touch((INTENTIONS_FROM, source))
+    _regroup(tx, tx.t.intention_ids, to, _ids(before, to), _ids(after, to))
+    _regroup(tx, tx.t.intention_sites, to, _sites(before), _sites(after))
     _changed(tx, to)
+
+
+def _ids(sources: dict[str, list[SourceIntention]], to: str) -> set[str]:
+    return {row.legacy_id or source_id(row.name, to) for rows in sources.values() for row in rows}
+
+
+def _sites(sources: dict[str, list[SourceIntention]]) -> set[str]:
+    sides = (
+        (row.datacenter, row.destination_datacenter) for rows in sources.values() for row in rows
+    )
+    return {name for names in sides for name in names if name}
+
+
+def _regroup(
+    tx: Transaction, index: dict[str, dict[str, None]], to: str, before: set[str], after: set[str]
+) -> None:
+    for key in before - after:
+        tx.ungroup(index, key, to)
+    for key in after - before:
+        tx.put(tx.group(index, key), to, None)
 
 
 def _sources(entry: ConfigEntry | None) -> dict[str, list[SourceIntention]]:

@@ -142,9 +142,9 @@ class IntentionQueries:
     def all(self) -> Steps[QueryResult[Ranked]]:
         """Returns all intentions in the order in which they decide. They are sorted once per change."""
         if self._ranked_version != self._version():
-            yield from self._prepare(self._destinations())
+            yield from self._prepare(self.destinations())
         if self._ranked_version != self._version():
-            rows = (row for name in self._destinations() for row in self.to(name).all)
+            rows = (row for name in self.destinations() for row in self.to(name).all)
             self._ranked = Ranked(rows, is_migrated=self.is_migrated)
             self._ranked_version = self._version()
         return self._result(self._ranked)
@@ -190,7 +190,12 @@ class IntentionQueries:
             self.to(name)
             yield
 
-    def _destinations(self) -> Iterable[str]:
+    def named_datacenters(self) -> Iterable[str]:
+        """Returns the datacenters that intentions name on either side."""
+        return self._tables().intention_sites.keys()
+
+    def destinations(self) -> Iterable[str]:
+        """Returns the names that have intentions, in lower case."""
         t = self._tables()
         of_entries = (name for kind, name in t.config_entries if kind == SERVICE_INTENTIONS)
         return dict.fromkeys((*t.intention_rows, *of_entries))
@@ -201,6 +206,10 @@ class IntentionQueries:
     def version(self) -> QueryResult[None]:
         """Returns the index of all intentions, and a watch that fires only after a restore."""
         return self._result(None, ())
+
+    def watch(self) -> Watch:
+        """Returns a watch for all intentions."""
+        return self._result(None).watch
 
     def stored(self) -> QueryResult[Stored]:
         """Returns both forms as they are stored."""
@@ -228,25 +237,26 @@ class IntentionQueries:
                 return intention if intention.sides == pair.sides else None
         return None
 
-    def find(self, intention_id: str) -> Steps[QueryResult[Intention | None]]:
+    def find(self, intention_id: str) -> QueryResult[Intention | None]:
         """Returns the row, or the source of an entry, that has this ID."""
         if (result := self.get(intention_id)).value is not None:
             return result
-        index, ranked, watch = yield from self.all()
-        return QueryResult(index, ranked.by_id.get(uuid_key(intention_id)), watch)
+        key = uuid_key(intention_id)
+        destinations = self._tables().intention_ids.get(key, ())
+        found = (row for name in destinations if (row := self.to(name).by_id.get(key)))
+        return self._result(max(found, key=ixn.rank, default=None))
 
-    def find_exact(self, names: IntentionQueryExact) -> Steps[QueryResult[Intention | None]]:
+    def find_exact(self, names: IntentionQueryExact) -> QueryResult[Intention | None]:
         """Returns the intention between two services."""
-        index, ranked, watch = yield from self.all()
         to = IntentionMatchEntry(ixn.DEFAULT_NAMESPACE, names.destination_name)
         found = (
             row
-            for row in ranked.matching(ixn.MATCH_DESTINATION, to)
+            for row in self.to(go_lower(to.name)).matching(ixn.MATCH_DESTINATION, to)
             if (row.source_name, row.destination_name) == (names.source_name, to.name)
             and (row.source_peer or "") == names.source_peer
             and not row.names_site
         )
-        return QueryResult(index, next(found, None), watch)
+        return self._result(next(found, None))
 
     def get(self, intention_id: str) -> QueryResult[Intention | None]:
         """Returns one row by its ID. The case of letters does not matter."""

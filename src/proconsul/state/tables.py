@@ -165,6 +165,10 @@ class Tables:
         """By the destination in lower case, and the row's key."""
         self.intention_sources: dict[str, dict[tuple[str, str], None]] = {}
         """By source: each destination with the key of its row, or "" for its entry. Names are lower case."""
+        self.intention_ids: dict[str, dict[str, None]] = {}
+        """By the ID that a source has or would have: the destination of its entry, in lower case."""
+        self.intention_sites: dict[str, dict[str, None]] = {}
+        """By each datacenter that sources name on either side: the destinations of their entries."""
         self.ranked_intentions: dict[tuple[str, bool], Ranked] = {}
         """By destination and `intentions_migrated`: both forms, kept from the first query until a change."""
         self.gateway_services: dict[GatewayKey, GatewayService] = {}

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import math
 import time
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
+from enum import IntEnum, auto
+from typing import TypeAlias
 
 from msgspec.structs import replace
 
@@ -33,6 +35,24 @@ from proconsul.util.gocase import go_lower
 InstanceList = list[catalog.CheckServiceNode]
 
 _FAILING = (catalog.WARNING, catalog.CRITICAL)
+
+
+class FactTopic(IntEnum):
+    """What a lookup asks the facts about. Only the first three topics have a name."""
+
+    SERVICE = auto()
+    """The instances, proxies and config entries of a name in lower case, also those from peers."""
+    INTENTIONS_TO = auto()
+    """The intentions for a destination in lower case."""
+    INTENTIONS_FROM = auto()
+    """The intentions that match a source."""
+    GATEWAYS = auto()
+    QUERIES = auto()
+    PUBLISHED = auto()
+    ALL_SERVICES = auto()
+
+
+Lookup: TypeAlias = tuple[FactTopic, str]
 
 
 @dataclass(slots=True)
@@ -76,6 +96,8 @@ class DatacenterFacts:
     """The other datacenters that are outbound-only. Calls to them take our gateways in every mode."""
     undecided: set[str] = field(default_factory=set)
     """The services that do not fail over, because they have an instance here but no choice."""
+    lookups: set[Lookup] = field(default_factory=set)
+    """What was looked up. Routes and places note all that they read, so a result can follow its inputs."""
 
     def fill(
         self,
@@ -128,8 +150,18 @@ class DatacenterFacts:
         ):
             self.failed_servers.add(row.node.node)
 
+    def note(self, topic: FactTopic, name: str = "") -> None:
+        """Adds to `lookups`. Call it before reading a table directly."""
+        self.lookups.add((topic, name))
+
+    def mesh_services(self) -> Iterator[str]:
+        """Yields the names that have proxies or a terminating gateway. Only iterating is a lookup."""
+        self.note(FactTopic.ALL_SERVICES)
+        yield from {*self.proxies, *self.terminating} - {WILDCARD}
+
     def entry(self, kind: str, name: str) -> ConfigEntry | None:
         """Returns a config entry, if it exists."""
+        self.note(FactTopic.SERVICE, go_lower(name))
         return self.entries.get((kind, go_lower(name)))
 
     def separates(self, service: str, first: str, second: str) -> bool:
@@ -149,6 +181,7 @@ class DatacenterFacts:
     def instances(self, service: str, *, connect: bool) -> InstanceList:
         """Returns the instances of a service, or with `connect` those that accept its calls in the mesh."""
         name = go_lower(service)
+        self.note(FactTopic.SERVICE, name)
         if not connect:
             return self.services.get(name, [])
         gateways = self.terminating.get(name) or self.terminating.get(WILDCARD, [])

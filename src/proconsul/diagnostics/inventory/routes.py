@@ -5,10 +5,16 @@ A route says where calls may go. `situation` decides which of these places they 
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from functools import cache, partial
 from typing import NamedTuple
 
-from proconsul.diagnostics.inventory.facts import DatacenterFacts, InstanceList, Inventory
+from proconsul.diagnostics.inventory.facts import (
+    DatacenterFacts,
+    FactTopic,
+    InstanceList,
+    Inventory,
+)
 from proconsul.domain.catalog import types as catalog
 from proconsul.domain.diagnosis.causes import requests
 from proconsul.domain.diagnosis.findings import FindingRow
@@ -98,9 +104,22 @@ class Routes:
 
     def of_proxies(self, origin: DatacenterFacts) -> list[CallRoute]:
         """Returns the routes of all sidecars, ingress and API gateways. Equal upstreams share one."""
+        callers = self.callers(
+            origin, origin.kinds.get(catalog.CONNECT_PROXY, ()), origin.published
+        )
+        routes = [self.follow(origin, wanted, rows) for wanted, rows in callers.items()]
+        return self.of_ingress(origin, origin.kinds.get(catalog.INGRESS_GATEWAY, ())) + routes
+
+    def callers(
+        self,
+        origin: DatacenterFacts,
+        sidecars: Iterable[catalog.CheckServiceNode],
+        published: Iterable[tuple[str, str]],
+    ) -> dict[Wanted, InstanceList]:
+        """Returns the upstreams of these sidecars and the backends of these API gateways, with who calls."""
         callers: dict[Wanted, InstanceList] = {}
         implicit = cache(partial(self._implicit_upstreams, origin))
-        for row in origin.kinds.get(catalog.CONNECT_PROXY, ()):
+        for row in sidecars:
             proxy = row.service.proxy
             upstreams = list(proxy.upstreams or ())
             if proxy.mode == catalog.TRANSPARENT:
@@ -123,22 +142,23 @@ class Routes:
                     upstream.destination_peer or "",
                 )
                 callers.setdefault(wanted, []).append(row)
-        for gateway, backend in origin.published:
+        for gateway, backend in published:
             rows = origin.instances(gateway, connect=False)
             callers.setdefault(Wanted(backend, origin.name), []).extend(rows)
-        routes = [self.follow(origin, wanted, rows) for wanted, rows in callers.items()]
-        return self._of_ingress(origin) + routes
+        return callers
 
     def _implicit_upstreams(
         self, origin: DatacenterFacts, source: str, gateway_mode: str
     ) -> list[catalog.Upstream]:
         """Returns the services that intentions allow a transparent proxy to call, without destinations."""
+        origin.note(FactTopic.INTENTIONS_FROM, source)
+        origin.note(FactTopic.INTENTIONS_FROM, WILDCARD)
         keys = (folded(source), WILDCARD)
         stored = (row for key, rows in origin.intentions.items() if key[0] in keys for row in rows)
         matching = (row for row in stored if row.source_name in (source, WILDCARD))
         site = CallerSite(origin.name, origin.roles.is_branch(origin.name))
         intentions = sorted(site.select(matching), key=rank)
-        services = {*origin.proxies, *origin.terminating} - {WILDCARD, go_lower(source)}
+        services = (name for name in origin.mesh_services() if name != go_lower(source))
         allowed = allowed_destinations(
             intentions, services, default_allows=self._inventory.default_allows
         )
@@ -149,18 +169,18 @@ class Routes:
         )
         return central_upstreams(source, gateway_mode, names, origin.entry)
 
-    def _of_ingress(self, origin: DatacenterFacts) -> list[CallRoute]:
+    def of_ingress(
+        self, origin: DatacenterFacts, instances: Iterable[catalog.CheckServiceNode]
+    ) -> list[CallRoute]:
+        """Returns a route for each service behind each of the ingress gateways with these instances."""
         routes = {}
-        gateways = {row.service.service for row in origin.kinds.get(catalog.INGRESS_GATEWAY, ())}
+        gateways = {row.service.service for row in instances}
         for gateway in sorted(gateways):
             entry = origin.entry(catalog.INGRESS_GATEWAY, gateway)
             rows = origin.instances(gateway, connect=False)
             for link in services_behind(entry) if entry else ():
                 is_wildcard = link.service.name == WILDCARD
-                names = (
-                    {*origin.proxies, *origin.terminating} if is_wildcard else {link.service.name}
-                )
-                for name in names - {WILDCARD}:
+                for name in origin.mesh_services() if is_wildcard else [link.service.name]:
                     route = self.follow(origin, Wanted(name, origin.name), rows)
                     if not is_wildcard or route.protocol == link.protocol:
                         routes[gateway, name] = route
@@ -220,6 +240,7 @@ class Routes:
         return route._replace(paths=[targets], query=query.service)
 
     def _resolved(self, home: DatacenterFacts, name: str) -> PreparedQuery | None:
+        home.note(FactTopic.QUERIES)
         if query := home.queries.get(go_lower(name)):
             return query
         prefix = max(filter(go_lower(name).startswith, home.templates), key=len, default=None)

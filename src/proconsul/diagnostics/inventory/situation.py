@@ -6,7 +6,12 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 from proconsul.diagnostics.failover import Vacancy, is_drained
-from proconsul.diagnostics.inventory.facts import DatacenterFacts, InstanceList, Inventory
+from proconsul.diagnostics.inventory.facts import (
+    DatacenterFacts,
+    FactTopic,
+    InstanceList,
+    Inventory,
+)
 from proconsul.diagnostics.inventory.routes import CallRoute
 from proconsul.domain.base import GoStruct
 from proconsul.domain.catalog import types as catalog
@@ -85,6 +90,7 @@ class Situation:
 
     def gateways(self, datacenter: DatacenterFacts) -> InstanceList:
         """Returns the mesh gateways that work."""
+        datacenter.note(FactTopic.GATEWAYS)
         return [row for row in datacenter.gateways if self.is_healthy(datacenter.name, row)]
 
     def living_servers(self, datacenter: DatacenterFacts) -> set[str]:
@@ -214,6 +220,7 @@ class Situation:
         healthy = None
         if home is not None:
             connect = route.query is None or route.query.connect or bool(route.callers)
+            home.note(FactTopic.SERVICE, go_lower(target.service))
             rows = home.imported.get((go_lower(peer), go_lower(target.service), connect), [])
             is_cut = target.mesh_gateway.mode == "local" and not self.gateways(home)
             is_usable = (

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 
@@ -12,11 +13,12 @@ from proconsul.domain.mesh.intentions.added_names import names_of
 from proconsul.domain.mesh.intentions.dotted_names import DottedName
 from proconsul.domain.mesh.intentions.types import Intention
 from proconsul.runtime.scheduler import run_steps
-from proconsul.runtime.workers import compute
 from proconsul.server.context import ServerContext
+from proconsul.state.tables import INTENTIONS_TO
 from proconsul.util.gocase import go_lower
 from proconsul.util.invisible import as_seen, quoted_visibly
 from proconsul.util.listing import some_names
+from proconsul.util.steps import Steps
 
 
 class _Suspects(NamedTuple):
@@ -25,26 +27,37 @@ class _Suspects(NamedTuple):
 
 
 class IntentionNames:
-    """The history asks every 5 s, so this reads the intentions again only when they have changed."""
+    """The history asks every 5 s, so this reads only the destinations whose intentions have changed."""
 
     def __init__(self, context: ServerContext) -> None:
         self._context = context
-        self._version: object = None
-        self._suspects = _Suspects([], [])
+        self._version = -1
+        self._suspects: dict[str, _Suspects] = {}
+        """By the destination in lower case. It has only those with a suspect."""
+        self._reading = asyncio.Lock()
 
     async def findings(self, reports: Iterable[SiteReport]) -> list[Finding]:
         """`reports` must be those of all sites that respond, since a name may be registered in any."""
-        store = self._context.store
-        version = id(store.tables), store.intentions.version().index
-        if version != self._version:
-            rows = (await run_steps(store.intentions.all())).value.all
-            self._suspects = await compute(_suspects, rows)
-            self._version = version
+        async with self._reading:
+            await run_steps(self._read_changes())
         return list(self._findings(reports))
+
+    def _read_changes(self) -> Steps[None]:
+        store = self._context.store
+        version = store.version
+        changed = store.changed_since(self._version, INTENTIONS_TO)
+        if changed is None:
+            changed = {*self._suspects, *store.intentions.destinations()}
+        for name in changed:
+            self._suspects[name] = _suspects(store.intentions.to(name).all)
+            if not any(self._suspects[name]):
+                del self._suspects[name]
+            yield
+        self._version = version
 
     def _findings(self, reports: Iterable[SiteReport]) -> Iterator[Finding]:
         context = self._context
-        if hidden := self._suspects.hidden:
+        if hidden := sorted({name for row in self._suspects.values() for name in row.hidden}):
             reason = (
                 f"the intentions for {some_names(list(map(quoted_visibly, hidden)))} match nothing,"
                 " because of a space at one end or an invisible character"
@@ -61,7 +74,8 @@ class IntentionNames:
         groups = self._context.groups
         names = {
             go_lower(name.text): name.text
-            for name in self._suspects.dotted
+            for row in self._suspects.values()
+            for name in row.dotted
             if (name.site in groups.datacenters() or groups.find(name.site))
             and not self._context.store.catalog.has_service(name.text)
         }

@@ -13,14 +13,11 @@ from contextlib import suppress
 from msgspec.structs import replace
 
 from proconsul.agent.certificates import CertificateWatch, agent_certificate, mesh_certificates
-from proconsul.diagnostics.inventory.facts import DatacenterFacts
 from proconsul.diagnostics.overview.server_findings import low_disk, missed_snapshots
 from proconsul.diagnostics.sites.parts import SiteParts
-from proconsul.diagnostics.sites.services import summarise_services
+from proconsul.diagnostics.sites.summary import SiteSummary
 from proconsul.domain.acl.authorizer import EVERYTHING
 from proconsul.domain.base import decode, encode
-from proconsul.domain.catalog.nearest import RANKING
-from proconsul.domain.catalog.types import API_GATEWAY
 from proconsul.domain.diagnosis.catalog import cause_in_site, cause_named, received_finding
 from proconsul.domain.diagnosis.causes import alerts, health, routes
 from proconsul.domain.diagnosis.findings import Finding, FindingRow
@@ -33,19 +30,13 @@ from proconsul.domain.diagnosis.site_report import (
 )
 from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.federation.remedies import investigate
-from proconsul.domain.mesh.config_entries.kinds import PROXY_DEFAULTS
 from proconsul.federation.status.documents import disk_of
 from proconsul.federation.status.faults import clock_skew
-from proconsul.mesh.edge.inspection.endpoints import published_backends
 from proconsul.rpc import methods
-from proconsul.runtime.scheduler import run_steps
 from proconsul.runtime.scope import gather_in_order, run_concurrently
 from proconsul.runtime.single_flight import SingleFlight
-from proconsul.runtime.workers import compute
-from proconsul.state.catalog.queries import CatalogQueries
 from proconsul.telemetry.metrics import Metrics
 from proconsul.util.errors import ProconsulError
-from proconsul.util.steps import run_to_completion
 from proconsul.util.throttle import TokenBucket
 
 WAIT_S = 900.0
@@ -53,7 +44,7 @@ WAIT_S = 900.0
 LOOK_S = 2.0
 """How often a blocked call checks for a change."""
 CPU_SHARE_MAX = 0.05
-"""The share of a core that summaries may use. So a large catalog is summarised less often."""
+"""The share of a core that summaries may use. So large changes are summarised less often."""
 FOLLOWED_MS_PER_S = 5
 """The processor time for summaries that only followers wait for. It is half a percent of a core."""
 FOLLOWED_BURST_MS = 3000
@@ -84,9 +75,7 @@ class OwnSite:
         )
         self._services = SingleFlight.of_task("site-services", self._summarise, context.spawn, 0.0)
         self._budget = TokenBucket(FOLLOWED_MS_PER_S, FOLLOWED_BURST_MS)
-        self._summary = SiteReport()
-        self._summarised: object = None
-        """The versions of the data from which `_summary` was made."""
+        self._summary = SiteSummary(context)
         self._health = SingleFlight.of_task("site-health", self._inspect, context.spawn, 0.0)
         self._inspected_leader: object = None
         self._sends_alerts: dict[str, bool] = {}
@@ -170,56 +159,17 @@ class OwnSite:
         if not request.min_query_index or self._budget.take(self._clock(), 0):
             await self._services
         if self._parts.routes.heard_from_leader():
-            return self._summary
-        return replace(self._summary, serving=None)
+            return self._summary.report
+        return replace(self._summary.report, serving=None)
 
     async def _summarise(self) -> None:
-        """Makes a new summary of the services if their data have changed, and accounts for its cost."""
-        context = self._context
-        ranking = context.store.metadata.get(RANKING).value or []
-        versions = self._versions(), {neighbor.datacenter for neighbor in ranking}
-        if versions == self._summarised:
-            return
+        """Updates the summary of the services, and accounts for its cost."""
         started = self._clock()
-        facts = DatacenterFacts(context.datacenter, ranking=ranking, roles=context.membership.roles)
-        facts.nearest = sorted({*self._parts.network.router.datacenters()} - {facts.name})
-        await self._fill(facts)
-        allows = context.config.acl.allows_calls_by_default
-        self._summary = await compute(lambda: summarise_services(facts, default_allows=allows))
-        self._summarised = versions
+        await self._summary.refresh({*self._parts.network.router.datacenters()})
         spent_s = self._clock() - started
         self._budget.overdraw(self._clock(), round(spent_s * 1000))
         pause_s = spent_s / CPU_SHARE_MAX
         self._services.fresh_s = pause_s if pause_s > LOOK_S else 0.0
-
-    def _versions(self) -> object:
-        """Returns a value that changes with the catalogs, entries, intentions, queries and roles."""
-        store = self._context.store
-        return (
-            id(store.tables),  # A restore replaces them.
-            [run_to_completion(row.service_dump(readable=False)).index for row in self._catalogs()],
-            store.config_entries.all(PROXY_DEFAULTS).index,  # All kinds share one index.
-            store.intentions.version().index,
-            store.queries.all().index,
-            self._context.membership.roles,
-        )
-
-    def _catalogs(self) -> list[CatalogQueries]:
-        """Returns our own catalog, and those that were imported from peers."""
-        store = self._context.store
-        return [store.catalog, *(store.catalog_of(row.name) for row in store.peerings.all().value)]
-
-    async def _fill(self, facts: DatacenterFacts) -> None:
-        store = self._context.store
-        instances = []
-        for catalog in self._catalogs():
-            instances += (await run_steps(catalog.service_dump())).value
-        entries = store.config_entries.all().value
-        stored = (await run_steps(store.intentions.all())).value.all
-        intentions = self._context.groups.covered(stored)
-        await compute(facts.fill, instances, entries, store.queries.all().value, intentions)
-        if API_GATEWAY in facts.kinds:
-            facts.published = await published_backends(self._context)
 
     async def _inspect(self) -> tuple[FindingRow, ...]:
         """Returns the findings of all servers, the most urgent first."""

@@ -35,6 +35,7 @@ from proconsul.rpc.blocking import next_change
 from proconsul.runtime.scheduler import run_steps
 from proconsul.server.context import ServerContext
 from proconsul.util.gocase import go_lower
+from proconsul.util.steps import map_rows
 
 SCAN_INTERVAL_S = 0.5
 RELATED_CHARS_MAX = 16 << 10
@@ -104,16 +105,18 @@ class Interests:
         while not context.is_branch:
             await context.membership.next_change(context.membership.current)
         while True:
-            watch = store.catalog.version().watch
-            intentions = await run_steps(store.intentions.all())
+            watches = [store.catalog.version().watch, store.intentions.watch()]
             instances = await run_steps(store.catalog.service_dump())
             services = [row.service for row in instances.value]
-            names = related_datacenters(services, intentions.value.all) - {context.datacenter}
+            destinations = _served(services) or store.intentions.destinations()
+            ranked = await run_steps(map_rows(list(destinations), store.intentions.to))
+            intentions = (row for rows in ranked for row in rows.all)
+            names = related_datacenters(services, intentions) - {context.datacenter}
             if (related := _bounded(tuple(sorted(names)))) != self._related:
                 self._related = related
                 self._on_change(None)
             await asyncio.sleep(SCAN_INTERVAL_S * (1 + len(services) / 1000))
-            await next_change([watch, intentions.watch])
+            await next_change(watches)
 
 
 def related_datacenters(services: list[c.NodeService], intentions: Iterable[Intention]) -> set[str]:
@@ -124,17 +127,25 @@ def related_datacenters(services: list[c.NodeService], intentions: Iterable[Inte
     nothing. A terminating gateway counts as an instance of every service. The result may include
     `ALL_BRANCHES`.
     """
-    names = {go_lower(name) for row in services for name in (row.service, c.mesh_name(row))}
-    names.add(WILDCARD)
-    has_all = any(row.kind == c.TERMINATING_GATEWAY for row in services)
+    names = _served(services)
     callers = (
         row.source_datacenter
         for row in intentions
         if row.source_datacenter and not row.denies_everything
-        if has_all or go_lower(row.destination_name) in names
+        if names is None or go_lower(row.destination_name) in names
     )
     called = (upstream.datacenter for row in services for upstream in row.proxy.upstreams or ())
     return {*callers, *filter(None, called)}
+
+
+def _served(services: list[c.NodeService]) -> set[str] | None:
+    """Returns the destinations whose intentions concern these services, in lower case, or None for all."""
+    if any(row.kind == c.TERMINATING_GATEWAY for row in services):
+        return None
+    return {
+        WILDCARD,
+        *(go_lower(name) for row in services for name in (row.service, c.mesh_name(row))),
+    }
 
 
 def _bounded(names: tuple[str, ...]) -> tuple[str, ...]:

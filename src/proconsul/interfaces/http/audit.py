@@ -151,7 +151,7 @@ class HttpAudit:
     async def _observe(
         self, event: AuditEvent, method: Method[RequestT, ResponseT], request: RequestT
     ) -> ResponseT:
-        await self._calls.note_request(event, method, request)
+        self._calls.note_request(event, method, request)
         try:
             response = await self._rpc(method, request)
         except Exception as error:

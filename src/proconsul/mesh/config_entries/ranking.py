@@ -18,7 +18,6 @@ from proconsul.domain.federation.states import exposed
 from proconsul.domain.mesh.config_entries.kinds import SERVICE_RESOLVER, ServiceResolverConfigEntry
 from proconsul.domain.mesh.config_entries.service_failover import (
     NEAREST,
-    SERVICE_FAILOVER,
     ServiceFailoverConfigEntry,
 )
 from proconsul.domain.options import DCSpecificRequest
@@ -57,11 +56,9 @@ class Ranking:
         samples: dict[str, list[int | None]] = {}
         while True:
             next_round = clock() + INTERVAL_S
-            _, entries, watch = self._context.store.config_entries.all(SERVICE_FAILOVER)
-            is_needed = any(
-                isinstance(entry, ServiceFailoverConfigEntry) and entry.mode == NEAREST
-                for entry in entries
-            )
+            stored = self._context.store.config_entries
+            _, entries, watch = stored.all_of_type(ServiceFailoverConfigEntry)
+            is_needed = any(entry.mode == NEAREST for entry in entries)
             names = self._datacenters() if is_needed else []
             reachable = [row.datacenter for row in self._stored() if row.reachable]
             urgent = reachable[:1] if len(reachable) > 1 else []

@@ -95,7 +95,7 @@ class PublicCalls:
         if (audit := self._audit) is None:
             return await self._rpc(method, request)
         event = AuditEvent("RPCEvent", time.time_ns(), is_routine=method.is_routine)
-        await audit.note_request(event, method, request)
+        audit.note_request(event, method, request)
         try:
             response = await self._rpc(method, request)
             audit.note_response(event, method, request, response)

@@ -109,22 +109,20 @@ class Intentions:
             async with exclusively(self._context, new.destination_name):
                 return await self._write(request, None, ixn.completed(new))
         verb = "delete" if request.op == ixn.DELETE else "modify"
-        old = await self._existing(new.id, verb, authorizer)
+        old = self._existing(new.id, verb, authorizer)
         async with exclusively(self._context, old.destination_name):
-            old = await self._existing(new.id, verb, authorizer)  # it may have changed meanwhile
+            old = self._existing(new.id, verb, authorizer)  # it may have changed meanwhile
             require_unchanged(old, request.cas)
             if request.op == ixn.UPDATE:
                 return await self._write(request, old, ixn.completed(new))
             await self._delete(old)
         return new.id
 
-    async def _existing(
-        self, intention_id: str, verb: str, authorizer: Authorizer
-    ) -> ixn.Intention:
+    def _existing(self, intention_id: str, verb: str, authorizer: Authorizer) -> ixn.Intention:
         """Returns the intention. Raises unless it exists and the caller may write it as it is now."""
         if problem := id_problem(intention_id, "failed intention lookup"):
             raise RequestError(f"Intention lookup failed: {problem}")
-        existing = (await run_steps(self._context.store.intentions.find(intention_id))).value
+        existing = self._context.store.intentions.find(intention_id).value
         if existing is None:
             raise RequestError(f"Cannot {verb} non-existent intention: '{intention_id}'")
         require(ixn.can_write(existing, authorizer), "intention:write")
@@ -197,8 +195,8 @@ class Intentions:
             raise decode_error(problem.reason, RequestError)
         intentions = self._context.store.intentions
 
-        def query(acl: AclFilter) -> Steps[QueryResult[ixn.IndexedIntentions]]:
-            index, intention, watch = yield from (
+        def query(acl: AclFilter) -> QueryResult[ixn.IndexedIntentions]:
+            index, intention, watch = (
                 intentions.find_exact(exact) if exact else intentions.find(request.intention_id)
             )
             if intention is None:

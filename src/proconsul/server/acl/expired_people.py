@@ -13,11 +13,12 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 
 from msgspec.structs import replace
 
 from proconsul.compat.capabilities import Capability
+from proconsul.domain.acl.people import person_of
 from proconsul.domain.acl.types import ACLToken
 from proconsul.domain.federation.removed_people import PEOPLE_MAX, PersonRemoval, removals_of
 from proconsul.domain.mesh.ca.people import CERTIFIED_PEOPLE, CertifiedPerson
@@ -25,6 +26,7 @@ from proconsul.rpc.blocking import next_change
 from proconsul.server.acl.people import stored_tokens
 from proconsul.server.acl.system import AclSystem
 from proconsul.server.context import ServerContext
+from proconsul.state.table import TOKENS
 
 log = logging.getLogger("proconsul.acl")
 
@@ -39,11 +41,17 @@ WAIT_S_MAX = 3600.0
 async def remove_expired_forever(system: AclSystem) -> None:
     """Runs on the primary's leader."""
     context = system.context
+    tokens: dict[str, list[ACLToken]] = {}
+    version = -1
     while True:
         if context.raft_servers().refusal(Capability.PERSON_EXPIRY, "cannot store an expiry"):
             await asyncio.sleep(PAUSE_S)
             continue
-        _, tokens, watch = await stored_tokens(system)
+        watch = context.store.acl.changes()
+        changed = context.store.changed_since(version, TOKENS.index)
+        version = context.store.version
+        if changed is None or _concern_people(context, changed, tokens):
+            tokens = (await stored_tokens(system)).value
         for name, own in tokens.items():
             await _note_expiry(context, name, own)
         notes = context.store.metadata.all(CERTIFIED_PEOPLE).value
@@ -54,6 +62,17 @@ async def remove_expired_forever(system: AclSystem) -> None:
         await asyncio.sleep(PAUSE_S)
         waits_s = ((note.expires_ns - context.unix_ns()) / 1e9 for note in ending)
         await next_change([watch], max(0.0, min([WAIT_S_MAX, *waits_s])))
+
+
+def _concern_people(
+    context: ServerContext, changed: set[str], of_people: Mapping[str, Sequence[ACLToken]]
+) -> bool:
+    """Returns True if one of the tokens with these keys is a person's, or was among `of_people`."""
+    rows = TOKENS.rows(context.store.tables)
+    earlier = (TOKENS.key(token) for own in of_people.values() for token in own)
+    return not changed.isdisjoint(earlier) or any(
+        person_of(rows[key]) for key in changed if key in rows
+    )
 
 
 async def _note_expiry(context: ServerContext, name: str, tokens: Sequence[ACLToken]) -> None:

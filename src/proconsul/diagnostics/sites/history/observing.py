@@ -110,7 +110,7 @@ class ChangeObserver:
         self, method: Method, change: PendingChange, handler: Handler, call: Call
     ) -> Any:
         store = self._context.store
-        keys = await keys_of_request(store, change.request)
+        keys = keys_of_request(store, change.request)
         before = {key: row_of(store, key) for key in keys}
         self._in_flight[id(change)] = change, set(keys)
         outer = current_change.set(change)

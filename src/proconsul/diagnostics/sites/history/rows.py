@@ -18,7 +18,6 @@ from proconsul.domain.mesh.config_entries.messages import ConfigEntryRequest
 from proconsul.domain.mesh.config_entries.opaque import to_delete
 from proconsul.domain.mesh.config_entries.transaction import KEEP, EntryTransaction
 from proconsul.domain.mesh.intentions.types import Intention, IntentionRequest
-from proconsul.runtime.scheduler import run_steps
 from proconsul.state.store import Store
 from proconsul.state.table import AUTH_METHODS, BINDING_RULES, POLICIES, ROLES, Table
 from proconsul.util.errors import ProconsulError
@@ -50,7 +49,7 @@ _PATHS: dict[type, tuple[str, str]] = {
 """For the requests and responses of ACLs, the kind of the key and the path of its attribute."""
 
 
-async def keys_of_request(store: Store, request: Any) -> list[RowKey]:
+def keys_of_request(store: Store, request: Any) -> list[RowKey]:
     """Returns the rows that a request names. An intention is a part of its destination's entry."""
     match request:
         case ConfigEntryRequest(entry=entry):
@@ -67,7 +66,7 @@ async def keys_of_request(store: Store, request: Any) -> list[RowKey]:
             names = [intention.destination_name]
             if intention.id:
                 with suppress(ProconsulError):  # The ID is malformed.
-                    stored = await run_steps(store.intentions.find(intention.id))
+                    stored = store.intentions.find(intention.id)
                     if stored.value:
                         names.append(stored.value.destination_name)
             return [(SERVICE_INTENTIONS, go_lower(name)) for name in names if name]

@@ -15,14 +15,13 @@ from proconsul.domain.enrolment.invitations import OPEN
 from proconsul.domain.federation.states import exposed
 from proconsul.domain.mesh.source_names import ALL_BRANCHES
 from proconsul.enrolment.invitations import USUAL_SERVERS, invitations_to, summarize
-from proconsul.runtime.scheduler import run_steps
 from proconsul.runtime.workers import compute
 from proconsul.server.context import ServerContext
 from proconsul.state.table import AUTH_METHODS, POLICIES, TOKENS
 from proconsul.util.listing import some_names
 
 
-async def unknown_sources(context: ServerContext, routed: Collection[str]) -> list[Finding]:
+def unknown_sources(context: ServerContext, routed: Collection[str]) -> list[Finding]:
     """Returns a finding if intentions name datacenters that have neither joined nor an open invitation.
 
     `routed` are the datacenters with a known server. Only the primary knows all others and the invitations.
@@ -30,9 +29,7 @@ async def unknown_sources(context: ServerContext, routed: Collection[str]) -> li
     """
     if context.datacenter != context.config.identity.primary_datacenter:
         return []
-    intentions = (await run_steps(context.store.intentions.all())).value.all
-    sides = ((row.source_datacenter, row.destination_datacenter) for row in intentions)
-    named = {name for names in sides for name in names if name}
+    named = set(context.store.intentions.named_datacenters())
     joined = {state.datacenter for state in context.store.federation.all().value}
 
     def is_expected(name: str) -> bool:

@@ -103,7 +103,7 @@ class Inspector:
         has_peers = bool(context.store.peerings.all().value or exports)
         own = await self._standing.report()
         if is_leader and not is_quiet:
-            found += await unknown_sources(context, self._network.router.datacenters())
+            found += unknown_sources(context, self._network.router.datacenters())
             found += single_gateway(context, len(own.servers))
         found += standing_findings.faults(context.datacenter, own, self._standing)
         found += (*await standing_findings.warnings(context), *self._copies())

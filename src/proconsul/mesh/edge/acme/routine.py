@@ -8,7 +8,6 @@ from functools import partial
 
 from proconsul.domain.base import encode
 from proconsul.domain.mesh.config_entries.acme_certificate import (
-    ACME_CERTIFICATE,
     AcmeCertificateConfigEntry,
     AcmeIssuance,
 )
@@ -68,8 +67,8 @@ async def _renew_all(context: ServerContext) -> None:
         try:
             while True:
                 await rounds.wait()
-                _, rows, watch = context.store.config_entries.all(ACME_CERTIFICATE)
-                entries = [row for row in rows if isinstance(row, AcmeCertificateConfigEntry)]
+                stored = context.store.config_entries
+                _, entries, watch = stored.all_of_type(AcmeCertificateConfigEntry)
                 await renewers.update(entries)
                 _report(context, entries)
                 await next_change([watch], METRICS_S if entries else None)

@@ -3,16 +3,15 @@
 from __future__ import annotations
 
 import asyncio
-import time
 from pathlib import Path
-from typing import Any
 
 import pytest
 
 from proconsul.app.server import Server
 from proconsul.diagnostics.sites import own_site
+from proconsul.diagnostics.sites.summary import SiteSummary
 from proconsul.domain.base import decode, encode
-from proconsul.domain.catalog.types import NodeService, RegisterRequest
+from proconsul.domain.catalog.types import NodeService, RegisterRequest, ServiceConnect
 from proconsul.domain.diagnosis.site_report import SiteReport, SiteReportRequest
 from proconsul.rpc import methods
 from proconsul.telemetry.metrics import Metrics
@@ -27,12 +26,16 @@ async def test_followers_stop_causing_summaries_but_a_command_gets_a_new_one(
 ) -> None:
     summaries = []
 
-    def summarise(facts: Any, **_: Any) -> SiteReport:
-        time.sleep(SUMMARY_S)
-        summaries.append(facts)
-        return SiteReport(serving=tuple(sorted(facts.services)))
+    refresh = SiteSummary.refresh
 
-    monkeypatch.setattr(own_site, "summarise_services", summarise)
+    async def refresh_slowly(summary: SiteSummary, datacenters: set[str]) -> None:
+        before = summary.report
+        await refresh(summary, datacenters)
+        if summary.report != before:
+            await asyncio.sleep(SUMMARY_S)
+            summaries.append(summary.report)
+
+    monkeypatch.setattr(SiteSummary, "refresh", refresh_slowly)
     monkeypatch.setattr(own_site, "FOLLOWED_BURST_MS", 100)
     monkeypatch.setattr(own_site, "CPU_SHARE_MAX", 1.0)
     server = Server(server_config("s1", tmp_path, bootstrap=True), Metrics())
@@ -47,7 +50,9 @@ async def test_followers_stop_causing_summaries_but_a_command_gets_a_new_one(
     async with running(server):
         await until(lambda: server.ready_for_consistent_reads)
         for number in range(10):
-            service = NodeService(service=f"web{number}")
+            service = NodeService(
+                service=f"web{number}", port=80, connect=ServiceConnect(native=True)
+            )
             request = RegisterRequest(
                 datacenter="dc1", node="n", address="10.0.0.1", service=service
             )
