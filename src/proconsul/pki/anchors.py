@@ -2,6 +2,14 @@
 
 An anchor is a name, a key and constraints (RFC 5937). TLS libraries take it as a self-issued certificate,
 and do not check its signature. So any agent can add constraints to a root without having its key.
+
+Envoy enforces an anchor's name constraints, but not its path length. It resumes no TLS session after its
+anchors have changed. One email constraint with an underscore and a numeric label made it refuse all markers,
+so those are hashes.
+
+A marker is an email address, because Vault can issue one and `x-forwarded-client-cert` does not show it. If
+the name constraints of an operator's root forbid email addresses under `.invalid`, leaves have no markers,
+and the leader logs that.
 """
 
 from __future__ import annotations

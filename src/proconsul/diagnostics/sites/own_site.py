@@ -2,6 +2,13 @@
 
 It computes a report only on request, although the history requests one all the time. It sends nothing to
 other datacenters unless there is a fault.
+
+A report has the site's own findings, its services without a healthy instance, the names that it serves, and
+the calls that it cannot serve itself. Only servers of full members may ask for it. The server looks at its
+catalog every 2 s, and at its servers and machines every 30 s. Both pauses grow with the site.
+
+While the catalog keeps changing, a followed server spends at most 0.5% of a core on summaries, after a first
+3 s. If one summary takes 0.5 s, an outage may be seen 100 s late, or be missed.
 """
 
 from __future__ import annotations

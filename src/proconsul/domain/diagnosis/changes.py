@@ -3,6 +3,9 @@
 An entry is redacted before it is stored, and never changes. There is no I/O here, and Consul has none of
 these types.
 
+All tokens of a person, or of an auth method, are one author. With `acl:write`, a token can get any person's
+name, but its creation is recorded, and each entry has its accessor.
+
 See docs/design/diagnosis.md.
 """
 

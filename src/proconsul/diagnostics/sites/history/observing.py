@@ -3,6 +3,10 @@
 It wraps their handlers, so only the server that makes a change records it. The handlers of all other
 methods stay as they are.
 
+Keys, the catalog and logins are not recorded here. A sign-in is noted where its token is issued, and a change
+of the membership where it is committed. Rows that are deleted together with another, such as the tokens of an
+auth method, may have no entries. Changes of the mesh's CA settings and of peerings have none.
+
 See docs/design/diagnosis.md.
 """
 
