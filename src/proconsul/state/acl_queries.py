@@ -198,25 +198,23 @@ class AclQueries:
         return None if row is None else self.refresher(table)(row)
 
     def _refreshed_token(self, token: ACLToken) -> ACLToken:
-        policies = self._linked(token.policies, POLICIES)
-        roles = self._linked(token.roles, ROLES)
+        policies = token.policies and self._linked(token.policies, POLICIES)
+        roles = token.roles and self._linked(token.roles, ROLES)
         if policies is token.policies and roles is token.roles:
             return token
         return replace(token, policies=policies, roles=roles)
 
     def _refreshed_role(self, role: ACLRole) -> ACLRole:
-        policies = self._linked(role.policies, POLICIES)
+        policies = role.policies and self._linked(role.policies, POLICIES)
         return role if policies is role.policies else replace(role, policies=policies)
 
-    def _linked(self, links: list[ACLLink] | None, table: Table[Named]) -> list[ACLLink] | None:
+    def _linked(self, links: list[ACLLink], table: Table[Named]) -> list[ACLLink]:
         """The links that lead somewhere, with today's names; the same list if nothing changed."""
-        if not links:
-            return links
         rows = table.rows(self._tables())
         found = [
             link if link.name == target.name else ACLLink(link.id, target.name)
             for link in links
-            if (target := rows.get(uuid_key(link.id))) is not None
+            if (target := rows.get(link.id) or rows.get(uuid_key(link.id)))
         ]
         return links if found == links else found
 

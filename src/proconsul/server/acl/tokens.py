@@ -6,6 +6,8 @@ Everybody who knows a token's secret may read the token. Other reads need `acl:r
 
 from __future__ import annotations
 
+from functools import partial
+
 from msgspec import UNSET, UnsetType
 from msgspec.structs import replace
 
@@ -115,11 +117,10 @@ class Tokens:
     async def list(self, request: r.ACLTokenListRequest, call: Call) -> r.ACLTokenListResponse:
         call.authorizer.require("acl:read")
 
-        def shown(token: t.ACLToken) -> t.ACLTokenListStub | None:
+        def shown(now_ns: int, token: t.ACLToken) -> t.ACLTokenListStub | None:
             if request.service_name and not is_of_service(token, request.service_name):
                 return None
-            is_expired = token.is_expired(self._context.unix_ns())
-            visible = None if is_expired else _visible(token, call)
+            visible = None if token.is_expired(now_ns) else _visible(token, call)
             return t.stub_of(visible, t.ACLTokenListStub) if visible else None
 
         def query() -> Steps[QueryResult[r.ACLTokenListResponse]]:
@@ -130,7 +131,8 @@ class Tokens:
                 role=request.role,
                 method=request.auth_method,
             )
-            stubs = list(filter(None, (yield from map_rows(found, shown))))
+            show = partial(shown, self._context.unix_ns())
+            stubs = list(filter(None, (yield from map_rows(found, show))))
             return QueryResult(index, r.ACLTokenListResponse(tokens=stubs), watch)
 
         if request.delta_base is UNSET:
