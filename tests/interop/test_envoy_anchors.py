@@ -6,6 +6,8 @@ import asyncio
 import socket
 import ssl
 from contextlib import suppress
+from dataclasses import replace
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any
 
@@ -22,10 +24,11 @@ from proconsul.domain.mesh.ca.anchors import (
 from proconsul.domain.mesh.ca.types import IssuedCert
 from proconsul.mesh.envoy.names import service_sni, source_hint
 from proconsul.mesh.proxycfg import mesh_gateway
+from proconsul.pki.ca import BACKDATE
 from proconsul.rpc import methods
 from tests.interop.envoy_support import Client
 from tests.interop.peer_callers_support import DOMAIN, HOST, Exporter, allow, exporting
-from tests.support.mesh_signers import Signer
+from tests.support.mesh_signers import DAY, Signer
 from tests.support.waiting import eventually
 
 pytestmark = [pytest.mark.peer, pytest.mark.ci]
@@ -47,11 +50,12 @@ def plain(*roots: Signer) -> tuple[TrustAnchor, ...]:
 class ResumingCaller:
     """Offers its previous TLS session, in which no certificate is shown."""
 
-    def __init__(self, leaf: IssuedCert, port: int, folder: Path) -> None:
+    def __init__(self, leaf: IssuedCert, port: int, folder: Path, version: ssl.TLSVersion) -> None:
         (folder / "resuming.pem").write_text(leaf.cert_pem + leaf.private_key_pem)
         self._context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         self._context.check_hostname = False
         self._context.verify_mode = ssl.CERT_NONE
+        self._context.maximum_version = version
         self._context.load_cert_chain(folder / "resuming.pem")
         self._port = port
         self._session: ssl.SSLSession | None = None
@@ -66,6 +70,15 @@ class ResumingCaller:
                 self._session = secured.session
                 return "resumed" if secured.session_reused else "new"
         return "refused"
+
+
+def resuming_callers(leaf: IssuedCert, cluster: Exporter, folder: Path) -> list[ResumingCaller]:
+    versions = (ssl.TLSVersion.TLSv1_2, ssl.TLSVersion.TLSv1_3)
+    return [ResumingCaller(leaf, cluster.ports["db"], folder, version) for version in versions]
+
+
+async def outcomes(callers: list[ResumingCaller]) -> set[str]:
+    return {await asyncio.to_thread(caller.call) for caller in callers}
 
 
 async def test_the_handshake_refuses_exactly_the_excluded_chains(tmp_path: Path) -> None:
@@ -105,11 +118,29 @@ async def test_the_handshake_refuses_exactly_the_excluded_chains(tmp_path: Path)
             return {name for name, leaf in leaves if await cluster.hears(leaf, DB, "db")}
 
         await eventually(admitted, accept=equals({*kept, *ended}))
-        resuming = ResumingCaller(removed.leaf("payments"), cluster.ports["db"], tmp_path)
-        await eventually(lambda: asyncio.to_thread(resuming.call), accept=equals("resumed"))
+        callers = resuming_callers(removed.leaf("payments"), cluster, tmp_path)
+        assert await outcomes(callers * 2) == {"new"}
         trust(cluster, AnchorSet(anchors, ("dc_2.0",), (STOLEN,)))
         await eventually(admitted, accept=equals({*kept}))
-        assert await asyncio.to_thread(resuming.call) == "refused"
+        assert await outcomes(callers) == {"refused"}
+
+
+@pytest.mark.nightly
+async def test_no_session_outlasts_the_callers_certificate_or_its_root(tmp_path: Path) -> None:
+    root = Signer.root()
+    anchors = AnchorSet(plain(root))
+    async with exporting(
+        tmp_path, prepare=lambda new: trust(new, anchors), proxies=["db"]
+    ) as cluster:
+        await eventually(lambda: cluster.hears(root.leaf("web"), DB, "db"))
+        long_ago = replace(root, now=datetime.now(UTC) - DAY + BACKDATE + timedelta(seconds=4))
+        expiring = resuming_callers(long_ago.leaf("web"), cluster, tmp_path)
+        lasting = resuming_callers(root.leaf("web"), cluster, tmp_path)
+        assert await outcomes(expiring + lasting) == {"new"}
+        await eventually(lambda: outcomes(expiring), accept=equals({"refused"}))
+        assert await outcomes(lasting) == {"new"}
+        trust(cluster, AnchorSet(plain(Signer.root())))
+        await eventually(lambda: outcomes(lasting), accept=equals({"refused"}))
 
 
 async def is_open(client: Client) -> bool:

@@ -259,8 +259,7 @@ async def test_a_branch_passes_for_nobody_else_whatever_its_ca_signs(tmp_path: P
         for hints, version in product(
             [own, *others], (ssl.TLSVersion.TLSv1_2, ssl.TLSVersion.TLSv1_3)
         ):
-            is_resumed = await asyncio.to_thread(resume, file, cluster.ports["db"], hints, version)
-            assert is_resumed == (hints == own)
+            assert not await asyncio.to_thread(resume, file, cluster.ports["db"], hints, version)
 
 
 @pytest.mark.nightly

@@ -156,10 +156,22 @@ def accepting(
     Native gRPC clients insist on the ALPN name `h2`.
     `http/1.1` is never selected, because a calling TCP proxy offers it for any protocol.
     """
-    context = tls_pb2.DownstreamTlsContext(require_client_certificate={"value": True})
     alpn = ("h2",) if protocol in HTTP2_PROTOCOLS else ()
     roots = _BRANCH_ROOTS + branch if branch else _callers_secret(peer)
-    return _socket(context, _common(service, alpn), callers, roots)
+    return _socket(verifying_callers(), _common(service, alpn), callers, roots)
+
+
+def verifying_callers() -> tls_pb2.DownstreamTlsContext:
+    """Returns the context of a listener that verifies the caller's certificate in every handshake.
+
+    Envoy does not do that when it resumes a session. A ticket of TLS 1.3 can be renewed for a week, whatever
+    the `session_timeout`, so a caller could open connections long after its certificate has expired.
+    """
+    return tls_pb2.DownstreamTlsContext(
+        require_client_certificate={"value": True},
+        disable_stateless_session_resumption=True,
+        disable_stateful_session_resumption=True,
+    )
 
 
 def accepting_external(

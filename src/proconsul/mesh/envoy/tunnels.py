@@ -14,10 +14,7 @@ from envoy.config.cluster.v3.cluster_pb2 import Cluster
 from envoy.config.core.v3.base_pb2 import TransportSocket
 from envoy.config.core.v3.socket_option_pb2 import SocketOption
 from envoy.extensions.transport_sockets.tls.v3.secret_pb2 import SdsSecretConfig, Secret
-from envoy.extensions.transport_sockets.tls.v3.tls_pb2 import (
-    DownstreamTlsContext,
-    UpstreamTlsContext,
-)
+from envoy.extensions.transport_sockets.tls.v3.tls_pb2 import UpstreamTlsContext
 from envoy.type.matcher.v3.string_pb2 import StringMatcher
 
 from proconsul.mesh.envoy import tls
@@ -171,12 +168,7 @@ def _peer_secret(peer: TunnelPeer) -> Part:
 
 def accepting(peer: str) -> TransportSocket:
     """Returns the socket of a TLS server that admits only the gateways of this datacenter."""
-    context = DownstreamTlsContext(
-        require_client_certificate={"value": True},
-        disable_stateless_session_resumption=True,
-        disable_stateful_session_resumption=True,
-    )
-    return _socket(context, peer)
+    return _socket(tls.verifying_callers(), peer)
 
 
 def calling(peer: str, server_name: str = "") -> TransportSocket:

@@ -50,6 +50,16 @@ async def test_the_public_listener_negotiates_http2(protocol: str, alpn: list[st
     assert context.common_tls_context.alpn_protocols == alpn
 
 
+@pytest.mark.parametrize("protocol", ["tcp", "http"])
+@pytest.mark.virtual_time
+async def test_every_handshake_verifies_the_callers_certificate(protocol: str) -> None:
+    socket = (await first_chain("public", config={"protocol": protocol})).transport_socket
+    context = DownstreamTlsContext.FromString(socket.typed_config.value)
+    assert context.require_client_certificate.value
+    assert context.disable_stateless_session_resumption
+    assert context.disable_stateful_session_resumption
+
+
 @pytest.mark.virtual_time
 async def test_a_caller_cannot_add_to_the_forwarded_certificates() -> None:
     settings = (await first_chain("public", config={"protocol": "http"})).filters[-1].typed_config
