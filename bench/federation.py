@@ -14,9 +14,12 @@ import os
 import statistics
 import sys
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
 
+from bench import beside
 from bench.http_load import Connection, latencies, throughput
 from proconsul.dev import netns, proof
 from proconsul.dev.netns_network import NetnsNetwork
@@ -99,6 +102,25 @@ def measure(software: Software, idle_s: float, *, keep: bool) -> Figures:
     return figures
 
 
+@contextmanager
+def federated(program: beside.Program) -> Iterator[World]:
+    """Runs two datacenters of a program, and yields once each reaches the other. Raises WorldError."""
+    consuls = {"consul": Software.CONSUL, "current": Software.CURRENT_CONSUL}
+    spec = world_spec(2, software=consuls.get(program.name, Software.PROCONSUL))
+    path = program.command[0]
+    programs = Programs(path, current_consul=path, profile=("env", f"PYTHONPATH={program.source}"))
+    with World(spec, NetnsNetwork(), programs) as world:
+        world.build()
+        for host in world.hosts:
+            world.start_agent(host)
+        for host in world.gateways():
+            # Without a leader, Consul's command for a gateway gives up.
+            until(partial(world.api(host).get, "/v1/status/leader"), "a leader", 60, accept=bool)
+            world.start_envoy(host)
+        proof.whole(world)
+        yield world
+
+
 def starting(world: World) -> Figures:
     """dc1 whole and dc2's gateway there; then dc2's server."""
     world.build()
@@ -130,10 +152,13 @@ def starting(world: World) -> Figures:
 
 
 def reading(world: World, duration_s: float = 8.0) -> Figures:
-    """dc2's server is asked for a key of dc1."""
+    """dc1's server is asked for a key of dc2.
+
+    In the other direction, Consul keeps the connection of its first contact, which passes only one gateway.
+    """
     _kv_both_ways(world)
-    asked = world.servers("dc2")[0]
-    path = f"/v1/kv/{KEY}?dc=dc1"
+    asked = world.servers("dc1")[0]
+    path = f"/v1/kv/{KEY}?dc=dc2"
     connection = _open(world, asked)
     latencies(connection, path, 500)
     seconds = sorted(latencies(connection, path, 3000))

@@ -43,7 +43,7 @@ BENCHMARKS = {
         for part in ("production", "servers", "idle", "start", "clients")
     },
     "operations": Benchmark("bench.operations", "--current {}", needs_consul=True),
-    "federation": Benchmark("bench.table --parts federation"),
+    "federation": Benchmark("bench.table --parts federation", "--current {}"),
     "growth": Benchmark("bench.table --parts growth"),
     "large": Benchmark("bench.large_datacenter", _ONLY_CURRENT),
     "calls": Benchmark("bench.call_cost", "--current {}"),

@@ -2,7 +2,7 @@
 
     make bench [CONSUL=path] [ARGS="--parts production --only 'KV PUT' --base DIRECTORY"]
 
-`CONSUL` adds a later Consul, and `--consul=` leaves 1.8.7 out, which only the part `federation` needs.
+`CONSUL` adds a later Consul, and `--consul=` leaves 1.8.7 out.
 It needs `wrk`, and root for the part `federation`.
 """
 
@@ -23,10 +23,7 @@ from bench.table import loads, production
 from bench.table.figures import Row, markdown
 from bench.table.quorum import quorum
 from proconsul.dev import netns
-from proconsul.dev.netns_network import NetnsNetwork
-from proconsul.dev.programs import Programs
-from proconsul.dev.spec import Software, WorldError, world_spec
-from proconsul.dev.world import World
+from proconsul.dev.spec import WorldError
 
 SETTLE_S = 5.0
 IDLE_S = 10.0
@@ -107,13 +104,11 @@ def federation_rows(options: argparse.Namespace) -> Iterator[Row]:
     alone = Row("KV GET through two Envoys, 1 connection (by the median), 1/s")
     together = Row("KV GET through two Envoys, 16 connections, 1/s")
     with ExitStack() as stack:
-        worlds = {}
-        for name, software in (("ours", Software.PROCONSUL), ("consul", Software.CONSUL)):
-            spec = world_spec(2, software=software)
-            programs = Programs(consul=options.consul)
-            worlds[name] = stack.enter_context(World(spec, NetnsNetwork(), programs))
-            federation.starting(worlds[name])
-        for name, world in [*worlds.items()] * options.rounds:
+        worlds = {
+            program.name: stack.enter_context(federation.federated(program))
+            for program in beside.programs(options)
+        }
+        for name, world in beside.turns(worlds, options.rounds):
             figures = federation.reading(world, options.seconds)
             alone.add(name, 1e3 / figures["kv_median_ms"])
             together.add(name, figures["kv_rps"])
