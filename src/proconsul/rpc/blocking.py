@@ -14,7 +14,8 @@ import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Protocol, TypeVar
 
-from proconsul.runtime.scheduler import checkpoint
+from proconsul.runtime.clients import client
+from proconsul.runtime.scheduler import Ticket, running_scheduler
 from proconsul.runtime.time_limit import wait_for_event
 from proconsul.settings.limits import BlockingLimits
 from proconsul.util.clock import Rng
@@ -35,8 +36,8 @@ class Watchable(Protocol):
         """Changes when the whole state is replaced. Indexes from before and after cannot be compared."""
         ...
 
-    def add(self, callback: Callable[[], None]) -> None: ...
-    def cancel(self, callback: Callable[[], None]) -> None: ...
+    def add(self, callback: Callable[[], object]) -> None: ...
+    def cancel(self, callback: Callable[[], object]) -> None: ...
 
 
 BlockingQuery = Callable[[], Awaitable[tuple[int, T, Watchable]]]
@@ -74,12 +75,8 @@ async def block(
     while True:
         known = [value] if until_changed and max(index, 1) == min_index else []
         del value  # otherwise many long waits would keep many old states in memory
-        changed: asyncio.Future[None] = loop.create_future()
-
-        def wake(changed: asyncio.Future[None] = changed) -> None:
-            if not changed.done():
-                changed.set_result(None)
-
+        changed = Ticket(running_scheduler(), client.get())
+        wake = changed.release
         watch.add(wake)
         # A timer is cheaper than `asyncio.timeout`, which cancels the task.
         timer = loop.call_at(
@@ -91,7 +88,6 @@ async def block(
             timer.cancel()
             watch.cancel(wake)
         over = loop.time() >= deadline
-        await checkpoint()  # the agent's own tasks are not throttled by a listener
         index, value, watch = await query()
         if index > min_index and value in known:
             min_index = index

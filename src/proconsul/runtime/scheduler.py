@@ -21,8 +21,8 @@ from contextvars import Context, ContextVar, copy_context
 from functools import partial
 from heapq import heappop, heappush
 from itertools import count
-from typing import Any, Generic, TypeVar
-from weakref import WeakKeyDictionary, WeakValueDictionary
+from typing import Any, Generic, Self, TypeVar
+from weakref import WeakKeyDictionary, WeakValueDictionary, proxy
 
 from typing_extensions import override
 
@@ -56,7 +56,9 @@ _holds_semaphore: ContextVar[bool] = ContextVar("holds_semaphore", default=False
 class Scheduler:
     """The allowance and the queues of one event loop. `running_scheduler` returns it."""
 
-    def __init__(self) -> None:
+    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
+        self._loop = proxy(loop)
+        """It need not be running, as when its tasks are cancelled at the end."""
         self.clock: Callable[[], float] = time.perf_counter
         self.computations = 0
         """The number of queued computations."""
@@ -103,7 +105,7 @@ class Scheduler:
 
     def _schedule(self) -> None:
         self._is_scheduled = True
-        asyncio.get_running_loop().call_soon(self._run_queued, context=Context())
+        self._loop.call_soon(self._run_queued, context=Context())
 
     def _run_queued(self) -> None:
         if not self._flows:
@@ -146,7 +148,7 @@ def running_scheduler() -> Scheduler:
     """Returns the scheduler of the running event loop."""
     loop = asyncio.get_running_loop()
     if (scheduler := _OF_LOOPS.get(loop)) is None:
-        scheduler = _OF_LOOPS[loop] = Scheduler()
+        scheduler = _OF_LOOPS[loop] = Scheduler(loop)
     return scheduler
 
 
@@ -157,7 +159,7 @@ async def checkpoint() -> None:
     """Waits if this loop iteration has no time left. For tasks that wake in thousands, and for long loops."""
     scheduler = running_scheduler()
     if not scheduler.has_time():
-        await _Ticket(scheduler, client.get())
+        await Ticket(scheduler, client.get()).release()
 
 
 def throttle(coroutine: Coroutine[Any, Any, T], host: str = "") -> Coroutine[Any, Any, T]:
@@ -169,25 +171,49 @@ def throttle(coroutine: Coroutine[Any, Any, T], host: str = "") -> Coroutine[Any
     return _Throttled(coroutine, host)
 
 
-class _Ticket(asyncio.Future[None]):
-    """A task's place in a queue. The scheduler resumes the task itself, and so measures the task's time."""
+class Ticket(asyncio.Future[None]):
+    """One task awaits it until it is released or cancelled, and then has a place in the queue of `flow`.
+
+    The scheduler resumes the task itself, and so measures the task's time. After an ordinary future, the
+    event loop would resume each of thousands of tasks only for it to queue.
+    """
+
+    __slots__ = ("_context", "_flow", "_is_released", "_resume", "_scheduler")
 
     def __init__(self, scheduler: Scheduler, flow: Hashable) -> None:
         super().__init__()
         self._scheduler = scheduler
         self._flow = flow
+        self._is_released = False
+        self._resume: Callable[[Any], object] | None = None
+
+    def release(self) -> Self:
+        """Queues the task, now or as soon as it waits. Further calls do nothing."""
+        if not self._is_released and self._resume is not None:
+            self._scheduler.defer(self._finish, self._flow)
+        self._is_released = True
+        return self
+
+    @override
+    def cancel(self, msg: Any = None) -> bool:
+        self.release()
+        return super().cancel(msg)
 
     @override
     def add_done_callback(
         self, resume: Callable[[Any], object], /, *, context: Context | None = None
     ) -> None:
-        context = copy_context() if context is None else context
-        self._scheduler.defer(partial(context.run, self._finish, resume), self._flow)
+        self._resume = resume
+        self._context = copy_context() if context is None else context
+        if self._is_released:
+            self._scheduler.defer(self._finish, self._flow)
 
-    def _finish(self, resume: Callable[[Any], object]) -> None:
+    def _finish(self) -> None:
+        resume, self._resume = self._resume, None  # it refers to the task, which would form a cycle
+        assert resume is not None
         if not self.cancelled():
             self.set_result(None)
-        resume(self)
+        self._context.run(resume, self)
 
 
 class _Throttled(Coroutine[Any, Any, T]):
@@ -206,7 +232,7 @@ class _Throttled(Coroutine[Any, Any, T]):
     def send(self, _value: None = None, /) -> Any:
         if not self._has_waited and not self._scheduler.has_time():
             self._has_waited = True
-            return next(_Ticket(self._scheduler, (self._host, client.get())).__await__())
+            return next(Ticket(self._scheduler, (self._host, client.get())).release().__await__())
         try:
             if self._error is None:
                 return self.cr_await.send(None)

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Collection
+from collections.abc import Awaitable, Callable, Collection, Coroutine
 from functools import partial
-from typing import TypeVar
+from typing import Any, TypeVar
 
 from msgspec.structs import replace
 
@@ -14,7 +14,7 @@ from proconsul.domain.errors import DomainError
 from proconsul.domain.filters.filter import EVERYTHING, Filter
 from proconsul.domain.options import QueryMeta, QueryOptions, ServiceSpecificRequest
 from proconsul.reads.query_cache import QueryCache, Scan
-from proconsul.rpc.blocking import BlockingQuery, block, wait_s
+from proconsul.rpc.blocking import block, wait_s
 from proconsul.rpc.dependencies import current
 from proconsul.rpc.table import Call
 from proconsul.server.context import ServerContext
@@ -55,37 +55,24 @@ def count_query(context: ServerContext, metric: str, request: ServiceSpecificReq
     context.metrics.incr(metric, 1, (("service", catalog.spelled(service)),) if known else ())
 
 
-async def _evaluate(query: Callable[[], T]) -> T:  # noqa: ASYNC124 - `block` awaits its query
-    return query()
-
-
-async def read(
+def read(
     context: ServerContext,
     options: QueryOptions,
     query: Callable[[], QueryResult[T]],
     build: Callable[[T], M],
     *,
     until_changed: bool = False,
-) -> M:
+) -> Coroutine[Any, Any, M]:
     """Answers a query over a few rows. `build` returns the response.
 
     Set `until_changed` if unrelated writes raise the index. A blocking query then waits for a new result.
     """
-    if until_changed and options.min_query_index:
 
-        def built() -> QueryResult[M]:
-            index, value, watch = query()
-            return QueryResult(index, build(value), watch)
-
-        return await scan(context, options, lambda: _evaluate(built), until_changed=True)
-    await _make_consistent(context, options)
-    if options.min_query_index:
-        build(query().value)  # raises ACL errors before the query blocks
-        index, value = await _blocked(context, options, lambda: _evaluate(query))
-    else:
+    async def evaluate() -> tuple[int, M, Watch]:  # noqa: ASYNC124 - `scan` awaits it
         index, value, watch = query()
-        _note(options, index, watch)
-    return with_meta(context, build(value), index)
+        return index, build(value), watch
+
+    return scan(context, options, evaluate, until_changed=until_changed)
 
 
 def select_rows(
@@ -138,17 +125,32 @@ class Scanner:
 async def scan(
     context: ServerContext,
     options: QueryOptions,
-    evaluate: Callable[[], Awaitable[QueryResult[M]]],
+    evaluate: Callable[[], Awaitable[tuple[int, M, Watch]]],
     *,
     until_changed: bool = False,
 ) -> M:
     """Answers with the response that `evaluate` returns. Use a `Scanner` if requests can share it."""
-    await _make_consistent(context, options)
-    if options.min_query_index:
-        index, response = await _blocked(context, options, evaluate, until_changed=until_changed)
-    else:
+    metrics = context.metrics
+    metrics.incr("consul.rpc.query", 1)
+    if options.require_consistent:
+        metrics.incr("consul.rpc.consistentRead", 1)
+        await context.consistent_read()
+    if not options.min_query_index:
         index, response, watch = await evaluate()
         _note(options, index, watch)
+        return with_meta(context, response, index)
+    timeout_s = wait_s(options.max_query_time_ns, context.blocking_limits, context.rng)
+    metrics.shift("consul.rpc.queries_blocking", 1)
+    try:
+        index, response = await block(
+            evaluate,
+            options.min_query_index,
+            timeout_s,
+            lambda: context.contact()[0],
+            until_changed=until_changed,
+        )
+    finally:
+        metrics.shift("consul.rpc.queries_blocking", -1)
     return with_meta(context, response, index)
 
 
@@ -160,31 +162,3 @@ def _note(options: QueryOptions, index: int, watch: Watch) -> None:
     if (dependencies := current()) is not None:
         source = getattr(options, "source", None)
         dependencies.read(watch, None if source is not None and source.node else index)
-
-
-async def _make_consistent(context: ServerContext, options: QueryOptions) -> None:
-    context.metrics.incr("consul.rpc.query", 1)
-    if options.require_consistent:
-        context.metrics.incr("consul.rpc.consistentRead", 1)
-        await context.consistent_read()
-
-
-async def _blocked(
-    context: ServerContext,
-    options: QueryOptions,
-    query: BlockingQuery[T],
-    *,
-    until_changed: bool = False,
-) -> tuple[int, T]:
-    timeout = wait_s(options.max_query_time_ns, context.blocking_limits, context.rng)
-    context.metrics.shift("consul.rpc.queries_blocking", 1)
-    try:
-        return await block(
-            query,
-            options.min_query_index,
-            timeout,
-            lambda: context.contact()[0],
-            until_changed=until_changed,
-        )
-    finally:
-        context.metrics.shift("consul.rpc.queries_blocking", -1)

@@ -186,3 +186,24 @@ async def test_a_late_false_alarm_does_not_end_a_query_at_the_current_index() ->
         await asyncio.sleep(AHEAD_S * 2)
         table.commit(index)
     assert await waiting == (6, "value 6")
+
+
+def test_a_query_can_be_cancelled_while_the_loop_stands_still() -> None:
+    table = _Table(5)
+    with asyncio.Runner() as runner:
+        waiting = runner.get_loop().create_task(block(table.query, 5, 60.0))
+        runner.run(asyncio.sleep(0))
+        assert table.callbacks
+    assert waiting.cancelled()
+    assert not table.callbacks
+
+
+async def test_a_query_that_is_cancelled_after_a_change_is_not_evaluated_again() -> None:
+    table = _Table(5)
+    waiting = asyncio.create_task(block(table.query, 5, 60.0))
+    await asyncio.sleep(0)
+    table.commit(6)
+    waiting.cancel()
+    await asyncio.wait([waiting])
+    assert waiting.cancelled()
+    assert table.evaluated == 1
