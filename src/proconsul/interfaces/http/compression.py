@@ -33,7 +33,7 @@ class Compressor:
         if response.chunks or len(body) > SHORT_BYTES:
             return False
         if body:
-            if self._last_short[0] is not body:
+            if self._last_short[0] != body:
                 self._last_short = body, zlib.compress(body, LEVEL, _GZIP_FORMAT)
             response.body = self._last_short[1]
             response.head += _HEAD

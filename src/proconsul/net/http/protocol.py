@@ -295,9 +295,7 @@ class HttpConnection(asyncio.Protocol):
             result.add_done_callback(partial(self._resume, request))
             return
         self._task = self._server.scope.spawn("request", throttle(self._finish(result, request)))
-        if request.spool is not None:
-            self._task.add_done_callback(lambda _: forget(request))
-        self._task.add_done_callback(self._task_done)
+        self._task.add_done_callback(partial(self._task_done, request))
         if len(request.body) >= COUNTED_BYTES_MIN:
             self._server.count_in_flight(self, len(request.body))
 
@@ -312,7 +310,7 @@ class HttpConnection(asyncio.Protocol):
         self._respond(request, result)
 
     async def _finish(self, result: _Result, request: Request) -> Response:
-        """Waits for the response and sends it. `_task_done` continues with the next request."""
+        """Waits for the response, and sends it if it is a stream."""
         try:
             response = result if isinstance(result, Response) else await result
         except asyncio.CancelledError:
@@ -322,24 +320,25 @@ class HttpConnection(asyncio.Protocol):
         except Exception:
             log.exception("handler of %s failed", request.method)
             response = plain_error(500)
-        if response.stream is None:
-            # Not in `_task_done`, which runs one loop iteration later, perhaps after the next request.
-            if self._task is not None:
-                self._task.remove_done_callback(self._task_done)
-            self._task = None
-            if len(request.body) >= COUNTED_BYTES_MIN:
-                self._server.count_in_flight(self, 0)
-            self._send(response, request)
-        else:
+        if response.stream is not None:
             await self._outgoing.send_stream(response, request)
             self._closing = self._last or response.close or not request.keep_alive
         return response
 
-    def _task_done(self, task: asyncio.Future[Response]) -> None:
+    def _task_done(self, request: Request, task: asyncio.Future[Response]) -> None:
+        """Sends the response, and continues with the next request.
+
+        The responses of one loop iteration thus leave together. If each woke its client between two
+        computations, those would run with cold caches.
+        """
         self._task = None
-        self._server.count_in_flight(self, 0)
+        forget(request)
+        if len(request.body) >= COUNTED_BYTES_MIN:
+            self._server.count_in_flight(self, 0)
         if task.cancelled() or task.exception() is not None:
             self._close()
+        elif (response := task.result()).stream is None:
+            self._send(response, request)
         elif not self._busy:
             self._finish_request()
 
