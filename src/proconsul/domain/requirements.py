@@ -75,16 +75,17 @@ def command_requirements(request: Any) -> list[Requirement]:
 def guarded_requirements(value: Any) -> list[Requirement]:
     """Returns the parts of a request or a row that some build of proconsul cannot store."""
     row = value.entry if isinstance(value, SystemMetadataRequest) else value
-    if isinstance(row, SystemMetadataEntry) and row.key == ONLY_LISTED_KEYS:
-        return [Requirement("the list of machines", Capability.MEMBERSHIP)]
-    if isinstance(row, SystemMetadataEntry) and row.key.startswith(TOMBSTONES.key()):
-        return [Requirement("the tombstones of pruned machines", Capability.PRUNING)]
-    if isinstance(row, SystemMetadataEntry) and row.key.startswith(SHARED_PREFIXES.key()):
-        return [Requirement("shared keys", Capability.SHARED_KEYS)]
-    if isinstance(row, SystemMetadataEntry) and row.key == VIRTUAL_RANGE.key():
-        return [Requirement("the range of virtual IPs", Capability.VIRTUAL_IP_RANGE)]
-    if isinstance(row, SystemMetadataEntry) and row.key == ROLES.key() and row.value:
-        value = ROLES.decode(row.value)
+    if isinstance(row, SystemMetadataEntry):
+        if row.key == ONLY_LISTED_KEYS:
+            return [Requirement("the list of machines", Capability.MEMBERSHIP)]
+        if row.key.startswith(TOMBSTONES.key()):
+            return [Requirement("the tombstones of pruned machines", Capability.PRUNING)]
+        if row.key.startswith(SHARED_PREFIXES.key()):
+            return [Requirement("shared keys", Capability.SHARED_KEYS)]
+        if row.key == VIRTUAL_RANGE.key():
+            return [Requirement("the range of virtual IPs", Capability.VIRTUAL_IP_RANGE)]
+        if row.key == ROLES.key() and row.value:
+            value = ROLES.decode(row.value)
     if isinstance(value, Roles):  # an older server may drop a topology without relays
         return [Requirement("the relays", Capability.RELAYS)] if value.topology.relays else []
     return _search(value, _is_guarded)

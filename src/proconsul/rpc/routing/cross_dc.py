@@ -113,7 +113,7 @@ class CrossDatacenter:
         failure: ProconsulError = errors.DatacenterNotAvailableError()
         for to in servers[:CROSS_DC_SERVERS_MAX]:
             try:
-                async with outages.fail_fast(to, blocks=blocks) if fails_fast else nullcontext():
+                with outages.fail_fast(to, blocks=blocks) if fails_fast else nullcontext():
                     response = await self._peers.send(to, method.name, body, deadline)
             except (ProconsulError, TimeoutError) as error:
                 if isinstance(error, errors.DeposedInBranchError) or (

@@ -10,13 +10,14 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import AsyncIterator, Callable, Coroutine, Sequence
-from contextlib import asynccontextmanager
+from collections.abc import Callable, Coroutine, Iterator, Sequence
+from contextlib import contextmanager
 from typing import Any
 
 from proconsul.rpc.dialer import Destination, HopError
 from proconsul.rpc.errors import TransportError
 from proconsul.runtime.scope import TaskScope
+from proconsul.runtime.time_limit import TimeLimit
 from proconsul.util.errors import ProconsulError
 
 log = logging.getLogger("proconsul.rpc")
@@ -61,7 +62,7 @@ class Outages:
         self._probed: dict[str, float] = {}
         """When each of the probed datacenters was last needed."""
         self._silent: dict[str, ProconsulError] = {}
-        self._awaited: dict[Destination, set[asyncio.Timeout]] = {}
+        self._awaited: dict[Destination, set[TimeLimit]] = {}
 
     def error(self, datacenter: str) -> ProconsulError | None:
         """Returns the error for calls to a silent datacenter, which are not sent; None for any other."""
@@ -77,8 +78,8 @@ class Outages:
             self._probed[datacenter] = asyncio.get_running_loop().time()
             _ = self._scope.spawn(f"probe {datacenter}", self._probe(datacenter, error))
 
-    @asynccontextmanager
-    async def fail_fast(self, to: Destination, *, blocks: bool = False) -> AsyncIterator[None]:
+    @contextmanager
+    def fail_fast(self, to: Destination, *, blocks: bool = False) -> Iterator[None]:
         """Raises `TimeoutError` in the calls inside as soon as this server turns out to be silent.
 
         Calls that take long cause a probe of the server, unless they are blocking queries.
@@ -88,15 +89,16 @@ class Outages:
         doubt = None
         if not blocks:
             doubt = loop.call_later(SLOW_S, self.suspect, to.datacenter, reason)
-        call = asyncio.timeout(None)
+        call = TimeLimit(loop)  # `_give_up` sets its time
         calls = self._awaited.setdefault(to, set())
         calls.add(call)
         try:
-            async with call:
+            with call:
                 yield
         finally:
             if doubt is not None:
                 doubt.cancel()
+            call.close()
             calls.discard(call)
             if not calls and self._awaited.get(to) is calls:
                 del self._awaited[to]
@@ -134,8 +136,7 @@ class Outages:
         now = asyncio.get_running_loop().time()
         for to in servers:
             for call in self._awaited.pop(to, ()):
-                if not call.expired():
-                    call.reschedule(now)
+                call.shorten(now)
 
     async def _probe_servers(self, servers: Sequence[Destination], *, all_of_them: bool) -> bool:
         """Returns True if any server answers.

@@ -45,19 +45,20 @@ class YamuxStream:
     # -- called by the session
 
     def feed(self, data: bytes) -> None:
-        self._received += len(data)
-        self._session.account(len(data), 0)
-        if len(data) >= COUNTED_BYTES_MIN:
-            self._count_progress(len(data))
-            self._session.count_progress(len(data))
+        size = len(data)
+        if size >= COUNTED_BYTES_MIN:
+            self._count_progress(size)
+            self._session.count_progress(size)
         if self._receiver is None:
+            self._keep(size)
             self._buffer.feed(data)
             return
         self._receiver.data_received(data)
         if self._paused:
-            self._unread += len(data)
+            self._unread += size
+            self._keep(size)
         else:
-            self._consumed(len(data))
+            self._grant(size)
 
     def feed_eof(self) -> None:
         if self._receiver is not None:
@@ -263,9 +264,17 @@ class YamuxStream:
         self._session.account(-self._received, 0)
         self._received = 0
 
-    def _consumed(self, count: int) -> None:
+    def _keep(self, count: int) -> None:
+        """Counts bytes that are not read yet. A negative number means that they have been read."""
         if not self._closed:
-            self._received -= count
-            self._session.account(-count, 0)
+            self._received += count
+            self._session.account(count, 0)
+
+    def _consumed(self, count: int) -> None:
+        self._keep(-count)
+        self._grant(count)
+
+    def _grant(self, count: int) -> None:
+        """Lets the peer send `count` more bytes."""
         if self._session.core.consumed(self.stream_id, count):
             self._session.flush_soon()
