@@ -196,7 +196,7 @@ class Ticket(asyncio.Future[None]):
 
     @override
     def cancel(self, msg: Any = None) -> bool:
-        self.release()
+        _ = self.release()
         return super().cancel(msg)
 
     @override
