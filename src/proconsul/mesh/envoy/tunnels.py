@@ -2,6 +2,17 @@
 
 A gateway of an outbound-only datacenter dials the gateways of the relays, which then send their calls back
 through those connections. `tunnel_relay` and `tunnel_spoke` have the resources of the two ends.
+
+Both ends show the certificates of their mesh gateways, and trust only the other's identity under the other's
+anchors. A token instead of TLS would need a second mechanism of trust, and would show the called names to the
+network. The relay decrypts the outer TLS. The site's outgoing calls use no tunnel, so they work while its
+gateway has no valid certificate.
+
+A stalled call fills the kernel's buffers. `TCP_NOTSENT_LOWAT` bounds those for sending, but those for
+receiving grow up to `net.ipv4.tcp_rmem`. Sixty unread downloads took 33 MiB in a relay's processes, and
+207 MiB in its kernel over a link of unlimited speed.
+
+After a hot restart of a relay's Envoy, the sites' sessions stay with the old process until it exits.
 """
 
 from __future__ import annotations
