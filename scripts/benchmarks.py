@@ -122,8 +122,25 @@ def _run(benchmark: Benchmark, consul: str, extra: list[str]) -> str:
     return "".join(lines)
 
 
+def _list_names() -> str:
+    """Returns the end of the help: each name, what it runs, and whether it takes a later Consul."""
+    lines = ["The docstring of each module says what it measures."]
+    for target, choices in (("bench", BENCHMARKS), ("endurance", ENDURANCE)):
+        lines.append(f"\nmake {target} NAME=")
+        for name, benchmark in choices.items():
+            optional = "" if benchmark.with_consul is None else "[CONSUL=path]"
+            consul = "CONSUL=path" if benchmark.needs_consul else optional
+            lines.append(f"  {name:18}{consul:15}{benchmark.arguments}")
+    return "\n".join(lines)
+
+
 def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__, allow_abbrev=False)
+    parser = argparse.ArgumentParser(
+        description=__doc__,
+        epilog=_list_names(),
+        formatter_class=argparse.RawDescriptionHelpFormatter,
+        allow_abbrev=False,
+    )
     parser.add_argument("--publish", action="store_true", help="write its table into the page")
     targets = parser.add_subparsers(dest="target", required=True)
     for target, choices in (("bench", BENCHMARKS), ("endurance", ENDURANCE)):
