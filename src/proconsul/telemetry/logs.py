@@ -20,7 +20,7 @@ from typing_extensions import override
 from proconsul.runtime import systemd
 from proconsul.settings.telemetry import Logging
 from proconsul.telemetry.log_outputs import LogFile, Syslog, SystemdJournal
-from proconsul.util.throttle import Throttle
+from proconsul.util.throttle import LogDeduplicator, Throttle
 
 TRACE = 5
 """Below DEBUG, as in hclog."""
@@ -32,7 +32,6 @@ TAKEN_CHARS = 32 * 1024
 """`Monitor.take` returns about this many characters, because the backlog may have megabytes."""
 LINES_MAX = 50
 LINE_CHARS_MAX = 8192
-REPEAT_S = 30.0
 MESSAGES_MAX = 1024
 _VOLATILE = re.compile(
     r"(?<=[\d\]]):\d{4,5}\b"  # ports of clients
@@ -99,33 +98,18 @@ def _message(record: logging.LogRecord, escape: Callable[[str], str] = str) -> s
     return f"{text} ({suppressed} more like this were not logged)" if suppressed else text
 
 
-class _Repeats:
-    """Counts warnings and errors that repeat a message within `REPEAT_S`."""
-
-    def __init__(self) -> None:
-        self._logged: dict[object, tuple[float, int]] = {}
-        """When each message was written, and how often it has come since."""
-
-    def take(self, record: logging.LogRecord, now: float) -> int | None:
-        """Returns how often the message has come since it was written; None if it must not be written yet."""
-        error = record.exc_info[1] if record.exc_info else None
-        text = _text(record)[:LINE_CHARS_MAX]
-        text = _VOLATILE.sub("#", text[:_VOLATILE_CHARS_MAX]) + text[_VOLATILE_CHARS_MAX:]
-        what = hash((record.pathname, record.lineno, text, repr(error)))
-        at, count = self._logged.get(what, (-REPEAT_S, 0))
-        if now - at < REPEAT_S:
-            self._logged[what] = (at, count + 1)
-            return None
-        if len(self._logged) >= MESSAGES_MAX:
-            self._logged.clear()  # peers may cause many different messages
-        self._logged[what] = (now, 0)
-        return count
+def _identity(record: logging.LogRecord) -> int:
+    """Returns a value that is equal for repetitions of a message."""
+    error = record.exc_info[1] if record.exc_info else None
+    text = _text(record)[:LINE_CHARS_MAX]
+    text = _VOLATILE.sub("#", text[:_VOLATILE_CHARS_MAX]) + text[_VOLATILE_CHARS_MAX:]
+    return hash((record.pathname, record.lineno, text, repr(error)))
 
 
 class _RateLimitFilter(logging.Filter):
     """Lets each place in the code write `LINES_MAX` lines in ten seconds. DEBUG and TRACE have no limit.
 
-    A warning or an error is written once in `REPEAT_S`. The next line says how many were omitted.
+    A warning or an error that recurs is written ever less often. The next line says how many were omitted.
 
     Packets and requests from outside can cause most lines, each with different values. They must not fill a
     disk, nor cost more than the work that they report.
@@ -134,7 +118,7 @@ class _RateLimitFilter(logging.Filter):
     def __init__(self) -> None:
         super().__init__()
         self._places: dict[tuple[str, int], Throttle] = {}
-        self._repeats = _Repeats()
+        self._repeats = LogDeduplicator(MESSAGES_MAX)
 
     @override
     def filter(self, record: logging.LogRecord) -> bool:
@@ -146,10 +130,11 @@ class _RateLimitFilter(logging.Filter):
 
     def reset(self) -> None:
         """Forgets earlier messages, because a new output must also get those that the others have written."""
-        self._repeats = _Repeats()
+        self._repeats = LogDeduplicator(MESSAGES_MAX)
 
     def _suppressed(self, record: logging.LogRecord, now: float) -> int | None:
-        repeated = self._repeats.take(record, now) if record.levelno >= logging.WARNING else 0
+        is_fault = record.levelno >= logging.WARNING
+        repeated = self._repeats.take(_identity(record), now) if is_fault else 0
         if repeated is None:
             return None
         place = (record.pathname, record.lineno)

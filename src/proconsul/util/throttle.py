@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Hashable
 from typing import NamedTuple
 
 LINES = 10
@@ -43,6 +44,7 @@ class _Repetition(NamedTuple):
     logged_at: float
     seen_at: float
     doublings: int
+    omitted: int = 0
 
 
 class LogDeduplicator:
@@ -51,22 +53,27 @@ class LogDeduplicator:
     Loops retry much more often, and a line every 30 s would write over 50 MB a day to a journaling disk.
     """
 
-    def __init__(self) -> None:
-        self._logged: dict[str, _Repetition] = {}
+    def __init__(self, messages_max: int = MESSAGES_MAX) -> None:
+        self._messages_max = messages_max
+        self._logged: dict[Hashable, _Repetition] = {}
 
     def should_log(self, what: str, now: float) -> bool:
         """Returns True if `what` has not been logged for a while, and records it as logged now."""
+        return self.take(what, now) is not None
+
+    def take(self, what: Hashable, now: float) -> int | None:
+        """Returns how often `what` was omitted since it was last logged; None if it must be omitted again."""
         last = self._logged.get(what)
         doublings = 0
         if last and now - last.seen_at < QUIET_S:
             if now - last.logged_at < REPEAT_AFTER_S * 2**last.doublings:
-                self._logged[what] = last._replace(seen_at=now)
-                return False
+                self._logged[what] = last._replace(seen_at=now, omitted=last.omitted + 1)
+                return None
             doublings = min(last.doublings + 1, DOUBLINGS_MAX)
-        if not last and len(self._logged) >= MESSAGES_MAX:
+        if not last and len(self._logged) >= self._messages_max:
             self._logged.clear()  # clients may choose names in the messages
         self._logged[what] = _Repetition(now, now, doublings)
-        return True
+        return last.omitted if last else 0
 
 
 class TokenBucket:

@@ -25,7 +25,7 @@ NUMBERS = [
     ("and then at least every 60 s", "agent.checks.runner:LATER_RETRY_S_MAX", 60),
     ("A command above 8 MB", "server.context:COMMAND_BYTES_MAX", 8 * MIB),
     ("is written 50 times", "telemetry.logs:LINES_MAX", 50),
-    ("is written once in 30 s", "telemetry.logs:REPEAT_S", 30),
+    ("is written once in 30 s", "util.throttle:REPEAT_AFTER_S", 30),
     ("JSON bodies are at most 1 MiB", "interfaces.http.api:BODY_BYTES_MAX", MIB),
     ("From 64 KiB on they are decoded", "interfaces.http.api:UNPRIVILEGED_BYTES_MAX", 64 * KIB),
     ("Idle connections end after 300 s", "net.http.limits:HttpLimits().idle_timeout_s", 300),

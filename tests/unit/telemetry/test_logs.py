@@ -13,6 +13,7 @@ import pytest
 from proconsul.settings.telemetry import Logging
 from proconsul.telemetry import log_outputs, logs
 from proconsul.util.errors import ConfigError
+from proconsul.util.throttle import REPEAT_AFTER_S
 
 
 @pytest.fixture(autouse=True)
@@ -209,7 +210,7 @@ def test_a_repeated_complaint_is_counted(monkeypatch: pytest.MonkeyPatch) -> Non
     complain("10.0.0.2", 50_000)
     for _ in range(2):
         log.info("news may be the same")
-    clock[0] += logs.REPEAT_S
+    clock[0] += REPEAT_AFTER_S
     complain("10.0.0.1", 1234)
     lines = out.getvalue().splitlines()
     assert len(lines) == 5
