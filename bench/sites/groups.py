@@ -5,6 +5,11 @@ one instance. Delays are in virtual time, with 10 ms for each way between sites,
 CPU time is that of the hub's agent alone, with its simulated sockets. Bytes are totals of both directions
 on a spoke's link, with TLS and packet headers.
 
+One run on a loaded machine took six minutes. A loop over the datacenters cost the hub 152 ms of CPU time and
+246 kB on all links, the group's first lookup 87 ms and 235 kB, and each further one 1 ms. While nothing
+changed, the watchers raised a site's traffic from 0.38 to 0.52 kB/s, and the hub's CPU from 1.3% to 2.2% of a
+core. A change reached the hub after 13 ms, and responding to all watchers took 0.9 s.
+
 See docs/design/branches.md.
 """
 

@@ -2,6 +2,8 @@
 
 `SITES` and `TOKENS` in the environment change these numbers. Every branch gets every token, which is the
 most expensive case. The CPU time includes TLS and the simulated network's share of sending.
+
+In one run, the objects of the primary's agent took 90 MB, and an idle branch caused 157 B/s.
 """
 
 from __future__ import annotations

@@ -17,6 +17,7 @@ from proconsul.runtime.budget import ByteBudget
 from proconsul.util.goquote import go_quote
 
 BYTES_MAX = 256 << 20
+"""The limit for all services and checks. A registration that does not raise their size is still accepted."""
 NAME_BYTES_MAX = 128 << 20
 """The limit for the services of one name with their checks, so that one token cannot take it all."""
 ROW_BYTES = 8 * 1024

@@ -10,6 +10,8 @@ servers support them. While their record exists, only servers that can restore i
 Of the features after 1.8, Consul makes only virtual IPs depend on the tag `build`. Our servers announce
 1.8.7, and 1.16.4 in the LAN pool once they have seen a server of 1.16 or later there.
 
+Clients of 2.1 watch the feature gates, which our servers do not serve.
+
 See docs/design/compatibility.md.
 """
 

@@ -1,4 +1,8 @@
-"""The section `auto_config`, and the settings that a client has received through it."""
+"""The section `auto_config`, and the settings that a client has received through it.
+
+The client keeps them in its data directory. If it has only Consul's `auto-config.json`, it takes the settings
+and the token from there, so a migration needs no new JWT.
+"""
 
 from __future__ import annotations
 

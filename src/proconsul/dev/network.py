@@ -79,4 +79,9 @@ class Network(Protocol):
         """Receives the processes of the servers after every change."""
         ...
 
-    def evidence(self) -> Evidence: ...
+    def evidence(self) -> Evidence:
+        """Reports whether servers of different datacenters have tried to reach each other directly.
+
+        Namespaces count every packet. `socket_observer` says what is seen on the loopback interface.
+        """
+        ...

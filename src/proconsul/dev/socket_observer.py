@@ -3,6 +3,8 @@
 A refused connection or a datagram leaves no socket behind. So the observer itself listens at the addresses
 that servers advertise to other datacenters, and records whatever arrives. For all other addresses it samples
 the servers' TCP sockets (proc_net(5)), which misses datagrams and very short connections.
+
+A sampled connection is seen only if it lasts about 100 ms.
 """
 
 from __future__ import annotations

@@ -53,12 +53,14 @@ FIRST_S = 2.0
 IDLE_S = 8.0
 
 STREAM_QUERIES_MAX = 128
+"""A TCP connection is closed after this many questions."""
 
 # The size of a stream's read while the loop iteration has time left, and after it has run out.
 STREAM_READ_BYTES = 32 * 1024
 SHORT_READ_BYTES = 2048
 
 STREAMS_MAX = 1024
+"""The most TCP connections. One beyond this limit, or that of its client, is reset."""
 STREAMS_PER_CLIENT_MAX = 256
 _PKTINFO = 8
 _RECVPKTINFO6 = 49

@@ -10,6 +10,10 @@ so those are hashes.
 A marker is an email address, because Vault can issue one and `x-forwarded-client-cert` does not show it. If
 the name constraints of an operator's root forbid email addresses under `.invalid`, leaves have no markers,
 and the leader logs that.
+
+A marker is an email address, because Vault can issue one and `x-forwarded-client-cert` does not show it.
+Envoy resumes no TLS session after its anchors have changed, so an excluded caller has to show its certificate
+again.
 """
 
 from __future__ import annotations

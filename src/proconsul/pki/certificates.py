@@ -43,6 +43,7 @@ _REQUEST_PARTS_MAX = 2048
 _CERTIFICATE_PARTS_MAX = _REQUEST_PARTS_MAX + 256
 """A certificate has the names of its request, and some fields of its own."""
 _ROOT_CHAIN_MAX = 8
+"""The most certificates in the `RootCert` of the mesh's CA."""
 _PEM_CHARS_MAX = 64 * 1024
 """The limit for a request, a key or a chain of certificates. Real ones have a few KiB."""
 _FOREIGN_MAX = 64

@@ -52,6 +52,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
 
 LOCK_FILE = "in-use.lock"
+"""The lock by which a second agent on the same directory is refused."""
 _INDEX_MAX = (1 << 64) - 1
 
 # The index and term of a committed entry, and their offset in the lock file.

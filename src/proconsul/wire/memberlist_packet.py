@@ -30,6 +30,7 @@ USER_BYTES = 1
 COMPRESSED_HEAD = b"\x09\x82\xa4Algo\x00\xa3Buf"
 """The bytes before the compressed ones. Go's codec sorts the fields, and there is only one algorithm."""
 _NESTING_MAX = 4
+"""How deeply compound and compressed messages may be nested."""
 _POINT_BYTES = MessageCost.POINT.value
 _NESTS = (int(MessageKind.COMPOUND), int(MessageKind.COMPRESS))
 

@@ -3,6 +3,8 @@
 The files have Consul's format (`persistService`, `persistCheck`, `persistCheckState` in agent/agent.go), so
 either program can continue with the other's data directory. They contain tokens, and only the agent's user
 can read them.
+
+`services/defaults` has each proxy's central defaults, so that they apply right after a restart.
 """
 
 from __future__ import annotations

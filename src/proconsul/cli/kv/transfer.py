@@ -87,7 +87,8 @@ def _data(parsed: Parsed) -> str:
 def import_keys(parsed: Parsed) -> None:
     """Writes the keys and values from `kv export`, or from the API with ?recurse. DATA is the
     JSON itself, @ and the name of a file, or - for standard input. Other keys stay as
-    they are. If an entry is invalid, nothing is written.
+    they are. If an entry is invalid, nothing is written. A missing permission can still
+    stop it halfway.
 
     $ proconsul kv import @web-keys.json
     $ proconsul kv export -datacenter dc1 web/ | proconsul kv import -datacenter dc2 -

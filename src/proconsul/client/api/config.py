@@ -54,7 +54,10 @@ class ConfigOperations(ApiGroup[ClientT]):
         max_stale: str | None = None,
         filter: str | None = None,
     ) -> ApiCall[builtins.list[dict[str, Any]]]:
-        """Lists the config entries of a kind."""
+        """Lists the config entries of a kind.
+
+        Unlike in Consul, `filter` works for every kind.
+        """
         return ApiCall(
             "GET",
             f"/v1/config/{kind}",

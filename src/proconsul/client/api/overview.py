@@ -252,6 +252,8 @@ class OverviewOperations(ApiGroup[ClientT]):
     ) -> ApiCall[models.TopologyOverview]:
         """Returns the `Upstreams` and `Downstreams` of a service, from registrations and intentions.
 
+        It shows only those that have instances in the same datacenter.
+
         Permissions: service:read on the service.
         """
         return ApiCall(

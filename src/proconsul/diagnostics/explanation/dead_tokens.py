@@ -2,6 +2,9 @@
 
 A proxy whose token is dead passes its health checks and the handshake. It keeps its last configuration, with
 which calls may or may not work, so the verdict is `unknown`.
+
+The finding comes from the roll call of listed machines, so it needs the managed CA. A branch has it only for
+its own machines.
 """
 
 from __future__ import annotations

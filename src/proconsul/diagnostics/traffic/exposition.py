@@ -35,6 +35,7 @@ _OTHER_COUNTERS = tuple(name for name in get_args(CounterName) if name not in RE
 DOCUMENT_BYTES_MAX = 128 << 20
 """The limit for the lines of all clusters. They can have 500 times the size of their samples."""
 BRANCH_BYTES_MAX = 4 << 20
+"""The most that one branch contributes to a scrape."""
 BRANCH_PROXIES_MAX = 1000
 _LINE_BYTES = 80
 """The size of a line without its common labels, roughly."""

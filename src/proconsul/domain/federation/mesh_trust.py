@@ -8,6 +8,7 @@ from __future__ import annotations
 from msgspec import Struct
 
 BRANCH_ROOTS_MAX = 8
+"""The most root certificates that one branch may publish for its mesh."""
 BRANCH_ROOT_CHARS_MAX = 4096
 
 

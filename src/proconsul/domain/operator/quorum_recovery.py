@@ -22,6 +22,7 @@ from proconsul.domain.operator.standing import INTACT, ListedServer, StandingRep
 
 REQUEST_FILE = "recovery-request.json"
 RESPONSE_FILE = "recovery-response.json"
+"""Both files exist only while the command talks to the server."""
 COMMAND = ("proconsul", "operator", "raft", "recover")
 NO_STATE = (
     "this server has no state to recover from. Run the command on a server that has some, or follow"

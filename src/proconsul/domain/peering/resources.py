@@ -26,6 +26,7 @@ TAGS_MAX = 8192
 SERVICES_MAX = 4000
 """The most names in a peer's catalog. A service in the mesh has two, because its sidecars have their own."""
 INSTANCES_MAX = 20_000
+"""The most instances in a peer's catalog. A service in the mesh has one for each of the peer's gateways."""
 
 ROOTS_MAX = 64
 BUNDLE_BYTES_MAX = 513 << 10

@@ -24,6 +24,7 @@ NAME_CHARS_MAX = 1024
 INTERPOLATIONS_MAX = 1024
 """The limit of `$` in all strings of a template. Each may be replaced by the whole name."""
 _INTERPOLATION_CHARS_MAX = 1024
+"""The limit for the length of one interpolation."""
 _VARIABLES = ("name.full", "name.prefix", "name.suffix", "agent.segment")
 _INTERPOLATION = re.compile(
     r"""\$\{ \s* (?: (?P<variable>[A-Za-z_][\w.\-]*)

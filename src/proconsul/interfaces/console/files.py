@@ -14,6 +14,8 @@ two versions in a tab.
 A tab has at most two blocking queries, because browsers open six HTTP/1.1 connections for all tabs together.
 Further reads are polled, and a hidden tab sends nothing. Without HTTPS, three visible tabs can still use up
 the connections to one agent.
+
+The token is in `sessionStorage`, so it ends with its tab.
 """
 
 from __future__ import annotations

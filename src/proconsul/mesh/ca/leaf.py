@@ -53,6 +53,7 @@ RENEW_TO = 0.6
 RETRY_S_MIN = 1.0
 RETRY_S_MAX = 60.0
 ENTRIES_MAX = 8192
+"""The most cached leaves. Then the least recently used one goes, unless it is being watched or signed."""
 WAIT_S_DEFAULT = 300.0
 WAIT_S_MAX = 600.0
 IDLE_S = 600.0

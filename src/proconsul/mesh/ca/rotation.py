@@ -36,6 +36,7 @@ log = logging.getLogger("proconsul.connect.ca")
 # them. Each rotation adds one root, which stays for six days by default.
 ROOTS_MAX = 64
 ROOTS_CHARS_MAX = 512 * 1024
+"""The limit for the PEM of all trusted roots. A further rotation fails until a replaced root is removed."""
 
 NO_CROSS_SIGNING = (
     "The current CA Provider does not support cross-signing. You can try again with "

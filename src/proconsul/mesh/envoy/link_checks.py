@@ -14,6 +14,8 @@ for each gateway.
 Envoy runs no checks while it builds clusters, so a fault at that moment gets its detour later. A change of
 the relays, or of the step of a relay's round trip, rebuilds most clusters. With four gateways on two busy
 cores, such a detour took 13 s.
+
+Checks on a persistent connection would be cheaper, but would pass a firewall that admits no new connections.
 """
 
 from __future__ import annotations

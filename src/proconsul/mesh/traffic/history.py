@@ -12,6 +12,7 @@ WINDOW_S = 10.0
 """Rates are averages over this time, once the samples cover it."""
 RETENTION_S = 20.0
 BYTES_MAX = 64 << 20
+"""The limit for all samples on the leader. Beyond it, proxies are reported as gaps."""
 
 
 class _Report(NamedTuple):

@@ -45,6 +45,7 @@ from proconsul.util.errors import WireError
 log = logging.getLogger("proconsul.envoy")
 
 REQUEST_BYTES_MAX = 4 << 20
+"""The limit for one request of an Envoy."""
 FIRST_REQUEST_S_MAX = 10.0
 """How long a large first request may take, while others wait for its slot."""
 

@@ -48,6 +48,7 @@ from proconsul.util.synchronous import WOULD_WAIT, run_synchronously
 BYTES_MAX = 64 << 20
 """The encoded size of all rows. They need about three times as much memory."""
 DATACENTERS_MAX = 256
+"""A client keeps views of this many datacenters. Reads of further ones go to the servers."""
 KEY_CHARS_MAX = 200
 """The limit for the datacenter, the service, the token and the peer together."""
 

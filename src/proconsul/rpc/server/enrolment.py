@@ -30,6 +30,7 @@ from proconsul.wire.netrpc import RpcRequest, encode_response, request_decoder
 
 ALPN = Purpose.ENROLMENT.alpn
 REQUEST_BYTES_MAX = 16 * 1024
+"""The limit for the one call of a connection, whose sender has no certificate."""
 
 # How long the request may take to arrive, and how long the whole call may take.
 REQUEST_S = 5.0

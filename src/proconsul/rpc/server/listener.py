@@ -7,6 +7,9 @@ which certificate may do what: Raft and WAN gossip need a server name in it (`do
 
 The port runs on the event loop of Raft and gossip, and their connections stay there. RPC connections
 move to the main loop, which serves requests, as soon as their purpose is known.
+
+Consul's fix for CVE-2021-37219 requires that name for Raft only if both `verify_incoming` and
+`verify_server_hostname` are set, so its other clusters may lack it.
 """
 
 from __future__ import annotations

@@ -28,6 +28,7 @@ from proconsul.util.goquote import go_quote
 from proconsul.wire.msgpack_depth import count_values
 
 RESPONSE_BYTES_MAX = 8 << 20
+"""The limit for a branch's response, including the fields that are left out."""
 WRAPPED_BYTES_MAX = 1 << 20
 """The limit for config entries, whose values are wrapped in bytes and so are not counted."""
 INDEX_MAX = 1 << 53

@@ -20,6 +20,7 @@ from proconsul.rpc.to_branch.requests import TokenTranslation, translated
 from proconsul.rpc.to_branch.responses import checked_error
 
 ARCHIVE_BYTES_MAX = 1 << 30
+"""The limit for a branch's snapshot, since a hostile branch could send an endless one."""
 
 
 async def save_branch(

@@ -44,6 +44,7 @@ log = logging.getLogger("proconsul.federation")
 T = TypeVar("T")
 
 ROW_BYTES_MAX = 2 << 10
+"""The limit for the JSON of one row that another server sends."""
 ROLES_BYTES_MAX = 48 << 10
 TRUST_BYTES_MAX = 512 << 10
 PRIMARY_FACTOR = 4

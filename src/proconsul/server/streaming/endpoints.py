@@ -42,6 +42,7 @@ from proconsul.util.steps import Steps
 log = logging.getLogger("proconsul.server")
 
 CHANNELS_MAX = 32_768
+"""The most channels of all clients together. They are counted by the caller's address."""
 VIEWS_MAX = 262_144
 """The limit for all channels together, including views that are not subscribed yet. One address gets half."""
 CHANNEL_CHARS = 32

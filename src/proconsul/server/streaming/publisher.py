@@ -35,6 +35,7 @@ from proconsul.util.gocase import go_lower
 from proconsul.util.steps import Steps, filter_rows
 
 SUBSCRIPTIONS_MAX = 262_144
+"""The most views that one server feeds. It refuses further ones as busy."""
 NAME_CHARS_MAX = 1024
 TOKEN_CHECK_S = 1.0
 """Tokens are checked this often, because they can expire, or change in another datacenter."""

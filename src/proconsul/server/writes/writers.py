@@ -23,6 +23,7 @@ T = TypeVar("T")
 # The limits for one client's ordinary writes and, separately, for its slow transactions.
 WRITES_MAX = 64
 LONG_WRITES_MAX = 4
+"""A transaction is slow if it deletes a tree, or uses anything but keys. Further writes wait."""
 
 
 class Writers:

@@ -7,6 +7,9 @@ Keys, the catalog and logins are not recorded here. A sign-in is noted where its
 of the membership where it is committed. Rows that are deleted together with another, such as the tokens of an
 auth method, may have no entries. Changes of the mesh's CA settings and of peerings have none.
 
+Rows that are deleted together with another, such as the tokens of an auth method, may have no entries of
+their own.
+
 See docs/design/diagnosis.md.
 """
 

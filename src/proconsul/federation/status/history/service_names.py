@@ -47,6 +47,7 @@ PUBLIC_READ_S = 60.0
 READ_TIMEOUT_S = 10.0
 LIST_BYTES_MAX = 256 * 1024
 BRANCH_LIST_BYTES_MAX = 16 * 1024
+"""The limit for the service names that are kept for one branch. Further names are left out."""
 LISTS_PER_RESPONSE_MAX = 8
 
 

@@ -129,7 +129,7 @@ OPERATIONS = (
         cost=Cost.ROWS,
         description=(
             "Returns the `Upstreams` and `Downstreams` of a service, from registrations and "
-            "intentions."
+            "intentions. It shows only those that have instances in the same datacenter."
         ),
         needs=["service:read on the service"],
         acl_note="It shows only the services and nodes that the token may read.",

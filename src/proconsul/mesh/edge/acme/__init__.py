@@ -5,4 +5,7 @@ equal certificates in a week. DNS-01 would need a client and credentials for eac
 
 A thief of the account's key gets certificates until the account is replaced. A backend behind a managed
 hostname cannot respond to challenges of its own.
+
+Even after the account is replaced, the CA may remember its validations for 30 days, and issue certificates to
+that thief.
 """
