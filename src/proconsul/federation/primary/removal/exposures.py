@@ -221,10 +221,5 @@ def _shared_secrets(context: ServerContext, *, of_server: bool) -> Iterator[Expo
             " an earlier release. Other software refuses none. Replace the root in the primary. The old"
             " one is deleted after twice the LeafCertTTL, or after about five minutes in the week after"
             " the revocation of a server.",
-            (
-                "proconsul connect ca get-config"
-                " | KEY=$(openssl ecparam -name prime256v1 -genkey -noout) jq '.Config += {PrivateKey:"
-                ' env.KEY, RootCert: "", PrivateKeyType: "ec", PrivateKeyBits: 256}\''
-                " | proconsul connect ca set-config -config-file /dev/stdin",
-            ),
+            ("proconsul connect ca rotate",),
         )
