@@ -189,6 +189,9 @@ class FakeAgent:
     def known(self, token: str) -> Authorizer | None:
         return NOBODY if token == "nobody" else None
 
+    def is_secret(self, _word: str) -> bool:
+        return False
+
     def accessor(self, token: str) -> str:
         return ""
 

@@ -104,7 +104,8 @@ class HttpInMemory:
         agent: Any = SimpleNamespace(
             metrics=self.metrics, rpc=core.rpc, try_rpc=core.try_rpc,
             contact_if_unchanged=core.contact_if_unchanged, counts_calls=core.counts_calls,
-            reader=self.reader, access=SimpleNamespace(has_been_valid=bool, accessor=str),
+            reader=self.reader,
+            access=SimpleNamespace(has_been_valid=bool, accessor=str, is_secret=lambda _: False),
         )  # fmt: skip
         config = runtime_config(default_token=lambda: self.default_token, acl_enabled=acls)
         self.serve(build_api(agent, config), bytes_max)

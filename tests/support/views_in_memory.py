@@ -58,7 +58,8 @@ class ClientInMemory:
         self.agent: Any = SimpleNamespace(
             metrics=metrics, rpc=core.rpc, try_rpc=core.try_rpc, cache=cache, counts_calls=bool,
             contact_if_unchanged=core.contact_if_unchanged, state_version=core.state_version,
-            access=SimpleNamespace(has_been_valid=bool, accessor=str), core=core,
+            access=SimpleNamespace(has_been_valid=bool, accessor=str, is_secret=lambda _: False),
+            core=core,
         )  # fmt: skip
         self.http = copy.copy(server)
         """Its `send_request` and `lookup` go to the client."""

@@ -12,7 +12,7 @@ from typing import Generic, NamedTuple, TypeVar
 from proconsul.acl.filtering import require
 from proconsul.acl.resolver import ENTRIES_MAX, ROOTS, TokenResolver
 from proconsul.agent.local_state import LocalState
-from proconsul.agent.tokens import AgentTokens
+from proconsul.agent.tokens import AgentTokenKind, AgentTokens
 from proconsul.domain.acl.authorizer import EVERYTHING, Authorizer, agent_master
 from proconsul.domain.acl.raw_envoy import authorize_raw_settings, raw_settings_of
 from proconsul.domain.catalog.definitions import CheckType, UnknownIdError
@@ -30,6 +30,7 @@ from proconsul.domain.errors import (
     RootDeniedError,
 )
 from proconsul.runtime.sweeper import Sweeper
+from proconsul.util.defaults import ANONYMOUS_SECRET
 from proconsul.util.errors import ProconsulError
 from proconsul.util.gocase import go_lower
 from proconsul.util.goquote import go_quote
@@ -84,6 +85,12 @@ class AgentAccess:
     def accessor(self, token: str) -> str:
         """Returns the accessor ID of a token that was just resolved, or "" if it has none."""
         return self._resolver.accessor(token)
+
+    def is_secret(self, word: str) -> bool:
+        """Returns True for the secret of a token that this agent holds, stores or has resolved."""
+        if word in ("", ANONYMOUS_SECRET):
+            return False
+        return word in map(self._tokens.of, AgentTokenKind) or bool(self.accessor(word))
 
     def has_been_valid(self, token: str) -> bool:
         """Returns True if the token is known to have existed, and so identifies a client. It grants nothing.

@@ -43,7 +43,7 @@ from proconsul.runtime import systemd
 from proconsul.settings.agent import AgentConfig
 from proconsul.util.errors import ConfigError, ListenError, NewerDataError
 from proconsul.util.listing import some_names
-from proconsul.util.redact import HIDDEN, redact_credentials, redact_uuids
+from proconsul.util.redact import redact_credentials, redact_keys
 
 log = logging.getLogger("proconsul.agent")
 
@@ -52,7 +52,6 @@ FAILED_STARTS = 5
 _FAULTS_OF_MACHINE = frozenset(
     {errno.EADDRINUSE, errno.EDQUOT, errno.EIO, errno.EMFILE, errno.ENFILE, errno.ENOMEM, errno.ENOSPC}
 )  # fmt: skip
-_KEY_LIKE = re.compile(r"[A-Za-z0-9+/]{20,}={1,2}|[A-Za-z0-9+]{24,}|proconsul1_\S+")
 _AFTER_POSITION = re.compile(r"(?<=: At )(\d+:\d+): .*", re.DOTALL)
 
 
@@ -189,4 +188,4 @@ def _without_secrets(error: str) -> str:
     The parser quotes what it has found there, which may be a password or any part of a token without quotes.
     """
     error = _AFTER_POSITION.sub(r"\1", error)
-    return _KEY_LIKE.sub(HIDDEN, redact_uuids(redact_credentials(error)))
+    return redact_keys(redact_credentials(error))

@@ -8,6 +8,7 @@ HIDDEN = "<hidden>"
 SECRET_CHARS_MIN = 16
 """An unverified datacenter name of this length may be a secret. Configured tokens need not be UUIDs."""
 _UUID = re.compile(r"[0-9a-f]{8}(?:(?:-|%2d)[0-9a-f]{4}){4}[0-9a-f]{8}", re.IGNORECASE)
+_KEY_LIKE = re.compile(r"[A-Za-z0-9+/]{20,}={1,2}|[A-Za-z0-9+]{24,}|proconsul1_\S+")
 _URL_PASSWORD = re.compile(r"(://[^\s/:]*:)[^\s/]+(?=@)")
 _ARGUMENT = re.compile(r"((?:token|secret|password|api[-_]?key)=)[^\s&\"']+", re.IGNORECASE)
 
@@ -20,6 +21,11 @@ def redact_credentials(text: str) -> str:
 def redact_password(text: str) -> str:
     """Hides only the passwords in URLs."""
     return _URL_PASSWORD.sub(rf"\1{HIDDEN}", text)
+
+
+def redact_keys(text: str) -> str:
+    """Hides UUIDs, invitations, and the long words that generated keys and secrets consist of."""
+    return _KEY_LIKE.sub(HIDDEN, redact_uuids(text))
 
 
 def redact_uuids(text: str) -> str:

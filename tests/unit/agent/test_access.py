@@ -239,6 +239,11 @@ async def test_unregistered_services_and_checks_cannot_be_changed() -> None:
         await run_check(without, "", without.authorize_service_update, "nope")
 
 
+def test_only_the_secrets_of_known_tokens_are_kept_from_the_log() -> None:
+    words = ("web", "master", "invented", "anonymous", "")
+    assert list(filter(world().is_secret, words)) == ["web", "master"]
+
+
 def test_only_tokens_that_exist_identify_a_client() -> None:
     access = world()
     tokens = ("web", "master", "invented", "manage", "x" * 2000, "web")

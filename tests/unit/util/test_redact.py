@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from unittest.mock import Mock
+from urllib.parse import quote
 
 import pytest
 
@@ -35,6 +36,24 @@ async def test_a_secret_sent_as_the_datacenter_is_not_logged(
 def test_a_failed_request_shows_no_uuid(target: str) -> None:
     request = Request("GET", (target + SECRET).encode(), ("", 0))
     assert SECRET not in failed_request(request, f"invalid: {SECRET}")
+
+
+@pytest.mark.parametrize(
+    ("target", "secret", "is_known"),
+    [
+        *((place, "root phrase/1=", True) for place in ("/v1/kv/", "/v1/x?ns=", "/v1/x?")),
+        *((f"/v1/acl/{kind}/", "phrase", False) for kind in ("token", "policy", "role")),
+        ("/v1/x?token=", "root phrase", False),
+        ("/v1/x?dc=", "a-configured-root-phrase", False),
+        ("/v1/health/service/", "9f86d081884c7d659a2feaa0c55ad015", False),
+    ],
+)
+def test_a_failed_request_shows_no_other_secret(
+    target: str, secret: str, *, is_known: bool
+) -> None:
+    request = Request("GET", (target + quote(secret, "/=")).encode(), ("", 0))
+    line = failed_request(request, f"no {secret}", lambda word: is_known and word == secret)
+    assert line == f'Request error: method=GET url={target}<hidden> from=@ error="no <hidden>"'
 
 
 def test_credentials_in_urls_are_hidden() -> None:

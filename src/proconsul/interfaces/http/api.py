@@ -491,7 +491,7 @@ class HttpApi:
             log.exception("request failed: %s", request.method, exc_info=error)
         found = translate(error)
         if not isinstance(error, HttpError) or error.status in _LOGGED:
-            log.error("%s", FailedRequest(request, found.text))
+            log.error("%s", FailedRequest(request, found.text, self.agent.access.is_secret))
         head = found.head
         if route.errors_have_index and request.method == "GET" and found is not error:
             head += FAILED_QUERY_HEAD
