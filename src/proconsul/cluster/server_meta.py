@@ -52,7 +52,7 @@ class ServerMeta(Struct, frozen=True):
     offers_reads: bool = False
     """True for a read replica that clients should use now."""
     is_listed: bool = False
-    """True if only the membership record names it. Its release is unknown, and blocks no write."""
+    """True if only the membership record names it. Gossip says nothing about its release."""
 
     @property
     def release(self) -> Release:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from functools import partial
+
 from proconsul.app.server_parts.cluster import ClusterParts
 from proconsul.app.server_parts.consensus import ConsensusParts
 from proconsul.app.server_parts.features import FederationParts, PeeringParts, StateParts
@@ -18,6 +20,7 @@ from proconsul.rpc.serve import LocalCalls
 from proconsul.rpc.table import EndpointTable
 from proconsul.server.context import ServerContext
 from proconsul.server.port import ServerPort
+from proconsul.server.sites.branch_writes import check_branch_write
 from proconsul.server.subsystem import Subsystem
 
 
@@ -37,7 +40,9 @@ def routing_subsystems(
         remote_catalog=RemoteCatalog(context, cluster.acl).endpoints(),
     )
     groups = CallHooks(check=federation.groups.check, resolve=federation.groups.endpoint)
-    return [Subsystem(endpoints=(), hooks=hooks) for hooks in (branches, groups, delta_hooks())]
+    releases = CallHooks(check_remote_write=partial(check_branch_write, context))
+    all_hooks = branches, groups, releases, delta_hooks()
+    return [Subsystem(endpoints=(), hooks=hooks) for hooks in all_hooks]
 
 
 def create_forwarder(
