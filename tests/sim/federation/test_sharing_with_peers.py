@@ -6,7 +6,9 @@ from typing import Any
 
 import pytest
 
+from proconsul.compat.servers import ServerSet
 from proconsul.domain.peering.token import decode_token
+from proconsul.util.refusal import Refusal
 from tests.sim.federation.layouts import starts_from, two_datacenters
 from tests.sim.federation.test_peers import servers, token_with
 from tests.support.simulation.federation import Federation
@@ -50,8 +52,11 @@ def test_a_secondary_shares_a_service_with_the_least_permissions_and_leaves_noth
         exported = t1.try_run(line, token=token)
         assert exported, exported.output
         assert "Warning" not in exported.output
+    federation.sleep(2)
     callers = ("peer:shop/web", "peer:shop/cart", "peer:shop/db", "peer:other/web", "web")
-    assert [is_allowed(s1, caller) for caller in callers] == [True, True, False, False, False]
+    assert [is_allowed(t1, caller) for caller in callers] == [True, True, False, False, False]
+    assert not is_allowed(s1, "peer:shop/web"), "only the exporting datacenter allows it"
+    s1.run("intention create peer:shop/web api")
     assert len(entries(s1)) == 3
     assert 'operator = "read"' in t1.try_run(PURGE, token=token).output
     assert is_allowed(s1, "peer:shop/web")
@@ -74,8 +79,13 @@ def test_removal_keeps_other_settings_other_peers_and_what_another_datacenter_us
     for datacenter in ("dc2", "dc1"):
         s1.run(f"{GENERATE} -datacenter {datacenter}")
         assert "no peering" not in s1.run(f"{EXPORT} -datacenter {datacenter}")
-    for line in (UNEXPORT, PURGE):
-        assert "Kept: peer:shop/web => api, which is still used in dc2" in s1.run(line)
+    s1.run("intention create peer:shop/web api")
+    output = s1.run(UNEXPORT)
+    assert "Deleted: peer:shop/web => dc:dc1/api" in output
+    assert "peer:shop/web => dc:dc2/api" not in output
+    for text in (output, s1.run(PURGE)):
+        assert "Kept: peer:shop/web => api, which is still used in dc2" in text
+    assert "dc:dc2/api" in s1.run("intention list")
     assert s1.get("/v1/config/mesh/mesh")["Peering"]["PeerThroughMeshGateways"]
     s1.run("intention create -deny peer:shop/* api")
     s1.run(f"{UNEXPORT} -datacenter dc2")
@@ -127,6 +137,17 @@ def test_a_refused_command_changes_nothing(servers: list[Machine]) -> None:
 
 
 @starts_from(two_datacenters)
+def test_a_grant_is_not_widened_for_an_older_full_member(
+    servers: list[Machine], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    s1, _ = servers
+    with monkeypatch.context() as older:
+        older.setattr(ServerSet, "refusal", lambda *_: Refusal("an older server"))
+        assert "-allow cannot be limited to dc1" in s1.try_run(EXPORT).output
+    assert entries(s1) == []
+
+
+@starts_from(two_datacenters)
 def test_a_new_peering_does_not_inherit_access_silently(servers: list[Machine]) -> None:
     s1, _ = servers
     s1.put("/v1/config", {"Kind": "mesh", "Peering": {"PeerThroughMeshGateways": True}})
@@ -135,7 +156,10 @@ def test_a_new_peering_does_not_inherit_access_silently(servers: list[Machine]) 
     s1.run(EXPORT)
     assert "Warning" not in s1.try_run(GENERATE).output, "a renewal keeps the peer"
     for line in ("peering delete -name shop", GENERATE):
-        assert "the export of api\n  the intention peer:shop/web => api" in s1.try_run(line).output
+        assert (
+            "the export of api\n  the intention peer:shop/web => dc:dc1/api"
+            in s1.try_run(line).output
+        )
     s1.run(PURGE)
     assert entries(s1) == handwritten
 
@@ -151,7 +175,7 @@ def test_only_the_wildcard_of_its_own_cluster_admits_a_caller(servers: list[Mach
     assert not is_allowed(s1, "peer:other/db")
     assert s1.run("intention match -source web").strip() == "* => api (allow)"
     assert s1.run("intention match -source peer:shop/web").splitlines() == [
-        "peer:shop/web => api (allow)",
+        "peer:shop/web => dc:dc1/api (allow) in dc1",
         "peer:shop/* => * (allow)",
     ]
     for line in ("intention list", "intention match api"):

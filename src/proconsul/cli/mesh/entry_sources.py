@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import json
 
-from proconsul.cli.mesh.intention_names import source_of
+from proconsul.cli.mesh.intention_names import destination_of, source_of
 from proconsul.cli.mesh.primary import changed_meanwhile
 from proconsul.client import Client, calls
 from proconsul.client.models import Intention, ServiceIntentionsConfigEntry, SourceIntention
@@ -45,23 +45,27 @@ def remove(primary: Client, intention: Intention) -> SourceIntention:
 def allow(primary: Client, intentions: list[Intention]) -> None:
     """Adds allowing sources for one destination in a single write. Raises `CommandError`.
 
-    A source may exist already, but a denial or a source with permissions is never overwritten.
+    A source may exist already, but a denial or a source with permissions is never overwritten. Nor is it
+    outranked by a source that differs only in naming its called datacenter.
     """
     from proconsul.domain.federation.remedies import command_word
 
     entry, _ = _read(primary, intentions[0])
-    known = {_key(source): source for source in entry.sources}
+    known = set(map(_key, entry.sources))
     added = []
     for intention in intentions:
-        old = known.get(_key(_source(intention)))
-        if old is None:
-            added.append(_source(intention))
-        elif old.action != "allow":
-            sides = " ".join(map(command_word, (source_of(intention), entry.name)))
-            raise CommandError(
-                f"an intention restricts {source_of(intention)}: leave that caller out, or run"
-                f" `proconsul intention create -replace {sides}`"
-            )
+        new = _source(intention)
+        for old in entry.sources:
+            is_rival = _key(old)[:3] == _key(new)[:3] and old.action != "allow"
+            if is_rival and len({scope_of(row).datacenter for row in (old, new)} - {""}) < 2:
+                sides = source_of(intention), destination_of(intention)
+                raise CommandError(
+                    f"an intention restricts {sides[0]}: leave that caller out, or run"
+                    f" `proconsul intention create -replace {' '.join(map(command_word, sides))}`"
+                    " and export without -allow"
+                )
+        if _key(new) not in known:
+            added.append(new)
     if added:
         _write(primary, entry, [*entry.sources, *added])
 

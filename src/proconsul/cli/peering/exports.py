@@ -17,6 +17,11 @@ def read(client: Client) -> ExportedServicesConfigEntry:
     return entry
 
 
+def datacenter_of(client: Client) -> str:
+    """Returns the datacenter whose exports the client changes. It needs no permission."""
+    return client.settings.datacenter or client.catalog.datacenters()[0]  # The nearest is its own.
+
+
 def write(client: Client, entry: ExportedServicesConfigEntry) -> None:
     """Stores a changed entry, or deletes it if it is empty. Raises `CommandError`."""
     with error_prefix("Error writing config entry"):

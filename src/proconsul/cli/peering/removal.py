@@ -1,7 +1,8 @@
 """Removes the exports and intentions of a peer, or reports them.
 
-Both refer to the peer by name, so they outlive the peering. Exports belong to one datacenter. Intentions
-and `PeerThroughMeshGateways` apply to the whole federation, and stay while another datacenter needs them.
+Both refer to the peer by name, so they outlive the peering. Exports belong to one datacenter, and so do the
+intentions that name it. Other intentions and `PeerThroughMeshGateways` apply to the whole federation, and
+stay while another datacenter needs them.
 """
 
 from __future__ import annotations
@@ -18,6 +19,7 @@ from proconsul.cli.peering import exports, gateways
 from proconsul.client import ApiError, Client, calls
 from proconsul.client.models import Intention
 from proconsul.domain.errors import PeeringDisabledError, PermissionDeniedError
+from proconsul.domain.mesh.destination_names import scope_of
 from proconsul.util.command_errors import CommandError, error_prefix
 from proconsul.util.gocase import go_lower
 
@@ -42,16 +44,23 @@ def unexport(client: Client, service: str, peer: str) -> bool:
         exports.write(client, entry)
         out(f"Unexported: {service} from {peer}")
     primary = in_primary(client)
+    here = exports.datacenter_of(client)
     allowing = [
         intention
         for intention in entry_sources.of_peer(primary.intention.list(), peer)
-        if go_lower(intention.destination_name) == go_lower(service) and intention.action == "allow"
+        if go_lower(intention.destination_name) == go_lower(service)
+        and intention.action == "allow"
+        and scope_of(intention).datacenter in ("", here)
     ]
     if not (allowing or spellings):
         raise CommandError("it is not exported: see `proconsul services exported-services`")
-    users = _exporters(client, service, peer) if allowing else []
-    _delete_unless_used(primary, allowing, users)
-    return bool(allowing) and not users
+    own = [row for row in allowing if scope_of(row).datacenter]
+    own_users = [here] if service == "*" and exports.names_for(entry, peer) else []
+    _delete_unless_used(primary, own, own_users)
+    shared = [row for row in allowing if not scope_of(row).datacenter]
+    users = _exporters(client, service, peer) if shared else []
+    _delete_unless_used(primary, shared, users)
+    return bool(own and not own_users) or bool(shared and not users)
 
 
 def purge(client: Client, peer: str) -> None:
@@ -64,6 +73,10 @@ def purge(client: Client, peer: str) -> None:
     primary = in_primary(client)
     listing = primary.send(calls.intention.list())
     intentions = entry_sources.of_peer(listing.result(), peer)
+    here = exports.datacenter_of(client)
+    own = [row for row in intentions if scope_of(row).datacenter == here and row.action == "allow"]
+    _delete_unless_used(primary, own, [])
+    intentions = [row for row in intentions if row not in own]
     has_setting = gateways.is_set_by_flag(primary)
     peers = _peers_by_datacenter(client) if intentions or has_setting else {}
     _delete_unless_used(primary, intentions, [name for name in peers if peer in peers[name]])

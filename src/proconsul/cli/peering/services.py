@@ -17,7 +17,7 @@ from proconsul.cli.command import (
     wants_json,
 )
 from proconsul.cli.mesh import entry_sources
-from proconsul.cli.mesh.intention_names import source_of
+from proconsul.cli.mesh.intention_names import destination_of, source_of
 from proconsul.cli.mesh.primary import in_primary
 from proconsul.cli.peering import exports, removal
 from proconsul.cli.peering.commands import FLAGS, compact_json, required
@@ -26,6 +26,7 @@ from proconsul.client import ApiError, Client
 from proconsul.client.models import Intention
 from proconsul.config.goflags import Parsed, string_flag, strings_flag
 from proconsul.domain.federation.remedies import command_word
+from proconsul.domain.mesh.destination_names import SCOPE_PREFIXES
 from proconsul.domain.peering.report_names import split_imported_name
 from proconsul.util.command_errors import CommandError, error_prefix
 from proconsul.util.unsupported import PARTITIONS
@@ -41,7 +42,8 @@ _PEERS_FLAG = string_flag(
     _PEERS_FLAG,
     strings_flag(
         "allow",
-        "Services of those peers that may call it, separated by commas, or * for all. May be repeated.",
+        "Services of those peers that may call it in this datacenter, separated by commas, or * for"
+        " all. May be repeated.",
     ),
     string_flag("consumer-partitions", "Needs Consul Enterprise."),
     arrival.WAIT_FLAG,
@@ -64,7 +66,7 @@ def export(flags: Parsed) -> int:
     client = connect(flags)
     entry = exports.read(client)
     if callers:  # first, so that a token that cannot write intentions exposes nothing
-        _allow(in_primary(client), name, peers, callers)
+        _allow(client, name, peers, callers)
     exports.add(entry, name, peers)
     exports.write(client, entry)
     out(f'Successfully exported service "{name}" to cluster peers "{flags["consumer-peers"]}"')
@@ -94,27 +96,48 @@ def _callers(flags: Parsed) -> list[str]:
     return list(dict.fromkeys(callers))
 
 
-def _allow(primary: Client, service: str, peers: list[str], callers: list[str]) -> None:
-    """Writes the intentions, and warns if the peers' other services may call too."""
+def _called_datacenter(client: Client) -> str:
+    """Returns the datacenter to which the intentions are limited, or "" if there is no other."""
+    here = exports.datacenter_of(client)
+    with suppress(ApiError):  # Consul and 0.4.0 lack this route.
+        rule = client.intention.narrowest(source="*", destination=f"dc:{here}/*")
+        if rule.destination.startswith(SCOPE_PREFIXES):
+            return here
+    if len(client.catalog.datacenters()) == 1:
+        return ""
+    raise CommandError(
+        f"-allow cannot be limited to {here} while this agent or a full member runs Consul or an older"
+        " release. Upgrade it, or export without -allow, and allow the callers in all datacenters with"
+        " `proconsul intention create peer:PEER/CALLER SERVICE`"
+    )
+
+
+def _allow(client: Client, service: str, peers: list[str], callers: list[str]) -> None:
+    """Writes the intentions for the client's datacenter, and warns if other services may call too."""
     intentions = [
         Intention(source_peer=peer, source_name=caller, destination_name=service, action="allow")
         for peer in peers
         for caller in callers
     ]
+    primary = in_primary(client)
     with error_prefix(f"Error allowing calls to {service}"):
+        if datacenter := _called_datacenter(client):
+            for intention in intentions:
+                intention.destination_datacenter = datacenter
         entry_sources.allow(primary, intentions)
+    called = destination_of(intentions[0])
     for intention in intentions:
-        out(f"Allowed: {source_of(intention)} => {service}")
+        out(f"Allowed: {source_of(intention)} => {called}")
     if "*" in callers:
         return
     for peer in peers:
         others = f"peer:{peer}/*"
         with suppress(ApiError):  # Consul cannot check a peer's service
-            if primary.intention.check(source=others, destination=service).allowed:
+            if primary.intention.check(source=others, destination=called).allowed:
                 err(
                     f"Warning: The other services of {peer} may call it too. To prevent that, run"
                     " `proconsul intention create -replace -deny"
-                    f" {command_word(others)} {command_word(service)}`."
+                    f" {command_word(others)} {command_word(called)}`."
                 )
 
 
@@ -127,8 +150,9 @@ def _allow(primary: Client, service: str, peers: list[str], callers: list[str]) 
     usage="[options] -name SERVICE -consumer-peers PEERS",
 )
 def unexport(flags: Parsed) -> int:
-    """Withdraws a service from peers. It also deletes the intentions that allow them to call it,
-    unless another datacenter still exports it to them. Denials and HTTP permissions stay.
+    """Withdraws a service from peers. It also deletes the intentions that allow them to call it
+    here, and those for all datacenters unless another still exports it to them. Denials and
+    HTTP permissions stay.
 
     $ proconsul services unexport -name api -consumer-peers acme
     """
