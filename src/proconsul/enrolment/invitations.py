@@ -190,6 +190,7 @@ def _role_warnings(before: Roles, after: Roles, request: inv.InviteRequest) -> I
         yield (
             f"The old servers of {name} could pose as its new ones to a machine that joins. Unless they"
             " are erased or in your hands, run `proconsul tls ca rotate`, and then create another invitation."
+            " One rotation since the removal is enough."
         )
 
 

@@ -84,6 +84,7 @@ def test_no_command_makes_a_branch_more_than_a_spoke(federation: Federation) -> 
     assert "is one again" in again
     assert "proconsul tls ca rotate" in report
     assert "Unless they are erased or in your hands, run `proconsul tls ca rotate`" in again
+    assert "One rotation since the removal is enough" in again
     assert _record(s1).roles.branches == {"dc2", "shop7"}
     s1.run("federation remove shop7")
     assert "proconsul tls ca rotate" in s1.run("federation invite shop7 -full")
