@@ -90,7 +90,7 @@ class AgentAccess:
         """Returns True for the secret of a token that this agent holds, stores or has resolved."""
         if word in ("", ANONYMOUS_SECRET):
             return False
-        return word in map(self._tokens.of, AgentTokenKind) or bool(self.accessor(word))
+        return word in map(self._tokens.of, AgentTokenKind) or bool(self._resolver.peek(word)[1])
 
     def has_been_valid(self, token: str) -> bool:
         """Returns True if the token is known to have existed, and so identifies a client. It grants nothing.

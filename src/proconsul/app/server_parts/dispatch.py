@@ -10,6 +10,7 @@ from proconsul.app.server_parts.features import FederationParts, PeeringParts, S
 from proconsul.diagnostics.sites.history.observing import ChangeObserver
 from proconsul.domain.federation.server_names import server_name
 from proconsul.federation.branch_lookups.remote_catalog import RemoteCatalog
+from proconsul.federation.branch_writes import check_branch_write
 from proconsul.reads.tags import ConditionalReads
 from proconsul.rpc.branch_hooks import branch_hooks
 from proconsul.rpc.delta import delta_hooks
@@ -20,7 +21,6 @@ from proconsul.rpc.serve import LocalCalls
 from proconsul.rpc.table import EndpointTable
 from proconsul.server.context import ServerContext
 from proconsul.server.port import ServerPort
-from proconsul.server.sites.branch_writes import check_branch_write
 from proconsul.server.subsystem import Subsystem
 
 
