@@ -7,10 +7,18 @@ import subprocess
 from collections.abc import Iterator
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import cached_property
 from pathlib import Path
 from typing import NamedTuple
 
-from proconsul.gitops.git_files import COMMIT_ID, Commit, git_directory, read_head
+from proconsul.gitops.git_files import (
+    COMMIT_ID,
+    REMOTE_BRANCHES,
+    Commit,
+    git_directory,
+    read_head,
+    remote_branches_at,
+)
 from proconsul.util.command_errors import CommandError
 
 _OF_HOOKS = ("GIT_DIR", "GIT_WORK_TREE", "GIT_INDEX_FILE")
@@ -54,14 +62,30 @@ class Repository:
             return True
         return self._has(commit) and not _git(self.root, "rev-list", "-1", commit, "^HEAD", "--")
 
+    @cached_property
+    def is_cut(self) -> bool:
+        """True if the older part of the history is missing, as in a clone of depth 1."""
+        if not self.has_history:
+            return True
+        return _git(self.root, "rev-parse", "--is-shallow-repository").strip() == b"true"
+
     def is_cut_after(self, time: int) -> bool:
         """Returns True if the known history begins after this Unix time, and its older part is missing."""
         if not self.has_history:
             return self.head.time > time
-        if _git(self.root, "rev-parse", "--is-shallow-repository").strip() != b"true":
+        if not self.is_cut:
             return False
         starts = _git(self.root, "log", "--max-parents=0", "--format=%ct", "HEAD", "--").split()
         return max(map(int, starts)) > time
+
+    def remote_branches(self) -> list[str]:
+        """Returns the branches of `origin` that had HEAD when they were last fetched, the nearest first."""
+        if not self.has_history:
+            files = git_directory(self.root)
+            return remote_branches_at(files, self.head.id) if files else []
+        options = "--contains=HEAD", "--sort=committerdate", "--format=%(refname)"
+        names = os.fsdecode(_git(self.root, "for-each-ref", *options, REMOTE_BRANCHES)).split()
+        return [name for name in names if name != f"{REMOTE_BRANCHES}HEAD"]
 
     def committed_files(self) -> set[str]:
         """Returns the files that HEAD has below `root`."""
@@ -79,8 +103,22 @@ class Repository:
         if not self.has_history:
             return
         newer = f"^{commit.id}" if self._has(commit.id) else f"--since=@{commit.time + 1} +0000"
+        yield from self._changes(newer, "HEAD")
+
+    def stashed_since(self, time: int) -> Iterator[list[FileChange]]:
+        """Yields the changes below `root` that `git stash` has put aside at this Unix time or later."""
+        stashes = (
+            _git(self.root, "stash", "list", "--format=%ct %H %P") if self.has_history else b""
+        )
+        for line in stashes.decode().splitlines():
+            # The parents are HEAD, the index, and maybe the untracked files.
+            made, stash, _, _, *untracked = line.split()
+            if int(made) >= time:
+                yield from self._changes("--no-walk", "-m", "--first-parent", stash, *untracked)
+
+    def _changes(self, *commits: str) -> Iterator[list[FileChange]]:
         raw = ("--raw", "-z", "--no-abbrev", "--no-renames", "--relative", "--root")
-        log = _git(self.root, "log", *raw, "--format=%x00", newer, "HEAD", "--", ".")
+        log = _git(self.root, "log", *raw, "--format=%x00", *commits, "--", ".")
         for block in log.split(b"\0\0\n")[1:]:
             words = os.fsdecode(block.strip(b"\0")).split("\0")
             yield [

@@ -18,6 +18,7 @@ from typing import NamedTuple
 from proconsul.runtime import regular_file
 
 COMMIT_ID = re.compile(r"[0-9a-f]{40}|[0-9a-f]{64}")
+REMOTE_BRANCHES = "refs/remotes/origin/"
 _COMMITTER = re.compile(rb"^committer .* (\d+) [+-]\d+$", re.MULTILINE)
 _HEADER_BYTES = 64 * 1024
 """The committer is among the first lines of a commit."""
@@ -80,8 +81,26 @@ def _resolve(git: GitDirectory) -> str:
         return head
     if (git.shared / branch).exists():
         return read_text(git.shared / branch).strip()
-    rows = (line.partition(" ") for line in read_text(git.shared / "packed-refs").splitlines())
-    return next((commit for commit, _, name in rows if name == branch), "")
+    return _packed_refs(git).get(branch, "")
+
+
+def _packed_refs(git: GitDirectory) -> dict[str, str]:
+    path = git.shared / "packed-refs"
+    rows = (line.partition(" ") for line in (read_text(path) if path.exists() else "").splitlines())
+    return {name: commit for commit, _, name in rows}
+
+
+def remote_branches_at(git: GitDirectory, commit: str) -> list[str]:
+    """Returns the full names of the branches of `origin` that end with this commit."""
+    refs = {}
+    with suppress(OSError):
+        loose = filter(Path.is_file, (git.shared / REMOTE_BRANCHES).rglob("*"))
+        refs = _packed_refs(git) | {
+            str(path.relative_to(git.shared)): read_text(path).strip() for path in loose
+        }
+    return [
+        name for name in sorted(refs) if name.startswith(REMOTE_BRANCHES) and refs[name] == commit
+    ]
 
 
 def _compressed(git: GitDirectory, commit: str) -> bytes:

@@ -6,14 +6,17 @@ change the entry again:
 
     the change came from    this checkout has it if
     a commit                that is an ancestor of HEAD, and had the directory at the same path
-    uncommitted files       the same holds for their commit, and this is the same working tree (*)
-    anywhere                git lacks the history back to it, and has only newer commits (*)
+    a pushed commit         git lacks the history back to it, but HEAD is newer and on the same remote branch
+    uncommitted files       their commit is an ancestor of HEAD, and this is the same working tree (*)
     anywhere                a newer commit has the same version of the entry, as after a squash or a rebase
     anywhere                `.directory` lists its revision, which it gets only outside of git
     anywhere                it has neither git nor revisions, but the same place or only newer files (*)
 
-(*) Not if the file is as it was before an uncommitted change, as after `git stash`. In a clone of depth 1, a
-revert looks the same. So a change counts as committed once `apply` has seen it in a commit.
+(*) Not if the file is as it was before an uncommitted change, or if a later stash changes the entry.
+
+The second row is the usual job of CI, with a clone of depth 1. A newer commit alone proves nothing, because
+the change may be on another branch, or not be pushed yet. So when `apply` finds a change in a commit or on a
+branch that the record does not name, it records that place.
 
 For example, Ada removes `vendor` from `db.hcl`, commits and applies. Bob has not pulled, so his `db.hcl`
 differs from the primary's entry. Ada's commit is no ancestor of his HEAD, and he gets a conflict. If he pulls
@@ -36,7 +39,12 @@ from dataclasses import replace
 from functools import cached_property
 from hashlib import sha256
 
-from proconsul.domain.mesh.config_entries.directories import ChangedEntry, Checkout, EntryClaim
+from proconsul.domain.mesh.config_entries.directories import (
+    BRANCHES_MAX,
+    ChangedEntry,
+    Checkout,
+    EntryClaim,
+)
 from proconsul.domain.mesh.config_entries.keys import EntryKey, entry_key
 from proconsul.gitops.changes import PlannedChange
 from proconsul.gitops.directory import (
@@ -103,10 +111,13 @@ class WorkingCopy:
         if repository is None:
             return unedited if self._is_unpacked_after(checkout) else entries
         if checkout.folder == self._folder and repository.contains(checkout.commit):
-            is_here = checkout.worktree == self._worktree
-            entries = unedited if is_here else [entry for entry in entries if entry.is_uncommitted]
-        elif repository.is_cut_after(checkout.time):
-            entries = unedited
+            if checkout.worktree == self._worktree:
+                stashed = self._stashed(checkout)
+                entries = [row for row in entries if row in unedited or _key(row) in stashed]
+            else:
+                entries = [entry for entry in entries if entry.is_uncommitted]
+        elif self._shares_branch(checkout) and repository.is_cut_after(checkout.time):
+            entries = [entry for entry in entries if entry.is_uncommitted]
         commits = (
             repository.changes_after(Commit(checkout.commit, checkout.time)) if entries else ()
         )
@@ -116,6 +127,24 @@ class WorkingCopy:
             if not entries:
                 break
         return entries
+
+    @cached_property
+    def _branches(self) -> list[str]:
+        """The digests include the origin, because a fork and a copied folder have the same branches."""
+        names = self._repository.remote_branches() if self._repository else []
+        return [_short_hash(f"{self._directory.origin.name} {name}") for name in names]
+
+    def _shares_branch(self, checkout: Checkout) -> bool:
+        return not set(self._branches).isdisjoint(checkout.branches)
+
+    def _stashed(self, checkout: Checkout) -> set[EntryKey]:
+        """Returns the entries with uncommitted changes that may have moved from the files to a stash."""
+        repository = self._repository
+        keys = {_key(entry) for entry in checkout.entries if entry.is_uncommitted}
+        if repository is None or not keys:
+            return set()
+        stashes = repository.stashed_since(checkout.time)
+        return keys & {key for files in stashes for key in self._made_by(repository, files)}
 
     def _is_unedited(self, entry: ChangedEntry) -> bool:
         """Returns True if the file is as it was before an uncommitted change."""
@@ -164,31 +193,52 @@ class WorkingCopy:
         source = "a copy outside of git"
         if checkout.commit:
             source = f"the commit {checkout.commit[:_SHOWN_CHARS]}"
+        if entry.is_uncommitted:
+            source = f"files that were edited after {source}"
+        return f"was {verb} from {source}, and {self._lack_and_remedy(checkout, entry)}"
+
+    def _lack_and_remedy(self, checkout: Checkout, entry: ChangedEntry) -> str:
+        repository = self._repository
         remedy = "pull it"
-        if not self.is_in_git:
+        if repository is None:
             remedy += f", or copy the files with their {MANIFEST}"
+        elif checkout.worktree == self._worktree and _key(entry) in self._stashed(checkout):
+            return "that change may be in a stash (`git stash pop` it, or drop the stash)"
         elif entry.is_uncommitted:
             remedy += " once it is committed, or `git stash pop` it; if it was dropped, add -force"
         elif checkout.commit:
             remedy += "; if that commit was amended or dropped, add -force"
-        if entry.is_uncommitted:
-            source = f"files that were edited after {source}"
-        return f"was {verb} from {source}, and this checkout lacks that change ({remedy})"
+        if repository and repository.is_cut_after(checkout.time):
+            fetch = "run `git fetch --unshallow`" if repository.has_history else "install git"
+            return (
+                "this clone lacks the history that would show whether it has that change"
+                f" ({fetch}, or let CI fetch all commits)"
+            )
+        return f"this checkout lacks that change ({remedy})"
 
     def newly_committed(self) -> list[EntryKey]:
-        """Returns the entries that were applied from uncommitted files, and that HEAD now has as applied."""
+        """Returns the entries that HEAD has as they were applied, and for which it is the better proof.
+
+        They were applied from uncommitted files, or from a commit that later clones of this depth and
+        branch could not place.
+        """
         ownership = self._ownership
+        if (repository := self._repository) is None:
+            return []
         keys: list[EntryKey] = []
-        for checkout in ownership.record.checkouts if self.is_in_git else ():
+        for checkout in ownership.record.checkouts:
+            is_unplaced = repository.is_cut and self._branches and not self._shares_branch(checkout)
             entries = [
                 entry
                 for entry in checkout.entries
-                if entry.is_uncommitted
+                if (entry.is_uncommitted or is_unplaced)
                 and _key(entry) not in ownership.foreign
                 and self._has_as_recorded(_key(entry))
                 and _key(entry) not in self._uncommitted
             ]
-            lacking = set(self._lacking(checkout, entries)) if entries else set()
+            # A first commit does not show its deletions.
+            is_newer = not entries or repository.is_cut_after(checkout.time)
+            lacking = set() if is_newer else set(self._lacking(checkout, entries))
             keys += (_key(entry) for entry in entries if entry not in lacking)
         return keys
 
@@ -210,7 +260,10 @@ class WorkingCopy:
         ]
         head = self._repository.head if self._repository else Commit("", int(time.time()))
         revision = uuid.uuid4().hex[-_ID_CHARS:]
-        return Checkout(revision, head.id, head.time, self._folder, self._worktree, entries)
+        branches = self._branches[:BRANCHES_MAX]
+        return Checkout(
+            revision, head.id, head.time, self._folder, self._worktree, entries, branches
+        )
 
     @cached_property
     def _uncommitted(self) -> dict[EntryKey, str]:

@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 
-from proconsul.cli.mesh import config_directory
+from proconsul.cli.mesh.directory import sides
 from proconsul.client import Client
 from proconsul.client.call import ApiResponse
 from proconsul.client.errors import NoResponseError
@@ -102,7 +102,7 @@ class Desk:
         self.root.mkdir()
         self.primary = PrimaryInMemory()
         monkeypatch.setattr(SyncTransport, "exchange", lambda _, call: self.primary.exchange(call))
-        monkeypatch.setattr(config_directory, "_in_primary", lambda client: client)
+        monkeypatch.setattr(sides, "_in_primary", lambda client: client)
 
     def hold(self, entries: Iterable[Json]) -> None:
         """Replaces the files, but not the hidden ones."""

@@ -55,7 +55,9 @@ def files(desk: Desk) -> dict[str, str]:
 @pytest.mark.parametrize("kind", sorted({*kinds.ENTRY_TYPES} - {kinds.BOUND_API_GATEWAY}))
 def test_the_document_of_any_kind_keeps_every_field(kind: str) -> None:
     entry = filled(
-        kinds.ENTRY_TYPES[kind], str.lower, r"^\.(name|status|issuance)$|namespace|partition"
+        kinds.ENTRY_TYPES[kind],
+        str.lower,
+        r"^\.(name|status|issuance|site_disconnects)$|namespace|partition",
     ).normalize()
     version = EntryVersion(entry)
     assert EntryVersion.of(version.document).document == version.document

@@ -19,6 +19,8 @@ from proconsul.util.refusal import Refusal
 from tests.support.gitops.desk import Desk, lose_response
 
 REMOTE = "https://git.example/acme/infra"
+CUT = "lacks the history that would show whether it has that change"
+STASHED = "may be in a stash"
 _SECONDS = count(1_700_000_000, 60)
 
 
@@ -68,10 +70,12 @@ class Clone:
         self.desk.root = self.root
         await self.desk.run(f"apply -prune {flags}")
 
-    async def refused(self, flags: str = "-prune") -> str:
+    async def refused(
+        self, flags: str = "-prune", cause: str = "lacks that change (pull it"
+    ) -> str:
         self.desk.root = self.root
         output = await self.desk.refused(f"apply {flags}")
-        assert "lacks that change (pull it" in output
+        assert cause in output
         assert "Update this checkout" in output
         return output
 
@@ -173,16 +177,51 @@ async def test_a_newer_clone_of_depth_1_does_not_undo_an_uncommitted_change(desk
     bob = ada.clone("bob")
     await ada.allow("db", "web", "typo").apply()
     await ada.allow("db", "web").apply()
-    await bob.allow("mail", "web").commit().clone("early", "--depth=1").refused()
+    await bob.allow("mail", "web").commit().clone("early", "--depth=1").refused(cause=CUT)
     bob.pull(ada.commit()).allow("db", "web", "mail").commit()
-    await bob.clone("late", "--depth=1").apply()
+    late = bob.clone("late", "--depth=1")
+    assert "`git fetch --unshallow`" in await late.refused(cause=CUT)
+    late.git("fetch", "-q", "--unshallow", bob.top.as_uri())
+    await late.apply()
+
+
+async def test_a_newer_clone_of_depth_1_does_not_undo_a_commit_that_its_branch_lacks(
+    desk: Desk,
+) -> None:
+    main = await founded(desk)
+    ada = main.clone("laptop")
+    await ada.allow("db", "web").commit().apply()
+    await (
+        main.allow("db", "vendor", "web", "mail")
+        .commit()
+        .clone("a", "--depth=1")
+        .refused(cause=CUT)
+    )
+    ada.allow("db", "mail").commit().git("checkout", "-qb", "urgent")
+    await ada.clone("b", "--depth=2").apply()
+    await main.allow("mail", "web").commit().clone("c", "--depth=1").refused(cause=CUT)
+    assert main.allowed()["db"] == {"mail"}
+
+
+async def test_jobs_with_clones_of_depth_1_follow_their_branch_without_a_flag(desk: Desk) -> None:
+    main = await founded(desk)
+    await main.allow("api").commit().apply()
+    await main.allow("mail", "web").commit().clone("first", "--depth=1").apply()
+    main.allow("db", "web").commit().allow("api", "mail").allow("mail").commit()
+    await main.clone("second", "--depth=1").apply()
+    await main.allow("db", "vendor", "web").commit().clone("revert", "--depth=1").apply()
+    assert main.allowed() == {"api": {"mail"}, "db": {"vendor", "web"}}
 
 
 async def test_a_stash_does_not_undo_what_was_applied(desk: Desk) -> None:
     ada = await founded(desk)
     await ada.allow("db", "web").allow("api").allow("mail", "web").apply()
     ada.git("stash", "-q", "--include-untracked")
-    assert (await ada.refused()).count("`git stash pop`") == 3
+    assert (await ada.refused(cause=STASHED)).count("`git stash pop`") == 3
+    ada.allow("db", "vendor", "web", "mail").allow("api", "mail").allow("mail", "db")
+    assert (await ada.refused(cause=STASHED)).count("`git stash pop`") == 3
+    ada.git("reset", "-q", "--hard")
+    ada.git("clean", "-qf")
     ada.git("stash", "pop", "-q")
     await ada.allow("db", "mail").commit().apply()
     assert ada.allowed() == {"db": {"mail"}, "mail": {"web"}}
@@ -256,10 +295,11 @@ async def test_a_squashed_branch_counts_as_merged(desk: Desk, flags: tuple[str, 
 
 @pytest.mark.ci
 @pytest.mark.parametrize("has_git", [True, False])
-async def test_clones_of_depth_1_are_ordered_by_the_times_of_their_commits(
+async def test_clones_of_depth_1_are_ordered_by_their_branch_and_times(
     desk: Desk, monkeypatch: pytest.MonkeyPatch, *, has_git: bool
 ) -> None:
     ada = await founded(desk)
+    await ada.clone("first", "--depth=1").apply()
     older = ada.allow("db", "vendor").commit().clone("older", "--depth=1")
     newer = ada.allow("db", "web").commit().clone("newer", "--depth=1")
     newest = ada.allow("db", "mail").commit().clone("newest", "--depth=1")

@@ -123,6 +123,7 @@ class Checkout(Model):
     folder: str = json_field("Folder")
     worktree: str = json_field("Worktree")
     entries: list[models.ChangedEntry] = json_field("Entries")
+    branches: list[str] = json_field("Branches")
 
 
 class CookieConfig(Model):

@@ -22,6 +22,8 @@ EXPORTS_MAX = 32
 """A record remembers this many exports that the directory has applied."""
 DELETIONS_MAX = 4096
 """A record remembers this many entries that the directory no longer has, and which checkout dropped them."""
+BRANCHES_MAX = 8
+"""A checkout names this many branches of git."""
 CLAIM_CHARS_MAX = 512
 """The limit for each field of a claim, except for the name."""
 RECORD_BYTES_MAX = 4 << 20
@@ -68,6 +70,8 @@ class Checkout(GoStruct, frozen=True, omit_defaults=True):
     """A digest of the machine's name and the directory's path."""
     entries: list[ChangedEntry] = field(default_factory=list)
     """The entries that no later checkout has changed."""
+    branches: list[str] = field(default_factory=list)
+    """Digests of the remote's branches that had the commit. A clone without history relies on them."""
 
 
 class DirectoryRecord(GoStruct, frozen=True, omit_defaults=True):

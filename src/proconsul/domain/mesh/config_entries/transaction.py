@@ -18,6 +18,7 @@ from proconsul.domain.codec.unknown_fields import decode_whole
 from proconsul.domain.fields import Tag
 from proconsul.domain.mesh.config_entries import kinds as c
 from proconsul.domain.mesh.config_entries.directories import (
+    BRANCHES_MAX,
     CLAIM_CHARS_MAX,
     DIRECTORY_ID,
     Checkout,
@@ -135,8 +136,12 @@ class EntryTransaction(SelfMarshalled, frozen=True, gc=False):
         checkout = self.checkout or Checkout()
         names = (checkout.revision, checkout.commit, checkout.folder, checkout.worktree)
         digests = (entry.committed_digest for entry in checkout.entries)
-        if not all(DIRECTORY_ID.fullmatch(name) for name in (*names, *digests) if name):
+        if not all(
+            DIRECTORY_ID.fullmatch(name) for name in (*names, *checkout.branches, *digests) if name
+        ):
             yield "each ID and digest in Checkout must have the same form as Directory"
+        if len(checkout.branches) > BRANCHES_MAX:
+            yield f"Checkout may have at most {BRANCHES_MAX} Branches"
         keys = [(entry.kind, go_lower(entry.name)) for entry in checkout.entries]
         is_text = all(_is_utf8(entry.name) for entry in checkout.entries)
         if len(seen.intersection(keys)) != len(keys) or not is_text:

@@ -1,0 +1,158 @@
+"""Commits the changes of `config apply`, after the checks and questions that may stop it."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from msgspec.structs import replace
+
+from proconsul.cli.command import (
+    confirms,
+    err,
+)
+from proconsul.cli.mesh.directory.sides import (
+    Sides,
+    changed_protocols,
+    pruned_titles,
+    pruning_of_copy,
+    read_sides,
+)
+from proconsul.cli.mesh.directory.validation import validate_changes
+from proconsul.cli.mesh.protocols import ProtocolChanges, describe
+from proconsul.config.goflags import Parsed
+from proconsul.domain.mesh.config_entries.directories import Checkout
+from proconsul.domain.mesh.config_entries.keys import EntryKey
+from proconsul.gitops.authors import last_authors
+from proconsul.gitops.changes import Comparison, PlannedChange, compare, kept
+from proconsul.gitops.directory import MANIFEST, write_manifest
+from proconsul.gitops.planner import commit
+from proconsul.util.command_errors import CommandError
+from proconsul.util.printable import printable
+
+_NO_CHECKOUTS = (
+    "An outdated checkout can undo this until this agent and all full members are upgraded"
+)
+
+
+def commit_changes(parsed: Parsed, sides: Sides, comparison: Comparison) -> bool:
+    """Returns False if somebody else has changed one of the entries since they were read."""
+    changes = comparison.changes
+    conflicting = {key: row for key, row in changes.items() if row.conflict}
+    if conflicting and not parsed["force"]:
+        authors = last_authors(sides.client, conflicting)
+        conflicts = [
+            printable(f"  The {row.title} {row.conflict}{authors.get(key, '')}")
+            for key, row in conflicting.items()
+        ]
+        heading = "Nothing was changed, because this would undo other changes:"
+        raise CommandError("\n".join([heading, *conflicts, *_ways_out(sides, conflicting)]))
+    validate_changes(sides, comparison)
+    if parsed["prune"] and _confirm_pruning(parsed, sides, comparison):
+        changes = _with_new_origin(sides, comparison)
+    _confirm_protocols(parsed, changed_protocols(sides, comparison))
+    checkout = None
+    if sides.state.records and sides.state.records.stores_checkouts:
+        checkout = sides.files.checkout(changes)
+    else:
+        err(f"Warning: {_NO_CHECKOUTS}")
+    update_manifest(parsed, sides, checkout)
+    result = commit(sides.client, sides.ownership, changes, checkout)
+    for warning in result.warnings:
+        err(f"Warning: {printable(warning)}")
+    return result.applied
+
+
+def record_commit(parsed: Parsed, earlier: Sides) -> None:
+    """Records that changes which were applied earlier are now in this commit, and on its branch.
+
+    It has its own transaction and may fail, because the token need not be allowed to write those entries.
+    """
+    try:
+        if not earlier.files.newly_committed():
+            return
+        client, directory, state, ownership, files = read_sides(parsed)
+        # The transaction would end the claims of an export that differs.
+        if compare(directory.versions, state.stored, ownership, prunes=False).changes:
+            return
+        changes = {key: kept(key, state.stored, ownership) for key in files.newly_committed()}
+        if changes and state.records and state.records.stores_checkouts:
+            commit(client, ownership, changes, files.checkout(changes))
+    except CommandError as error:
+        err(
+            printable(
+                f"Note: Cannot record this commit, so a later change may be a conflict: {error}"
+            )
+        )
+
+
+def _ways_out(sides: Sides, conflicting: dict[EntryKey, PlannedChange]) -> Iterator[str]:
+    """Yields only the steps that end one of these conflicts, and the harmful one last."""
+    foreign = conflicting.keys() & sides.ownership.foreign.keys()
+    own = [row for key, row in conflicting.items() if key not in foreign]
+    if any(row.is_outdated for row in own):
+        yield "Update this checkout, and repeat the command."
+    if not all(row.is_outdated for row in own):
+        yield "To keep the changes, copy them into the files."
+    if foreign:
+        yield "-take-over moves the entries of another directory to this one."
+    yield "`proconsul config diff` shows the changes. To undo them, add -force."
+
+
+def _confirm(parsed: Parsed, effect: str, remedy: str) -> None:
+    if parsed["yes"]:
+        err(f"Warning: {effect}")
+    elif not confirms(f"{effect}.\nContinue?"):
+        raise CommandError(f"Nothing was changed. {effect}.\n{remedy}")
+
+
+def _confirm_pruning(parsed: Parsed, sides: Sides, comparison: Comparison) -> bool:
+    """Returns True if the user has confirmed that this is the directory that was applied from elsewhere."""
+    if effect := pruning_of_copy(sides, comparison):
+        remedy = (
+            "If both are the same directory, add -yes. If one is a copy for another team, delete the"
+            f" file {MANIFEST} in the copy, and apply the copy with -take-over"
+        )
+        _confirm(parsed, effect, remedy)
+        return True
+    if not sides.directory.versions and (count := len(pruned_titles(sides, comparison))):
+        effect = (
+            f"{sides.directory.root} has no entries, so -prune would delete all {count} that it had"
+        )
+        _confirm(parsed, effect, "If you want that, add -yes")
+    return False
+
+
+def _with_new_origin(sides: Sides, comparison: Comparison) -> dict[EntryKey, PlannedChange]:
+    moved = sides.ownership.moved_here()
+    return compare(sides.directory.versions, sides.state.stored, moved, prunes=True).changes
+
+
+def _confirm_protocols(parsed: Parsed, changes: ProtocolChanges) -> None:
+    for line in describe(changes):
+        err(line)
+    if changes.inherited:
+        effect = "Services would get a protocol that they have not chosen"
+        _confirm(parsed, effect, "If you want that, add -yes")
+
+
+def update_manifest(parsed: Parsed, sides: Sides, checkout: Checkout | None) -> None:
+    """Writes a new ID or revision before the servers learn of it, so that a lost response cannot lose it."""
+    directory = sides.directory
+    manifest = directory.manifest
+    if not sides.files.is_in_git:
+        new = (checkout.revision,) if checkout else ()
+        manifest = replace(manifest, revisions=(*sides.files.revisions(), *new))
+    if directory.has_manifest and set(manifest.revisions) <= set(directory.manifest.revisions):
+        return
+    try:
+        write_manifest(directory, manifest)
+    except CommandError as error:
+        if not (directory.has_manifest or parsed["owner"] or directory.origin.has_remote):
+            raise CommandError(f"Nothing was changed. {error}\nName an ID with -owner") from None
+        if directory.manifest.revisions:
+            err(f"Warning: {error}. Changing these entries again will therefore be a conflict")
+    else:
+        if not directory.has_manifest:
+            err(
+                f"Note: {directory.root / MANIFEST} now has the ID of the directory. Commit that file"
+            )
