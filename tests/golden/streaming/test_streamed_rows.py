@@ -26,6 +26,8 @@ NOT_SENT = {
     "Source.Datacenter",
     # The source arrives as an ordinary one where it applies.
     "Source.DestinationDatacenter", "Source.DestinationGroup",
+    # The proxies of Consul follow no request to disconnect.
+    "Mesh.SiteDisconnects",
     # Consul 1.16 lacks these, and drops them from responses in msgpack, too.
     "Service.Ports", "Mesh.ValidateClusters", "MeshHTTP.Incoming", "RemoteKeys.UseSNI",
     "ServiceDefaults.MaxRequestHeadersKB", "Listener.MaxRequestHeadersKB",
