@@ -23,6 +23,7 @@ OWN_LOOPS = {
     "migration_load.py": "the load runs in a thread",
     "rpc_capture.py": "it is a program",
     "rpc_capture_current.py": "it is a program",
+    "test_blocking.py": "a query is cancelled while its loop does not run",
     "test_fuzz_wake_ups.py": "the steps of Hypothesis's state machines are synchronous",
     "traffic.py": "the calls run in a thread",
 }

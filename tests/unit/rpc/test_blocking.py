@@ -15,7 +15,6 @@ from proconsul.state import kv
 from proconsul.state.store import Store
 from proconsul.state.watch import QueryResult
 from proconsul.util.steps import run_to_completion
-from tests.support.blocking import run_blocking
 from tests.support.scheduling import one_step_at_a_time
 
 
@@ -189,16 +188,12 @@ async def test_a_late_false_alarm_does_not_end_a_query_at_the_current_index() ->
     assert await waiting == (6, "value 6")
 
 
-def test_a_query_is_cancelled_when_its_loop_has_stopped() -> None:
+def test_a_query_can_be_cancelled_while_the_loop_stands_still() -> None:
     table = _Table(5)
-
-    async def leave_behind() -> asyncio.Task[tuple[int, str]]:
-        task = asyncio.create_task(block(table.query, 5, 60.0))
-        await asyncio.sleep(0)
+    with asyncio.Runner() as runner:
+        waiting = runner.get_loop().create_task(block(table.query, 5, 60.0))
+        runner.run(asyncio.sleep(0))
         assert table.callbacks
-        return task
-
-    waiting = run_blocking(leave_behind())
     assert waiting.cancelled()
     assert not table.callbacks
 
