@@ -222,7 +222,7 @@ class Intentions:
             if not request.with_datacenters:
                 known = without_datacenters(known, self._other_branches())
             shown = yield from acl.rows(
-                known, lambda intention: ixn.can_read(intention, authorizer)
+                known, lambda intention: ixn.can_read(intention, authorizer), "intention"
             )
             response = ixn.IndexedIntentions(intentions=(yield from wanted.select(shown)))
             if request.with_datacenters and (branches := self._context.membership.roles.branches):
