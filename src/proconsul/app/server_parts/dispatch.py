@@ -9,8 +9,8 @@ from proconsul.app.server_parts.consensus import ConsensusParts
 from proconsul.app.server_parts.features import FederationParts, PeeringParts, StateParts
 from proconsul.diagnostics.sites.history.observing import ChangeObserver
 from proconsul.domain.federation.server_names import server_name
+from proconsul.federation.branch_copies.forwarded_writes import check_branch_write
 from proconsul.federation.branch_lookups.remote_catalog import RemoteCatalog
-from proconsul.federation.branch_writes import check_branch_write
 from proconsul.reads.tags import ConditionalReads
 from proconsul.rpc.branch_hooks import branch_hooks
 from proconsul.rpc.delta import delta_hooks
