@@ -29,6 +29,7 @@ from proconsul.client import Client
 from proconsul.config.goflags import Parsed, bool_flag, string_flag, strings_flag
 from proconsul.domain.enrolment.machines import EDGE_SERVICE
 from proconsul.domain.mesh.config_entries.acme_certificate import LETS_ENCRYPT
+from proconsul.domain.mesh.destination_names import Scope
 from proconsul.domain.mesh.discovery_chain.graph import HTTP_PROTOCOLS
 from proconsul.publishing.certificates import AcmeOptions, SiteCertificate, from_files
 from proconsul.publishing.changes import PlannedWrite, StoredEntries
@@ -229,7 +230,7 @@ def _close_streams(parsed: Parsed, primary: Client, services: Sequence[str]) -> 
         remedy = f"Run `proconsul intention disconnect {shlex.join((EDGE_SERVICE, service))}`"
         if not parsed["dry-run"]:
             with error_prefix(f"{remedy}, because that has failed"):
-                request_disconnect(primary, "", EDGE_SERVICE, service)
+                request_disconnect(primary, "", EDGE_SERVICE, service, Scope())
 
 
 def _check_side_effects(
