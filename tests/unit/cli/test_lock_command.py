@@ -19,6 +19,8 @@ from proconsul.testing.agent import DevAgent, running_agent
 
 JOB = "sh -c 'echo $$; exec sleep 100'; echo done"
 """The shell has a child, which prints its process ID."""
+IN_OWN_GROUP = f"timeout 100 {JOB}"
+"""`timeout` moves that child into another process group."""
 
 
 @pytest.fixture(scope="module")
@@ -65,7 +67,7 @@ def is_running(pid: int) -> bool:
 
 
 def test_a_lost_lock_ends_the_whole_job_and_is_reported(agent: DevAgent) -> None:
-    with holding(agent, JOB) as (holder, pid, key):
+    with holding(agent, IN_OWN_GROUP) as (holder, pid, key):
         agent.client.kv.delete(key, recurse=True)
         output, errors = holder.communicate(timeout=30)
         assert (holder.returncode, output, is_running(pid)) == (1, b"", False)
@@ -74,7 +76,7 @@ def test_a_lost_lock_ends_the_whole_job_and_is_reported(agent: DevAgent) -> None
 
 @pytest.mark.parametrize("number", [signal.SIGHUP, signal.SIGKILL], ids=lambda number: number.name)
 def test_a_signal_ends_the_whole_job(agent: DevAgent, number: int) -> None:
-    with holding(agent, JOB) as (holder, pid, _):
+    with holding(agent, IN_OWN_GROUP) as (holder, pid, _):
         holder.send_signal(number)
         until(lambda: not is_running(pid))
 

@@ -1,8 +1,8 @@
 """The command that `lock` runs, in a process group that ends if it may no longer run.
 
-A shell does not pass signals on to its children, so the whole group gets them. A second process, the guard,
-ends that group if `lock` itself is killed. The job cannot be suspended: a suspended `lock` would lose its
-session, and the job would later go on without it.
+A shell does not pass signals on to its children, so the whole group gets them (`job_groups`). A second
+process, the guard, ends the job if `lock` itself is killed. The job cannot be suspended: a suspended `lock`
+would lose its session, and the job would later go on without it.
 """
 
 from __future__ import annotations
@@ -10,6 +10,7 @@ from __future__ import annotations
 import os
 import signal
 import subprocess
+import sys
 import threading
 import time
 from collections.abc import Callable, Sequence
@@ -17,13 +18,12 @@ from contextlib import suppress
 from pathlib import Path
 
 from proconsul.cli.children import start
+from proconsul.cli.kv import job_groups
 
-KILL_GRACE_S = 5
-_POLL_S = 0.02
 _FOREGROUND_POLL_S = 0.2
 _TERMINAL = Path("/dev/tty")
-_GUARD = f"""trap '' HUP INT QUIT TERM
-read group && ! read dismissed && kill -TERM -$group && sleep {KILL_GRACE_S} && kill -KILL -$group"""
+_GUARD = """trap '' HUP INT QUIT TERM
+read group && ! read dismissed && exec "$@" $group"""
 """It reads the group's ID. Its input then ends without a second line if `lock` has died."""
 
 
@@ -35,7 +35,7 @@ class Job:
     ) -> None:
         """Starts the command, or raises `CommandError`. Another thread calls `on_exit`."""
         self._guard = subprocess.Popen(
-            ["/bin/sh", "-c", _GUARD],
+            ["/bin/sh", "-c", _GUARD, "sh", sys.executable, "-IS", job_groups.__file__],
             stdin=subprocess.PIPE,
             stdout=subprocess.DEVNULL,
             stderr=subprocess.DEVNULL,
@@ -50,6 +50,7 @@ class Job:
             process_group=0,
         )
         self._group = self.process.pid
+        self.groups = job_groups.JobGroups(self._group)
         self._tell_guard(str(self._group))
         # The job must not inherit this. SIGTTOU would stop us for using the terminal beside it.
         for number in (signal.SIGTSTP, signal.SIGTTIN, signal.SIGTTOU):
@@ -57,23 +58,6 @@ class Job:
         if has_stdin and os.isatty(0):
             _pass_terminal(os.getpgrp(), self._group)
         threading.Thread(target=self._watch, args=(on_exit,), daemon=True).start()
-
-    def send(self, number: int) -> bool:
-        """Signals all processes of the group. Returns False if none is left."""
-        try:
-            os.killpg(self._group, number)
-        except (ProcessLookupError, PermissionError):
-            return False
-        return True
-
-    def terminate(self) -> bool:
-        """Sends SIGTERM. Returns True if the group has ended within the grace period."""
-        self.send(signal.SIGTERM)
-        self.send(signal.SIGCONT)
-        deadline = time.monotonic() + KILL_GRACE_S
-        while (is_running := self.send(0)) and time.monotonic() < deadline:
-            time.sleep(_POLL_S)
-        return not is_running
 
     def close(self) -> None:
         """Takes the terminal back, and leaves alone what the job has left running."""
@@ -92,9 +76,9 @@ class Job:
                 # It asks for the terminal. If we are in the background, it will ask again.
                 if not _pass_terminal(os.getpgrp(), self._group):
                     time.sleep(_FOREGROUND_POLL_S)
-                self.send(signal.SIGCONT)
+                self.groups.send(signal.SIGCONT)
             elif os.WSTOPSIG(status) == signal.SIGTSTP:
-                self.send(signal.SIGCONT)
+                self.groups.send(signal.SIGCONT)
         self.process.returncode = os.waitstatus_to_exitcode(status)
         on_exit()
 

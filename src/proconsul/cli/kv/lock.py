@@ -9,7 +9,8 @@ from types import FrameType
 
 from proconsul.cli.children import exit_problem
 from proconsul.cli.command import API_FLAGS, command, connect, err, node_name, out
-from proconsul.cli.kv.job import KILL_GRACE_S, Job
+from proconsul.cli.kv.job import Job
+from proconsul.cli.kv.job_groups import KILL_GRACE_S
 from proconsul.cli.startup_retry import WAIT_FLAG, startup_retry
 from proconsul.client import Client, LockLostError, LockTimeoutError
 from proconsul.client.recipes.lock_layouts import delete_if_unused, layout_below
@@ -54,7 +55,7 @@ class _Runner:
         if self._is_acquiring:
             raise KeyboardInterrupt
         if self._job:
-            self._job.send(number)
+            self._job.groups.send(number)
         self._happened.set()
 
     def run(self, client: Client, prefix: str, name: str) -> int:
@@ -122,12 +123,12 @@ class _Runner:
 
     def _kill(self, job: Job) -> None:
         self.say(f"Terminating child pid {job.process.pid}")
-        if job.terminate():
+        if job.groups.terminate():
             self.say("Child terminated")
         else:
             self.say(f"Child did not exit after grace period of {KILL_GRACE_S}s")
             self.say(f"Killing child pid {job.process.pid}")
-            job.send(signal.SIGKILL)
+            job.groups.send(signal.SIGKILL)
 
 
 @command(
@@ -160,8 +161,8 @@ def run(parsed: Parsed) -> int:
     """Takes a lock, runs a command, and releases the lock. The lock is stored in keys
     below the prefix, which the token must be allowed to write.
 
-    If the lock is lost, or this program is signalled or killed, the command's process
-    group gets SIGTERM, and SIGKILL 5 s later. A lost lock gives status 1. What a
+    If the lock is lost, or this program is signalled or killed, the command and its
+    children get SIGTERM, and SIGKILL 5 s later. A lost lock gives status 1. What a
     finished command leaves running stays. Ctrl-Z does not suspend the command.
 
     $ proconsul lock backup/lock ./backup.sh
