@@ -171,7 +171,10 @@ def _with_hops(
         if doubt is None or report.problem:
             return report
         return replace(report, verdict=doubt.verdict, problem=doubt)
-    problem = hops[max(recent, key=lambda name: recent[name].errors)]
+    target = max(recent, key=lambda name: recent[name].errors)
+    # A failing hop, such as an empty subset, explains the errors on its path. The traffic's hop is the last.
+    on_path = (hop for path in report.paths if path.target == target for hop in path.hops)
+    problem = next((hop for hop in on_path if hop.verdict is Verdict.FAILS), hops[target])
     if errors >= FAILING_SHARE * sum(tally.calls for tally in recent.values()):
         # A hop that was in doubt is a likelier cause than the application.
         is_explained = report.verdict is Verdict.UNKNOWN

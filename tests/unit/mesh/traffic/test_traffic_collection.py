@@ -11,6 +11,7 @@ from proconsul.agent.traffic_reporter import within_limits
 from proconsul.cli.mesh.why import render
 from proconsul.diagnostics.explanation.report import Hop
 from proconsul.diagnostics.traffic.exposition import expose_samples
+from proconsul.domain.diagnosis.causes.calls import EMPTY_SUBSET
 from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.mesh.traffic import QUERY, Callee, NodeSamples, ProxySample
 from proconsul.mesh.traffic import history
@@ -160,6 +161,14 @@ async def test_mesh_why_follows_the_present_calls(
         fleet.web.rate = 100
         fleet.web.error_share = 0
         assert (await fleet.why()).verdict == "works"
+
+
+async def test_mesh_why_does_not_blame_a_service_for_the_calls_to_an_empty_subset() -> None:
+    empty = Hop("destination", "dc2").fails(EMPTY_SUBSET.found("No proxy matches."))
+    async with running_fleet() as fleet:
+        fleet.web.error_share = 1
+        report = await fleet.why(hops=(empty,))
+        assert (report.verdict, report.problem) == ("fails", empty)
 
 
 async def test_mesh_why_says_that_calls_work_only_if_it_has_seen_that() -> None:
