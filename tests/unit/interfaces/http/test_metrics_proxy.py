@@ -56,7 +56,7 @@ async def proxied(
         url = f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}/base/"
         settings = configured(f'base_url = "{url}" {CREDENTIALS} {more}', provider).ui_metrics
         api, agent = make(ui_enabled=True, ui_metrics=settings)
-        agent.access = SimpleNamespace(authorizer=permissions)
+        agent.access = SimpleNamespace(authorizer=permissions, is_secret=lambda _: False)
         private = dict.fromkeys(("x_consul_token", "authorization", "cookie"), "private")
         response = await send_request(
             api, "GET", f"/v1/internal/ui/metrics-proxy/{target}", **private
