@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import json
 import logging
+import math
 import re
 import sys
 import time
@@ -110,6 +111,8 @@ class _RateLimitFilter(logging.Filter):
     """Lets each place in the code write `LINES_MAX` lines in ten seconds. DEBUG and TRACE have no limit.
 
     A warning or an error that recurs is written ever less often. The next line says how many were omitted.
+    That starts afresh after a line of INFO from the same module. It may have reported a recovery, which must
+    not remain the last word.
 
     Packets and requests from outside can cause most lines, each with different values. They must not fill a
     disk, nor cost more than the work that they report.
@@ -118,6 +121,8 @@ class _RateLimitFilter(logging.Filter):
     def __init__(self) -> None:
         super().__init__()
         self._places: dict[tuple[str, int], Throttle] = {}
+        self._informed_at: dict[str, float] = {}
+        """When each module last logged at the level INFO."""
         self._repeats = LogDeduplicator(MESSAGES_MAX)
 
     @override
@@ -133,8 +138,12 @@ class _RateLimitFilter(logging.Filter):
         self._repeats = LogDeduplicator(MESSAGES_MAX)
 
     def _suppressed(self, record: logging.LogRecord, now: float) -> int | None:
-        is_fault = record.levelno >= logging.WARNING
-        repeated = self._repeats.take(_identity(record), now) if is_fault else 0
+        repeated: int | None = 0
+        if record.levelno < logging.WARNING:
+            self._informed_at[record.pathname] = now
+        else:
+            informed_at = self._informed_at.get(record.pathname, -math.inf)
+            repeated = self._repeats.take(_identity(record), now, informed_at)
         if repeated is None:
             return None
         place = (record.pathname, record.lineno)

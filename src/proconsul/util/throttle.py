@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Hashable
 from typing import NamedTuple
 
@@ -58,18 +59,25 @@ class LogDeduplicator:
         self._logged: dict[Hashable, _Repetition] = {}
 
     def should_log(self, what: str, now: float) -> bool:
-        """Returns True if `what` has not been logged for a while, and records it as logged now."""
+        """Returns True if `what` has not been logged for a while, and records it as logged now.
+
+        `what` must include the cause. Otherwise a lasting fault hides another one for an hour.
+        """
         return self.take(what, now) is not None
 
-    def take(self, what: Hashable, now: float) -> int | None:
-        """Returns how often `what` was omitted since it was last logged; None if it must be omitted again."""
+    def take(self, what: Hashable, now: float, recovered_at: float = -math.inf) -> int | None:
+        """Returns how often `what` was omitted since it was last logged; None if it must be omitted again.
+
+        A fault that was last logged before `recovered_at` counts as a new one, which has the shortest pause.
+        """
         last = self._logged.get(what)
         doublings = 0
-        if last and now - last.seen_at < QUIET_S:
-            if now - last.logged_at < REPEAT_AFTER_S * 2**last.doublings:
+        if last:
+            has_lasted = now - last.seen_at < QUIET_S and recovered_at < last.logged_at
+            if now - last.logged_at < REPEAT_AFTER_S * 2 ** (last.doublings if has_lasted else 0):
                 self._logged[what] = last._replace(seen_at=now, omitted=last.omitted + 1)
                 return None
-            doublings = min(last.doublings + 1, DOUBLINGS_MAX)
+            doublings = min(last.doublings + 1, DOUBLINGS_MAX) if has_lasted else 0
         if not last and len(self._logged) >= self._messages_max:
             self._logged.clear()  # clients may choose names in the messages
         self._logged[what] = _Repetition(now, now, doublings)

@@ -231,3 +231,24 @@ def test_a_log_file_that_cannot_be_written_is_named_with_its_setting(tmp_path: P
         ConfigError, match=r"log_file: cannot write .*/missing/a\.log: No such file"
     ):
         logs.setup(Logging("info", file=str(tmp_path / "missing" / "a.log")))
+
+
+def test_a_fault_that_returns_after_its_recovery_is_logged_again(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    clock = [100.0]
+    monkeypatch.setattr(logs.time, "monotonic", lambda: clock[0])
+    out = io.StringIO()
+    logs.setup(Logging("INFO"), stream=out)
+    log = logging.getLogger("proconsul.test")
+
+    def fail(times: int) -> int:
+        for _ in range(times):
+            clock[0] += 60
+            log.warning("dc2 is silent")
+        return out.getvalue().count("dc2 is silent")
+
+    for outages in range(1, 20):
+        log.info("dc2 responds again")
+        assert fail(1) == outages
+    assert fail(60) == 19 + 6

@@ -132,7 +132,7 @@ class CertificateRenewer:
                 await backoff.wait()
             except (ProconsulError, OSError) as error:
                 # The first failures are usual while the agent starts, or during an election.
-                if backoff.failures > 2 and logged.should_log("", time.monotonic()):
+                if backoff.failures > 2 and logged.should_log(str(error), time.monotonic()):
                     log.warning("cannot check in with the agents' CA: %s", str(error) or "timeout")
                 await backoff.wait()
 

@@ -73,7 +73,7 @@ class TrustFollower:
                 if record.trust.roots and self._may_hold_keys(record):
                     await self._follow(record)
             except (ProconsulError, TimeoutError) as error:
-                if logged.should_log("", asyncio.get_running_loop().time()):
+                if logged.should_log(str(error), asyncio.get_running_loop().time()):
                     log.warning("cannot follow the agents' CA: %s", error)
                 await self._membership.next_change(record, RETRY_S)
             else:

@@ -138,8 +138,9 @@ class ReadmissionClient:
                 if self._tls.certificate_pem == refused:
                     await self.apply(to.datacenter, await self._call(to))
         except (ProconsulError, OSError) as error:
-            if self._failures.should_log("", asyncio.get_running_loop().time()):
-                reason = str(error) or "timeout"
+            reason = str(error) or "timeout"
+            now = asyncio.get_running_loop().time()
+            if self._failures.should_log(f"{to.datacenter} {reason}", now):
                 log.warning("%s does not readmit this server: %s", to.datacenter, reason)
 
     async def _call(self, to: Destination) -> Readmission:

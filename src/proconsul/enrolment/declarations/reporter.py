@@ -79,7 +79,9 @@ class DeclarationReporter:
                 async with asyncio.timeout(REPORT_S):
                     await self._report()
             except (ProconsulError, OSError) as error:
-                if backoff.failures >= QUIET_FAILURES and logged.should_log("", time.monotonic()):
+                if backoff.failures >= QUIET_FAILURES and logged.should_log(
+                    str(error), time.monotonic()
+                ):
                     log.warning(
                         "cannot record this machine's services: %s", str(error) or "timeout"
                     )

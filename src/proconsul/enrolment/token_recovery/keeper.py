@@ -104,7 +104,7 @@ class TokenKeeper:
                 if (
                     missing
                     and backoff.failures > 3
-                    and self._logged.should_log("", time.monotonic())
+                    and self._logged.should_log(str(error), time.monotonic())
                 ):
                     log.warning("cannot regain this machine's tokens: %s", str(error) or "timeout")
             index = 0

@@ -146,7 +146,7 @@ class ExchangeGate:
         try:
             self._check_certificate(peer, hello)
         except DomainError as error:
-            if self._refusals.should_log("", asyncio.get_running_loop().time()):
+            if self._refusals.should_log(str(error), asyncio.get_running_loop().time()):
                 log.warning("refusing to exchange the membership record: %s", error)
             raise
         if not self._roles.accept(hello.datacenter, hello.federation):
