@@ -363,7 +363,7 @@ def _sample_row(name: str, labels: Labels, series: Series) -> dict[str, Any]:
 
 def _number(value: float) -> float:
     """Returns whole numbers without a fraction, as Go prints them."""
-    return int(value) if math.isfinite(value) and value == int(value) else value
+    return int(value) if value % 1 == 0 else value
 
 
 def prometheus_labels(labels: Labels) -> str:

@@ -8,7 +8,9 @@ from __future__ import annotations
 
 import hashlib
 import string
+from collections import defaultdict
 from collections.abc import Iterable, Iterator
+from functools import cached_property
 from typing import Annotated
 
 from msgspec import UNSET, Raw, UnsetType, field
@@ -415,29 +417,29 @@ def can_write(intention: Intention, authorizer: Authorizer) -> bool:
 class Ranked:
     """Intentions, sorted by precedence, with an index by the names on both sides."""
 
-    __slots__ = ("_places", "all", "by_id")
-
     def __init__(self, intentions: Iterable[Intention] = (), *, is_migrated: bool = False) -> None:
         """Once migrated, all spellings of a destination share one entry, whose denials apply to them all."""
+        self._is_migrated = is_migrated
         self.all = sorted(intentions, key=rank)
         """In the order of Consul's `IntentionPrecedenceSorter`."""
-        self.by_id = {intention.id: intention for intention in self.all if intention.id}
-        self._places: dict[tuple[str, str, str], list[int]] = {}
-        """Positions in `all` by side, namespace and name."""
-        for place, intention in enumerate(self.all):
-            for key in (
-                (MATCH_SOURCE, intention.source_namespace, intention.source_name),
-                (MATCH_DESTINATION, intention.destination_namespace, intention.destination_name),
-            ):
-                if key[0] == MATCH_DESTINATION or not intention.source_peer:
-                    self._places.setdefault(key, []).append(place)
-            if is_migrated and intention.denies_everything:
-                key = (
-                    _ANY_SPELLING,
-                    intention.destination_namespace,
-                    go_lower(intention.destination_name),
-                )
-                self._places.setdefault(key, []).append(place)
+
+    @cached_property
+    def by_id(self) -> dict[str, Intention]:
+        return {intention.id: intention for intention in self.all if intention.id}
+
+    @cached_property
+    def _places(self) -> dict[tuple[str, str, str], list[int]]:
+        """Positions in `all` by side, namespace and name. A plain list of all intentions needs none."""
+        places = defaultdict[tuple[str, str, str], list[int]](list)
+        for place, row in enumerate(self.all):
+            places[MATCH_DESTINATION, row.destination_namespace, row.destination_name].append(place)
+            if not row.source_peer:
+                places[MATCH_SOURCE, row.source_namespace, row.source_name].append(place)
+            if self._is_migrated and row.denies_everything:
+                places[
+                    _ANY_SPELLING, row.destination_namespace, go_lower(row.destination_name)
+                ].append(place)
+        return places
 
     def matching(self, side: str, entry: IntentionMatchEntry) -> list[Intention]:
         """Returns the intentions that match a name as source or destination."""
@@ -452,12 +454,12 @@ class Ranked:
         return [self.all[place] for place in sorted(places)]
 
 
-def rank(intention: Intention) -> tuple[int, tuple[int, bool], str, str, str, str, str, int, Scope]:
+def rank(intention: Intention) -> tuple[int, int, bool, str, str, str, str, str, int, Scope]:
     """Returns the key by which intentions are sorted. The lowest one decides."""
     scope = scope_of(intention)
     return (
         -intention.precedence,
-        intention_permissions.breadth_of(intention.source_datacenter or "", intention.source_name),
+        *intention_permissions.breadth_of(intention.source_datacenter or "", intention.source_name),
         intention.source_peer or intention.source_datacenter or "",
         intention.source_namespace,
         intention.source_name,
