@@ -57,9 +57,10 @@ READS = (
     "/v1/acl/tokens",
     "/v1/query",
 )
-# The earliest fixtures that have the managed CA, and that have all formats.
+# The earliest commits that have the managed CA, all formats of 0.3.0, and journals of the history.
 _SETUP = "a19263f51"
 _ALL_FORMATS = "78fef59ed"
+_HISTORY_JOURNAL = "f837a0305"
 _DIRECT = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 _SAMPLES_S = 3.0
 """The timeline samples every second or two, and no response tells when it has written its file."""
@@ -187,7 +188,12 @@ def write_files(server: OldServer) -> None:
         _write_last(server)
         if server.has(_ALL_FORMATS):  # This is the last row of the membership record's journal.
             server.run("machines", "grant", "s1", "cache")
-        time.sleep(_SAMPLES_S)
+        time.sleep(2 * _SAMPLES_S)
+        if server.has(
+            _HISTORY_JOURNAL
+        ):  # The first change after a start has rewritten the pool's file.
+            server.call("PUT", "/v1/config", Kind="service-defaults", Name="journalled")
+            time.sleep(2 * _SAMPLES_S)
         responses["data"] = server.responses()
     (directory / "responses.json").write_text(json.dumps(responses, indent=1))
 

@@ -130,8 +130,9 @@ def test_a_dead_gateway_is_one_cause_from_every_side(world: World, datacenter: s
             assert text.count("what to do") == text.count("Cause: ") == 1, text
             print(text)
 
-    last_entry(world, "dc3", "ongoing")
+    last_entry(world, datacenter, "ongoing")
     world.start_envoy(gateway)
+    last_entry(world, datacenter, "ended")
     last_entry(world, "dc3", "ongoing", "leader")
 
 

@@ -189,3 +189,11 @@ def test_the_invitation_is_read_and_the_state_knows_it(tmp_path: Path, name: str
     assert (line.datacenter, line.roles) == ("dc1", ("client",))
     invitations = replay(tmp_path / "data", Fsm()).store.metadata.all(INVITATIONS).value
     assert [row.secret_hash for row in invitations] == [hash_secret(line.secret)]
+
+
+async def test_a_change_that_is_only_in_the_journal_of_the_history_opens(tmp_path: Path) -> None:
+    data = unpack("0.5.0", tmp_path) / "data"
+    assert b"journalled" not in (data / "history/changes/configuration.json").read_bytes()
+    store = HistoryStore(data)
+    await store.load()
+    assert "journalled" in {row.name for row in store.changes.pools["configuration"].changes}
