@@ -48,6 +48,7 @@ LEFT_OUT = {
         "The groups of datacenters and the called sites of intentions, which proxies get as ordinary sources"
     ),
     r"shared-keys\..*": "The entries that share keys, which no proxy reads",
+    r"mesh\.SiteDisconnects\..*": "The requests to disconnect, which exist to end calls",
     r"mesh\.Peering\..*": "`PeerThroughMeshGateways`, without which the firewalls separate the peers",
 }
 """Patterns of the fields that no change covers, and the text for the documentation."""

@@ -99,7 +99,7 @@ def _callers(flags: Parsed) -> list[str]:
 def _called_datacenter(client: Client) -> str:
     """Returns the datacenter to which the intentions are limited, or "" if there is no other."""
     here = exports.datacenter_of(client)
-    with suppress(ApiError):  # Consul and 0.4.0 lack this route.
+    with suppress(ApiError):  # Consul and older agents lack this route.
         rule = client.intention.narrowest(source="*", destination=f"dc:{here}/*")
         if rule.destination.startswith(SCOPE_PREFIXES):
             return here

@@ -33,8 +33,8 @@ NO_CHECK = "none"
 CHECK_INTERVAL_KEY = "proconsul-check-interval"
 """In the `meta` of a declaration, it has another interval, or `NO_CHECK`.
 
-It is no field, because the machine signs its row, and servers of all full members verify it. A server of
-0.4.0 would drop the field, reject the signature, and forget all services of that machine. A capability
+It is no field, because the machine signs its row, and servers of all full members verify it. An older
+server would drop the field, reject the signature, and forget all services of that machine. A capability
 cannot prevent that: nobody may reduce a signed row, and a branch does not know the others' releases.
 """
 ALL_OPTIONS = "options"

@@ -19,7 +19,7 @@ the new ones have the number 1. A role has no such number, so its earlier leaves
 Proxies can hold only a limited number of markers, so the oldest ones are dropped. Machines whose keys are
 revoked have a separate limit, and `exclusions` handles them.
 
-A stored token that lacks the count of its grant's changes, as those of release 0.2.0 do, stays valid in a
+A stored token that lacks the count of its grant's changes, as the earliest ones do, stays valid in a
 branch that misses both a withdrawal and the next grant.
 
 See docs/design/envoy.md.

@@ -17,7 +17,7 @@ The other keys under `prices/` arrive once it is deleted.
 
 The provenance is a portable record of each datacenter, and goes back with the keys in a restore. The primary
 takes none from other datacenters, so a branch can forge only its own. It covers the last 256 prefixes. A copy
-that was released before those, or by 0.3.0, counts as local keys.
+that was released before those, or before that record existed, counts as local keys.
 
 See docs/design/replication.md.
 """

@@ -93,7 +93,7 @@ async def test_a_large_token_is_resolved(
 
 async def test_permissions_that_changed_during_a_resolution_are_not_cached() -> None:
     world = World()
-    world.token(policies=world.policies(200, 1))
+    world.token(policies=world.policies(200, 4))
     assert world.resolver.known("s") is None
     earlier = asyncio.ensure_future(world.resolver.resolve("s"))
     for _ in range(50):

@@ -77,4 +77,4 @@ async def test_the_rules_of_a_legacy_token_are_parsed_once() -> None:
     legacy = Legacy(acl.system)
     first = await legacy.get_policy(request, NOBODY)
     assert await legacy.get_policy(request, NOBODY) == first
-    assert acl.system.resolver._parse.cache_info().misses == 1
+    assert acl.system.resolver.parse.cache_info().misses == 1

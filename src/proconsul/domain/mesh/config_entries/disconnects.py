@@ -6,7 +6,7 @@ A request means the same callers as a denial with its source, so one without a d
 callers in branches.
 
     the called service is in     the request is stored
-    any datacenter               in `Meta`, where 0.4.0 reads it
+    any datacenter               in `Meta`, which every server stores
     one datacenter, or a group   in `SiteDisconnects`
 
 Proxies and branches get only `Meta`, to which a server adds the requests that apply in their datacenter.

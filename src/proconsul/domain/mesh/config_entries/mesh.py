@@ -134,7 +134,7 @@ class MeshConfigEntry(ConfigEntry, frozen=True, gc=False):
         """Keeps the requests of `intention disconnect`, which a site that is away may not have yet.
 
         No stored request changes, so writing an outdated copy of the entry closes nothing. Only an empty
-        `SiteDisconnects` removes those for sites, which servers of 0.4.0 cannot store.
+        `SiteDisconnects` removes those for sites, which need `DESTINATION_SITES`.
         """
         earlier = stored.disconnects if isinstance(stored, MeshConfigEntry) else {}
         if not earlier and self.site_disconnects is UNSET:
