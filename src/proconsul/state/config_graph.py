@@ -185,7 +185,10 @@ def place_entry(tables: Tables, key: EntryKey, entry: c.ConfigEntry | None) -> N
     if old := tables.config_entries.pop(key, None):
         for service in old.related_services():
             del references[service][key]
+        tables.config_kinds.get(old.KIND, {}).pop(key, None)
     if entry:
         tables.config_entries[key] = entry
+        if entry.KIND != c.SERVICE_INTENTIONS:
+            tables.config_kinds.setdefault(entry.KIND, {})[key] = None
         for service in entry.related_services():
             references.setdefault(service, {})[key] = None

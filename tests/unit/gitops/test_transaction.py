@@ -169,3 +169,12 @@ async def test_a_record_leaves_nothing_in_a_snapshot_that_consul_1_8_cannot_read
     assert MessageType.CONNECT_CA_PROVIDER_STATE in types
     assert max(types) <= MessageType.FEDERATION_STATE
     assert run_to_completion(unshareable(context.store.tables, CONSUL_1_8)) is None
+
+
+async def test_a_prefix_is_compared_with_those_of_all_other_entries(desk: Desk) -> None:
+    wide = {"Kind": "shared-keys", "Name": "wide", "Prefix": "a/", "Datacenters": ["*"]}
+    narrow = wide | {"Name": "narrow", "Prefix": "a/b/"}
+    await desk.order(wide)
+    desk.hold([wide, narrow])
+    assert 'overlaps with "a/" of shared-keys/wide' in await desk.refused("apply -prune")
+    assert "Create the shared-keys narrow" in await desk.order(narrow, flags="-yes")
