@@ -26,13 +26,14 @@ LINUX_USERS = tuple(
     PACKAGE + path
     for path in (
         "runtime/portable.py",
+        "cli/kv/job_groups.py",
         "dev/",
         "host/drain/hooks.py",
         "mesh/splicer/",
         "mesh/traffic_redirection.py",
     )
 )
-"""The module with the fallbacks, and the code that runs only on Linux."""
+"""The module with the fallbacks, a script that cannot import it, and the code that runs only on Linux."""
 _LINUX_ONLY = re.compile(
     r'"/(proc|sys)[/"]|sys\.platform|SC_AVPHYS|fcntl\.ioctl|\.prctl|time\.CLOCK_BOOTTIME|select\.epoll'
     r"|os\.(f(data)?sync|memfd_|pidfd_|posix_f|sched_|eventfd|pipe2|O_PATH|O_TMPFILE)"

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import tomllib
 from pathlib import Path
 
@@ -14,6 +15,7 @@ from tests.support import peers
 
 pytestmark = pytest.mark.ci
 
+DOCS = Path(__file__).parents[2] / "docs"
 QUESTIONS = tomllib.loads(Path(__file__).with_name("search_questions.toml").read_text())
 
 
@@ -31,8 +33,11 @@ def test_links_into_and_out_of_the_readme_stay_on_the_site(site: Path) -> None:
 
 
 def test_a_code_block_does_not_restart_a_numbered_list(site: Path) -> None:
-    section = (site / "architecture.html").read_text().partition('id="an-http-endpoint"')[2]
-    assert section.partition("<h3")[0].count("<ol>") == 1
+    sources = {path.relative_to(DOCS): path.read_text() for path in DOCS.rglob("*.md")}
+    lists = {page: len(re.findall(r"(?m)^ *1\. ", text)) for page, text in sources.items()}
+    with_lists = {page.with_suffix(".html"): count for page, count in lists.items() if count}
+    assert with_lists
+    assert {page: (site / page).read_text().count("<ol>") for page in with_lists} == with_lists
 
 
 @pytest.mark.peer

@@ -172,7 +172,8 @@ def test_a_write_into_an_older_branch_is_refused_if_it_would_lose_a_field(
             raise UnknownMethodError(f"method {method}")
         return body
 
-    s1, t1 = federation["s1"], federation["t1"]
+    s1 = federation["s1"]
+    t1 = federation["t1"]
     node = {"Datacenter": "dc2", "Node": "till", "Address": "10.9.9.9"}
     check = {"Name": "held", "Type": "session", "Definition": {"SessionName": "lock"}}
     t1.tamper = as_before
