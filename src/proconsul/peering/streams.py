@@ -162,7 +162,7 @@ class PeeringStreams:
         async with TaskScope("peering") as scope:
             _ = scope.supervise("dialer", partial(keep_stream, self, peering_id, secret))
             while self._peerings.stream_secret(peering_id) == secret:
-                await next_change([self._peerings.all().watch])
+                await next_change([self._peerings.with_id(peering_id).watch])
             await self._session_ended(peering_id)  # it may have to tell the peer
 
     async def _session_ended(self, peering_id: str) -> None:

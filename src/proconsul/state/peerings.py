@@ -5,7 +5,7 @@ The imported catalogs are in `Tables.imported`, and `state.exports` computes wha
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Hashable, Iterator
 from typing import Any, TypeVar
 
 from msgspec import UNSET
@@ -49,17 +49,24 @@ def with_id(t: Tables, peering_id: str) -> p.Peering | None:
     return None if key is None else t.peerings[key]
 
 
+def _watch_key(peering_id: str) -> Hashable:
+    """Changes of one peering's row or secrets."""
+    return PEERINGS, uuid_key(peering_id)
+
+
 def _put(tx: Transaction, row: p.Peering) -> None:
     key = go_lower(row.name)
     if old := tx.t.peerings.get(key):
         _forget_id(tx, old)
     tx.put(tx.t.peerings, key, row)
     tx.put(tx.t.peering_ids, uuid_key(row.id), key)
+    tx.touch(_watch_key(row.id))
 
 
 def _forget_id(tx: Transaction, row: p.Peering) -> None:
     if tx.t.peering_ids.get(uuid_key(row.id)) == go_lower(row.name):
         tx.remove(tx.t.peering_ids, uuid_key(row.id))
+        tx.touch(_watch_key(row.id))
 
 
 def _secrets(t: Tables, peering_id: str) -> p.Secrets:
@@ -152,7 +159,7 @@ def _write_secrets(tx: Transaction, request: p.SecretsRequest) -> None:
     else:
         row = p.Secrets(peering.id, row.establishment, p.Secret(step.secret))
     tx.put(tx.t.peering_secrets, uuid_key(peering.id), replace(row, peering_id=request.peering_id))
-    tx.touch(PEERINGS)
+    tx.touch(PEERINGS, _watch_key(peering.id))
 
 
 def _require_unused(t: Tables, secret: str) -> None:
@@ -246,7 +253,7 @@ def _record(row: GoStruct) -> bytes:
 
 
 class PeeringQueries:
-    """Reads of peerings and trust bundles. There are few, so all reads share one index and one watch."""
+    """Reads of peerings and trust bundles. There are few, so all reads share one index."""
 
     __slots__ = ("_streams_index", "_tables", "_watches")
 
@@ -265,7 +272,11 @@ class PeeringQueries:
         return self._result(self._tables().peerings.get(go_lower(name)))
 
     def with_id(self, peering_id: str) -> QueryResult[p.Peering | None]:
-        return self._result(with_id(self._tables(), peering_id))
+        """Returns one peering, with a watch that fires only for its row and its secrets."""
+        found = self._result(with_id(self._tables(), peering_id))
+        return QueryResult(
+            found.index, found.value, Watch(self._watches, (_watch_key(peering_id),))
+        )
 
     def secrets(self, peering_id: str) -> p.Secrets:
         """Returns the secrets of a peering, which may be none. A change fires the watch of peerings."""

@@ -84,6 +84,18 @@ def test_a_deletion_ends_secrets_and_trust_and_cannot_be_undone(world: World) ->
     assert [row.name for row in peerings.all().value] == ["west"]
 
 
+def test_the_watch_of_one_peering_fires_for_each_of_its_changes_and_no_other(world: World) -> None:
+    for change in (
+        lambda: secrets(world, exchange=p.Secret(TOKEN, STREAM)),
+        lambda: world.command(M.PEERING_TERMINATE, p.TerminateRequest(ID)),
+        lambda: write(world, DELETED),
+        lambda: world.command(M.PEERING_DELETE, p.NameRequest("east")),
+    ):
+        own, other = (world.fsm.store.peerings.with_id(key).watch for key in (ID.upper(), OTHER_ID))
+        assert change() is None
+        assert (own.has_fired(), other.has_fired()) == (True, False)
+
+
 def test_a_snapshot_restores_all_rows_and_their_index(world: World) -> None:
     def rows() -> list[object]:
         peerings = world.fsm.store.peerings

@@ -28,7 +28,7 @@ from proconsul.state.export_graph import chain_problem, routed_names
 from proconsul.state.store import Store
 from proconsul.util.errors import ProconsulError
 from proconsul.util.gocase import go_lower
-from proconsul.util.steps import Steps
+from proconsul.util.steps import Steps, filter_rows
 
 _BAD_CHAIN = "its discovery chain does not compile, or leads to the servers"
 
@@ -204,8 +204,17 @@ class ServiceReader:
             yield
         return found
 
-    def read(self, connection: Connection, called: set[str]) -> Steps[Services]:
-        """`called` are the services of this peer that our configuration names."""
+    def intended(self) -> Steps[dict[str, set[str]]]:
+        """Returns the services that our intentions let a peer call, by peer."""
+        intentions = (yield from self._store.intentions.all()).value.all
+        of_peers = yield from filter_rows(intentions, lambda row: bool(row.source_peer))
+        return {
+            peer: {row.destination_name for row in rows if self._grants(row)}
+            for peer, rows in by_cluster(self._enforced(of_peers)).items()
+        }
+
+    def read(self, connection: Connection, called: set[str], intended: set[str]) -> Steps[Services]:
+        """`called` and `intended` are this peer's part of the results of those methods."""
         found = Services(called=sorted(called))
         peer = connection.peering.name
         imported = set(connection.stream.imported if connection.stream else ())
@@ -220,10 +229,10 @@ class ServiceReader:
             yield
         found.imported = sorted(imported)
         found.reachable = sorted(reachable)
-        yield from self._add_exports(found, peer)
+        yield from self._add_exports(found, peer, intended)
         return found
 
-    def _add_exports(self, found: Services, peer: str) -> Steps[None]:
+    def _add_exports(self, found: Services, peer: str, intended: set[str]) -> Steps[None]:
         exports = (yield from self._store.exports.to_peer(peer, self._datacenter)).value
         found.exported = exports.names
         found.in_mesh = sorted(exports.chains)
@@ -241,10 +250,6 @@ class ServiceReader:
                 by_cluster(self._enforced(matching.value)).get(go_lower(peer), ())
             ):
                 found.without_intention.append(name)
-        intentions = by_cluster(self._enforced((yield from self._store.intentions.all()).value.all))
-        intended = {
-            row.destination_name for row in intentions.get(go_lower(peer), ()) if self._grants(row)
-        }
         unexported = intended - targets - {kinds.WILDCARD, *exports.names}
         found.unexported = sorted(filter(may_read, unexported))
 

@@ -159,11 +159,13 @@ class PeeringReporter:
         if peerings := store.peerings.all().value:
             local = self.local_side()
             called = yield from reader.called()
+            intended = yield from reader.intended()
             gateways = yield from read_gateway_rules(store)
             for peering in peerings:
                 connection = facts.read_connection(store, peering, streams.get(peering.id))
+                key = go_lower(peering.name)
                 services = yield from reader.read(
-                    connection, called.get(go_lower(peering.name), set())
+                    connection, called.get(key, set()), intended.get(key, set())
                 )
                 services.route_problem = yield from route_problem(store, peering, gateways)
                 dialed = peering.peer_server_name.lower() if peering.is_live else ""
