@@ -115,7 +115,8 @@ class SiteSummary:
     def _catalogs(self) -> dict[str, CatalogQueries]:
         """Returns our own catalog under "", and those that were imported under their peers' names."""
         store = self._store
-        peers = (go_lower(row.name) for row in store.peerings.all().value)
+        names = {go_lower(row.name) for row in store.peerings.all().value}
+        peers = sorted(names & store.tables.imported.keys())
         return {"": store.catalog} | {peer: store.catalog_of(peer) for peer in peers}
 
     async def _evaluate(self, facts: DatacenterFacts, lookups: Set[Lookup]) -> None:

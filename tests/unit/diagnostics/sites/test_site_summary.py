@@ -14,6 +14,7 @@ from proconsul.domain.catalog import types as catalog
 from proconsul.domain.log.messages import MessageType
 from proconsul.domain.mesh.config_entries.forms import from_map
 from proconsul.domain.mesh.config_entries.messages import ConfigEntryRequest
+from proconsul.domain.peering.types import Peering, PeeringWriteRequest
 from proconsul.domain.queries.types import PreparedQuery, PreparedQueryRequest, ServiceQuery
 from proconsul.server.sites.groups import GroupNames
 from proconsul.util.errors import ProconsulError
@@ -114,3 +115,34 @@ async def test_a_summary_that_follows_changes_equals_a_new_one(
     await following.refresh({"dc2"})
     tables = vars(following._summary).values()
     assert not any(table for table in tables if isinstance(table, dict | list))
+
+
+async def test_the_summary_follows_a_peer_from_its_first_import(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr("proconsul.diagnostics.sites.summary.compute", inline)
+    context = cast("Any", Datacenter())
+    context.config.acl = SimpleNamespace(allows_calls_by_default=True)
+    context.groups = GroupNames(context)
+    following = SiteSummary(context)
+
+    async def report_after(name: str, peer: str = "", **proxy: Any) -> object:
+        config = catalog.ConnectProxyConfig(name, name, **proxy)
+        service = catalog.NodeService(
+            id=name, service=f"{name}-proxy", kind=catalog.CONNECT_PROXY, proxy=config
+        )
+        request = catalog.RegisterRequest(
+            node="n", address="10.0.0.1", service=service, peer_name=peer
+        )
+        await context.apply(MessageType.REGISTER, request)
+        new = SiteSummary(context)
+        await following.refresh(set())
+        await new.refresh(set())
+        assert following.report == new.report
+        return new.report
+
+    await context.apply(MessageType.PEERING_WRITE, PeeringWriteRequest(Peering(QUERY_ID, "east")))
+    upstream = catalog.Upstream(destination_name="db", destination_peer="east")
+    before = await report_after("web", upstreams=[upstream])
+    assert await report_after("other", peer="east") == before
+    assert await report_after("db", peer="east") != before
