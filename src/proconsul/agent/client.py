@@ -32,7 +32,7 @@ from proconsul.config.reload import with_reloaded
 from proconsul.config.runtime import RuntimeConfig
 from proconsul.domain import errors
 from proconsul.domain.acl.authorizer import Authorizer
-from proconsul.domain.base import encode, prepared
+from proconsul.domain.base import encode
 from proconsul.domain.catalog.definitions import DefinitionError
 from proconsul.domain.federation.promotion import RolesRequest
 from proconsul.domain.federation.roles import Promotion
@@ -437,7 +437,7 @@ class ClientCore:
         await load("proconsul.federation.status.status_report")
         from proconsul.federation.status.status_report import FederationStatus
 
-        return msgspec.json.decode(report.document, type=prepared(FederationStatus))
+        return msgspec.json.decode(report.document, type=FederationStatus)
 
     def share_status(self, _report: Callable[[str], Awaitable[FederationStatus]]) -> None:
         """Does nothing, because nobody asks a client."""

@@ -23,7 +23,6 @@ from msgspec import json as fast_json
 from proconsul.agent.events import FiredEvent
 from proconsul.agent.tokens import AgentTokens
 from proconsul.cluster.identity import Identity
-from proconsul.domain.base import prepared
 from proconsul.domain.kv.types import (
     KV_LOCK,
     DirEntry,
@@ -66,8 +65,8 @@ T = TypeVar("T")
 def decode_json(data: bytes, type_: type[T]) -> T:
     """Decodes a part of a job. Anybody may have written it, so it may raise `WireError`."""
     try:
-        return fast_json.decode(data, type=prepared(type_))
-    except (MsgspecError, UnicodeDecodeError, RecursionError) as error:
+        return fast_json.decode(data, type=type_)
+    except (MsgspecError, RecursionError) as error:
         raise WireError(f"malformed {type_.__name__}: {str(error)[:120]}") from error
 
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import errno
+import faulthandler
 import gc
 import logging
 import os
@@ -73,6 +74,7 @@ def run(
 
     `warnings` are logged only to files and syslog, because the terminal has shown them already.
     """
+    faulthandler.enable(file=2)  # otherwise a crash in a library leaves no trace
     if (heap := memory.system_heap()) is not None:
         heap.share()
     try:

@@ -10,7 +10,6 @@ import msgspec
 
 from proconsul.cli.command import columnize
 from proconsul.config.goflags import Parsed
-from proconsul.domain.base import prepared
 from proconsul.util.command_errors import UsageError, error_prefix
 from proconsul.util.listing import some_names
 from proconsul.util.printable import printable
@@ -31,7 +30,7 @@ def decode_report(document: object, kind: type[T]) -> T:
     """
     problem = "the agent's report cannot be read, so use the agent's version of proconsul"
     with error_prefix(problem, msgspec.ValidationError):
-        return msgspec.convert(document, prepared(kind))
+        return msgspec.convert(document, kind)
 
 
 def only_argument(parsed: Parsed, what: str) -> str:

@@ -14,7 +14,6 @@ from typing import Generic, TypeVar
 import msgspec
 
 from proconsul.domain import errors
-from proconsul.domain.base import prepared
 from proconsul.domain.diagnosis.causes import requests
 from proconsul.domain.diagnosis.findings import Cause, Finding, FindingRow
 from proconsul.domain.federation.history import LastKnown, LastKnownRequest
@@ -153,7 +152,7 @@ class SiteClient:
         if not reply.value:
             return SiteResponse(problem=reply.problem)
         try:
-            return SiteResponse(msgspec.json.decode(reply.value.document, type=prepared(kind)))
+            return SiteResponse(msgspec.json.decode(reply.value.document, type=kind))
         except msgspec.DecodeError as error:
             reason = f"The report of {asked} cannot be read: {error}"
             finding = requests.CANNOT_PROBE.found(reason, remedy=requests.USE_SAME_VERSION)

@@ -13,7 +13,6 @@ field that is not optional here, because Go reads nil as the zero value of any t
 
 from __future__ import annotations
 
-import threading
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from datetime import datetime
@@ -192,30 +191,11 @@ def is_nil(raw: Raw) -> bool:
     return raw == NIL or not raw
 
 
-_PREPARING = threading.RLock()
-
-
-@cache
-def _prepare(type_: Any) -> None:
-    with _PREPARING:
-        msgspec.msgpack.Decoder(type_)
-
-
-def prepared(type_: T) -> T:
-    """Returns the type, ready for msgspec to decode. Use it for every type that contains a struct.
-
-    msgspec 0.22 publishes its description of a struct before that is complete. The process crashes if
-    another thread decodes with it meanwhile.
-    """
-    _prepare(type_)
-    return type_
-
-
 @cache
 def _decoder(type_: Any) -> Callable[[Any], Any]:
     if isinstance(type_, type) and issubclass(type_, SelfMarshalled):
         return type_.from_wire
-    return msgspec.msgpack.Decoder(prepared(type_)).decode
+    return msgspec.msgpack.Decoder(type_).decode
 
 
 def encode(value: object) -> bytes:
@@ -250,9 +230,9 @@ def decode(data: bytes | memoryview | Raw, type_: type[T]) -> T:
         raise WireError(f"msgpack message of {len(data)} bytes exceeds {_MESSAGE_BYTES_MAX}")
     try:
         result: T = _decoder(type_)(data)  # type: ignore[arg-type]  # classes are hashable
-    except UnicodeDecodeError:
-        return _decode_escaped(memoryview(data), type_)
     except (msgspec.MsgspecError, RecursionError) as error:
+        if is_about_utf8(error):
+            return _decode_escaped(memoryview(data), type_)
         if isinstance(error, msgspec.ValidationError) and bytes(NIL) in bytes(data)[1:]:
             with suppress(WireError):
                 return _decode_escaped(memoryview(data), type_)
@@ -260,9 +240,14 @@ def decode(data: bytes | memoryview | Raw, type_: type[T]) -> T:
     return result
 
 
+def is_about_utf8(error: Exception) -> bool:
+    """Returns True if msgspec has refused text that is not UTF-8, which Go accepts."""
+    return str(error).startswith("Invalid UTF-8")
+
+
 def _decode_escaped(data: bytes | memoryview, type_: type[T]) -> T:
     try:
-        return msgspec.convert(unpack_text(data), prepared(type_))
+        return msgspec.convert(unpack_text(data), type_)
     except (msgspec.MsgspecError, WireError, ValueError, RecursionError):
         pass  # `convert` takes a tenth of the time, but cannot fill byte fields
     try:
@@ -283,7 +268,7 @@ def _shape(tree: object, type_: Any) -> object:
     if tree is None:
         return zero_value(type_)
     if origin is Annotated:
-        return msgspec.convert(tree, prepared(type_))
+        return msgspec.convert(tree, type_)
     if origin is list and isinstance(tree, list):
         return [_shape(item, arguments[0]) for item in tree]
     if (origin is dict or type_ is Any) and isinstance(tree, dict):

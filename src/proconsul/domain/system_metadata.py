@@ -12,7 +12,7 @@ from typing import Generic, TypeVar
 
 import msgspec
 
-from proconsul.domain.base import GoStruct, Uint64, prepared
+from proconsul.domain.base import GoStruct, Uint64
 from proconsul.domain.errors import DomainError
 
 T = TypeVar("T")
@@ -66,6 +66,6 @@ class Record(Generic[T]):
     def decode(self, value: str) -> T:
         """Returns the record in the value of a row. Raises `DomainError` if it has another shape."""
         try:
-            return msgspec.json.decode(value, type=prepared(self.type))
+            return msgspec.json.decode(value, type=self.type)
         except msgspec.DecodeError as error:
             raise DomainError(f"the record {self.name} cannot be read: {error}") from error

@@ -13,7 +13,6 @@ from __future__ import annotations
 import logging
 from contextlib import suppress
 
-from proconsul.domain.base import prepared
 from proconsul.domain.enrolment.invitations import CreatedInvitation, InvitationLine
 from proconsul.domain.enrolment.machines import SERVER
 from proconsul.domain.errors import NoLeaderError
@@ -61,7 +60,7 @@ async def _request_from(address: str, config: AgentConfig) -> InvitationLine:
         raise NoLeaderError(f"{address} knows none")
     created = await call_json(
         url=f"{api}/operator/federation/invitation",
-        result=prepared(CreatedInvitation),
+        result=CreatedInvitation,
         tls=tls,
         headers={"X-Consul-Token": config.acl.tokens.replication},
         body={

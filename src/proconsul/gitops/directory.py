@@ -16,7 +16,7 @@ import msgspec
 from proconsul.config.entry_text import parse_entry_text
 from proconsul.config.errors import SettingError
 from proconsul.config.sources import MAX_FILE_BYTES
-from proconsul.domain.base import GoStruct, prepared
+from proconsul.domain.base import GoStruct
 from proconsul.domain.golang.weak_decode import WeakDecodeError
 from proconsul.domain.mesh.config_entries.directories import DIRECTORY_ID, EntryClaim
 from proconsul.domain.mesh.config_entries.entry import ConfigEntryError
@@ -170,7 +170,7 @@ def _read_manifest(path: Path) -> Manifest | None:
             file_format.version_of(text, MANIFEST_VERSION)
         except file_format.NewerFormatError as error:
             raise CommandError(f"Cannot read {path}: {error}. Upgrade proconsul here") from None
-        manifest: Manifest = msgspec.json.decode(text, type=prepared(Manifest))
+        manifest: Manifest = msgspec.json.decode(text, type=Manifest)
         kinds = {claim.kind for claim in manifest.exported}
         if DIRECTORY_ID.fullmatch(manifest.id) and kinds <= ENTRY_TYPES.keys():
             return manifest

@@ -10,7 +10,6 @@ from msgspec.structs import replace
 from proconsul.client import ApiError, Client, calls
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.acl.rules import PolicyRules
-from proconsul.domain.base import prepared
 from proconsul.domain.codec.json_view import View
 from proconsul.domain.errors import PermissionDeniedError, UnknownKindError, UnknownMethodError
 from proconsul.domain.golang.weak_decode import WeakDecodeError
@@ -79,7 +78,7 @@ def _read_records(client: Client) -> DirectoryRecords | None:
         if error.status in (404, 405) or isinstance(error, UnknownMethodError):
             return None
         raise
-    records: DirectoryRecords = msgspec.json.decode(response.body, type=prepared(DirectoryRecords))
+    records: DirectoryRecords = msgspec.json.decode(response.body, type=DirectoryRecords)
     return records
 
 

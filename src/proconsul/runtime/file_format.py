@@ -23,7 +23,6 @@ from typing import Generic, TypeVar
 
 import msgspec
 
-from proconsul.domain.base import prepared
 from proconsul.domain.errors import DomainError
 from proconsul.runtime import atomic_file, regular_file
 
@@ -139,4 +138,4 @@ class FileFormat(Generic[T]):
 
 
 def _decode(type_: type[T], content: bytes) -> T:
-    return msgspec.json.decode(content, type=prepared(type_))
+    return msgspec.json.decode(content, type=type_)

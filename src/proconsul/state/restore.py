@@ -15,7 +15,7 @@ import msgpack
 import msgspec
 
 from proconsul.domain.acl.legacy import ACL, ACLBootstrap, token_of
-from proconsul.domain.base import encode, prepared
+from proconsul.domain.base import encode
 from proconsul.domain.catalog.coordinate import NodeCoordinate
 from proconsul.domain.catalog.types import RegisterRequest
 from proconsul.domain.codec.decoding import BATCH_BYTES, decode_large
@@ -203,7 +203,7 @@ def split_records(
 
 _TYPE_MAX = 0x7F
 """Beyond, a type byte is not a msgpack number of one byte."""
-_decode_entry = msgspec.msgpack.Decoder(prepared(DirEntry)).decode
+_decode_entry = msgspec.msgpack.Decoder(DirEntry).decode
 
 
 def _keys(tx: Transaction, records: list[bytes]) -> None:
@@ -212,7 +212,7 @@ def _keys(tx: Transaction, records: list[bytes]) -> None:
     for record in records:
         try:
             row = _decode_entry(record[1:]) if len(record) <= BATCH_BYTES else None
-        except (msgspec.MsgspecError, UnicodeDecodeError):
+        except msgspec.MsgspecError:
             row = None
         if row is None:
             row = decode_large(memoryview(record)[1:], DirEntry)

@@ -82,7 +82,7 @@ class BatchDecoder(Generic[T]):
                 break
             try:
                 batch = self._decode(data[start + 4 : end])
-            except (msgspec.MsgspecError, UnicodeDecodeError) as error:
+            except msgspec.MsgspecError as error:
                 raise WireError(f"malformed batch: {error}") from error
             items += batch
             if not batch or len(items) > 2 * CALLS_MAX:  # a call has at most two items each way

@@ -270,7 +270,7 @@ class MessageDecoder(Generic[T]):
             return False  # it may be too deep, and msgspec's own limit depends on Python's version
         try:
             header, body = _SHORT_MESSAGE.decode(_PAIR + data)
-        except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
+        except (msgspec.MsgspecError, RecursionError):
             return False
         bytes_max, header_bytes_max, bytes_max_of = self._limits
         if bytes_max_of is not None:

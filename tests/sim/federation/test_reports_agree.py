@@ -6,7 +6,6 @@ import msgspec
 import pytest
 
 from proconsul.diagnostics.overview.findings import State
-from proconsul.domain.base import prepared
 from proconsul.domain.diagnosis.ordering import root_causes_first
 from proconsul.federation.status.status_report import FederationStatus
 from tests.sim.federation.layouts import client_in_secondary, starts_from
@@ -19,7 +18,7 @@ def agree_on(server: Machine, *causes: str) -> str:
 
     def agree() -> bool:
         document = server.get("/v1/internal/federation-status")
-        ranked = root_causes_first(msgspec.convert(document, prepared(FederationStatus)).shown())
+        ranked = root_causes_first(msgspec.convert(document, FederationStatus).shown())
         roots = [finding for finding, root in ranked if root is None]
         assert tuple(root.cause.code for root in roots) == causes, server.status().output
         assert [

@@ -1,8 +1,10 @@
 from __future__ import annotations
 
+from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 import msgpack
+import msgspec
 import pytest
 
 from proconsul.domain.base import NIL, bytes_of, decode, encode, is_nil, raw_bytes, wire_name
@@ -168,3 +170,22 @@ def test_nil_is_the_zero_value_of_any_field_as_in_go() -> None:
     row = {"Node": None, "Service": {"Port": None, "Tags": [None]}, "Checks": [None]}
     wanted = CheckServiceNode(Node(), NodeService(tags=[""]), [HealthCheck()])
     assert decode(encode(row), CheckServiceNode) == wanted
+
+
+def test_two_threads_may_meet_a_new_type_together(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Before msgspec 0.23, the second thread found half a description of the type, and crashed."""
+    results: list[object] = []
+
+    def in_second_thread() -> type:
+        """Runs while msgspec reads the annotations of `Inner`."""
+        monkeypatch.setitem(globals(), "interruption", lambda: int)
+        with ThreadPoolExecutor(1) as pool:
+            results.append(pool.submit(msgspec.msgpack.decode, data, type=outer).result(10))
+        return int
+
+    monkeypatch.setitem(globals(), "interruption", in_second_thread)
+    inner = msgspec.defstruct("Inner", [("number", "interruption()")], module=__name__)
+    outer = msgspec.defstruct("Outer", [("inner", inner)])
+    data = encode({"inner": {"number": 7}})
+    results.append(decode(data, outer))
+    assert results == [outer(inner(7))] * 2

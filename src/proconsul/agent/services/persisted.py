@@ -30,7 +30,6 @@ from proconsul.agent.services.stored import (
     check_file,
     service_file,
 )
-from proconsul.domain.base import prepared
 from proconsul.domain.catalog.definitions import CheckType
 from proconsul.domain.catalog.types import HealthCheck, NodeService
 from proconsul.domain.log.guard import Guard
@@ -250,7 +249,7 @@ def stored_token(data_dir: Path, service_id: str) -> str:
     """Returns the token with which a service was registered over HTTP, or ""."""
     try:
         text = regular_file.read_text(_path(data_dir / "services", service_id))
-        return msgspec.json.decode(text, type=prepared(StoredService)).token
+        return msgspec.json.decode(text, type=StoredService).token
     except (OSError, ValueError, msgspec.MsgspecError):
         return ""
 
@@ -295,7 +294,7 @@ def _names_in(directory: Path | None) -> set[str]:
 
 def _read(path: Path, type_: type[T]) -> T:
     with path.open("rb") as file:
-        return msgspec.json.decode(file.read(FILE_BYTES_MAX), type=prepared(type_))
+        return msgspec.json.decode(file.read(FILE_BYTES_MAX), type=type_)
 
 
 def _read_all(directory: Path | None, type_: type[T], what: str) -> Iterator[T]:

@@ -8,7 +8,7 @@ from pathlib import Path
 import msgspec
 from msgspec.structs import replace
 
-from proconsul.domain.base import GoStruct, prepared
+from proconsul.domain.base import GoStruct
 from proconsul.domain.operator.copies import AgentAddress, IdentityClaim
 from proconsul.runtime import atomic_file, regular_file
 from proconsul.runtime.file_format import FileFormat
@@ -90,7 +90,7 @@ def read_fence(data_dir: Path) -> IdentityFence | None:
     except FileNotFoundError:
         return None
     try:
-        fence: IdentityFence = msgspec.json.decode(data, type=prepared(IdentityFence))
+        fence: IdentityFence = msgspec.json.decode(data, type=IdentityFence)
     except (ValueError, msgspec.DecodeError):
         # Release 0.2.0 wrote only the reason.
         last = _LAST_RUN.read_or_ignore(data_dir / LAST_RUN_FILE)

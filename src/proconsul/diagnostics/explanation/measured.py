@@ -28,7 +28,6 @@ from proconsul.diagnostics.explanation.relays import next_hops, no_relay, with_r
 from proconsul.diagnostics.explanation.report import Hop, Verdict, as_sentence, shortened, worst
 from proconsul.diagnostics.explanation.trust import trusted_roots
 from proconsul.diagnostics.overview.findings import problem_of
-from proconsul.domain.base import prepared
 from proconsul.domain.catalog.kubernetes import namespace_of
 from proconsul.domain.catalog.types import CONNECT_PROXY, CheckServiceNode
 from proconsul.domain.diagnosis.catalog import received_finding
@@ -138,7 +137,7 @@ def _probe_report(facts: Facts, datacenter: str, towards: str) -> Fact:
         return (
             found
             if found.error
-            else Fact(msgspec.json.decode(found.response.document, type=prepared(ProbeReport)))
+            else Fact(msgspec.json.decode(found.response.document, type=ProbeReport))
         )
     except msgspec.DecodeError as error:
         return Fact(error=str(error))

@@ -20,7 +20,6 @@ from proconsul.diagnostics.inventory.client import (
 )
 from proconsul.diagnostics.inventory.facts import DatacenterFacts
 from proconsul.diagnostics.overview.matrix_rows import round_trip_ms
-from proconsul.domain.base import prepared
 from proconsul.domain.catalog.coordinate import DatacenterMap
 from proconsul.domain.catalog.types import API_GATEWAY
 from proconsul.domain.diagnosis.causes import requests
@@ -160,7 +159,7 @@ async def _used_hops(client: InventoryClient, name: str) -> dict[str, tuple[str,
     if response is None:
         return {}
     try:
-        report = msgspec.json.decode(response.document, type=prepared(ProbeReport))
+        report = msgspec.json.decode(response.document, type=ProbeReport)
     except msgspec.DecodeError as error:
         reason = f"The routes in use are unknown, because its report cannot be read: {error}"
         client.gaps.append(

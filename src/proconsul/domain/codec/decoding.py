@@ -19,7 +19,6 @@ from proconsul.domain.base import (
     SelfMarshalled,
     decode,
     non_optional,
-    prepared,
     view_of,
     zero_value,
 )
@@ -43,7 +42,7 @@ def decode_large(data: bytes | memoryview | Raw, type_: type[T]) -> T:
         return decode(bytes(data), type_)
     try:
         return cast("T", _decode_parts(memoryview(data), non_optional(cast("Any", type_))))
-    except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
+    except (msgspec.MsgspecError, RecursionError):
         return decode(data, type_)  # it copes with keys that are not UTF-8, or reports the error
 
 
@@ -103,9 +102,7 @@ def token_in(request: bytes) -> str:
     try:
         is_short = len(data) <= _SKIPPED_BYTES_MAX
         token = (
-            msgspec.msgpack.decode(data, type=prepared(_WithToken)).token
-            if is_short
-            else _find_token(data)
+            msgspec.msgpack.decode(data, type=_WithToken).token if is_short else _find_token(data)
         )
     except (msgspec.MsgspecError, ValueError, RecursionError) as error:
         raise WireError(f"malformed request: {error}") from error

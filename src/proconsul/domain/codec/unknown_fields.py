@@ -33,7 +33,7 @@ from typing import (
 import msgpack
 import msgspec
 
-from proconsul.domain.base import GoStruct, encode, non_optional, prepared, wire_fields
+from proconsul.domain.base import GoStruct, encode, is_about_utf8, non_optional, wire_fields
 from proconsul.domain.codec.decoding import decode_large
 from proconsul.domain.fields import declared_fields
 from proconsul.util.unsupported import asks_nothing
@@ -51,7 +51,9 @@ def decode_whole(data: bytes | memoryview, type_: type[T]) -> tuple[T, Unknown]:
     try:
         try:
             strict.decode(data)
-        except UnicodeDecodeError:
+        except msgspec.DecodeError as error:
+            if not is_about_utf8(error):
+                raise
             strict.decode(_readable(data))
     except (msgspec.ValidationError, ValueError):
         return value, _missing(unpack_large(data), type_) or {}
@@ -124,7 +126,7 @@ def _merged(known: Any, unknown: Any) -> Any:
 
 @cache
 def _strict_decoder(type_: Any) -> msgspec.msgpack.Decoder[Any]:
-    return msgspec.msgpack.Decoder(prepared(_strict(type_)))
+    return msgspec.msgpack.Decoder(_strict(type_))
 
 
 def _strict(type_: Any) -> Any:

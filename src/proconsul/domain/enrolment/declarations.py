@@ -13,7 +13,7 @@ from ipaddress import ip_address
 
 from msgspec import DecodeError, Struct, json
 
-from proconsul.domain.base import GoStruct, prepared
+from proconsul.domain.base import GoStruct
 from proconsul.domain.catalog.validate import check_service_meta
 from proconsul.domain.enrolment import syntax
 from proconsul.domain.enrolment.grants import MANAGED_BY, name_problem
@@ -212,7 +212,7 @@ def are_valid(services: Sequence[ServiceDeclaration]) -> bool:
 def decode_services(text: str) -> tuple[ServiceDeclaration, ...] | None:
     """Returns the declarations in a JSON list, or None unless they are valid."""
     try:
-        services = json.decode(text, type=prepared(list[ServiceDeclaration]))
+        services = json.decode(text, type=list[ServiceDeclaration])
     except (DecodeError, RecursionError):
         return None
     return tuple(services) if are_valid(services) else None

@@ -24,7 +24,7 @@ import msgspec
 from typing_extensions import override
 
 from proconsul.compat.capabilities import Capability
-from proconsul.domain.base import GoStruct, prepared
+from proconsul.domain.base import GoStruct
 from proconsul.domain.enrolment import syntax
 from proconsul.domain.enrolment.declarations import ServiceDeclaration
 from proconsul.domain.enrolment.grants import check_grantable, check_names
@@ -96,7 +96,7 @@ class InvitationLine(msgspec.Struct, frozen=True, array_like=True, omit_defaults
         text = _WRAPPING.sub("", text)
         try:
             checked = base64.urlsafe_b64decode(text.removeprefix(LINE_PREFIX) + "==")
-            line = msgspec.msgpack.decode(checked[:-4], type=prepared(cls))
+            line = msgspec.msgpack.decode(checked[:-4], type=cls)
         except (ValueError, msgspec.DecodeError, RecursionError):
             line = None
         if line is None or line.encode() != text:

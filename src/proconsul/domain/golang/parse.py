@@ -42,7 +42,7 @@ def parse_json(body: bytes, *, exact: bool = False) -> Any:
         raise GoDecodeError("EOF")
     try:
         value = _DECODER.decode(body)
-    except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
+    except (msgspec.MsgspecError, RecursionError) as error:
         # msgspec reports lone surrogates as truncated input, too.
         if "truncated" in str(error) and b"\\u" not in body:
             raise GoDecodeError("unexpected EOF") from None

@@ -13,7 +13,7 @@ import msgspec
 from msgspec import Meta, Struct, field
 
 from proconsul.domain.acl.authorizer import Authorizer
-from proconsul.domain.base import GoStruct, prepared
+from proconsul.domain.base import GoStruct
 from proconsul.domain.catalog import types as catalog
 from proconsul.domain.options import QueryOptions
 from proconsul.util.errors import WireError
@@ -140,7 +140,7 @@ class ProxySample(GoStruct, frozen=True):
         if not self.encoded:
             return []
         try:
-            return msgspec.msgpack.decode(self.encoded, type=prepared(list[ClusterSample]))
+            return msgspec.msgpack.decode(self.encoded, type=list[ClusterSample])
         except (msgspec.DecodeError, ValueError, RecursionError) as error:
             raise WireError(f"the sample of {self.proxy_id} is invalid: {error}") from None
 

@@ -11,7 +11,7 @@ from base64 import b64encode
 import msgspec
 from msgspec import field
 
-from proconsul.domain.base import GoStruct, prepared
+from proconsul.domain.base import GoStruct
 from proconsul.domain.catalog.types import Locality
 from proconsul.domain.catalog.validate import is_uuid
 from proconsul.domain.codec.json_view import json_view
@@ -68,7 +68,7 @@ def decode_token(encoded: str) -> PeeringToken:
     if len(encoded) > TOKEN_CHARS_MAX:
         raise DomainError(f"failed to decode token: it has more than {TOKEN_CHARS_MAX} characters")
     try:
-        token = msgspec.json.decode(gobase64.decode(encoded), type=prepared(PeeringToken))
+        token = msgspec.json.decode(gobase64.decode(encoded), type=PeeringToken)
     except (ValueError, msgspec.DecodeError, RecursionError) as error:
         raise DomainError(f"failed to decode token: {error}") from None
     if problem := _token_problem(token):

@@ -13,7 +13,6 @@ from typing import Annotated, TypeVar
 
 import msgspec
 
-from proconsul.domain.base import prepared
 from proconsul.domain.federation.membership import Membership
 from proconsul.domain.federation.membership_rows import Endorsement, ListedMachine, Revocation
 from proconsul.domain.federation.promotion import RolesResponse
@@ -143,9 +142,7 @@ class ExchangeSession:
             raise WireError(f"a message of {size} bytes is too large for the membership exchange")
         self.admit(size)
         try:
-            theirs: T = msgspec.json.decode(
-                await self._stream.read_exactly(size), type=prepared(kind)
-            )
+            theirs: T = msgspec.json.decode(await self._stream.read_exactly(size), type=kind)
         except (msgspec.DecodeError, ValueError, RecursionError) as error:
             raise WireError(f"invalid message in the membership exchange: {error}") from error
         return theirs

@@ -12,7 +12,7 @@ import msgspec
 from msgspec.structs import replace
 
 from proconsul import VERSION
-from proconsul.domain.base import ReportRecord, prepared
+from proconsul.domain.base import ReportRecord
 from proconsul.domain.catalog.types import CRITICAL, CheckServiceNode
 from proconsul.domain.diagnosis.causes import health
 from proconsul.domain.diagnosis.findings import Finding
@@ -54,7 +54,7 @@ def encoded(report: ReportRecord) -> ServerReport:
 
 def decoded(whole: ServerReport) -> reports.ProbeReport:
     """Returns the probe report in a response."""
-    return msgspec.json.decode(whole.document, type=prepared(reports.ProbeReport))
+    return msgspec.json.decode(whole.document, type=reports.ProbeReport)
 
 
 async def probe_report(

@@ -12,7 +12,6 @@ from pathlib import Path
 import msgspec
 
 from proconsul.client import ApiError
-from proconsul.domain.base import prepared
 from proconsul.domain.operator import quorum_recovery as recovery
 from proconsul.domain.operator.standing import StandingReport
 from proconsul.host import raft_log, texts
@@ -113,7 +112,7 @@ def _exchange(data_dir: Path, request: recovery.RecoveryRequest) -> recovery.Rec
                 )
             time.sleep(POLL_S)
         content = regular_file.read(response_file)
-        return msgspec.json.decode(content, type=prepared(recovery.RecoveryResponse))
+        return msgspec.json.decode(content, type=recovery.RecoveryResponse)
     except ValueError as error:
         raise CommandError(f"The agent's response cannot be read: {error}") from None
     finally:

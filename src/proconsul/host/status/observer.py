@@ -15,7 +15,6 @@ from proconsul.client import ApiError, Client, models
 from proconsul.client.model import Model
 from proconsul.diagnostics.edge.report import EdgeReport
 from proconsul.diagnostics.overview.server_rows import Overview
-from proconsul.domain.base import prepared
 from proconsul.domain.catalog.types import API_GATEWAY
 from proconsul.domain.diagnosis.site_report import FindingsReport
 from proconsul.domain.mesh.config_entries.service_resolver import ServiceResolverSubset
@@ -102,7 +101,7 @@ def findings_reader(machine: Installed) -> Client:
 def to_report(response: Model, kind: type[T]) -> T:
     """Returns a response as the struct from which the agent made it. Raises `ApiError`."""
     try:
-        return msgspec.convert(response.raw, prepared(kind))
+        return msgspec.convert(response.raw, kind)
     except msgspec.ValidationError as error:
         raise ApiError(f"the agent's report cannot be read by this version: {error}") from None
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import msgspec
 
-from proconsul.domain.base import GoStruct, prepared
+from proconsul.domain.base import GoStruct
 from proconsul.domain.enrolment.invitations import (
     CreatedInvitation,
     InviteRequest,
@@ -50,7 +50,7 @@ async def create(api: HttpApi, req: ApiRequest) -> Response:
     if len(req.request.body) > BODY_BYTES_MAX:
         raise HttpError(413, f"The request may have at most {BODY_BYTES_MAX} bytes")
     try:
-        body = msgspec.json.decode(req.request.body, type=prepared(InvitationOptions))
+        body = msgspec.json.decode(req.request.body, type=InvitationOptions)
         request = InviteRequest(
             target=body.datacenter,
             roles=body.roles,

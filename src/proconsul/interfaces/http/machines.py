@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import msgspec
 
-from proconsul.domain.base import prepared
 from proconsul.domain.enrolment.grants import GrantRequest, check_names
 from proconsul.domain.enrolment.token_claims import TokenClaim
 from proconsul.domain.errors import DomainError
@@ -82,7 +81,7 @@ async def claim_tokens(api: HttpApi, req: ApiRequest) -> Response:
     """Forwards a claim that root has signed with the machine's key."""
     await api.agent.access.require_agent_write(api.token(req))
     try:
-        claim = msgspec.json.decode(req.request.body[:CLAIM_BYTES_MAX], type=prepared(TokenClaim))
+        claim = msgspec.json.decode(req.request.body[:CLAIM_BYTES_MAX], type=TokenClaim)
     except (msgspec.DecodeError, ValueError, RecursionError):
         raise bad_request(
             "The body must be a claim, as `proconsul services add` sends it"

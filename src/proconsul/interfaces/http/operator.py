@@ -11,7 +11,6 @@ from msgspec import UNSET
 from msgspec.structs import replace
 
 from proconsul.domain.api.json_decode import decode_struct
-from proconsul.domain.base import prepared
 from proconsul.domain.codec.json_view import json_view
 from proconsul.domain.golang.parse import parse_as
 from proconsul.domain.operator.autopilot import ServerHealth
@@ -242,7 +241,7 @@ async def _send_snapshot(api: HttpApi, req: ApiRequest, request: SnapshotRequest
     with suppress(StreamError, msgspec.DecodeError):
         async with aclosing(body.limited(_REPORT_BYTES_MAX, IDLE_S)) as chunks:
             encoded = b"".join([chunk async for chunk in chunks])
-        report = msgspec.json.decode(encoded, type=prepared(RestoreReport))
+        report = msgspec.json.decode(encoded, type=RestoreReport)
     fields = {"Compared": report.compared, "Differences": Rows(report.differences, json_view)}
     return api.json(req, {**fields, "LostFeatures": list(report.lost_features)})
 

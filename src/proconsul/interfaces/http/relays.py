@@ -6,7 +6,7 @@ from collections.abc import Awaitable
 
 import msgspec
 
-from proconsul.domain.base import GoStruct, prepared
+from proconsul.domain.base import GoStruct
 from proconsul.domain.errors import UnknownMethodError
 from proconsul.domain.federation.promotion import RolesRequest
 from proconsul.domain.federation.topology import RelaysRequest, RelaysResponse
@@ -60,7 +60,7 @@ async def _change(api: HttpApi, req: ApiRequest) -> RelaysResponse:
     if len(req.request.body) > BODY_BYTES_MAX:
         raise HttpError(413, f"The request may have at most {BODY_BYTES_MAX} bytes")
     try:
-        body = msgspec.json.decode(req.request.body, type=prepared(RelaysChange))
+        body = msgspec.json.decode(req.request.body, type=RelaysChange)
     except (msgspec.DecodeError, ValueError) as error:
         raise bad_request(f"Invalid relays: {error}") from None
     request = RelaysRequest(token=api.token(req), **msgspec.structs.asdict(body))

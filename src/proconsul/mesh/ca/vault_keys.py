@@ -12,7 +12,6 @@ from collections import deque
 import msgspec
 from msgspec import Struct
 
-from proconsul.domain.base import prepared
 from proconsul.domain.mesh.ca import types as ca
 from proconsul.domain.mesh.ca.vault_config import (
     VAULT,
@@ -58,7 +57,7 @@ class VaultKey(Struct, frozen=True):
 
     @staticmethod
     def decode(reference: str) -> VaultKey:
-        return msgspec.json.decode(reference, type=prepared(VaultKey))
+        return msgspec.json.decode(reference, type=VaultKey)
 
 
 class VaultKeys:

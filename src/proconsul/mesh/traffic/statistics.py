@@ -12,7 +12,6 @@ from urllib.parse import quote
 import msgspec
 from msgspec import Meta, Struct
 
-from proconsul.domain.base import prepared
 from proconsul.domain.mesh.traffic import (
     LOCAL_REPLIES,
     Callee,
@@ -121,7 +120,7 @@ def parse_statistics(
     An API gateway has `redirecting` ports, and gets samples of its own responses. Raises `ValueError`.
     """
     try:
-        statistics = msgspec.json.decode(body, type=prepared(_Document)).stats
+        statistics = msgspec.json.decode(body, type=_Document).stats
     except (msgspec.DecodeError, RecursionError) as error:
         raise ValueError(f"its statistics are invalid: {error}") from None
     # The connection to the agent always has this counter.

@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from msgspec import field, json
 from msgspec.structs import replace
 
-from proconsul.domain.base import ReportRecord, prepared
+from proconsul.domain.base import ReportRecord
 from proconsul.domain.diagnosis.catalog import cause_named, received_finding, received_remedy
 from proconsul.domain.diagnosis.causes import peering
 from proconsul.domain.diagnosis.findings import Finding, FindingRow, Severity
@@ -73,7 +73,7 @@ class PeeringReport(ReportRecord, frozen=True):
     @classmethod
     def decoded(cls, response: ServerReport) -> PeeringReport:
         """Returns the report of an RPC, whose unknown steps keep their text. Raises `msgspec.DecodeError`."""
-        report = json.decode(response.document, type=prepared(PeeringReport))
+        report = json.decode(response.document, type=PeeringReport)
         return report.mapped(lambda row: row.with_steps(received_remedy(row.remedy, row.steps)))
 
     def mapped(self, change: Callable[[FindingRow], FindingRow]) -> PeeringReport:

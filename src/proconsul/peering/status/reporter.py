@@ -12,7 +12,7 @@ from proconsul.cluster.router import Router
 from proconsul.cluster.server_meta import ServerMeta
 from proconsul.compat.capabilities import Capability
 from proconsul.domain.acl.authorizer import EVERYTHING, Authorizer
-from proconsul.domain.base import decode, encode, prepared
+from proconsul.domain.base import decode, encode
 from proconsul.domain.diagnosis.causes import peering as causes
 from proconsul.domain.diagnosis.findings import FindingRow
 from proconsul.domain.errors import NoLeaderError, PermissionDeniedError, UnknownServerError
@@ -112,7 +112,7 @@ class PeeringReporter:
             deadline = asyncio.get_running_loop().time() + LEADER_S
             with suppress(ProconsulError, TimeoutError, msgspec.DecodeError):
                 response = decode(await self._routes.send(leader, *request, deadline), ServerReport)
-                return msgspec.json.decode(response.document, type=prepared(Streams))
+                return msgspec.json.decode(response.document, type=Streams)
         return {}
 
     def _own_streams(self, *, is_quiet: bool) -> Streams:

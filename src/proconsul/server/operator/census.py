@@ -10,7 +10,6 @@ import msgspec
 from proconsul.cluster.router import Router
 from proconsul.compat.capabilities import Capability
 from proconsul.domain.acl.authorizer import Authorizer
-from proconsul.domain.base import prepared
 from proconsul.domain.diagnosis import held_certificates as held
 from proconsul.domain.errors import PermissionDeniedError, UnknownMethodError
 from proconsul.domain.options import DCSpecificRequest
@@ -86,7 +85,7 @@ def _add_pages(responses: dict[str, bytes], pages: dict[str, list[held.Page]]) -
     most = 0
     for node, data in responses.items():
         with suppress(msgspec.DecodeError, ValueError, RecursionError):  # it counts as no answer
-            page = msgspec.msgpack.decode(data, type=prepared(held.Page))
+            page = msgspec.msgpack.decode(data, type=held.Page)
             pages.setdefault(node, []).append(page)
             most = max(most, page.pages)
     return most

@@ -14,7 +14,6 @@ import msgspec
 from msgspec import Struct
 from msgspec.structs import replace
 
-from proconsul.domain.base import prepared
 from proconsul.domain.diagnosis.causes import snapshots as causes
 from proconsul.domain.diagnosis.findings import Finding, sentence
 from proconsul.runtime.subprocesses import start_command
@@ -87,5 +86,5 @@ async def run_job(job: SnapshotJob) -> JobResult:
 def _last_result(output: bytes) -> JobResult:
     for line in reversed(output.splitlines()):
         with suppress(ValueError, msgspec.DecodeError):  # a library's warning
-            return msgspec.json.decode(line, type=prepared(JobResult))
+            return msgspec.json.decode(line, type=JobResult)
     return JobResult().failed(causes.WORKER_DIED.found("the worker process reported nothing"))

@@ -7,7 +7,6 @@ from contextlib import suppress
 
 import msgspec
 
-from proconsul.domain.base import prepared
 from proconsul.domain.catalog.kubernetes import (
     DEPARTED_MACHINES,
     is_chart_node,
@@ -109,7 +108,7 @@ async def _ask(lan: GossipPool, nodes: set[str], responders: int) -> dict[str, S
         result = await lan.query(QUERY, b"", params, enough=responders)
         for node, data in result.responses.items():
             with suppress(msgspec.DecodeError, ValueError, RecursionError):  # it counts as silent
-                check = msgspec.msgpack.decode(data, type=prepared(SelfCheck))
+                check = msgspec.msgpack.decode(data, type=SelfCheck)
                 if check.rpc_error != TOO_SLOW or node.lower() not in checks:
                     checks[node.lower()] = check
     return checks

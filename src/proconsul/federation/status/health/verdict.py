@@ -9,7 +9,7 @@ from functools import partial
 import msgspec
 from msgspec.structs import replace
 
-from proconsul.domain.base import decode, encode, prepared
+from proconsul.domain.base import decode, encode
 from proconsul.domain.diagnosis.causes import health, replication, routes, storage
 from proconsul.domain.diagnosis.findings import Cause, Component, Finding
 from proconsul.domain.diagnosis.site_report import concerned_site
@@ -73,7 +73,7 @@ async def inspect_all(
         try:
             async with asyncio.timeout_at(deadline):
                 document = decode(await call(), ServerReport).document
-            return msgspec.json.decode(document, type=prepared(Inspection))
+            return msgspec.json.decode(document, type=Inspection)
         except UnknownMethodError:
             return None
         except (ProconsulError, TimeoutError, msgspec.DecodeError) as error:

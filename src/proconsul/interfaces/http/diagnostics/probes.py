@@ -7,7 +7,6 @@ from contextlib import contextmanager
 
 from msgspec import UNSET, DecodeError, json
 
-from proconsul.domain.base import prepared
 from proconsul.domain.errors import DomainError, PermissionDeniedError
 from proconsul.domain.federation.promotion import RolesRequest
 from proconsul.domain.federation.states import ServerReportRequest
@@ -69,7 +68,7 @@ async def links(api: HttpApi, req: ApiRequest) -> Response:
     from proconsul.federation.status.reports import ProbeReport
 
     with _decoding():
-        report = json.decode(response.document, type=prepared(ProbeReport))
+        report = json.decode(response.document, type=ProbeReport)
     return api.json(req, report)
 
 
