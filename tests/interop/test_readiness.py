@@ -1,7 +1,8 @@
-"""What a program may rely on once an agent answers HTTP, and once it answers a registration."""
+"""What a program may rely on once an agent answers HTTP, once it answers a registration, and if it crashes."""
 
 from __future__ import annotations
 
+import signal
 import socket
 from contextlib import closing
 from pathlib import Path
@@ -148,3 +149,11 @@ def test_a_registration_is_in_the_catalog_when_it_is_answered(
                 assert not server.get(f"/v1/catalog/service/{name}")
     finally:
         agents.close()
+
+
+def test_a_crash_leaves_a_traceback_in_the_log(tmp_path: Path) -> None:
+    with closing(Agents(tmp_path)) as agents:
+        server = ready(agents.server(OURS, "s1"))
+        assert server.stop(signal.SIGSEGV) != 0
+        assert "Segmentation fault" in server.log()
+        assert "app/agent.py" in server.log()

@@ -237,7 +237,7 @@ def test_a_site_is_replaced_and_goes_back_under_writes(
             print(server.name, program[-1], dict(accepted))
             _assert_equal_copies(agents.all, shares_keys=not is_consul)
         arrivals = _arrival(primary[0], tmp_path / "entries", next(numbers))
-        if program is OURS:
+        if program is OURS or not is_consul:
             assert all(status == 0 and "Arrived" in line for status, line in arrivals), arrivals
         elif replaced == "dc2":
             assert all(status == 2 and "Unknown" in line for status, line in arrivals), arrivals
