@@ -78,6 +78,16 @@ def test_a_restore_that_would_give_back_access_waits_for_a_choice(federation: Fe
 
 
 @starts_from(one_server)
+def test_a_restore_reports_a_name_that_is_not_utf8(federation: Federation) -> None:
+    s1 = federation["s1"]
+    snapshot = federation.snapshot("dc1")
+    s1.put("/v1/connect/intentions/exact?source=caf%e9&destination=db", {"Action": "allow"})
+    report = s1.http("PUT", "/v1/snapshot?access=restore", snapshot.read_bytes())
+    assert report.status == 200
+    assert [row["Name"] for row in json.loads(report.body)["Differences"]] == ["caf\ufffd => db"]
+
+
+@starts_from(one_server)
 def test_unchanged_rows_and_new_grants_raise_no_question(federation: Federation) -> None:
     s1 = federation["s1"]
     rule = {"Action": "allow", "HTTP": {"PathPrefix": "/", "Methods": [], "Header": []}}

@@ -13,10 +13,9 @@ from collections.abc import AsyncIterator
 from contextlib import ExitStack, asynccontextmanager
 from typing import IO, TYPE_CHECKING, BinaryIO, cast
 
-import msgspec
-
 from proconsul.domain import errors
 from proconsul.domain.errors import DomainError
+from proconsul.domain.golang.json import to_json
 from proconsul.domain.mesh.config_entries.datacenter_group import not_a_datacenter
 from proconsul.domain.operator.types import (
     SnapshotOp,
@@ -108,7 +107,7 @@ class Snapshots:
             raise DomainError("stale not allowed for restore")
         report = await self._restorer.restore(request, body)
         # It is JSON in the body, because Consul passes that on unchanged.
-        return SnapshotResponse(), _body_of(msgspec.json.encode(report))
+        return SnapshotResponse(), _body_of(to_json(report))
 
     async def _to_datacenter(
         self, request: SnapshotRequest, body: AsyncIterator[bytes]
