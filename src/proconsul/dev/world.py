@@ -266,11 +266,14 @@ class World:
     def become(self, host: Host, software: Software) -> None:
         """Makes the host run another program as its agent, from the next start on.
 
-        The agent must have ended. Its data is kept, unless our Raft log is where Consul needs its own.
+        The agent must have ended. Its data is kept, except our Raft log, which keeps Consul from starting.
         """
         raft = self._directory(host) / "data" / "raft"
-        if software is not Software.PROCONSUL and (raft / "data.mdb").exists():
-            shutil.rmtree(raft)
+        if software is not Software.PROCONSUL:
+            if raft.is_file():
+                raft.unlink()
+            for log in raft.parent.glob("raft*/data.mdb"):
+                shutil.rmtree(log.parent)
         host.software = software
         self._prepare(host)
 
