@@ -16,6 +16,7 @@ from proconsul.domain.catalog.types import NodeService, ServiceConnect, ServiceP
 from proconsul.domain.errors import NoLeaderError
 from proconsul.domain.log.messages import MessageType
 from proconsul.domain.mesh.config_entries.forms import from_map
+from proconsul.domain.mesh.intentions.types import Intention, IntentionRequest
 from proconsul.domain.peering.types import Peering, PeeringWriteRequest
 from proconsul.server.operator import admission
 from proconsul.util.errors import ProconsulError
@@ -61,6 +62,11 @@ async def test_an_empty_value_of_a_new_field_is_no_change_for_any_replica() -> N
         before = server.store.catalog.instance("n1", "web")
         await call(server, "Catalog.Register", service=web(Ports=[]))
         assert server.store.catalog.instance("n1", "web") == before
+
+
+def test_an_intention_needs_no_newer_server_for_check_and_set() -> None:
+    request = IntentionRequest(op="delete", intention=Intention(id=str(uuid.uuid4())), cas=7)
+    assert requirements.requirements(request) == []
 
 
 async def test_only_new_fields_wait_until_gossip_knows_the_leader(

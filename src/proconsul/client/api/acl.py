@@ -243,7 +243,8 @@ class AclOperations(ApiGroup[ClientT]):
 
         Args:
             cas: Writes only if the object has this `ModifyIndex`, or with 0 if it does not exist.
-                Read a replicated object in the primary, because its copies have other indexes
+                Read a replicated object in the primary, because its copies have other indexes.
+                Servers of Consul and of older releases ignore it
         """
         return ApiCall(
             "PUT",
@@ -490,7 +491,8 @@ class AclOperations(ApiGroup[ClientT]):
 
         Args:
             cas: Writes only if the object has this `ModifyIndex`, or with 0 if it does not exist.
-                Read a replicated object in the primary, because its copies have other indexes
+                Read a replicated object in the primary, because its copies have other indexes.
+                Servers of Consul and of older releases ignore it
         """
         return ApiCall(
             "PUT",
@@ -678,7 +680,8 @@ class AclOperations(ApiGroup[ClientT]):
 
         Args:
             cas: Writes only if the object has this `ModifyIndex`, or with 0 if it does not exist.
-                Read a replicated object in the primary, because its copies have other indexes
+                Read a replicated object in the primary, because its copies have other indexes.
+                Servers of Consul and of older releases ignore it
         """
         return ApiCall(
             "PUT",
@@ -997,7 +1000,8 @@ class AclOperations(ApiGroup[ClientT]):
 
         Args:
             cas: Writes only if the object has this `ModifyIndex`, or with 0 if it does not exist.
-                Read a replicated object in the primary, because its copies have other indexes
+                Read a replicated object in the primary, because its copies have other indexes.
+                Servers of Consul and of older releases ignore it
         """
         return ApiCall(
             "PUT",
@@ -1159,7 +1163,8 @@ class AclOperations(ApiGroup[ClientT]):
 
         Args:
             cas: Writes only if the object has this `ModifyIndex`, or with 0 if it does not exist.
-                Read a replicated object in the primary, because its copies have other indexes
+                Read a replicated object in the primary, because its copies have other indexes.
+                Servers of Consul and of older releases ignore it
         """
         return ApiCall(
             "PUT",

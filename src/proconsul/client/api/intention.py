@@ -178,7 +178,8 @@ class IntentionOperations(ApiGroup[ClientT]):
             source: The calling service
             destination: The called service
             cas: Writes only if the object has this `ModifyIndex`, or with 0 if it does not exist.
-                Read a replicated object in the primary, because its copies have other indexes
+                Read a replicated object in the primary, because its copies have other indexes.
+                Servers of Consul and of older releases ignore it
         """
         return ApiCall(
             "PUT",
@@ -265,7 +266,8 @@ class IntentionOperations(ApiGroup[ClientT]):
             source: The calling service
             destination: The called service
             cas: Writes only if the object has this `ModifyIndex`, or with 0 if it does not exist.
-                Read a replicated object in the primary, because its copies have other indexes
+                Read a replicated object in the primary, because its copies have other indexes.
+                Servers of Consul and of older releases ignore it
         """
         return ApiCall(
             "DELETE",
@@ -471,7 +473,8 @@ class IntentionOperations(ApiGroup[ClientT]):
 
         Args:
             cas: Writes only if the object has this `ModifyIndex`, or with 0 if it does not exist.
-                Read a replicated object in the primary, because its copies have other indexes
+                Read a replicated object in the primary, because its copies have other indexes.
+                Servers of Consul and of older releases ignore it
         """
         return ApiCall(
             "PUT",
@@ -520,7 +523,8 @@ class IntentionOperations(ApiGroup[ClientT]):
 
         Args:
             cas: Writes only if the object has this `ModifyIndex`, or with 0 if it does not exist.
-                Read a replicated object in the primary, because its copies have other indexes
+                Read a replicated object in the primary, because its copies have other indexes.
+                Servers of Consul and of older releases ignore it
         """
         return ApiCall(
             "DELETE", f"/v1/connect/intentions/{intention_id}", query={"cas": cas}, returns="bool"
