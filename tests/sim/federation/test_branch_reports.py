@@ -59,7 +59,7 @@ class Liar:
             return msgspec.msgpack.encode(self._random.choice(CAUSES).code)
         try:
             return msgspec.msgpack.encode(self._changed("", msgspec.msgpack.decode(body)))
-        except UnicodeDecodeError:
+        except msgspec.DecodeError:  # it has bytes that are not text
             return body
 
     def _changed(self, key: str, value: Any) -> Any:
