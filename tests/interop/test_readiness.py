@@ -1,4 +1,4 @@
-"""What a program may rely on once an agent answers HTTP, once it answers a registration, and if it crashes."""
+"""What a program may rely on once an agent answers HTTP or a registration, and if the agent crashes."""
 
 from __future__ import annotations
 

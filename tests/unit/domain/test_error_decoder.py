@@ -20,6 +20,7 @@ from proconsul.util.errors import ProconsulError, RemoteError
 from proconsul.wire.memberlist_crypto import NO_KEY_FITS
 
 OTHER_DECODERS = {
+    "domain/base.py": "msgspec",
     "domain/golang/parse.py": "msgspec",
     "mesh/builtin_proxy/inbound.py": "the reason of an authorization, for which Consul has only a text",
     "mesh/ca/vault_provider.py": "Vault",
