@@ -1,10 +1,9 @@
 # An image with the conventions of Consul's image: see docs/tutorials/install.md#containers.
-ARG BASE=docker.io/library/debian:13-slim
+ARG BASE=docker.io/library/python:3.15-slim-trixie
 
 FROM $BASE AS build
-RUN apt-get update && apt-get install -y --no-install-recommends python3-pip
 COPY . /source
-RUN python3 /source/packaging/build.py /dist --formats deb --system-python
+RUN python3 /source/packaging/build.py /dist --formats deb --bytecode
 
 FROM $BASE
 # The IDs and the second name are those of Consul's image, so that its volumes and `--user consul` work.

@@ -108,7 +108,7 @@ screenshots: setup peers
 
 dist:
 	$(if $(DIST),,rm -rf dist)
-	$(or $(PYTHON),python3) packaging/build.py $(DIST) $(DIST_ARGS)
+	$(or $(PYTHON),python3.15) packaging/build.py $(DIST) $(DIST_ARGS)
 
 lock:
 	scripts/lock

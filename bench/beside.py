@@ -25,13 +25,12 @@ from dataclasses import dataclass
 from functools import partial
 from itertools import chain, cycle, islice, permutations
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from proconsul.dev import waiting
 from proconsul.dev.process import Process
 from proconsul.dev.world import World
 
-T = TypeVar("T")
 ROOT = Path(__file__).parents[1]
 PORT = 8500
 START_S = 60.0
@@ -123,7 +122,7 @@ def programs(options: argparse.Namespace) -> list[Program]:
     return [*found, *(Program(name, (path,)) for name, path in others.items() if path)]
 
 
-def turns(running: Mapping[str, T], rounds: int) -> list[tuple[str, T]]:
+def turns[T](running: Mapping[str, T], rounds: int) -> list[tuple[str, T]]:
     """Returns each item once for each round.
 
     The order changes, because a program may still be busy with its last load when the next one begins.

@@ -232,7 +232,7 @@ def restarting(world: World, rounds: int = 2, watched_s: float = 25.0) -> Figure
         while time.monotonic() < began + watched_s:
             try:
                 _alive(world)
-            except (Missing, OSError):
+            except Missing, OSError:
                 last_bad = time.monotonic()
             time.sleep(0.05)
         alive.append(last_bad - began)

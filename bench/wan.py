@@ -129,7 +129,7 @@ def _false_alarms(world: World, duration_s: float) -> int:
     while time.monotonic() < end:
         try:
             world.api(world.servers("dc2")[0]).get("/v1/catalog/nodes?dc=dc1")
-        except (HttpStatusError, OSError):
+        except HttpStatusError, OSError:
             failed += 1
     return failed + logged() - before
 

@@ -12,7 +12,6 @@ Release: $revision
 Summary: Service networking for several datacenters, compatible with Consul
 License: Apache-2.0
 AutoReqProv: no
-Requires: (python3 >= $python with python3 < $next_python~)
 Requires: glibc >= $glibc, libgcc, libstdc++, coreutils, findutils, grep, sed, shadow-utils
 Requires(preun,postun): coreutils, grep, sed
 Recommends: ca-certificates, iproute, iptables
@@ -50,34 +49,33 @@ mv %{buildroot}/usr/share/zsh/vendor-completions %{buildroot}/usr/share/zsh/site
 
 %pre
 # RPM passes the number of versions that will be installed. Each scriptlet translates it to dpkg's action.
+(
+set -- install
+$proconsul_preinst
+) || exit
 [ "$$1" -gt 1 ] || exit 0
 set -- upgrade
-$prerm
+$proconsul_prerm
 
 %posttrans
 # At any earlier time, the new release would include modules that only the previous version has.
 set -- configure
-$postinst
-
-%triggerpostun -- python3
-[ "$$2" -gt 0 ] || exit 0
-set -- triggered
-$postinst
+$proconsul_postinst
 
 %preun
 [ "$$1" = 0 ] || exit 0
 set -- remove
-$prerm
+$proconsul_prerm
 
 %postun
 [ "$$1" = 0 ] || exit 0
 set -- purge
-$postrm
+$proconsul_postrm
 
 %pre consul
 [ "$$1" = 1 ] || exit 0
 set -- install
-$preinst
+$proconsul_consul_preinst
 
 %files
 /usr/bin/proconsul

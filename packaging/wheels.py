@@ -1,4 +1,4 @@
-"""Builds our wheel, and unpacks the locked wheels for any architecture and version of Python."""
+"""Builds our wheel, and unpacks the locked wheels for any architecture."""
 
 from __future__ import annotations
 
@@ -8,11 +8,12 @@ import subprocess
 import sys
 import tempfile
 import tomllib
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable
 from pathlib import Path
 from zipfile import ZipFile
 
 ROOT = Path(__file__).resolve().parents[1]
+PYTHON = "3.15"
 OMITTED_EXTRAS = {"dev", "docs", "testing", "envoy"}
 GLIBC_MINOR = 34
 """No wheel may need a later glibc than 2.34 (PEP 600)."""
@@ -72,38 +73,21 @@ def build_wheel(work: Path, output: Path) -> Path:
     return next(output.glob("*.whl"))
 
 
-def unpack_locked(pins: dict[str, str], machine: str, pythons: Sequence[str], target: Path) -> None:
-    """Unpacks wheels for a machine such as "aarch64", and for ascending versions such as "3.11".
-
-    One directory serves all versions, because extension modules have theirs in their file names
-    (PEP 3149). Wheels that are pure or use the stable ABI are downloaded only for the first.
-    """
+def unpack_locked(pins: dict[str, str], machine: str, target: Path) -> None:
+    """Unpacks wheels for a machine such as "aarch64"."""
     tags = ["manylinux2014", *(f"manylinux_2_{minor}" for minor in range(17, GLIBC_MINOR + 1))]
     options = [f"--platform={tag}_{machine}" for tag in reversed(tags)]
     options += [*_PIP_OPTIONS, "--require-hashes", "--only-binary=:all:"]
-    remaining = dict(pins)
-    for python in pythons:
-        if not remaining:
-            return
-        with tempfile.TemporaryDirectory() as directory:
-            write(file := Path(directory, "requirements.txt"), "".join(remaining.values()))
-            download = ["download", f"--python-version={python}", f"--dest={directory}"]
-            run(sys.executable, "-m", "pip", *download, *options, "-r", file)
-            for wheel in sorted(Path(directory).glob("*.whl")):
-                unpack(wheel, target)
-                name, *_, abi, _ = wheel.stem.split("-")
-                if abi in {"none", "abi3"}:
-                    del remaining[name.lower().replace("_", "-")]
+    with tempfile.TemporaryDirectory() as directory:
+        write(file := Path(directory, "requirements.txt"), "".join(pins.values()))
+        download = ["download", f"--python-version={PYTHON}", f"--dest={directory}"]
+        run(sys.executable, "-m", "pip", *download, *options, "-r", file)
+        for wheel in sorted(Path(directory).glob("*.whl")):
+            unpack(wheel, target)
 
 
 def unpack(wheel: Path, target: Path) -> None:
-    """Adds a wheel's files except its scripts. Exits if one contradicts a file of another wheel."""
+    """Adds a wheel's files except its scripts."""
     with ZipFile(wheel) as archive:
-        for member in archive.infolist():
-            path = target / member.filename
-            if member.is_dir() or ".data/scripts/" in member.filename:
-                continue
-            if not path.exists():
-                archive.extract(member, target)
-            elif ".dist-info/" not in member.filename and path.read_bytes() != archive.read(member):
-                sys.exit(f"dist: {wheel.name} and another wheel differ in {member.filename}")
+        names = [name for name in archive.namelist() if ".data/scripts/" not in name]
+        archive.extractall(target, names)

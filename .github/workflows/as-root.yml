@@ -22,10 +22,10 @@ jobs:
     timeout-minutes: ${{ inputs.minutes }}
     # The peers come from Debian. Namespaces need privileges, and overlays need a /tmp that is no overlay.
     container:
-      image: debian:12
+      image: python:3.15-bookworm
       options: --privileged --init --shm-size=1g --volume /tmp
     steps:
-      - run: apt-get update && apt-get install -y bzip2 curl gcc git make procps python3-dev python3-venv
+      - run: apt-get update && apt-get install -y procps python3
       - uses: actions/checkout@v5
         with:
           persist-credentials: false

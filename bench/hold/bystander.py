@@ -120,7 +120,7 @@ def _request(connection: HTTPConnection, method: str, path: str, token: str) -> 
         )
         response = connection.getresponse()
         body = response.read()
-    except (OSError, HTTPException):
+    except OSError, HTTPException:
         connection.close()  # the next request reconnects
         raise
     if response.status != 200:

@@ -34,7 +34,7 @@ def _figures(topic: str) -> list[Figure]:
 
 
 def _in_own_process(topic: str) -> list[Figure]:
-    # The fork server, which is the default since Python 3.14, does not import a package's __main__.
+    # The fork server, which is the default, does not import a package's __main__.
     with ProcessPoolExecutor(1, multiprocessing.get_context("fork")) as process:
         return process.submit(_figures, topic).result()
 

@@ -200,7 +200,7 @@ def _costs(pairs: Sequence[_Pair], kind: _Kind) -> list[_Cost]:
     time.sleep(WINDOW_S - CHANGES * PERIOD_S)
     windows = zip(used_s(CHANGES), used_s(0), strict=True)
     means_ms = [(busy_s - idle_s) / CHANGES * 1e3 for busy_s, idle_s in windows]
-    costs = list(map(_Cost, means_ms[::2], means_ms[1::2]))
+    costs = list(map(_Cost, means_ms[::2], means_ms[1::2], strict=False))
     print(f"  {kind.title}: {'; '.join(map(str, costs))}", file=sys.stderr)
     return costs
 

@@ -42,7 +42,9 @@ def markdown(rows: Sequence[Row], titles: Mapping[str, str]) -> str:
         lines.append([row.work, row.cells(ours)[0], *compared])
     widths = [max(map(len, column)) for column in zip(*lines, strict=True)]
     lines.insert(1, ["-" * width for width in widths])
-    return "\n".join(f"| {' | '.join(map(str.ljust, line, widths))} |" for line in lines)
+    return "\n".join(
+        f"| {' | '.join(map(str.ljust, line, widths, strict=True))} |" for line in lines
+    )
 
 
 def _number(value: float) -> str:

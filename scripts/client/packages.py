@@ -24,7 +24,7 @@ import builtins
 from collections.abc import Mapping, Sequence
 from typing import IO, TYPE_CHECKING, Any
 
-from proconsul.client.call import ApiCall, ApiGroup, ClientT, flag, operation
+from proconsul.client.call import ApiCall, ApiGroup, flag, operation
 from proconsul.client.call import as_bytes, as_none, json_body, object_body, raw_body
 from proconsul.client.model import Model, json_field
 """
@@ -41,14 +41,13 @@ _GROUPS = '''"""The groups of operations."""
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Generic
+from typing import TYPE_CHECKING
 
-from proconsul.client.call import ClientT
 
 if TYPE_CHECKING:
 {imports}
 
-class ApiGroups(Generic[ClientT]):
+class ApiGroups[ClientT]:
     """The operations of the API, by group."""
 {properties}
 
@@ -112,7 +111,7 @@ def _api_package(methods: dict[str, list[str]]) -> dict[str, str]:
         imports += f"    from {module} import {name}\n"
         properties += _GROUP_PROPERTY.format(group=group, name=name, module=module)
         if group not in _HANDWRITTEN:
-            body = f"class {name}(ApiGroup[ClientT]):\n" + "\n".join(methods[group])
+            body = f"class {name}[ClientT](ApiGroup[ClientT]):\n" + "\n".join(methods[group])
             if "def list(" in body:
                 body = re.sub(
                     r"-> ApiCall.*",

@@ -134,7 +134,7 @@ class StageReport:
         """Says which selected tests lack a result. The status 0 proves nothing, as `os._exit(0)` shows."""
         try:
             selected = json.loads(listing.read_text())
-        except (FileNotFoundError, json.JSONDecodeError):
+        except FileNotFoundError, json.JSONDecodeError:
             return "before it had collected its tests"
         recorded = {result.test for result in results.read(self._journal)}
         missing = [test for test, *_ in selected if test not in recorded]

@@ -27,7 +27,7 @@ _HASH_LENGTH = 10
 def _git(*arguments: str) -> str:
     try:
         return subprocess.check_output(["git", *arguments], text=True, errors="replace")
-    except (FileNotFoundError, subprocess.CalledProcessError):
+    except FileNotFoundError, subprocess.CalledProcessError:
         raise SystemExit("test-all: results belong to a commit, so run it in a git clone") from None
 
 

@@ -70,12 +70,6 @@ def build(dist: Path, options: str) -> None:
     run(*command, "-C", ROOT, f"DIST={dist}", f"DIST_ARGS={options}", f"PYTHON={sys.executable}")
 
 
-def deb_options() -> str:
-    """Returns the options of packaging/build.py for packages that suit all roots of the tests."""
-    has_one_python = peers.image_root() == peers.debian_root()
-    return "--formats deb --system-python" if has_one_python else "--formats deb"
-
-
 @pytest.fixture(scope="session")
 def packages(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """A directory with `dist`, a later version in `new`, and the layer `installed`.
@@ -98,7 +92,7 @@ def packages_in(parent: Path) -> Path:
         if not (directory / "done").exists():
             steps = steps_of("tutorials/install.md")
             dist = directory / "dist"
-            build(dist, deb_options())
+            build(dist, "--formats deb --bytecode")
             _repack_as_new(directory)
             script = f"cd /mnt\n{steps['install']}"
             add_layer(directory / "installed", script, f"{dist}:/mnt/dist:ro")
@@ -111,7 +105,7 @@ def install_oldest(directory: Path) -> Path:
     directory.mkdir()
     source = extract_previous(directory, ".")
     dist = directory / "packages"
-    run(sys.executable, source / "packaging/build.py", dist, *deb_options().split())
+    run(sys.executable, source / "packaging/build.py", dist, "--formats=deb", "--system-python")
     script = "apt-get install -y /mnt/proconsul_*.deb /mnt/proconsul-envoy_*.deb"
     add_layer(directory / "installed", script, f"{dist}:/mnt:ro")
     return directory / "installed/upper"

@@ -11,7 +11,7 @@ import time
 from collections.abc import Callable, Iterator, Mapping
 from functools import partial
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 from urllib.parse import quote
 
 from proconsul.dev import netns, netns_rules
@@ -23,8 +23,6 @@ from proconsul.domain.base import encode
 from proconsul.domain.federation.states import FederationState, FederationStateRequest
 from proconsul.wire.netrpc import encode_request, response_decoder
 from tests.support.status_json import route_in
-
-T = TypeVar("T")
 
 QUIET_MACHINE = bool(os.environ.get("PROCONSUL_QUIET_MACHINE"))
 """`make test-all` sets this for tests marked `timed`. They then assert times, and accept no timeouts."""
@@ -40,7 +38,7 @@ settles: Callable[..., Any] = partial(
 """Waits until a function's assertions about eventually consistent state hold."""
 
 
-def measured(what: str, condition: Callable[[], T], timeout_s: float = HEALED_S) -> T:
+def measured[T](what: str, condition: Callable[[], T], timeout_s: float = HEALED_S) -> T:
     """`until`, and how long it took goes to the test's output."""
     started = time.monotonic()
     result = until(condition, what, timeout_s)

@@ -115,7 +115,6 @@ class EdgeSite:
         if is_secure:
             context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
             context.load_verify_locations(self.authority.ca_file)
-            # It connects afterwards, because Python 3.11 leaks a socket that is wrapped after a reset.
             stream = context.wrap_socket(stream, server_hostname=parts.hostname)
         try:
             stream.settimeout(30)

@@ -52,5 +52,5 @@ def accepts(world: World, server: Host, chain_and_key: str) -> bool:
         try:
             stream.sendall(encode_request("Status.Ping", 1, b"\x80"))
             return bool(stream.recv(1))
-        except (ssl.SSLError, ConnectionError):
+        except ssl.SSLError, ConnectionError:
             return False

@@ -14,7 +14,7 @@ import subprocess
 import sys
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from cryptography import x509
 
@@ -26,8 +26,6 @@ from proconsul.dev.netns_network import NetnsNetwork
 from proconsul.dev.spec import AclSpec, DatacenterSpec, Host, WorldSpec
 from proconsul.dev.waiting import equals, until
 from proconsul.testing.worlds import Worlds
-
-T = TypeVar("T")
 
 CENTRAL = {"enable_central_service_config": True}
 HTTP = {"Config": {"protocol": "http"}}

@@ -17,9 +17,9 @@ from collections.abc import Awaitable, Callable
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 from functools import partial
+from typing import override
 
 from dnslib import RCODE, DNSRecord
-from typing_extensions import override
 
 from proconsul.dev import netns
 from proconsul.dev.netns_network import NetnsNetwork

@@ -181,7 +181,7 @@ class Load:
     async def _cas(self, name: str, host: Host, key: str, value: str) -> None:
         try:
             old, index = await self._read(host, key)
-        except (OSError, RefusedError):
+        except OSError, RefusedError:
             return
 
         async def swap() -> bool:
@@ -246,7 +246,7 @@ class Load:
         try:
             response = await self._traffic.request(host, "GET", "/v1/status/leader", timeout_s=1.0)
             return str(json.loads(response.body))
-        except (OSError, ValueError):
+        except OSError, ValueError:
             return ""
 
     async def request(

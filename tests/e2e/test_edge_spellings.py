@@ -65,7 +65,7 @@ def send(
         client.sendall(f"{line} HTTP/1.1\r\nHost: {host}\r\n{fields}\r\n".encode("latin-1"))
         try:
             response.begin()
-        except (HTTPException, ConnectionError):
+        except HTTPException, ConnectionError:
             return Handled(0)
         return Handled(response.status, *map(response.getheader, ("x-handler", "x-target")))
 

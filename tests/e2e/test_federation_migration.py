@@ -11,9 +11,9 @@ import threading
 import time
 from collections import Counter
 from functools import partial
+from typing import override
 
 import pytest
-from typing_extensions import override
 
 from proconsul.dev import proof
 from proconsul.dev.spec import DatacenterSpec, Host, WorldSpec

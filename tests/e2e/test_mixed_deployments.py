@@ -17,10 +17,9 @@ from collections.abc import Callable, Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from functools import partial
-from typing import Any
+from typing import Any, override
 
 import pytest
-from typing_extensions import override
 
 from proconsul.dev import proof
 from proconsul.dev.netns_network import NetnsNetwork

@@ -19,7 +19,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import pytest
 
@@ -30,8 +30,6 @@ from proconsul.dev.world import World
 from tests.support import peers
 from tests.support.trees import alike_in_1_8
 
-T = TypeVar("T")
-Side = TypeVar("Side")
 ROOT = Path(__file__).resolve().parents[2]
 CONSUL = Path(os.environ.get("PROCONSUL_CONSUL_BIN", ROOT / ".peers/root/usr/bin/consul"))
 OURS = (sys.executable, "-m", "proconsul.cli.main")
@@ -274,7 +272,7 @@ def synced(agent: AgentProcess) -> AgentProcess:
     return agent
 
 
-def agreed(read: Callable[[Side], T], sides: Sequence[Side]) -> T:
+def agreed[Side, T](read: Callable[[Side], T], sides: Sequence[Side]) -> T:
     """Returns what `read` gives once it is the same for all sides. It is for state that arrives later."""
 
     def responses() -> list[T]:

@@ -151,7 +151,7 @@ def value_at(tree: Any, path: Path) -> Any:
     try:
         for key in path:
             tree = tree[key]
-    except (LookupError, TypeError):
+    except LookupError, TypeError:
         return None
     return tree
 

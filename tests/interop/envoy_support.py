@@ -62,7 +62,7 @@ class HandSource:
 
     async def watch(
         self, proxy_id: str, token: str, _domain: str, _node: str, _envoy: object
-    ) -> AsyncGenerator[ResourceSet, None]:
+    ) -> AsyncGenerator[ResourceSet]:
         if not proxy_id:
             raise UnknownProxyError("no proxy has the empty id")
         self.tokens.append(token)

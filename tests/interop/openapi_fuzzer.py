@@ -73,7 +73,7 @@ class OpenApiFuzzer:
         choices = random.Random(f"{self._seed} {operation.id}")
         try:
             example = self._world.prepare(operation)
-        except (AssertionError, WaitTimeoutError):
+        except AssertionError, WaitTimeoutError:
             # An earlier request has written something that conflicts with it.
             example = None
         for mode in GenerationMode:

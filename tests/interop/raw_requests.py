@@ -14,12 +14,9 @@ import socket
 from contextlib import suppress
 from dataclasses import dataclass, field
 from random import Random
-from typing import TypeVar
 
 from tests.support.blocking import run_blocking
 from tests.support.http2_client import http2_connection
-
-T = TypeVar("T")
 
 KEYS = [
     b"a", b"b/c", b"a/", b"%61", b"a%2Fb", b"a%20b", b"a+b", "ü".encode(), b"%C3%BC", b"a%", b"a%zz", b"a%25",
@@ -124,7 +121,7 @@ class RawRequest:
         return self.line_end.join([*filter(None, lines), b"", self.payload])
 
 
-def vary(random: Random, forms: list[T], chance: float = 0.15) -> T:
+def vary[T](random: Random, forms: list[T], chance: float = 0.15) -> T:
     """Returns the first form, or with `chance` any of them."""
     return random.choice(forms) if random.random() < chance else forms[0]
 

@@ -136,7 +136,7 @@ def _unless_own_panic(consul: AgentProcess, *, leads: bool = False) -> Iterator[
     """Suppresses a failure only if Consul has died of `_CONSULS_OWN_PANIC`, or of a request as the leader."""
     try:
         yield
-    except (AssertionError, OSError, http.client.HTTPException, WaitTimeoutError):
+    except AssertionError, OSError, http.client.HTTPException, WaitTimeoutError:
         log = consul.log()
         if not (_CONSULS_OWN_PANIC.search(log) or (leads and "\npanic: " in log)):
             raise

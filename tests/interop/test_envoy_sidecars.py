@@ -139,7 +139,7 @@ def status_on(connection: Connection, path: str = "/", **headers: str) -> int:
         connection.request("GET", path, headers=headers)
         response = connection.getresponse()
         response.read()
-    except (OSError, http.client.HTTPException):
+    except OSError, http.client.HTTPException:
         return 0
     return response.status
 

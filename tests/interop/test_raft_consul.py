@@ -84,7 +84,7 @@ class Consul:
             ) as response:
                 body: bytes = response.read()
                 return body
-        except (urllib.error.URLError, OSError):
+        except urllib.error.URLError, OSError:
             return None
 
     def put(self, path: str, data: bytes) -> bool:
@@ -94,7 +94,7 @@ class Consul:
         try:
             with urllib.request.urlopen(request, timeout=60) as response:
                 return bool(response.read().strip() == b"true")
-        except (urllib.error.URLError, OSError):
+        except urllib.error.URLError, OSError:
             return False
 
 

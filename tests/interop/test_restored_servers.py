@@ -157,7 +157,7 @@ class ServerAndSidecars:
             try:
                 connection.request("GET", "/v1/status/leader")
                 return bool(connection.getresponse().read())
-            except (OSError, http.client.HTTPException):
+            except OSError, http.client.HTTPException:
                 return False
 
     def _authorizes(self) -> Any:
@@ -202,7 +202,7 @@ class ServerAndSidecars:
 def _holds(check: Callable[[], bool]) -> bool:
     try:
         return check()
-    except (AssertionError, OSError, ValueError, LookupError, TypeError):
+    except AssertionError, OSError, ValueError, LookupError, TypeError:
         return False
 
 

@@ -127,7 +127,7 @@ class Writer:
                 status, _, response = server.request("PUT", target, body, timeout=8)
                 if status == 200 and response.strip() == b"true":
                     break
-            except (OSError, http.client.HTTPException):
+            except OSError, http.client.HTTPException:
                 time.sleep(0.02)
             assert time.monotonic() - started < 60, f"nobody accepts {target}"
 

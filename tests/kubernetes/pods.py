@@ -126,7 +126,7 @@ class Container:
                 case {"httpGet": {"port": port, "path": path}}:
                     opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
                     opener.open(f"http://{self._pod.ip}:{port}{path}", timeout=30).close()
-        except (OSError, subprocess.SubprocessError):
+        except OSError, subprocess.SubprocessError:
             return False
         return True
 

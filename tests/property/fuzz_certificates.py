@@ -38,7 +38,7 @@ def _text(decoder: Callable[[str], object]) -> Callable[[bytes], object]:
 def _settings(data: bytes) -> object:
     try:
         found = json.loads(data)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return None
     return ca_config.parse(found) if isinstance(found, dict) else None
 

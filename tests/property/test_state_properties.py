@@ -118,7 +118,7 @@ def test_any_shape_is_applied_or_refused(type_: int, body: object) -> None:
 
     try:
         data = pack(body)
-    except (OverflowError, ValueError):
+    except OverflowError, ValueError:
         return
     fsm = Fsm()
     try:

@@ -7,9 +7,7 @@ import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
 from http.server import BaseHTTPRequestHandler, HTTPServer
-from typing import Any
-
-from typing_extensions import override
+from typing import Any, override
 
 
 class AlertReceiver(HTTPServer):

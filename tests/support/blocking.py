@@ -9,12 +9,10 @@ import asyncio
 import contextvars
 from collections.abc import Coroutine
 from concurrent.futures import ThreadPoolExecutor
-from typing import Any, TypeVar
-
-T = TypeVar("T")
+from typing import Any
 
 
-def run_blocking(call: Coroutine[Any, Any, T]) -> T:
+def run_blocking[T](call: Coroutine[Any, Any, T]) -> T:
     """Returns the result of a call, which runs on a loop of its own.
 
     The loop of an async test stands still meanwhile, so the call must not depend on that test's tasks.

@@ -8,10 +8,8 @@ import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
-from typing import Any
+from typing import Any, override
 from urllib.parse import parse_qs, urlsplit
-
-from typing_extensions import override
 
 from proconsul.cluster.discovery.resolver import Discover, default_providers
 from tests.support.blocking import run_blocking

@@ -86,7 +86,7 @@ class Http2Client:
             try:
                 data = await self._reader.read(1 << 16)
                 received = self.http2.receive_data(data)
-            except (OSError, ProtocolError):  # `h2` refuses frames after GOAWAY
+            except OSError, ProtocolError:  # `h2` refuses frames after GOAWAY
                 data = b""
                 received = []
             self.is_closed = not data or events.ConnectionTerminated in map(type, received)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any, TypeVar
+from typing import Any
 
 from envoy.config.cluster.v3.cluster_pb2 import Cluster
 from envoy.config.core.v3.extension_pb2 import TypedExtensionConfig
@@ -25,7 +25,6 @@ from proconsul.rpc import methods
 from tests.support import peer_support
 from tests.support.proxy_support import Servers, chain_of, sidecar_row
 
-M = TypeVar("M", bound=Message)
 GATEWAY = c.NodeService(c.MESH_GATEWAY, "gateway", "gateway", address="10.0.0.9", port=8443)
 EXPOSING = {c.META_WAN_FEDERATION: "1"}
 LOCAL_DB = "db.default.dc1.internal.t.consul"
@@ -159,7 +158,7 @@ class Importer:
         )
 
 
-def decoded(resources: ResourceSet, type_: type[M]) -> dict[str, M]:
+def decoded[M: Message](resources: ResourceSet, type_: type[M]) -> dict[str, M]:
     found = resources.of_type(TYPE_PREFIX + type_.DESCRIPTOR.full_name)
     return {name: type_.FromString(row.body) for name, row in found.items()}
 

@@ -21,8 +21,7 @@ from collections import defaultdict
 from collections.abc import Hashable, Iterable, Sequence
 from dataclasses import dataclass, replace
 from enum import Enum
-
-from typing_extensions import override
+from typing import override
 
 STEPS_MAX = 5_000_000
 """The checker gives up after this number of placements, which takes about ten seconds."""

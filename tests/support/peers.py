@@ -117,7 +117,7 @@ def image_root() -> Path:
 
 
 def nightly_directory(name: str) -> Path:
-    """Returns a Debian or a Python that only `make test-all` installs, such as "python3.14"."""
+    """Returns what only `make test-all` installs, such as "debian-trixie"."""
     found = next(filter(Path.exists, locations(Path(".peers", name))), None)
     return found or missing(f"no {name} in .peers: run scripts/get-peers --nightly as root")
 

@@ -27,7 +27,7 @@ def extract_previous(directory: Path, part: str = "src", commit: str = PREVIOUS)
         archive = subprocess.check_output(
             ["git", "archive", commit, part], cwd=Path(__file__).parents[2]
         )
-    except (OSError, subprocess.CalledProcessError):
+    except OSError, subprocess.CalledProcessError:
         pytest.skip(f"this checkout lacks the commit {commit}: run git fetch --unshallow")
     subprocess.run(["tar", "x"], input=archive, cwd=directory, check=True)
     return directory / part

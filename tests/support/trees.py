@@ -79,11 +79,11 @@ def as_of_1_8(ours: Any, theirs: Any) -> Any:
             if key in theirs or key not in _later_names()
         }
     if isinstance(ours, list | tuple) and len(ours) == len(theirs):
-        return type(ours)(map(as_of_1_8, ours, theirs))
+        return type(ours)(map(as_of_1_8, ours, theirs, strict=True))
     try:
         whole = json.loads(ours)
         wanted = json.loads(theirs)
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         return ours
     reduced = as_of_1_8(whole, wanted)
     return theirs if reduced != whole and json.dumps(reduced) == json.dumps(wanted) else ours

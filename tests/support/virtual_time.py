@@ -11,9 +11,7 @@ import asyncio
 import selectors
 from collections.abc import Callable
 from concurrent.futures import Executor
-from typing import Any, TypeVar, TypeVarTuple, Unpack
-
-from typing_extensions import override
+from typing import Any, TypeVar, TypeVarTuple, Unpack, override
 
 T = TypeVar("T")
 Ts = TypeVarTuple("Ts")
@@ -61,7 +59,7 @@ class VirtualTimeLoop(asyncio.SelectorEventLoop):
 
     @override
     async def shutdown_default_executor(self, timeout: float | None = None) -> None:
-        """Ignores the timeout of Python 3.12 and later, which would expire before the threads exit."""
+        """Ignores the timeout, which would expire before the threads exit."""
         await super().shutdown_default_executor()
 
     def _thread_is_done(self, _: asyncio.Future[Any]) -> None:

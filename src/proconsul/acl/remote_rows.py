@@ -12,7 +12,7 @@ import asyncio
 import logging
 import math
 from collections.abc import Callable, Coroutine, Iterable, Sequence
-from typing import Any, Generic, NamedTuple, TypeVar
+from typing import Any, NamedTuple, TypeVar
 
 from proconsul.domain import errors
 from proconsul.domain.acl.requests import (
@@ -83,13 +83,13 @@ class Until:
         self.deadline = deadline if self.deadline is None else min(self.deadline, deadline)
 
 
-class _CacheEntry(NamedTuple, Generic[T]):
+class _CacheEntry[T](NamedTuple):
     value: T | None
     """None if the row does not exist."""
     at: float
 
 
-class RowCache(Generic[T]):
+class RowCache[T]:
     """The last responses for one kind of rows, by id or secret. If there are too many, the oldest go."""
 
     def __init__(
@@ -229,7 +229,7 @@ class RemoteRows:
         )
         try:
             response = await self._env.call(methods.ACL_TOKEN_READ, request)
-        except (HopError, TransportError, TimeoutError, errors.NoServersError):
+        except HopError, TransportError, TimeoutError, errors.NoServersError:
             self._failed_at = self._env.monotonic()
             raise
         self._failed_at = -math.inf
@@ -366,7 +366,7 @@ class RemoteRows:
             self._disabled_until = self._env.monotonic() + ttl_s
 
 
-def _existing(rows: Iterable[T | None]) -> list[T]:
+def _existing[T](rows: Iterable[T | None]) -> list[T]:
     return [row for row in rows if row is not None]
 
 

@@ -7,7 +7,7 @@ service from changing another service on the same machine.
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import Generic, NamedTuple, TypeVar
+from typing import NamedTuple
 
 from proconsul.acl.filtering import require
 from proconsul.acl.resolver import ENTRIES_MAX, ROOTS, TokenResolver
@@ -35,13 +35,11 @@ from proconsul.util.errors import ProconsulError
 from proconsul.util.gocase import go_lower
 from proconsul.util.goquote import go_quote
 
-T = TypeVar("T")
-
 TOKEN_CHARS_MAX = 1024
 """Far more than a UUID has. The limit exists because agents also cache tokens that do not exist."""
 
 
-class Visible(NamedTuple, Generic[T]):
+class Visible[T](NamedTuple):
     """The rows that a caller may read, and whether to tell it that there are others."""
 
     rows: T

@@ -15,7 +15,6 @@ import posixpath
 import tempfile
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
-from typing import TypeVar
 
 from msgspec import MsgspecError, Struct
 from msgspec import json as fast_json
@@ -59,10 +58,7 @@ class ExecSpec(Struct, rename="pascal"):
     wait: int = 0
 
 
-T = TypeVar("T")
-
-
-def decode_json(data: bytes, type_: type[T]) -> T:
+def decode_json[T](data: bytes, type_: type[T]) -> T:
     """Decodes a part of a job. Anybody may have written it, so it may raise `WireError`."""
     try:
         return fast_json.decode(data, type=type_)

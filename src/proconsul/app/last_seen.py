@@ -64,7 +64,7 @@ def _read(path: Path) -> float:
     """Returns the recorded Unix time, or the present one if there is none."""
     try:
         return int(path.read_bytes())
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return time.time()
 
 

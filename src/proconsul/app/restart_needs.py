@@ -85,7 +85,7 @@ def _installed_envoy() -> Version:
     try:
         binary = find_envoy()
         return _version_of(binary, Path(binary).stat().st_ctime_ns)
-    except (ProconsulError, OSError):
+    except ProconsulError, OSError:
         return ()
 
 

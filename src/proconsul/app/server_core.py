@@ -133,13 +133,14 @@ class ServerCore:
 
     async def federation_status(self, token: str, authorizer: Authorizer) -> FederationStatus:
         """Probes all datacenters, and then fetches their reports on peerings."""
-        report: FederationStatus
-        report, peering, sites = await gather_in_order(
+        whole, peering, sites = await gather_in_order(
             self.server.federation_parts.status_reporter.report(token),
             self.server.peering.reporter.report(token, authorizer),
             self._site_findings(token, authorizer),
         )
-        report = await visible_report(report, report.datacenter, authorizer, self.server.acl, token)
+        report: FederationStatus = await visible_report(
+            whole, whole.datacenter, authorizer, self.server.acl, token
+        )
         others = [row.datacenter for row in report.datacenters if row.has_peers and not row.local]
         fetch = self.server.peering.reporter.report_of
         remote = await gather_in_order(*(fetch(name, token, authorizer) for name in others))

@@ -89,7 +89,7 @@ def start_xds(
 
     def watch(
         proxy_id: str, token: str, domain: str, node: str, envoy: EnvoyTraits
-    ) -> AsyncGenerator[ResourceSet, None]:
+    ) -> AsyncGenerator[ResourceSet]:
         if proxy_id == SHARED_ID and not node:
             return members.watch(token, envoy.version, is_running=envoy.is_running)
         if not proxy_id and members.members_of(token):

@@ -80,7 +80,7 @@ class Redactor:
     def _digest(self, whole: Any, shown: Any) -> str | list[str] | None:
         """Returns the digest of a string that was changed, or those of the changed strings in a list."""
         if isinstance(whole, list | tuple):
-            digests = map(self._digest, whole[: self._items_max], shown)
+            digests = map(self._digest, whole[: self._items_max], shown, strict=False)
             return [digest for digest in digests if isinstance(digest, str)]
         if isinstance(whole, str) and whole != shown:
             return hashlib.sha256(whole.encode(errors="backslashreplace")).hexdigest()

@@ -4,19 +4,16 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import suppress
-from typing import TypeVar
 
 from proconsul.client import ApiCall, Client
 from proconsul.domain.errors import RowChangedError
 from proconsul.util.command_errors import error_prefix
 
-T = TypeVar("T")
-
 ATTEMPTS = 20
 """One writer succeeds in each round, so this many commands can change one object concurrently."""
 
 
-def check_and_set(client: Client, prepare: Callable[[], ApiCall[T]], failure: str) -> T:
+def check_and_set[T](client: Client, prepare: Callable[[], ApiCall[T]], failure: str) -> T:
     """Executes the write that `prepare` returns, and starts again if the object has changed meanwhile.
 
     `prepare` must read a replicated object in the primary, and pass its index as `cas`. An error of the

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import textwrap
 from collections.abc import Iterable, Iterator, Sequence
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 import msgspec
 
@@ -18,12 +18,11 @@ if TYPE_CHECKING:
     from proconsul.domain.diagnosis.findings import FindingRow
     from proconsul.domain.federation.removal import Exposure
 
-T = TypeVar("T")
 
 LINE_CHARS = 100
 
 
-def decode_report(document: object, kind: type[T]) -> T:
+def decode_report[T](document: object, kind: type[T]) -> T:
     """Returns parsed JSON as the struct from which the agent made it. Raises `CommandError`.
 
     For -format json, print the document itself, which also has the fields of a newer agent.

@@ -48,7 +48,7 @@ def saved_token(settings: ConnectionSettings, *, is_quiet: bool = False) -> str:
             secret, expiry = file.read().split()
         if time.time() < int(expiry):
             return secret
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return ""
     forget_token(settings)
     if not is_quiet:

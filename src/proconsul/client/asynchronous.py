@@ -74,7 +74,7 @@ class AsyncClient(ApiGroups["AsyncClient"]):
                     into.write(chunk)
         return response
 
-    async def lines(self, call: ApiCall[Any]) -> AsyncGenerator[str, None]:
+    async def lines(self, call: ApiCall[Any]) -> AsyncGenerator[str]:
         """Yields the lines of an endless response as they arrive, until the connection ends."""
         request = PreparedCall(call, self.settings, is_endless=True)
         async with aclosing(self._transport.exchange(request)) as parts:
@@ -88,9 +88,7 @@ class AsyncClient(ApiGroups["AsyncClient"]):
             if rest:
                 yield rest.decode(errors="replace")  # noqa: ASYNC119 - closing never waits
 
-    def watch(
-        self, call: ApiCall[T], *, on_error: ErrorHandler | None = None
-    ) -> AsyncGenerator[T, None]:
+    def watch(self, call: ApiCall[T], *, on_error: ErrorHandler | None = None) -> AsyncGenerator[T]:
         """Yields the result of a read such as `calls.kv.get("a")`, and then each result that differs.
 
         Outages are logged and retried with backoff. Permanent errors, such as a denial, are raised.

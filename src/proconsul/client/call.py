@@ -6,7 +6,7 @@ import json
 from collections.abc import Callable, Coroutine, Mapping
 from functools import wraps
 from types import MethodType
-from typing import IO, TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, Self, TypeVar, overload
+from typing import IO, TYPE_CHECKING, Any, Concatenate, Self, TypeVar, overload
 
 from proconsul.client.errors import ApiError
 from proconsul.client.model import Model, from_json, to_json
@@ -16,17 +16,14 @@ if TYPE_CHECKING:
     from proconsul.client.asynchronous import AsyncClient
     from proconsul.client.sync import Client
 
-T = TypeVar("T")
 U = TypeVar("U")
-P = ParamSpec("P")
-ClientT = TypeVar("ClientT")
 
 WAIT_S = 50.0
 """The default wait of a blocking query. It bounds how long a dead connection goes unnoticed, and is below the
 timeout of common proxies."""
 
 
-class ApiCall(Generic[T]):
+class ApiCall[T]:
     """A request that has not been sent, and how its response becomes a `T`.
 
     `calls.kv.get("a")` returns one. Construct it yourself only for an endpoint that has no method.
@@ -97,7 +94,7 @@ class ApiCall(Generic[T]):
         return copy
 
 
-class ApiResponse(Generic[T]):
+class ApiResponse[T]:
     """The response to a call. The names of `headers` are in lower case."""
 
     def __init__(
@@ -128,14 +125,14 @@ class ApiResponse(Generic[T]):
             raise ApiError(f"{self._call.path}: {problem}", self.status) from None
 
 
-class ApiGroup(Generic[ClientT]):
+class ApiGroup[ClientT]:
     """Operations that belong together. Those of `calls`, which cannot execute, return their `ApiCall`."""
 
     def __init__(self, owner: ApiGroups[ClientT]) -> None:
         self._execute = getattr(owner, "execute", None)
 
 
-class operation(Generic[P, T]):
+class operation[**P, T]:
     """Turns a method that builds an `ApiCall[T]` into one that sends it with the client of its group."""
 
     def __init__(self, build: Callable[Concatenate[Any, P], ApiCall[T]]) -> None:
@@ -159,7 +156,7 @@ class operation(Generic[P, T]):
         return method if group is None else MethodType(method, group)
 
 
-def required(call: ApiCall[T | None]) -> ApiCall[T]:
+def required[T](call: ApiCall[T | None]) -> ApiCall[T]:
     """Returns the same call, for which a 404 raises `ApiError` instead of giving None."""
     accepts = tuple(status for status in call.accepts if status != 404)
     strict: ApiCall[Any] = call._replace(accepts=accepts)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import builtins
 from typing import TYPE_CHECKING, Any
 
-from proconsul.client.call import ApiCall, ApiGroup, ApiResponse, ClientT, flag, operation, raw_body
+from proconsul.client.call import ApiCall, ApiGroup, ApiResponse, flag, operation, raw_body
 from proconsul.client.errors import ApiError
 from proconsul.client.model import from_json
 
@@ -13,7 +13,7 @@ if TYPE_CHECKING:
     from proconsul.client.models import KVPair
 
 
-class KvOperations(ApiGroup[ClientT]):
+class KvOperations[ClientT](ApiGroup[ClientT]):
     """Keys and values. `dc` is another datacenter, and `stale` and `consistent` are the modes of reads."""
 
     @operation

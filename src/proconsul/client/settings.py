@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import socket
-from typing import NamedTuple, TypedDict, Unpack
+from typing import NamedTuple, TypedDict, Unpack, override
 
 from proconsul.client.errors import SettingsError
 from proconsul.runtime import text_file
@@ -61,8 +61,8 @@ class ConnectionSettings(NamedTuple):
             return connected is None or is_socket_of(self.listening_user, connected)
         return is_port_of(self.listening_user, int(self.address.rpartition(":")[2]))
 
-    # typing_extensions, for `override`, would take longer to load than the rest of a command.
-    def __repr__(self) -> str:  # type: ignore[explicit-override]
+    @override
+    def __repr__(self) -> str:
         """Leaves out the secrets."""
         return f"Settings({self.scheme}://{self.address})"
 

@@ -71,7 +71,7 @@ class Client(ApiGroups["Client"]):
                     into.write(chunk)
         return response
 
-    def lines(self, call: ApiCall[Any]) -> Generator[str, None, None]:
+    def lines(self, call: ApiCall[Any]) -> Generator[str]:
         """Yields the lines of an endless response as they arrive, until the connection ends."""
         request = PreparedCall(call, self.settings, is_endless=True)
         with closing(self._transport.exchange(request)) as parts:
@@ -85,9 +85,7 @@ class Client(ApiGroups["Client"]):
             if rest:
                 yield rest.decode(errors="replace")
 
-    def watch(
-        self, call: ApiCall[T], *, on_error: ErrorHandler | None = None
-    ) -> Generator[T, None, None]:
+    def watch(self, call: ApiCall[T], *, on_error: ErrorHandler | None = None) -> Generator[T]:
         """Yields the result of a read such as `calls.kv.get("a")`, and then each result that differs.
 
         Outages are logged and retried with backoff. Permanent errors, such as a denial, are raised.

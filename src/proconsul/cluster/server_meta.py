@@ -92,7 +92,7 @@ def parse_server(name: str, address: str, tags: Mapping[str, str]) -> ServerMeta
                 check(value)
         port = int(tags["port"])
         version = int(tags["vsn"])
-    except (KeyError, ValueError):
+    except KeyError, ValueError:
         return None
     datacenter = tags.get("dc", "")
     return ServerMeta(

@@ -93,7 +93,7 @@ class Parsed:
 
     def __init__(self, flags: Sequence[Flag]) -> None:
         self.flags = flags
-        self._defaults = {f.name: [] if f.many else f.default for f in flags}
+        self._defaults: dict[str, Any] = {f.name: [] if f.many else f.default for f in flags}
         self.given: dict[str, Any] = {}
         """Only the flags on the command line."""
         self.args: list[str] = []

@@ -17,6 +17,7 @@ from msgspec.structs import replace
 
 from proconsul.config.merge import Merged
 from proconsul.domain.mesh.config_entries.tls_options import CURVES
+from proconsul.net.curves import usable_curves
 from proconsul.net.tls_config import TlsConfig
 from proconsul.settings.agent import AgentConfig
 from proconsul.settings.declare import Declaration
@@ -168,8 +169,6 @@ def _check_curves(
     warnings: list[str],
 ) -> None:
     """Using only some of the curves causes a warning, because it allows nothing which the setting forbids."""
-    from proconsul.net.curves import usable_curves  # Most agents need no ctypes.
-
     unknown = [name for name in wanted if name not in CURVES]
     refuse(
         bool(unknown), key, f"tls_ecdh_curves: unsupported curve {', '.join(unknown)}",

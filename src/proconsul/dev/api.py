@@ -10,10 +10,8 @@ import http.client
 import json
 import socket
 from collections.abc import Callable, Mapping
-from typing import Any, TypeVar
+from typing import Any, TypeVar, override
 from urllib.parse import urlencode
-
-from typing_extensions import override
 
 from proconsul.client import ApiCall, ApiResponse, ConnectionSettings, calls
 from proconsul.client.call import required

@@ -10,11 +10,8 @@ import linecache
 import time
 from collections.abc import Callable
 from functools import partial
-from typing import TypeVar
 
 from proconsul.dev.spec import WorldError
-
-T = TypeVar("T")
 
 WAIT_TIMEOUT_S = 120.0
 """The usual deadline. It only ends waits that are hopeless: gossip repairs a loss within two minutes."""
@@ -38,7 +35,7 @@ class WaitTimeoutError(WorldError):
         self.__cause__ = seen if isinstance(seen, Exception) else None
 
 
-def until(
+def until[T](
     condition: Callable[[], T],
     what: str = "",
     timeout_s: float = WAIT_TIMEOUT_S,

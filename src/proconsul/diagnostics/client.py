@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 from dataclasses import dataclass
-from typing import Generic, TypeVar
+from typing import TypeVar
 
 import msgspec
 
@@ -38,7 +38,7 @@ FAILURES = (ProconsulError, OSError)
 
 
 @dataclass(frozen=True, slots=True)
-class SiteResponse(Generic[T]):
+class SiteResponse[T]:
     """A response, or the problem that came instead."""
 
     value: T | None = None

@@ -19,7 +19,7 @@ from datetime import datetime
 from functools import cache
 from operator import attrgetter
 from types import NoneType, UnionType
-from typing import Annotated, Any, Self, TypeVar, Union, cast, get_args, get_origin
+from typing import Annotated, Any, Self, Union, cast, get_args, get_origin
 
 import msgpack
 import msgspec
@@ -31,8 +31,6 @@ from proconsul.util.errors import WireError
 from proconsul.util.naming import go_name
 from proconsul.wire.gotime import ZERO_TIME_NS, encode_time
 from proconsul.wire.msgpack import unpack_large, unpack_text
-
-T = TypeVar("T")
 
 Uint64 = Annotated[int, msgspec.Meta(ge=0)]
 """Go refuses negative numbers here. In the log, one would stop Consul's servers."""
@@ -207,7 +205,7 @@ def encode(value: object) -> bytes:
             return _encoder.encode(value)
         except TypeError:  # a map has numbers or bytes as keys
             return _unsorted.encode(value)
-    except (UnicodeEncodeError, TypeError):  # `_decode_escaped` may have left a timestamp in it
+    except UnicodeEncodeError, TypeError:  # `_decode_escaped` may have left a timestamp in it
         return _encode_escaped(value)
 
 
@@ -221,7 +219,7 @@ def _encode_escaped(value: object) -> bytes:
     return packed
 
 
-def decode(data: bytes | memoryview | Raw, type_: type[T]) -> T:
+def decode[T](data: bytes | memoryview | Raw, type_: type[T]) -> T:
     """Decodes one value. Byte fields of the result may keep `data` in memory.
 
     Raises `WireError` if it is malformed, has another structure, or is larger than 64 MiB.
@@ -245,10 +243,10 @@ def is_about_utf8(error: Exception) -> bool:
     return str(error).startswith("Invalid UTF-8")
 
 
-def _decode_escaped(data: bytes | memoryview, type_: type[T]) -> T:
+def _decode_escaped[T](data: bytes | memoryview, type_: type[T]) -> T:
     try:
         return msgspec.convert(unpack_text(data), type_)
-    except (msgspec.MsgspecError, WireError, ValueError, RecursionError):
+    except msgspec.MsgspecError, WireError, ValueError, RecursionError:
         pass  # `convert` takes a tenth of the time, but cannot fill byte fields
     try:
         return cast("T", _shape(unpack_large(data), type_))

@@ -11,13 +11,11 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable
 from functools import lru_cache
-from typing import TypeVar, cast
+from typing import cast
 
 from proconsul.domain import errors
 from proconsul.util.defaults import IS_A_GROUP
 from proconsul.util.errors import ProconsulError, RemoteError
-
-ErrorT = TypeVar("ErrorT", bound=Exception)
 
 CHARS_MAX = 2048
 """How much of each end of a message is searched. The middle of a longer one is a value from the request."""
@@ -132,7 +130,7 @@ _LINK = rf"(?:^|[:;*] |desc = )({'|'.join(re.escape(cause.MESSAGE) for cause in 
 _BY_MESSAGE = {cause.MESSAGE: cause for cause in CAUSES}
 
 
-def decode_error(message: str, origin: type[ErrorT]) -> ErrorT:
+def decode_error[ErrorT: Exception](message: str, origin: type[ErrorT]) -> ErrorT:
     """Returns an error with this message that is an `origin`, and also of the classes that the message names.
 
     It calls no `__init__`, since each class would build its own message there.
@@ -155,7 +153,7 @@ def is_only(message: str, kinds: tuple[type[ProconsulError], ...]) -> bool:
     return all(issubclass(found, kinds) for found in _classes(message))
 
 
-def wrap_error(prefix: str, cause: Exception, origin: type[ErrorT]) -> ErrorT:
+def wrap_error[ErrorT: Exception](prefix: str, cause: Exception, origin: type[ErrorT]) -> ErrorT:
     """Returns an `origin` with the message "prefix: cause" and the classes of `cause`, like Go's `%w`."""
     kept = (kind for kind in (*CAUSES, *_TRAITS) if isinstance(cause, kind))
     return _instance(f"{prefix}: {cause}", kept, origin)
@@ -171,8 +169,10 @@ def _classes(message: str) -> list[type[ProconsulError]]:
     return [*causes, *(trait for trait, pattern in _TRAITS.items() if re.search(pattern, text))]
 
 
-def _instance(message: str, classes: Iterable[type[Exception]], origin: type[ErrorT]) -> ErrorT:
-    bases = (*classes, origin)
+def _instance[ErrorT: Exception](
+    message: str, classes: Iterable[type[Exception]], origin: type[ErrorT]
+) -> ErrorT:
+    bases: tuple[type, ...] = (*classes, origin)
     kind = origin if len(bases) == 1 else cast("type[ErrorT]", _subclass(bases))
     return kind.__new__(kind, message)
 

@@ -8,14 +8,11 @@ for the portable ones (`state.records`).
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import Generic, TypeVar
 
 import msgspec
 
 from proconsul.domain.base import GoStruct, Uint64
 from proconsul.domain.errors import DomainError
-
-T = TypeVar("T")
 
 KEY_PREFIX = "proconsul/"
 PORTABLE_PREFIX = "proconsul:"
@@ -45,7 +42,7 @@ class SystemMetadataRequest(GoStruct, frozen=True, gc=False):
 
 
 @dataclass(frozen=True)
-class Record(Generic[T]):
+class Record[T]:
     """A kind of record, stored as JSON. Several records of one kind differ by their IDs."""
 
     name: str

@@ -11,8 +11,6 @@ See docs/design/branches.md.
 
 from __future__ import annotations
 
-from typing import TypeVar
-
 from msgspec.structs import replace
 
 from proconsul.domain.base import GoStruct
@@ -21,11 +19,8 @@ from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.server.context import ServerContext
 
-RequestT = TypeVar("RequestT", bound=GoStruct)
-AddressedT = TypeVar("AddressedT", DCSpecificRequest, RevokeInvitationRequest)
 
-
-def to_issuer(context: ServerContext, request: RequestT) -> RequestT:
+def to_issuer[RequestT: GoStruct](context: ServerContext, request: RequestT) -> RequestT:
     """Routes a request to the primary, or keeps it in this branch."""
     identity = context.config.identity
     return _routed(
@@ -33,7 +28,9 @@ def to_issuer(context: ServerContext, request: RequestT) -> RequestT:
     )
 
 
-def to_named_issuer(context: ServerContext, request: AddressedT) -> AddressedT:
+def to_named_issuer[AddressedT: (DCSpecificRequest, RevokeInvitationRequest)](
+    context: ServerContext, request: AddressedT
+) -> AddressedT:
     """Lets the named datacenter apply `to_issuer`, so that the centre reaches a branch's invitations."""
     is_addressed = request.datacenter not in ("", context.datacenter)
     return request if is_addressed else to_issuer(context, request)
@@ -46,7 +43,7 @@ def to_inviter(context: ServerContext, request: RedeemRequest) -> RedeemRequest:
     return _routed(request, context.config.identity.primary_datacenter)
 
 
-def _routed(request: RequestT, datacenter: str) -> RequestT:
+def _routed[RequestT: GoStruct](request: RequestT, datacenter: str) -> RequestT:
     routed = replace(request, **{"datacenter": datacenter})
     return request if routed == request else routed
 

@@ -93,7 +93,7 @@ async def find_instances(
         try:
             async with asyncio.timeout(LOOKUP_S):
                 response = await context.call(methods.HEALTH_SERVICE_NODES, request)
-        except (ProconsulError, TimeoutError):
+        except ProconsulError, TimeoutError:
             return None
         # The index is 0 if the token may not read the service.
         if not (token and response.index) or response.is_filtered:

@@ -160,7 +160,7 @@ def _sparse(value: Any, view: Any) -> Any:
                     kept[declared.encode_name] = item
         return kept
     if isinstance(value, list) and isinstance(view, list):
-        return list(map(_sparse, value, view))
+        return list(map(_sparse, value, view, strict=False))
     if isinstance(value, dict) and isinstance(view, dict):
         return {key: _sparse(value.get(key), item) for key, item in view.items()}
     return view

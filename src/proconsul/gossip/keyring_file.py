@@ -65,7 +65,7 @@ def newer_key(path: Path, key: bytes | None, keyring: Keyring | None) -> bytes |
         return None
     try:
         is_newer = _digest_file(path).read_text() != _digest(key)
-    except (OSError, ValueError):
+    except OSError, ValueError:
         is_newer = False
     return key if is_newer else None
 
@@ -112,7 +112,7 @@ def decode(data: bytes) -> Keyring:
         raise ConfigError(f"keyring of more than {FILE_BYTES_MAX} bytes")
     try:
         texts = json.loads(data)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         raise ConfigError("not JSON") from None
     if not isinstance(texts, list) or not all(isinstance(text, str) for text in texts):
         raise ConfigError("not a JSON list of keys")
@@ -120,7 +120,7 @@ def decode(data: bytes) -> Keyring:
         raise ConfigError("no keys present in keyring")
     try:
         keys = [b64decode(text, validate=True) for text in texts]
-    except (Base64Error, ValueError):
+    except Base64Error, ValueError:
         raise ConfigError("illegal base64 data in a key") from None
     return Keyring(keys[0], tuple(keys[1:]))
 

@@ -13,9 +13,7 @@ import logging
 import os
 import socket
 from collections.abc import Awaitable, Callable
-from typing import Any, Protocol, cast
-
-from typing_extensions import override
+from typing import Any, Protocol, cast, override
 
 from proconsul.net import tcp, tcp_server
 from proconsul.net.stream import Stream

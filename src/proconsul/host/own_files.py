@@ -39,7 +39,7 @@ def is_generated(path: Path) -> bool:
         return path.name in _GENERATED
     try:
         (source,) = read_paths([str(path)], "", [])
-    except (ConfigError, OSError, ValueError):
+    except ConfigError, OSError, ValueError:
         return False
     services = source.tree.get("service", ())
     return any(MANAGED_BY.items() <= service.get("meta", {}).items() for service in services)

@@ -104,7 +104,7 @@ def is_protected(unit: str) -> bool:
         clusters = {row["cluster"]["name"]: row["cluster"] for row in dump["configs"]}
         endpoints = clusters[AGENT_CLUSTER]["load_assignment"]["endpoints"][0]["lb_endpoints"]
         return all("pipe" in row["endpoint"]["address"] for row in endpoints)
-    except (FileNotFoundError, ConnectionRefusedError):
+    except FileNotFoundError, ConnectionRefusedError:
         return False
-    except (OSError, ValueError, LookupError, TypeError, RecursionError):
+    except OSError, ValueError, LookupError, TypeError, RecursionError:
         raise ApiError(f"{unit} does not report the address of its agent") from None

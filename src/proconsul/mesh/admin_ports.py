@@ -61,7 +61,7 @@ class AdminPorts:
                     host=each, port=port, tls=None, server_name="", exchange=_lists_admin_commands
                 ):
                     break
-            except (OSError, ValueError):
+            except OSError, ValueError:
                 continue
         return found
 
@@ -72,6 +72,6 @@ async def _lists_admin_commands(reader: asyncio.StreamReader, writer: asyncio.St
         if b"\r\nserver: envoy\r\n" not in await reader.readuntil(b"\r\n\r\n"):
             return False
         await reader.readuntil(b"/quitquitquit")
-    except (asyncio.IncompleteReadError, asyncio.LimitOverrunError, ConnectionError):
+    except asyncio.IncompleteReadError, asyncio.LimitOverrunError, ConnectionError:
         return False
     return True

@@ -31,7 +31,7 @@ def file_version(path: str) -> tuple[int, ...]:
     """Returns a value that changes with the file. It is empty if the file cannot be found."""
     try:
         status = Path(path).stat()
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return ()
     return status.st_ino, status.st_size, status.st_ctime_ns
 

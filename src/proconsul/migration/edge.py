@@ -135,7 +135,7 @@ def _defeats_router(findings: Findings, route: c.HTTPRouteConfigEntry) -> bool:
             for backend in candidate.rule.services or ():
                 if backend.name in chains:
                     list(backend_routes(candidate, backend, chains[backend.name], ALL_REQUESTS))
-    except (ValueError, RegexpError):
+    except ValueError, RegexpError:
         return True
     return False
 

@@ -7,8 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import socket
-
-from typing_extensions import override
+from typing import override
 
 from proconsul.util.address import Address, is_resolvable
 from proconsul.util.errors import ProconsulError

@@ -70,7 +70,7 @@ class StubResolver:
         resolver = Resolver(configure=False)
         try:
             resolver.read_resolv_conf(RESOLV_CONF)
-        except (DNSException, ValueError):
+        except DNSException, ValueError:
             resolver.nameservers = ["127.0.0.1"]  # the default of resolv.conf(5)
         if self._servers:
             resolver.nameservers = [Do53Nameserver(*server) for server in self._servers]

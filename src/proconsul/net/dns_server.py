@@ -15,9 +15,7 @@ from collections import Counter
 from collections.abc import Callable, Collection, Coroutine
 from contextlib import ExitStack, closing
 from functools import partial
-from typing import Any, cast
-
-from typing_extensions import override
+from typing import Any, cast, override
 
 from proconsul.net.dual_stack import bound_address, listen_tcp
 from proconsul.runtime import portable
@@ -165,7 +163,7 @@ class _Datagrams:
                 else:
                     size, peer = self._socket.recvfrom_into(self._buffer)
                     ancillary = []
-            except (BlockingIOError, InterruptedError):
+            except BlockingIOError, InterruptedError:
                 return
             except OSError as error:  # the failure of an earlier answer, reported late
                 log.debug("receiving datagrams: %s", error)

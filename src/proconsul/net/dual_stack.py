@@ -63,7 +63,7 @@ async def _listen_at_all(
             try:
                 server = await loop.create_server(factory, host, port, backlog=BACKLOG)
             except OSError as error:
-                # Since Python 3.12, asyncio reports a missing family without an error number.
+                # asyncio reports a missing family without an error number.
                 if len(hosts) > 1 and error.errno in (*_NO_FAMILY, None):
                     continue
                 raise

@@ -9,9 +9,7 @@ from __future__ import annotations
 import ssl
 from collections.abc import Sequence
 from ipaddress import ip_address
-from typing import Any
-
-from typing_extensions import override
+from typing import Any, override
 
 from proconsul.util.address import is_ip
 

@@ -10,12 +10,12 @@ import itertools
 import struct
 from collections.abc import Callable
 from contextlib import suppress
+from typing import override
 
 from h2 import events
 from h2.config import H2Configuration
 from h2.connection import H2Connection
 from h2.settings import SettingCodes, Settings
-from typing_extensions import override
 
 from proconsul.net.stream import EndOfStream, PushStream, StreamError
 from proconsul.runtime.scheduler import checkpoint

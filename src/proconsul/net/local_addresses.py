@@ -25,7 +25,7 @@ def parse_ip(host: str) -> IpAddress | None:
         ip = ip_address(host)
     except ValueError:
         return None
-    return (ip.ipv4_mapped or IPv6Address(ip.packed)) if ip.version == 6 else ip
+    return (ip.ipv4_mapped or IPv6Address(ip.packed)) if isinstance(ip, IPv6Address) else ip
 
 
 @lru_cache(maxsize=1 << 15)  # a gateway asks for each instance at every change

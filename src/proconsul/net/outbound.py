@@ -14,7 +14,7 @@ import socket
 import ssl
 import threading
 from collections.abc import Awaitable, Callable
-from typing import Any, TypeVar
+from typing import Any
 
 from proconsul.net import trust
 from proconsul.net.http_proxy import open_tunnel
@@ -22,8 +22,6 @@ from proconsul.runtime.loops import LoopThread
 from proconsul.runtime.workers import WorkerPool
 from proconsul.util.address import is_ip
 from proconsul.util.gourl import Url
-
-T = TypeVar("T")
 
 log = logging.getLogger("proconsul.tcp")
 
@@ -64,7 +62,7 @@ async def addresses_of(host: str, purpose: str = "check") -> list[str]:
     return [str(address[0]) for *_, address in found]
 
 
-async def converse(
+async def converse[T](
     host: str,
     port: int,
     tls: ssl.SSLContext | None,

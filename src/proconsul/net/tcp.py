@@ -10,9 +10,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from contextvars import Context, copy_context
 from functools import partial
-from typing import cast
-
-from typing_extensions import override
+from typing import cast, override
 
 from proconsul.net.backlog import SHORT_READ_BYTES, Backlog, Chunker, read_buffer
 from proconsul.net.buffer import ReceiveBuffer, StreamError, WaiterSet

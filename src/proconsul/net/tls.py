@@ -43,7 +43,6 @@ _SSL2_BIT = 0x80
 _FIXED_CHUNK_BYTES = 512
 
 _WITHDRAWN = "connection closed, because it is older than the last rotation of the CA"
-_CUT = "UNEXPECTED_EOF_WHILE_READING"
 
 
 async def client_handshake(
@@ -362,11 +361,10 @@ class TlsStream:
             pass
         except ssl.SSLZeroReturnError:
             self._peer_closed()
+        except ssl.SSLEOFError:
+            self._fail(TlsEofError("connection ended without close_notify"))
         except ssl.SSLError as error:
-            # Python 3.11.2 (Debian 12) has no exception class for this error
-            is_cut = isinstance(error, ssl.SSLEOFError) or error.reason == _CUT
-            cut = TlsEofError("connection ended without close_notify")
-            self._fail(cut if is_cut else translate(error))
+            self._fail(translate(error))
         if self._outgoing.pending:
             self._flush()
         if self._receiver is None and self._buffer.size > READ_HIGH_WATER:

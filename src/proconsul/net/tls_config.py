@@ -263,8 +263,6 @@ def _build(config: TlsConfig, role: str, *, verify: bool) -> ssl.SSLContext:
         context.set_ciphers(config.ciphers)
     # Neither renegotiation nor tickets: connections live long, so resuming sessions would not help.
     context.options |= ssl.OP_NO_RENEGOTIATION | ssl.OP_NO_TICKET | ssl.OP_NO_COMPRESSION
-    # Only Python 3.11.2 (Debian 12) sets this option, with which a cut stream looks like a finished one
-    context.options &= ~ssl.OP_IGNORE_UNEXPECTED_EOF
     if config.has_certificate:
         trust.load_pair(context, config.cert_pem, config.key_pem, _files(config))
     return context

@@ -18,10 +18,11 @@ import os
 import re
 import ssl
 import time
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import ExitStack, suppress
 from pathlib import Path
 
+from proconsul.net.curves import limit_curves
 from proconsul.net.host_names import require_matching_name
 from proconsul.runtime import portable, text_file
 from proconsul.util.errors import ConfigError
@@ -54,7 +55,7 @@ def client_context(
     curves: Sequence[str] = (),
 ) -> ssl.SSLContext:
     """Returns a context for dialling that trusts these PEM bundles, or the system's for None."""
-    context = _with_curves(lambda: ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT), curves)
+    context = _new_context(ssl.PROTOCOL_TLS_CLIENT, curves)
     context.check_hostname = False
     if verify and check_name:
         require_matching_name(context)
@@ -68,19 +69,18 @@ def server_context(
     authorities: Iterable[str], *, verify: bool, curves: Sequence[str] = ()
 ) -> ssl.SSLContext:
     """Returns a context for accepting. With `verify`, clients need a certificate under these bundles."""
-    context = _with_curves(lambda: ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER), curves)
+    context = _new_context(ssl.PROTOCOL_TLS_SERVER, curves)
     if verify:
         context.verify_mode = ssl.CERT_REQUIRED
         _trust(context, authorities)
     return context
 
 
-def _with_curves(create: Callable[[], ssl.SSLContext], curves: Sequence[str]) -> ssl.SSLContext:
-    if not curves:
-        return create()
-    from proconsul.net.curves import new_context  # Most commands need no ctypes.
-
-    return new_context(create, curves)
+def _new_context(protocol: int, curves: Sequence[str]) -> ssl.SSLContext:
+    context = ssl.SSLContext(protocol)
+    if curves:
+        limit_curves(context, curves)
+    return context
 
 
 def _trust(context: ssl.SSLContext, authorities: Iterable[str]) -> None:

@@ -13,7 +13,7 @@ from collections.abc import Awaitable, Callable
 from contextlib import aclosing, suppress
 from functools import partial
 from ipaddress import ip_address
-from typing import TYPE_CHECKING, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, NamedTuple
 
 from proconsul.domain.catalog.validate import is_uuid
 from proconsul.domain.mesh.ca.spiffe import is_server_uri
@@ -37,7 +37,6 @@ from proconsul.util.errors import ConfigError, ProconsulError
 if TYPE_CHECKING:
     from proconsul.peering.streams import PeeringStreams
 
-T = TypeVar("T")
 
 CONNECT_S = 2.0
 HANDSHAKE_S = 5.0
@@ -142,7 +141,7 @@ async def _stream(
             await streams.serve(peering, session, first)
 
 
-async def _first_success(
+async def _first_success[T](
     context: ServerContext, peering: Peering, round_: int, use: Callable[[GrpcClient], Awaitable[T]]
 ) -> T:
     """Tries the addresses in turn, until `use` returns. Raises the most relevant `PeerError`."""

@@ -10,7 +10,7 @@ from __future__ import annotations
 import ipaddress
 import re
 from collections.abc import Iterator
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from cryptography.x509 import Version
 from google.protobuf.message import DecodeError, Message
@@ -34,8 +34,6 @@ from proconsul.proto.peer_resources_pb2 import Instance, Names
 from proconsul.util.address import host_port, is_ip, parse_host_port
 from proconsul.util.errors import ConfigError
 from proconsul.util.gocase import go_lower
-
-M = TypeVar("M", bound=Message)
 
 _CHECKS_MAX = 64
 _CHAIN_MAX = 8
@@ -72,7 +70,7 @@ def require(condition: object, problem: str) -> None:
         raise DomainError(problem)
 
 
-def decode(type_: type[M], payload: bytes, bytes_max: int) -> M:
+def decode[M: Message](type_: type[M], payload: bytes, bytes_max: int) -> M:
     """Returns the message. Fields that our schema lacks are ignored."""
     require(len(payload) <= bytes_max, f"{len(payload)} bytes exceed the limit of {bytes_max}")
     try:

@@ -5,15 +5,13 @@ It follows `agent/grpc-external/services/peerstream`. Importing this loads proto
 
 from __future__ import annotations
 
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from google.protobuf.message import DecodeError, Message
 
 from proconsul.net.stream import StreamError
 from proconsul.peering.tracker import PeerError, StreamFault
 from proconsul.rpc.grpc.call import GrpcError, Status
-
-M = TypeVar("M", bound=Message)
 
 SERVICE = "/hashicorp.consul.internal.peerstream.PeerStreamService/"
 EXCHANGE_SECRET = SERVICE + "ExchangeSecret"
@@ -45,7 +43,7 @@ class ResourceStream(Protocol):
     async def receive(self, bytes_max: int, /) -> bytes | None: ...
 
 
-def decode(type_: type[M], data: bytes | None) -> M:
+def decode[M: Message](type_: type[M], data: bytes | None) -> M:
     """Decodes a peer's message. None is the end of the stream. Raises `GrpcError` and `StreamError`."""
     if data is None:
         raise StreamError("the peer has closed the stream")

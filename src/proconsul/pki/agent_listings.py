@@ -15,7 +15,6 @@ is restored from a snapshot that knows only the signer A, which has since been r
 from __future__ import annotations
 
 from collections.abc import Container
-from typing import TypeVar
 
 from cryptography.exceptions import InvalidSignature
 from cryptography.hazmat.primitives import hashes
@@ -32,21 +31,22 @@ from proconsul.domain.federation.membership_rows import Endorsement, Generation,
 from proconsul.domain.federation.roles import Roles
 from proconsul.pki.certificates import key_id, load_key
 
-RowT = TypeVar("RowT", ListedMachine, Endorsement, Generation, Declarations)
-OwnRowT = TypeVar("OwnRowT", Generation, Declarations)
 
-
-def sign_listing(signer: Signer, row: RowT) -> RowT:
+def sign_listing[RowT: (ListedMachine, Endorsement, Generation, Declarations)](
+    signer: Signer, row: RowT
+) -> RowT:
     """Returns the row with the signer's public key and signature."""
     return _signed(signer.key, row)
 
 
-def sign_own_row(key_pem: str, row: OwnRowT) -> OwnRowT:
+def sign_own_row[OwnRowT: (Generation, Declarations)](key_pem: str, row: OwnRowT) -> OwnRowT:
     """Returns the row with the ID, the public key and the signature of a machine's own key."""
     return _signed(key_pem, replace(row, key_id=key_id(load_key(key_pem).public_key()).hex()))
 
 
-def _signed(key_pem: str, row: RowT) -> RowT:
+def _signed[RowT: (ListedMachine, Endorsement, Generation, Declarations)](
+    key_pem: str, row: RowT
+) -> RowT:
     private = load_key(key_pem)
     assert isinstance(private, ec.EllipticCurvePrivateKey)
     signature = private.sign(_signed_bytes(row), ec.ECDSA(hashes.SHA256()))
@@ -64,7 +64,7 @@ def signer_of(row: ListedMachine | Endorsement | Generation | Declarations) -> s
         signature = bytes.fromhex(row.signature)
         public = ec.EllipticCurvePublicKey.from_encoded_point(ec.SECP256R1(), point)
         public.verify(signature, _signed_bytes(row), ec.ECDSA(hashes.SHA256()))
-    except (InvalidSignature, ValueError):
+    except InvalidSignature, ValueError:
         return ""
     is_canonical = (row.signer, row.signature) == (_encoded(public), signature.hex())
     return key_id(public).hex() if is_canonical else ""

@@ -93,7 +93,7 @@ def verify_request(
     try:
         signature = bytes.fromhex(request.signature)
         public.verify(signature, _signed_bytes(request), ec.ECDSA(hashes.SHA256()))
-    except (InvalidSignature, ValueError):
+    except InvalidSignature, ValueError:
         raise CertificateError("the request is not signed by the key of its certificate") from None
     signer = _nearest_signer(chain, trust, claims.name.datacenter)
     return claims, None if signer is None or signer.revoked else signer
@@ -148,6 +148,6 @@ def _is_issued_by(certificate: x509.Certificate, issuer: x509.Certificate) -> bo
         return False  # the sender could choose an RSA key that is slow to verify
     try:
         certificate.verify_directly_issued_by(issuer)
-    except (InvalidSignature, UnsupportedAlgorithm, ValueError, TypeError):
+    except InvalidSignature, UnsupportedAlgorithm, ValueError, TypeError:
         return False
     return is_authority(issuer)

@@ -180,7 +180,7 @@ def check_key(key: PrivateKey) -> None:
         else:
             scheme = ec.ECDSA(digest)
             key.public_key().verify(key.sign(message, scheme), message, scheme)
-    except (InvalidSignature, ValueError):
+    except InvalidSignature, ValueError:
         raise CertificateError(
             "private key is damaged: its signatures cannot be verified"
         ) from None
@@ -409,7 +409,7 @@ def is_authority(certificate: x509.Certificate) -> bool:
     """Returns True if the certificate may sign others."""
     try:
         found = certificate.extensions.get_extension_for_oid(ExtensionOID.BASIC_CONSTRAINTS)
-    except (x509.ExtensionNotFound, ValueError):
+    except x509.ExtensionNotFound, ValueError:
         return False
     return isinstance(found.value, x509.BasicConstraints) and found.value.ca
 

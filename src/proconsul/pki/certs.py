@@ -134,7 +134,7 @@ def load_ca(ca: KeyPair) -> tuple[x509.Certificate, ec.EllipticCurvePrivateKey]:
         ) from None
     try:
         key = serialization.load_pem_private_key(ca.key, password=None)
-    except (ValueError, TypeError):
+    except ValueError, TypeError:
         raise SigningError(
             "the CA key file contains no unencrypted PEM key; use the file created by: proconsul tls ca"
             " create"

@@ -33,7 +33,7 @@ def verify_claim(claim: TokenClaim) -> AgentCertificate:
         public.verify(
             bytes.fromhex(claim.signature), _signed_bytes(claim), ec.ECDSA(hashes.SHA256())
         )
-    except (InvalidSignature, ValueError):
+    except InvalidSignature, ValueError:
         raise CertificateError(WRONG_SIGNATURE) from None
     return claims_of(claim.certificate)
 

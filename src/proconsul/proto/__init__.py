@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import importlib
 from types import ModuleType
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 from proconsul.util.errors import WireError
 
@@ -30,10 +30,7 @@ else:
         return importlib.import_module(f"{__name__}.{name}")
 
 
-M = TypeVar("M", bound="Message")
-
-
-def parse(type_: type[M], data: bytes) -> M:
+def parse[M: "Message"](type_: type[M], data: bytes) -> M:
     """Decodes a message, and keeps its unknown fields. The caller limits the size. Raises `WireError`."""
     from google.protobuf.message import DecodeError
     from google.protobuf.unknown_fields import UnknownFieldSet

@@ -362,7 +362,7 @@ class RaftNode:
         """
         try:
             await self.barrier(deadline)
-        except (DiskFull, WriteHeldUp):
+        except DiskFull, WriteHeldUp:
             if not self._engine.running().is_sole_voter:
                 raise
             while self.applied_index < self.durable_index:

@@ -190,7 +190,7 @@ class _Reader:
             self._tar.peek(1)
         except EOFError:
             raise ArchiveError("failed to decompress snapshot: unexpected EOF") from None
-        except (gzip.BadGzipFile, zlib.error):
+        except gzip.BadGzipFile, zlib.error:
             raise ArchiveError("failed to decompress snapshot: gzip: invalid header") from None
 
     def read(self, count: int, what: str) -> bytes:

@@ -19,10 +19,9 @@ import tempfile
 import time
 import zlib
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, BinaryIO, Protocol
+from typing import TYPE_CHECKING, Any, BinaryIO, Protocol, override
 
 from msgspec import Struct
-from typing_extensions import override
 
 from proconsul.raft.core.types import RaftError, SnapshotMeta
 from proconsul.runtime import portable

@@ -6,7 +6,7 @@ import asyncio
 import logging
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
-from typing import TYPE_CHECKING, BinaryIO, TypeVar
+from typing import TYPE_CHECKING, BinaryIO
 
 from proconsul.raft.core.types import LeadershipLost, RaftError, Role, Send, SnapshotMeta
 from proconsul.raft.snapshots import (
@@ -36,7 +36,6 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("proconsul.raft")
 
-T = TypeVar("T")
 
 INDEX_END = 1 << 62
 """Restored snapshots must end before this index, because the log continues after them, in 64 bits."""
@@ -348,7 +347,7 @@ async def _fill(sink: Sink, chunks: AsyncIterator[bytes]) -> None:
         await asyncio.to_thread(sink.write, chunk)
 
 
-async def _run_shielded(call: Callable[[], T], undo: Callable[[T], None] | None = None) -> T:
+async def _run_shielded[T](call: Callable[[], T], undo: Callable[[T], None] | None = None) -> T:
     """Runs `call()` on a thread. If cancelled, waits for its end and reverts it with `undo`.
 
     A thread cannot be stopped, and its effects must not remain after a cancellation.

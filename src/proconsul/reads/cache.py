@@ -12,7 +12,6 @@ import time
 from collections import OrderedDict
 from collections.abc import Callable, Hashable
 from itertools import islice
-from typing import Generic, TypeVar
 from weakref import WeakValueDictionary
 
 from msgspec import Struct
@@ -20,8 +19,6 @@ from msgspec import Struct
 from proconsul.runtime.sweeper import Sweeper
 from proconsul.telemetry.metrics import Metrics
 from proconsul.telemetry.recording import MetricsRecording
-
-V = TypeVar("V")
 
 ENTRY_COST_BYTES = 1536
 """The memory of an entry and its dependencies, in addition to its request and its response."""
@@ -36,7 +33,7 @@ SLOTS = 1 << 20
 """How many recent keys the doorkeeper recognises. Two in one slot displace each other."""
 
 
-class CachedRead(Struct, Generic[V]):
+class CachedRead[V](Struct):
     """A value, the metrics that each hit repeats, its memory in bytes, and the time of its last use."""
 
     value: V
@@ -45,7 +42,7 @@ class CachedRead(Struct, Generic[V]):
     used_at: float
 
 
-class ValidatedCache(Generic[V]):
+class ValidatedCache[V]:
     """Values by key, in at most `bytes_max` of memory. `name` is the label of its metrics."""
 
     def __init__(

@@ -51,7 +51,7 @@ def wait_s(requested_ns: int, limits: BlockingLimits, rng: Rng) -> float:
     return base + rng.uniform(0, base / JITTER_FRACTION)
 
 
-async def block(
+async def block[T](
     query: BlockingQuery[T],
     min_index: int,
     timeout_s: float,

@@ -22,7 +22,7 @@ from collections.abc import Callable, Hashable
 from functools import partial
 from hashlib import sha256
 from itertools import accumulate, pairwise
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from msgspec import MsgspecError, msgpack
 from msgspec.structs import replace
@@ -32,8 +32,6 @@ from proconsul.rpc.methods import METHODS
 from proconsul.runtime.sweeper import Sweeper
 from proconsul.runtime.workers import compute
 from proconsul.util.errors import WireError
-
-T = TypeVar("T")
 
 # Shorter and longer responses are always sent in full.
 RESPONSE_BYTES_MIN = 512
@@ -187,5 +185,5 @@ def _digest(body: bytes | bytearray) -> str:
     return sha256(body).hexdigest()[:32]
 
 
-async def _by_size(size: int, work: Callable[[], T]) -> T:
+async def _by_size[T](size: int, work: Callable[[], T]) -> T:
     return work() if size <= INLINE_BYTES_MAX else await compute(work)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import AsyncGenerator, Awaitable, Callable
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from proconsul.runtime.backoff import Backoff
 from proconsul.util.defaults import QUERY_RETRY_S
@@ -17,14 +17,11 @@ class _Indexed(Protocol):
     def index(self) -> int: ...
 
 
-IndexedT = TypeVar("IndexedT", bound=_Indexed)
-
-
-async def follow(
+async def follow[IndexedT: _Indexed](
     fetch: Callable[[int], Awaitable[IndexedT]],
     on_error: Callable[[Exception], None],
     backoff: Backoff | None = None,
-) -> AsyncGenerator[IndexedT, None]:
+) -> AsyncGenerator[IndexedT]:
     """Yields every response of `fetch(min_query_index)`, also an unchanged one, and never ends.
 
     A `ProconsulError` or `TimeoutError` goes to `on_error`, before `backoff` counts it. The next query

@@ -91,7 +91,7 @@ async def topology(
     """Returns the first read, the service's protocol, and its edges by `Upstream` and `Downstream`."""
     request = ServiceDumpRequest(service_names=[name], related_to=name, **options)
     out = await call(methods.INTERNAL_SERVICE_DUMP, request)
-    where = options | {"min_query_index": 0, "filter": ""}
+    where: dict[str, Any] = options | {"min_query_index": 0, "filter": ""}
     related = await run_steps(_by_service(out.nodes or ()))
     called, callers = await run_steps(_registered(out.nodes or (), name, where["datacenter"]))
     if name in related and related[name][0].service.kind == c.INGRESS_GATEWAY:

@@ -8,10 +8,9 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterable, Iterator
 from enum import Enum, auto
-from typing import Any, Generic, Protocol
+from typing import Any, Generic, Protocol, TypeForm, TypeVar, override
 
 from msgspec import Struct
-from typing_extensions import TypeForm, TypeVar, override
 
 from proconsul.compat.capabilities import Capability
 from proconsul.domain.acl.authorizer import NOBODY, UNPRIVILEGED_BYTES_MAX, Authorizer

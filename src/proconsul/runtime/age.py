@@ -70,7 +70,7 @@ def _recipient(key: str, number: int) -> Any:
     kind = pyrage.ssh if key.startswith("ssh-") else pyrage.x25519
     try:
         return kind.Recipient.from_str(key)
-    except (pyrage.RecipientError, UnicodeError):
+    except pyrage.RecipientError, UnicodeError:
         raise AgeError(f"key {number} is not a public X25519, ssh-ed25519 or ssh-rsa key") from None
 
 
@@ -135,6 +135,6 @@ def _ssh_public_key(private_key: bytes) -> str:
     try:
         key = load(private_key, None).public_key()
         line = key.public_bytes(serialization.Encoding.OpenSSH, serialization.PublicFormat.OpenSSH)
-    except (ValueError, TypeError, UnsupportedAlgorithm):
+    except ValueError, TypeError, UnsupportedAlgorithm:
         raise AgeError("cannot derive the public key of the SSH key") from None
     return line.decode()

@@ -12,12 +12,9 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Hashable, Iterator
 from contextvars import ContextVar
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from proconsul.runtime.clients import BusyError, client
-
-T = TypeVar("T")
-K = TypeVar("K")
 
 REQUESTS_BYTES_MAX = 1 << 30
 """The limit for the requests in flight on one interface."""
@@ -25,7 +22,7 @@ MODERATE_BYTES = 1 << 20
 """Requests of up to this size are accepted until twice the limit is reached."""
 
 
-class ByteBudget(Generic[K]):
+class ByteBudget[K]:
     """The bytes that each owner holds, and a limit for their total. It belongs to one event loop."""
 
     def __init__(self, limit: int) -> None:

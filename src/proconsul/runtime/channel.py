@@ -5,9 +5,6 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from enum import Enum, auto
-from typing import Generic, TypeVar
-
-T = TypeVar("T")
 
 
 class Overflow(Enum):
@@ -17,7 +14,7 @@ class Overflow(Enum):
     DROP_NEWEST = auto()
 
 
-class Channel(Generic[T]):
+class Channel[T]:
     """A queue for many producers and one consumer. `dropped` counts the items that did not fit."""
 
     def __init__(self, bound: int, policy: Overflow = Overflow.DROP_OLDEST) -> None:

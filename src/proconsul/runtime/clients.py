@@ -6,12 +6,9 @@ from collections import Counter
 from collections.abc import Hashable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
-from typing import TypeVar
 
 from proconsul.domain.errors import OverloadedError
 from proconsul.util.defaults import ANONYMOUS_SECRET
-
-T = TypeVar("T")
 
 client: ContextVar[Hashable] = ContextVar("client", default="")
 """The client of the current request. It is set where requests arrive, and inherited by their tasks."""
@@ -39,14 +36,14 @@ def caller(address: str, token: str, *, acls: bool) -> Hashable:
     return (address, token) if token and token != ANONYMOUS_SECRET else ANONYMOUS
 
 
-def set_if_changed(variable: ContextVar[T], value: T) -> None:
+def set_if_changed[T](variable: ContextVar[T], value: T) -> None:
     """Sets a variable. That copies the context, and most requests on a connection have the same values."""
     if variable.get() != value:
         variable.set(value)
 
 
 @contextmanager
-def counted(in_flight: Counter[T], key: T) -> Iterator[None]:
+def counted[T](in_flight: Counter[T], key: T) -> Iterator[None]:
     """Counts a block while it runs. A key whose count returns to 0 is removed."""
     in_flight[key] += 1
     try:

@@ -19,7 +19,6 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
-from typing import Generic, TypeVar
 
 import msgspec
 
@@ -28,7 +27,6 @@ from proconsul.runtime import atomic_file, regular_file
 
 log = logging.getLogger("proconsul.agent")
 
-T = TypeVar("T")
 
 KEY = "FormatVersion"
 FIRST = 1
@@ -76,7 +74,7 @@ def keep_unreadable(path: Path, reason: object) -> None:
 
 
 @dataclass(frozen=True)
-class FileFormat(Generic[T]):
+class FileFormat[T]:
     """One kind of file. `decode` gets the content of any version up to `version`, and raises `DAMAGE`."""
 
     decode: Callable[[bytes], T]
@@ -103,7 +101,7 @@ class FileFormat(Generic[T]):
         """Returns the value, or None without the file. Raises `OSError`, also for unreadable content."""
         try:
             return self.parse(regular_file.read(path))
-        except (FileNotFoundError, NotADirectoryError):
+        except FileNotFoundError, NotADirectoryError:
             return None
         except DAMAGE as error:
             raise OSError(errno.EINVAL, f"Unreadable content ({error})", str(path)) from error
@@ -137,5 +135,5 @@ class FileFormat(Generic[T]):
         path.unlink(missing_ok=True)
 
 
-def _decode(type_: type[T], content: bytes) -> T:
+def _decode[T](type_: type[T], content: bytes) -> T:
     return msgspec.json.decode(content, type=type_)

@@ -9,17 +9,14 @@ from __future__ import annotations
 
 import logging
 from pathlib import Path
-from typing import Generic, TypeVar
 
 from proconsul.runtime import atomic_file, portable, regular_file
 from proconsul.runtime.file_format import DAMAGE, FileFormat, keep_unreadable
 
 log = logging.getLogger("proconsul.agent")
 
-T = TypeVar("T")
 
-
-class JournaledFile(Generic[T]):
+class JournaledFile[T]:
     """The journal never outgrows the file, so compacting at most triples the bytes of all changes."""
 
     def __init__(self, path: Path, file_format: FileFormat[T]) -> None:

@@ -21,10 +21,9 @@ import logging
 import sys
 import threading
 from collections.abc import Callable, Coroutine
-from typing import Any, TypeVar
+from typing import Any, TypeVar, override
 
 import uvloop
-from typing_extensions import override
 
 T = TypeVar("T")
 
@@ -155,7 +154,7 @@ class LoopThread(EventLoop):
             await asyncio.to_thread(self._thread.join, STOP_S)
 
 
-def settle(
+def settle[T](
     future: asyncio.Future[T], result: T | None = None, error: BaseException | None = None
 ) -> None:
     """Sets the result or error of a future that belongs to any loop, unless the future is done."""

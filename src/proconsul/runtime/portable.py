@@ -121,7 +121,7 @@ def memory_file(content: bytes) -> Iterator[int]:
 def _create_nameless_file() -> IO[bytes]:
     try:
         return open(os.memfd_create("proconsul"), "w+b")
-    except (AttributeError, OSError):
+    except AttributeError, OSError:
         # This happens on Linux too, if Python was built for an old glibc or a sandbox forbids the call.
         import tempfile
 

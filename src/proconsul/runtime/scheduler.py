@@ -21,10 +21,8 @@ from contextvars import Context, ContextVar, copy_context
 from functools import partial
 from heapq import heappop, heappush
 from itertools import count
-from typing import Any, Generic, Self, TypeVar
+from typing import Any, Self, TypeVar, override
 from weakref import WeakKeyDictionary, WeakValueDictionary, proxy
-
-from typing_extensions import override
 
 from proconsul.domain.errors import OverBudgetError
 from proconsul.runtime.clients import BusyError, client
@@ -162,7 +160,7 @@ async def checkpoint() -> None:
         await Ticket(scheduler, client.get()).release()
 
 
-def throttle(coroutine: Coroutine[Any, Any, T], host: str = "") -> Coroutine[Any, Any, T]:
+def throttle[T](coroutine: Coroutine[Any, Any, T], host: str = "") -> Coroutine[Any, Any, T]:
     """Wraps the coroutine of a task, so that it passes a checkpoint whenever it starts or resumes.
 
     Its flow is the current client at `host`. Errors and cancellations wait like results. The coroutine starts
@@ -298,7 +296,7 @@ class FairSemaphore:
 # -- computations in batches
 
 
-async def run_steps(steps: Steps[T], *, internal: bool = False) -> T:
+async def run_steps[T](steps: Steps[T], *, internal: bool = False) -> T:
     """Runs `steps` for the current client and returns the result. Short work does not suspend the caller.
 
     Raises the errors of the steps, `OverBudgetError` after `budget_s`, and `BusyError` if too many
@@ -318,7 +316,7 @@ async def run_steps(steps: Steps[T], *, internal: bool = False) -> T:
         del result  # an error refers to this frame, which would form a cycle
 
 
-async def run_in_background(steps: Steps[T]) -> T:
+async def run_in_background[T](steps: Steps[T]) -> T:
     """Runs `steps` with a checkpoint after each. It may take seconds, and no computation queues behind it."""
     while True:
         try:
@@ -329,7 +327,7 @@ async def run_in_background(steps: Steps[T]) -> T:
         await checkpoint()
 
 
-def start_steps(steps: Steps[T], *, internal: bool = False) -> asyncio.Future[T]:
+def start_steps[T](steps: Steps[T], *, internal: bool = False) -> asyncio.Future[T]:
     """Does the same as `run_steps`, but returns a future. Cancelling it stops the computation."""
     try:
         _advance(steps, running_scheduler().clock)
@@ -340,7 +338,7 @@ def start_steps(steps: Steps[T], *, internal: bool = False) -> asyncio.Future[T]
     return queue_steps(steps, internal=internal)
 
 
-def queue_steps(steps: Steps[T], *, internal: bool = False) -> asyncio.Future[T]:
+def queue_steps[T](steps: Steps[T], *, internal: bool = False) -> asyncio.Future[T]:
     """Does the same as `start_steps`, but runs no step before it returns."""
     scheduler = running_scheduler()
     flow = (_Computation, None if internal else client.get())
@@ -371,7 +369,7 @@ def _advance(steps: Steps[Any], clock: Callable[[], float]) -> None:
         next(steps)
 
 
-class _Computation(Generic[T]):
+class _Computation[T]:
     """Steps that queue themselves again after each quantum, until `result` is done."""
 
     def __init__(

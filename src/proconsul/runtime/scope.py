@@ -12,11 +12,10 @@ from collections import Counter
 from collections.abc import Awaitable, Callable, Coroutine, Iterable
 from contextlib import suppress
 from types import TracebackType
-from typing import Any, Self, TypeVar
+from typing import Any, Self
 
 from proconsul.runtime.backoff import Backoff
 
-T = TypeVar("T")
 log = logging.getLogger("proconsul.supervisor")
 
 RESTART_DELAY_S_MIN = 0.1
@@ -120,7 +119,7 @@ class TaskScope:
         await self.aclose()
 
 
-async def run_concurrently(name: str, calls: Iterable[Coroutine[Any, Any, T]]) -> list[T]:
+async def run_concurrently[T](name: str, calls: Iterable[Coroutine[Any, Any, T]]) -> list[T]:
     """Runs the calls in a scope called `name`, and returns their results in order."""
     async with TaskScope(name) as scope:
         tasks = [scope.spawn(str(index), call) for index, call in enumerate(calls)]

@@ -71,7 +71,7 @@ class WriteShield:
         await self._scope.aclose()
 
 
-async def _complete(write: Callable[[], Awaitable[T]], result: asyncio.Future[T]) -> None:
+async def _complete[T](write: Callable[[], Awaitable[T]], result: asyncio.Future[T]) -> None:
     """Passes the outcome of the write to `result`, which is cancelled if the caller has gone."""
     _is_in_write.set(True)
     try:

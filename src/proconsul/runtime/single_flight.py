@@ -9,12 +9,11 @@ from __future__ import annotations
 import asyncio
 import math
 from collections.abc import Callable, Coroutine, Generator
-from typing import Any, Generic, TypeAlias, TypeVar
+from typing import Any, TypeAlias
 
 from proconsul.runtime.scheduler import start_steps
 from proconsul.util.steps import Steps
 
-T = TypeVar("T")
 Spawn: TypeAlias = Callable[[str, Coroutine[Any, Any, Any]], asyncio.Task[Any]]
 """`TaskScope.spawn` of the scope that owns the work."""
 
@@ -22,7 +21,7 @@ LINGER_S = 0.05
 """How long work continues without waiters. A call that was first tried outside of a task then finds it."""
 
 
-class SingleFlight(Generic[T]):
+class SingleFlight[T]:
     """Work that begins on demand. Awaiting it returns or raises the outcome, reused for `fresh_s`."""
 
     __slots__ = ("_begin", "_cancels", "_finished_at", "_waiters", "_work", "fresh_s")

@@ -8,8 +8,7 @@ import os
 import signal
 from asyncio.subprocess import Process, SubprocessStreamProtocol
 from collections.abc import AsyncIterator, Mapping, Sequence
-
-from typing_extensions import override
+from typing import override
 
 from proconsul.util.errors import ProconsulError
 

@@ -32,7 +32,7 @@ def is_journal(stream: TextIO) -> bool:
     """Returns True if the stream leads to the journal (`$JOURNAL_STREAM` in systemd.exec(5))."""
     try:
         status = os.fstat(stream.fileno())
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return False
     return os.environ.get("JOURNAL_STREAM") == f"{status.st_dev}:{status.st_ino}"
 

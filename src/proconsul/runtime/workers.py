@@ -18,10 +18,8 @@ from concurrent.futures import Executor, Future
 from functools import cache, partial
 from queue import Empty, SimpleQueue
 from types import ModuleType
-from typing import Any, ParamSpec, TypeVar, TypeVarTuple, Unpack
+from typing import Any, ParamSpec, TypeVar, TypeVarTuple, Unpack, override
 from weakref import WeakKeyDictionary
-
-from typing_extensions import override
 
 from proconsul.runtime.clients import PoolFullError
 from proconsul.runtime.scheduler import FairSemaphore
@@ -109,7 +107,7 @@ def _report(call: Callable[[], object], result: Future[Any]) -> None:
 _OF_LOOPS = WeakKeyDictionary[asyncio.AbstractEventLoop, tuple[WorkerPool, FairSemaphore]]()
 
 
-async def compute(call: Callable[[Unpack[Ts]], T], *args: *Ts) -> T:
+async def compute[*Ts, T](call: Callable[[Unpack[Ts]], T], *args: *Ts) -> T:
     """Returns or raises what `call(*args)` does on a thread. Each client runs one call at a time.
 
     It is for plain functions that may take tens of milliseconds or more, such as parsing a large policy. The

@@ -328,7 +328,7 @@ class ServerContext:
             write = self._raft.apply(data, self._clock() + APPLY_S)
         try:
             result = await (self._in_flight.track(rows, write) if rows else write)
-        except (asyncio.CancelledError, ApplyTimeout):
+        except asyncio.CancelledError, ApplyTimeout:
             self.writers.abandoned()
             raise
         if isinstance(result, StateError):

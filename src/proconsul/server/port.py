@@ -147,7 +147,7 @@ class ServerPort:
             if self._gate.is_starting:
                 await self._gate.identify(STREAM.name, stream.peer)
             self._gate.receive(STREAM, stream.peer, self._branch_of(stream.peer))
-        except (NoLeaderError, PermissionDeniedError):
+        except NoLeaderError, PermissionDeniedError:
             stream.abort()
             return False
         return True

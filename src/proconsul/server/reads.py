@@ -22,7 +22,6 @@ from proconsul.state.watch import QueryResult, Watch
 from proconsul.util.refusal import Refusal
 from proconsul.util.steps import Steps
 
-T = TypeVar("T")
 M = TypeVar("M", bound=QueryMeta)
 
 
@@ -36,7 +35,7 @@ def refuse(problem: Refusal | None) -> None:
         raise RequestError(problem.reason)
 
 
-def with_meta(context: ServerContext, response: M, index: int = 0) -> M:
+def with_meta[M: QueryMeta](context: ServerContext, response: M, index: int = 0) -> M:
     """Returns the response with its index, and with this server's present contact to the leader."""
     known_leader, last_contact_ns = context.contact()
     return replace(
@@ -55,7 +54,7 @@ def count_query(context: ServerContext, metric: str, request: ServiceSpecificReq
     context.metrics.incr(metric, 1, (("service", catalog.spelled(service)),) if known else ())
 
 
-def read(
+def read[T, M: QueryMeta](
     context: ServerContext,
     options: QueryOptions,
     query: Callable[[], QueryResult[T]],
@@ -75,7 +74,7 @@ def read(
     return scan(context, options, evaluate, until_changed=until_changed)
 
 
-def select_rows(
+def select_rows[T, M: QueryMeta](
     *,
     fetch: Callable[[AclFilter], QueryResult[Collection[T]] | Steps[QueryResult[Collection[T]]]],
     visible: Callable[[T], bool],
@@ -122,7 +121,7 @@ class Scanner:
         return scan(self._context, request, evaluate, until_changed=until_changed)
 
 
-async def scan(
+async def scan[M: QueryMeta](
     context: ServerContext,
     options: QueryOptions,
     evaluate: Callable[[], Awaitable[tuple[int, M, Watch]]],

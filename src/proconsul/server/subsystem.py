@@ -3,10 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
-from typing import TypeAlias
+from typing import TypeAlias, override
 
 from msgspec import Struct, field
-from typing_extensions import override
 
 from proconsul.cluster.server_meta import ServerMeta
 from proconsul.domain.diagnosis.findings import Finding

@@ -15,11 +15,10 @@ A key outside of any block is listed under the last comment "# Topic: ..." above
 
 from collections.abc import Callable, Iterator
 from functools import cache
-from typing import Annotated, Any, ClassVar, NamedTuple, TypeVar, get_args, get_origin
+from typing import Annotated, Any, ClassVar, NamedTuple, TypeVar, get_args, get_origin, override
 
 from msgspec import Struct
 from msgspec.structs import replace
-from typing_extensions import override
 
 from proconsul.settings.rules import Rule
 from proconsul.util.naming import go_name
@@ -57,11 +56,11 @@ class Setting(Struct, frozen=True, eq=False):
     reloadable: bool | None = None
     secret: bool = False
     """Keeps the value out of `repr` and `DebugConfig`."""
-    inputs: tuple[type["SettingGroup"], ...] = ()
+    inputs: tuple[type[SettingGroup], ...] = ()
     """The groups from which a derived field is computed."""
 
 
-def derived(*inputs: type["SettingGroup"], debug: str | None = "", secret: bool = False) -> Setting:
+def derived(*inputs: type[SettingGroup], debug: str | None = "", secret: bool = False) -> Setting:
     """Marks a field that has no key. It is constant, or `config.build` computes it."""
     return Setting("", debug=debug, secret=secret, inputs=inputs)
 

@@ -220,7 +220,7 @@ def _delete_roles(tx: Transaction, body: bytes) -> None:
         ROLES.delete(tx, uuid_key(role_id))
 
 
-def _linked(
+def _linked[Named: (t.ACLPolicy, t.ACLRole)](
     tx: Transaction,
     links: list[t.ACLLink] | None,
     table: Table[Named],
@@ -263,7 +263,9 @@ def _need(table: Table[Any], **fields: str) -> None:
             raise StateError(f"Missing ACL {table.noun.title()} {name}")
 
 
-def _check_name(tx: Transaction, table: Table[Named], row: Named) -> None:
+def _check_name[Named: (t.ACLPolicy, t.ACLRole)](
+    tx: Transaction, table: Table[Named], row: Named
+) -> None:
     """Names are unique in any case of letters."""
     named = table.named(tx.t, go_lower(row.name))
     if named is not None and named.id != row.id:

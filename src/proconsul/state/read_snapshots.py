@@ -9,13 +9,13 @@ from __future__ import annotations
 
 import weakref
 from collections.abc import Callable
-from typing import Generic, TypeVar
+from typing import TypeVar
 
 V = TypeVar("V")
 Get = Callable[[str], V | None]
 
 
-class ReadSnapshot(Generic[V]):
+class ReadSnapshot[V]:
     """The rows at one point in time, by key."""
 
     __slots__ = ("__weakref__", "_look", "before", "later")
@@ -51,7 +51,7 @@ class ReadSnapshot(Generic[V]):
             self.later = self.later.later
 
 
-class ReadSnapshots(Generic[V]):
+class ReadSnapshots[V]:
     """The read snapshots of one table. One that is dropped is forgotten."""
 
     __slots__ = ("_copy", "_look", "_newest")

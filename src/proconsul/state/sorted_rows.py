@@ -12,11 +12,9 @@ from bisect import bisect_left, bisect_right, insort
 from collections.abc import Callable, Iterator
 from itertools import chain
 from operator import attrgetter
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from msgspec import Struct
-
-V = TypeVar("V")
 
 CHUNK_ROWS_MAX = 512
 """A larger chunk is split, so that copying one before a write stays cheap."""
@@ -26,7 +24,7 @@ _KEYS = attrgetter("keys")
 _NEWEST = attrgetter("newest")
 
 
-class _Chunk(Struct, Generic[V], eq=False, gc=False):
+class _Chunk[V](Struct, eq=False, gc=False):
     keys: list[str]
     """The keys of `rows` in order. There is at least one."""
     rows: dict[str, V]
@@ -46,7 +44,7 @@ def _no_index(_row: object) -> int:
     return 0
 
 
-class SortedRows(Generic[V]):
+class SortedRows[V]:
     """Rows by key. A row is never None. The order is that of code points, which is the order of UTF-8."""
 
     __slots__ = ("_chunks", "_index_of", "_last")
@@ -267,7 +265,7 @@ class SortedRows(Generic[V]):
         self._last[start:end] = [chunk.keys[-1] for chunk in chunks]
 
 
-def _joined(left: _Chunk[V], right: _Chunk[V]) -> list[_Chunk[V]]:
+def _joined[V](left: _Chunk[V], right: _Chunk[V]) -> list[_Chunk[V]]:
     """Returns two neighbours as one chunk if they fit, so that chunks stay large. Both may be empty."""
     if left.keys and right.keys and len(left.keys) + len(right.keys) <= CHUNK_ROWS_MAX:
         return [_Chunk(left.keys + right.keys, left.rows | right.rows)]

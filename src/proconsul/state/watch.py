@@ -336,7 +336,7 @@ class Watch:
         return both
 
 
-class QueryResult(NamedTuple, Generic[T_co]):
+class QueryResult(NamedTuple, Generic[T_co]):  # noqa: UP046 - mypy would infer an invariant type
     """A query's result: the index to block on (never 0), the value, and what wakes it."""
 
     index: int  # type: ignore[assignment]  # hides tuple.index, which nobody needs

@@ -11,9 +11,7 @@ import syslog
 import time
 from contextlib import suppress
 from pathlib import Path
-from typing import TextIO
-
-from typing_extensions import override
+from typing import TextIO, override
 
 from proconsul.runtime import portable, systemd
 from proconsul.util.errors import ConfigError

@@ -14,9 +14,7 @@ import sys
 import time
 from collections import deque
 from collections.abc import Callable
-from typing import TextIO
-
-from typing_extensions import override
+from typing import TextIO, override
 
 from proconsul.runtime import systemd
 from proconsul.settings.telemetry import Logging

@@ -55,7 +55,7 @@ class Aggregate:
         """Adds all `values`. The list must not be empty."""
         count = len(values)
         total = sum(values)
-        squares = sum(map(operator.mul, values, values))
+        squares = sum(map(operator.mul, values, values, strict=True))
         least = min(values)
         greatest = max(values)
         # Python changes threads only at calls and loops, so that no other thread sees half of this update.

@@ -46,20 +46,10 @@ def cpu_samples(seconds: float, stop: threading.Event) -> dict[Stack, tuple[int,
 
 
 def _stacks() -> dict[int, Stack]:
-    """Returns the stacks of all other threads, by their identifiers.
-
-    Python 3.11 may collect garbage while it creates a frame's object. If another thread runs during the
-    collection and leaves that frame, the object points to freed memory, and the process can crash.
-    """
-    was_enabled = gc.isenabled()
-    gc.disable()
-    try:
-        frames = sys._current_frames()  # noqa: SLF001 - documented for this purpose
-        del frames[threading.get_ident()]  # this frame would form a cycle with `frames`
-        return {ident: _stack_of(frame) for ident, frame in frames.items()}
-    finally:
-        if was_enabled:
-            gc.enable()
+    """Returns the stacks of all other threads, by their identifiers."""
+    frames = sys._current_frames()  # noqa: SLF001 - documented for this purpose
+    del frames[threading.get_ident()]  # this frame would form a cycle with `frames`
+    return {ident: _stack_of(frame) for ident, frame in frames.items()}
 
 
 def _stack_of(frame: FrameType | None) -> Stack:

@@ -14,7 +14,7 @@ def decode(text: str) -> bytes:
     kept = text.replace("\r", "").replace("\n", "") if "\r" in text or "\n" in text else text
     try:
         return b64decode(kept, validate=True)
-    except (Error, ValueError):
+    except Error, ValueError:
         raise ValueError(f"illegal base64 data at input byte {_illegal_at(kept)}") from None
 
 

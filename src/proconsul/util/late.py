@@ -2,12 +2,8 @@
 
 from __future__ import annotations
 
-from typing import Generic, TypeVar
 
-T = TypeVar("T")
-
-
-class Late(Generic[T]):
+class Late[T]:
     """Is bound exactly once, before its first use. Anything else is a bug, and raises `RuntimeError`."""
 
     def __init__(self, name: str) -> None:

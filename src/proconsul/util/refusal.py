@@ -12,7 +12,7 @@ from __future__ import annotations
 class Refusal:
     """Why something is invalid or not allowed. It is always true, even if the reason is empty."""
 
-    # Every command loads this module, and `dataclasses` or `typing_extensions` would slow its start.
+    # Every command loads this module, and `dataclasses` would slow its start.
     __slots__ = ("reason",)
 
     def __init__(self, reason: str) -> None:

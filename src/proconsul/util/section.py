@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-from typing import ClassVar
+from typing import ClassVar, override
 
 from msgspec import Struct
-from typing_extensions import override
 
 
 class Section(Struct, frozen=True):

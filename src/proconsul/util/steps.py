@@ -12,7 +12,6 @@ from itertools import islice
 from typing import TypeAlias, TypeVar
 
 T = TypeVar("T")
-R = TypeVar("R")
 
 Steps: TypeAlias = Generator[None, None, T]
 
@@ -20,7 +19,7 @@ ROWS_PER_STEP = 64
 """For rows that cost a few microseconds each."""
 
 
-def run_to_completion(steps: Steps[T]) -> T:
+def run_to_completion[T](steps: Steps[T]) -> T:
     """Runs all steps now and returns the result."""
     while True:
         try:
@@ -30,7 +29,7 @@ def run_to_completion(steps: Steps[T]) -> T:
             return result
 
 
-def filter_rows(rows: Iterable[T], wanted: Callable[[T], bool]) -> Steps[list[T]]:
+def filter_rows[T](rows: Iterable[T], wanted: Callable[[T], bool]) -> Steps[list[T]]:
     """Returns the rows that are `wanted`, in steps."""
     kept: list[T] = []
     left = iter(rows)
@@ -40,7 +39,7 @@ def filter_rows(rows: Iterable[T], wanted: Callable[[T], bool]) -> Steps[list[T]
     return kept
 
 
-def map_rows(rows: Iterable[T], make: Callable[[T], R]) -> Steps[list[R]]:
+def map_rows[T, R](rows: Iterable[T], make: Callable[[T], R]) -> Steps[list[R]]:
     """Returns the result of `make` for each row, in steps."""
     made: list[R] = []
     left = iter(rows)
@@ -50,6 +49,6 @@ def map_rows(rows: Iterable[T], make: Callable[[T], R]) -> Steps[list[R]]:
     return made
 
 
-def batched(rows: Sequence[T], size: int) -> Iterator[list[T]]:
-    """Yields lists of `size` rows, the last one shorter, like `itertools.batched` of Python 3.12."""
+def batched[T](rows: Sequence[T], size: int) -> Iterator[list[T]]:
+    """Yields lists of `size` rows, the last one shorter. `itertools.batched` would yield tuples."""
     return (list(rows[start : start + size]) for start in range(0, len(rows), size))

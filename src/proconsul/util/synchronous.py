@@ -4,9 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Coroutine
 from enum import Enum, auto
-from typing import Any, Final, TypeVar
-
-T = TypeVar("T")
+from typing import Any, Final
 
 
 class _Unfinished(Enum):
@@ -21,7 +19,7 @@ class WouldWait(BaseException):
     """Stops `run_synchronously` before work that must not be repeated. It is not an error."""
 
 
-def run_synchronously(coroutine: Coroutine[Any, Any, T]) -> T | _Unfinished:
+def run_synchronously[T](coroutine: Coroutine[Any, Any, T]) -> T | _Unfinished:
     """Returns the coroutine's result, or raises its error. If it suspends, returns `WOULD_WAIT`.
 
     A coroutine that suspends is closed. Its work up to that point must therefore be safe to repeat.

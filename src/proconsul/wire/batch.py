@@ -8,13 +8,11 @@ four bytes (big-endian) and a msgpack list of calls or replies. Replies come in 
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Annotated, Generic, TypeVar
+from typing import Annotated
 
 import msgspec
 
 from proconsul.util.errors import WireError
-
-T = TypeVar("T")
 
 OFFER_METHOD = "Status.Ping"
 OFFER = b"\x81\xa5Batch\x01"
@@ -61,7 +59,7 @@ def encode_batch(items: Sequence[BatchCall | BatchReply]) -> bytes:
     return len(data).to_bytes(4, "big") + data
 
 
-class BatchDecoder(Generic[T]):
+class BatchDecoder[T]:
     """Decodes the messages in a stream. `call_decoder` and `reply_decoder` create it."""
 
     def __init__(self, decoder: msgspec.msgpack.Decoder[list[T]]) -> None:

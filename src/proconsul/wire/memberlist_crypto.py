@@ -9,9 +9,7 @@ from __future__ import annotations
 import hashlib
 import hmac
 from collections.abc import Sequence
-from typing import TYPE_CHECKING
-
-from typing_extensions import override
+from typing import TYPE_CHECKING, override
 
 from proconsul.util.errors import ConfigError, WireError
 from proconsul.util.steps import Steps, run_to_completion

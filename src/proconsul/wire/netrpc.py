@@ -11,7 +11,7 @@ import io
 import struct
 from collections.abc import Callable
 from functools import lru_cache
-from typing import Annotated, Generic, NamedTuple, TypeVar
+from typing import Annotated, NamedTuple
 
 import msgpack
 import msgspec
@@ -19,7 +19,6 @@ import msgspec
 from proconsul.util.errors import WireError
 from proconsul.wire.msgpack import raw
 
-T = TypeVar("T")
 RpcHeader = dict[object, object]
 SizeOf = Callable[[str], int]
 
@@ -236,7 +235,7 @@ class _Splitter:
         return pair
 
 
-class MessageDecoder(Generic[T]):
+class MessageDecoder[T]:
     """Decodes the messages in a stream. After a `WireError`, do not use it again.
 
     `request_decoder` and `response_decoder` create it.
@@ -270,7 +269,7 @@ class MessageDecoder(Generic[T]):
             return False  # it may be too deep, and msgspec's own limit depends on Python's version
         try:
             header, body = _SHORT_MESSAGE.decode(_PAIR + data)
-        except (msgspec.MsgspecError, RecursionError):
+        except msgspec.MsgspecError, RecursionError:
             return False
         bytes_max, header_bytes_max, bytes_max_of = self._limits
         if bytes_max_of is not None:

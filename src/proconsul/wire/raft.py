@@ -16,7 +16,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from enum import IntEnum
 from functools import cache, lru_cache, partial
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from msgspec import Struct, field
 
@@ -231,8 +231,6 @@ RaftResponse = (
 )
 
 
-Message = TypeVar("Message", bound=Struct)
-
 _REQUESTS: Final[dict[int, type[RaftRequest]]] = {
     RpcType.APPEND_ENTRIES: AppendEntriesRequest,
     RpcType.REQUEST_VOTE: RequestVoteRequest,
@@ -314,7 +312,9 @@ def _encode(message: RaftRequest | RaftResponse, header: str, value: bytes) -> b
 
 
 @cache
-def _decoders(type_: type[Message]) -> tuple[tuple[bytes, Callable[[Any], Any]], ...]:
+def _decoders[Message: Struct](
+    type_: type[Message],
+) -> tuple[tuple[bytes, Callable[[Any], Any]], ...]:
     """Returns the decoder of each field, with its name on the wire."""
     kinds = [type_.__annotations__[name] for name in type_.__struct_fields__]
     return tuple(
@@ -323,7 +323,7 @@ def _decoders(type_: type[Message]) -> tuple[tuple[bytes, Callable[[Any], Any]],
     )
 
 
-def _decode(value: Any, type_: type[Message]) -> Message:
+def _decode[Message: Struct](value: Any, type_: type[Message]) -> Message:
     get = _fields(value).get
     return type_(*[decode(get(key)) for key, decode in _decoders(type_)])
 

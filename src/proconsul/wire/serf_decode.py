@@ -7,7 +7,7 @@ type byte. `wire.serf_state` decodes the state in a push/pull.
 
 from __future__ import annotations
 
-from ipaddress import ip_address
+from ipaddress import IPv6Address, ip_address
 from typing import Any
 
 from proconsul.util.address import Address
@@ -75,7 +75,7 @@ def _address(ip: Any, port: Any) -> Address:
     except ValueError as error:
         raise WireError(f"serf: {len(raw)} bytes are not an IP address") from error
     # Go also stores IPv4 addresses in 16 bytes. Their usual text is the short one.
-    if parsed.version == 6 and parsed.ipv4_mapped is not None:
+    if isinstance(parsed, IPv6Address) and parsed.ipv4_mapped is not None:
         parsed = parsed.ipv4_mapped
     return str(parsed), as_uint(port, 16)
 

@@ -34,7 +34,7 @@ def dials(machine: Machine, service: AddedService) -> bool:
             stream, _ = await dialer.connect()
             await stream.write(b"hello")
             return await stream.read() == service.response
-        except (CommandError, ProconsulError):
+        except CommandError, ProconsulError:
             return False
 
     return bool(machine.wait(call()))

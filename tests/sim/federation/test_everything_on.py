@@ -75,7 +75,7 @@ class SimulatedMachines:
                 async with asyncio.timeout(5):
                     await stream.write(b"hello")
                     return (await stream.read()).decode()
-            except (ProconsulError, TimeoutError):
+            except ProconsulError, TimeoutError:
                 return ""
 
         return lambda: machine.wait(call(), unit="caller")

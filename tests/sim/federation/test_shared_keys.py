@@ -478,7 +478,7 @@ def test_each_server_sees_transactions_whole_during_a_large_transfer(
 def _rows(machine: Machine) -> Any:
     try:
         return server_of(machine).store.tables.kvs
-    except (AttributeError, KeyError):  # It is starting.
+    except AttributeError, KeyError:  # It is starting.
         return None
 
 

@@ -71,7 +71,7 @@ class PrimaryInMemory:
     async def delete(self, kind: str, name: str) -> bool:
         return bool((await self.send("DELETE", f"/v1/config/{kind}/{name}")).status == 200)
 
-    def exchange(self, request: PreparedCall) -> Generator[Any, None, None]:
+    def exchange(self, request: PreparedCall) -> Generator[Any]:
         call = request.call
         is_transaction = call.path.endswith("/transaction")
         if is_transaction:

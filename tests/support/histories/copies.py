@@ -36,7 +36,7 @@ def raft_of(machine: Machine) -> Any:
     try:
         raft = machine.agent.core.server.raft
         _ = raft.durable_index  # It raises unless the node runs.
-    except (KeyError, AttributeError, ProconsulError):
+    except KeyError, AttributeError, ProconsulError:
         return None
     return raft
 

@@ -153,7 +153,7 @@ class Machine(Host):
 
         try:
             return self.wait(talk(), 15)
-        except (ProconsulError, TimeoutError):
+        except ProconsulError, TimeoutError:
             return b""
 
     def dig(self, name: str) -> list[str] | str:

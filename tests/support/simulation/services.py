@@ -60,7 +60,7 @@ class Service:
                 stream = await tcp.connect(address, timeout.when())
                 await stream.write(b"hello")
                 return await stream.read() == other.response
-        except (ProconsulError, TimeoutError):
+        except ProconsulError, TimeoutError:
             return False
 
     def upstream_address(self, upstream: str) -> Address:

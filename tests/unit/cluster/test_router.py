@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from random import Random
+from typing import override
 
 import pytest
 from msgspec.structs import replace
-from typing_extensions import override
 
 from proconsul.cluster.router import AREA_LAN, AREA_WAN, Router, rebalance_interval_s
 from proconsul.cluster.server_meta import SERVERS_MAX, ServerMeta, parse_server

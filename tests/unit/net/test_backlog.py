@@ -8,11 +8,11 @@ import ssl
 import struct
 from functools import partial
 from itertools import accumulate, pairwise
+from typing import override
 
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from typing_extensions import override
 
 from proconsul.net.backlog import Backlog
 from proconsul.net.stream import StreamError

@@ -1,4 +1,4 @@
-"""`tls_ecdh_curves` decides the handshakes of each port, also where `ssl` cannot set such a list."""
+"""`tls_ecdh_curves` decides the handshakes of each port."""
 
 from __future__ import annotations
 
@@ -72,12 +72,3 @@ def test_a_curve_that_openssl_lacks_stops_the_agent_only_if_no_other_is_named(
         with_curves(files, https="X25519MLKEM768")
     with pytest.raises(ConfigError, match="unsupported curve P-224"):
         with_curves(files, defaults="P-256,P-224")
-
-
-def test_a_python_that_hides_openssl_uses_one_of_the_curves(
-    files: str, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    with monkeypatch.context() as hidden:
-        hidden.setattr(curves, "_openssl", lambda: None)
-        context = https_context(with_curves(files, defaults="P-384,P-256").tls_https)
-    assert [*accepted(context)] == ["P-256"]

@@ -8,9 +8,9 @@ from collections.abc import Sequence
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
+from typing import override
 
 import pytest
-from typing_extensions import override
 
 from proconsul.raft.core.types import RaftError, RaftOutput, SnapshotMeta
 from proconsul.raft.errors import WriteHeldUp

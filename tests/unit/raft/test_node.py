@@ -7,10 +7,9 @@ import io
 import shutil
 from collections.abc import Sequence
 from pathlib import Path
-from typing import BinaryIO
+from typing import BinaryIO, override
 
 import pytest
-from typing_extensions import override
 
 from proconsul.raft.applier import Replace
 from proconsul.raft.core.types import Config, NotLeader, SnapshotMeta

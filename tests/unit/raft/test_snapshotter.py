@@ -8,10 +8,9 @@ import threading
 import time
 from collections.abc import AsyncIterator, Sequence
 from pathlib import Path
-from typing import BinaryIO
+from typing import BinaryIO, override
 
 import pytest
-from typing_extensions import override
 
 from proconsul.raft.applier import Replace
 from proconsul.raft.core.types import LeadershipLost, RaftOutput, Role, Send, SendMode

@@ -5,11 +5,10 @@ from __future__ import annotations
 import asyncio
 import tracemalloc
 from types import SimpleNamespace
-from typing import TYPE_CHECKING, cast
+from typing import TYPE_CHECKING, cast, override
 from unittest.mock import Mock
 
 import pytest
-from typing_extensions import override
 
 from proconsul.domain.operator.lineage import Lineage
 from proconsul.net.buffer import StreamError

@@ -29,7 +29,7 @@ async def _listed(server: Server, *, stale: bool) -> tuple[int, int] | None:
         found = await server.call(
             methods.KVS_LIST, kv.KeyRequest(datacenter="dc1", allow_stale=stale)
         )
-    except (ProconsulError, TimeoutError):
+    except ProconsulError, TimeoutError:
         return None
     return len(found.entries or ()), found.index
 

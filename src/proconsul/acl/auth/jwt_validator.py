@@ -37,7 +37,7 @@ def decode_claims(payload: bytes) -> dict[str, Any]:
     """Raises `PermissionDeniedError` unless the payload is a JSON object."""
     try:
         return msgspec.json.decode(payload, type=dict[str, Any])
-    except (msgspec.DecodeError, ValueError, RecursionError):
+    except msgspec.DecodeError, ValueError, RecursionError:
         raise PermissionDeniedError("the claims of the JWT are not a JSON object") from None
 
 

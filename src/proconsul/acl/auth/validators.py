@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TypeAlias, TypeVar
+from typing import TypeAlias
 
 from proconsul.acl.auth.jwt_validator import JwtValidator
 from proconsul.acl.auth.kubernetes import KubernetesConfig, KubernetesValidator
@@ -15,7 +15,6 @@ from proconsul.domain.golang.weak_decode import WeakDecodeError, weak_decode
 from proconsul.runtime.single_flight import Spawn
 
 Validator: TypeAlias = JwtValidator | KubernetesValidator | OidcValidator
-Config = TypeVar("Config", JwtConfig, KubernetesConfig, oidc.OidcConfig)
 
 _UNSUPPORTED = {"aws-iam": '. "aws-iam" is not supported'}
 
@@ -35,7 +34,9 @@ def build_validator(method: ACLAuthMethod, spawn: Spawn) -> Validator:
             )
 
 
-def _decode(method: ACLAuthMethod, type_: type[Config]) -> Config:
+def _decode[Config: (JwtConfig, KubernetesConfig, oidc.OidcConfig)](
+    method: ACLAuthMethod, type_: type[Config]
+) -> Config:
     try:
         config, unknown = weak_decode(method.config or {}, type_)
     except (WeakDecodeError, ValueError, OverflowError) as error:

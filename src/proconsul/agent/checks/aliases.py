@@ -177,7 +177,7 @@ class AliasChecks:
         for attempt in range(1, EXISTENCE_ATTEMPTS + 1):
             try:
                 response = await self._caller(methods.CATALOG_NODE_SERVICES, request)
-            except (ProconsulError, TimeoutError):
+            except ProconsulError, TimeoutError:
                 await asyncio.sleep(attempt)
                 continue
             found = response.node_services

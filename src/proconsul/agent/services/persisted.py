@@ -17,7 +17,7 @@ from collections.abc import Callable, Iterator
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 
@@ -40,8 +40,6 @@ from proconsul.util.errors import ProconsulError
 log = logging.getLogger("proconsul.agent")
 
 FILE_BYTES_MAX = 4 << 20
-
-T = TypeVar("T", bound=msgspec.Struct)
 
 
 class NotKeptError(ProconsulError):
@@ -250,7 +248,7 @@ def stored_token(data_dir: Path, service_id: str) -> str:
     try:
         text = regular_file.read_text(_path(data_dir / "services", service_id))
         return msgspec.json.decode(text, type=StoredService).token
-    except (OSError, ValueError, msgspec.MsgspecError):
+    except OSError, ValueError, msgspec.MsgspecError:
         return ""
 
 
@@ -292,12 +290,12 @@ def _names_in(directory: Path | None) -> set[str]:
         return set()
 
 
-def _read(path: Path, type_: type[T]) -> T:
+def _read[T: msgspec.Struct](path: Path, type_: type[T]) -> T:
     with path.open("rb") as file:
         return msgspec.json.decode(file.read(FILE_BYTES_MAX), type=type_)
 
 
-def _read_all(directory: Path | None, type_: type[T], what: str) -> Iterator[T]:
+def _read_all[T: msgspec.Struct](directory: Path | None, type_: type[T], what: str) -> Iterator[T]:
     if directory is None or not directory.is_dir():
         return
     for path in sorted(directory.iterdir()):

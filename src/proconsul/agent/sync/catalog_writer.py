@@ -302,7 +302,7 @@ class CatalogWriter:
             except errors.AccessDeniedError as error:
                 denials.append(error)
                 continue
-            except (errors.UnknownServiceError, errors.UnknownCheckError):
+            except errors.UnknownServiceError, errors.UnknownCheckError:
                 pass
             return True
         log.warning(

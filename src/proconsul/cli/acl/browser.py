@@ -15,9 +15,8 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from http.server import BaseHTTPRequestHandler
 from socketserver import ThreadingTCPServer
+from typing import override
 from urllib.parse import parse_qsl
-
-from typing_extensions import override
 
 from proconsul.cli.command import err
 from proconsul.domain.acl.oidc import SIGN_IN_S

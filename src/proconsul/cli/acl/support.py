@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from typing import Literal, TypeVar
+from typing import Literal
 
 from proconsul.cli import arrival
 from proconsul.cli.command import out
@@ -21,7 +21,6 @@ from proconsul.util import defaults
 from proconsul.util.command_errors import CommandError, UsageError, error_prefix
 from proconsul.util.goquote import go_quote
 
-T = TypeVar("T")
 LinkKind = Literal["policy", "role"]
 
 POLICY_MANAGEMENT_ID = "00000000-0000-0000-0000-000000000001"
@@ -200,7 +199,7 @@ def merged_nodes(
     return list({(node.node_name, node.datacenter): node for node in (*present, *added)}.values())
 
 
-def attempt(client: Client, call: ApiCall[T], failure: str) -> T:
+def attempt[T](client: Client, call: ApiCall[T], failure: str) -> T:
     """Returns the result of the call. Raises a CommandError whose message begins with `failure`."""
     with error_prefix(failure):
         return client.execute(call)

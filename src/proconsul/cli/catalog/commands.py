@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from typing import TypeVar
-
 from proconsul.cli.command import (
     API_FLAGS,
     NAMESPACED_FLAGS,
@@ -24,8 +22,6 @@ from proconsul.util.command_errors import CommandError, error_prefix
 from proconsul.util.listing import some_names
 from proconsul.util.printable import printable
 
-T = TypeVar("T")
-
 _META = strings_flag("node-meta", "Only nodes with this `key=value`. May be given several times.")
 
 
@@ -38,7 +34,7 @@ def _node_meta(parsed: Parsed) -> list[str]:
     return [f"{key}:{value}" for key, value in pairs(parsed["node-meta"], "node-meta").items()]
 
 
-def _read(client: Client, call: ApiCall[T]) -> T:
+def _read[T](client: Client, call: ApiCall[T]) -> T:
     """Returns the result, and warns if a group of datacenters has nothing current from some members."""
     response = client.send(call)
     result = response.result()

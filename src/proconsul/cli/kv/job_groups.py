@@ -45,7 +45,7 @@ def _kill(group: int, number: int) -> bool:
     """Returns False if the group has no process left."""
     try:
         os.killpg(group, number)
-    except (ProcessLookupError, PermissionError):
+    except ProcessLookupError, PermissionError:
         return False
     return True
 

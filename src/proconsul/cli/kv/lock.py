@@ -76,7 +76,7 @@ class _Runner:
             try:
                 held.enter_context(lock)
                 self._is_acquiring = False
-            except (KeyboardInterrupt, LockTimeoutError):
+            except KeyboardInterrupt, LockTimeoutError:
                 raise CommandError(
                     "Shutdown triggered or timeout during lock acquisition"
                 ) from None

@@ -32,7 +32,7 @@ def request_disconnect(
     from proconsul.domain.mesh.config_entries.mesh import MESH, MeshConfigEntry
 
     primary = in_primary(client)
-    entry = next(iter(primary.config.list(MESH)), {}) | {"Kind": MESH}
+    entry: dict[str, Any] = next(iter(primary.config.list(MESH)), {}) | {"Kind": MESH}
     meta = entry.get("Meta") or {}
     # The leader keeps the stored requests for sites. Without them, only a new one needs the capability.
     stored = from_map({"Kind": MESH, "Meta": meta, _FOR_SITES: entry.pop(_FOR_SITES, None)})

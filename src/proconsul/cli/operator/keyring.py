@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
-from typing import TypeVar
 
 from proconsul.cli.command import CLIENT_FLAGS, command, connect, err, out
 from proconsul.client import Client, models
@@ -13,8 +12,6 @@ from proconsul.config.goflags import Parsed, bool_flag, int_flag, string_flag
 from proconsul.domain.error_decoder import SilentMembersError
 from proconsul.pki.gossip_keys import new_gossip_key
 from proconsul.util.command_errors import CommandError, error_prefix
-
-T = TypeVar("T")
 
 RELAY_FACTOR_MAX = 5
 ATTEMPTS_MAX = 3
@@ -100,7 +97,7 @@ def _rotate(client: Client, relay_factor: int | None) -> None:
     )
 
 
-def _reach_all(request: Callable[[], T]) -> T:
+def _reach_all[T](request: Callable[[], T]) -> T:
     """Repeats an idempotent request if a member was silent, since gossip can miss one by chance."""
     for _ in range(ATTEMPTS_MAX - 1):
         with suppress(SilentMembersError):

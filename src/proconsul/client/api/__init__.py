@@ -3,9 +3,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Generic
-
-from proconsul.client.call import ClientT
+from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
     from proconsul.client.api.acl import AclOperations
@@ -31,7 +29,7 @@ if TYPE_CHECKING:
     from proconsul.client.kv import KvOperations
 
 
-class ApiGroups(Generic[ClientT]):
+class ApiGroups[ClientT]:
     """The operations of the API, by group."""
 
     @property

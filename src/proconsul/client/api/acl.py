@@ -9,7 +9,6 @@ from typing import IO, TYPE_CHECKING, Any
 from proconsul.client.call import (
     ApiCall,
     ApiGroup,
-    ClientT,
     as_bytes,
     flag,
     json_body,
@@ -22,7 +21,7 @@ if TYPE_CHECKING:
     from proconsul.client import models
 
 
-class AclOperations(ApiGroup[ClientT]):
+class AclOperations[ClientT](ApiGroup[ClientT]):
     @operation
     def bootstrap(
         self,

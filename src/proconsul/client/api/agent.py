@@ -9,7 +9,6 @@ from typing import TYPE_CHECKING, Any
 from proconsul.client.call import (
     ApiCall,
     ApiGroup,
-    ClientT,
     as_bytes,
     as_none,
     flag,
@@ -21,7 +20,7 @@ if TYPE_CHECKING:
     from proconsul.client import models
 
 
-class AgentOperations(ApiGroup[ClientT]):
+class AgentOperations[ClientT](ApiGroup[ClientT]):
     @operation
     def info(self) -> ApiCall[models.AgentSelf]:
         """Describes the agent.

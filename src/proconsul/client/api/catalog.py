@@ -9,7 +9,6 @@ from typing import TYPE_CHECKING, Any
 from proconsul.client.call import (
     ApiCall,
     ApiGroup,
-    ClientT,
     flag,
     object_body,
     operation,
@@ -19,7 +18,7 @@ if TYPE_CHECKING:
     from proconsul.client import models
 
 
-class CatalogOperations(ApiGroup[ClientT]):
+class CatalogOperations[ClientT](ApiGroup[ClientT]):
     @operation
     def datacenters(self, *, cached: bool = False) -> ApiCall[list[str]]:
         """Lists the names of all datacenters, the nearest first."""

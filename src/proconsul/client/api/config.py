@@ -10,7 +10,6 @@ from typing import TYPE_CHECKING, Any
 from proconsul.client.call import (
     ApiCall,
     ApiGroup,
-    ClientT,
     flag,
     json_body,
     object_body,
@@ -22,7 +21,7 @@ if TYPE_CHECKING:
     from proconsul.client import models
 
 
-class ConfigOperations(ApiGroup[ClientT]):
+class ConfigOperations[ClientT](ApiGroup[ClientT]):
     @operation
     def put(
         self, body: Mapping[str, Any] | Model | bytes, *, cas: int | None = None

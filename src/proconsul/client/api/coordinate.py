@@ -9,7 +9,6 @@ from typing import TYPE_CHECKING, Any
 from proconsul.client.call import (
     ApiCall,
     ApiGroup,
-    ClientT,
     as_none,
     flag,
     object_body,
@@ -20,7 +19,7 @@ if TYPE_CHECKING:
     from proconsul.client import models
 
 
-class CoordinateOperations(ApiGroup[ClientT]):
+class CoordinateOperations[ClientT](ApiGroup[ClientT]):
     @operation
     def datacenters(self) -> ApiCall[list[models.DatacenterMap]]:
         """Lists the WAN `Coordinates` of the servers of each `Datacenter`.

@@ -9,7 +9,6 @@ from typing import IO, TYPE_CHECKING
 from proconsul.client.call import (
     ApiCall,
     ApiGroup,
-    ClientT,
     operation,
     raw_body,
 )
@@ -18,7 +17,7 @@ if TYPE_CHECKING:
     from proconsul.client import models
 
 
-class EventOperations(ApiGroup[ClientT]):
+class EventOperations[ClientT](ApiGroup[ClientT]):
     @operation
     def fire(
         self,

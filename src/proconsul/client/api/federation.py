@@ -9,7 +9,6 @@ from typing import TYPE_CHECKING, Any
 from proconsul.client.call import (
     ApiCall,
     ApiGroup,
-    ClientT,
     as_bytes,
     flag,
     object_body,
@@ -20,7 +19,7 @@ if TYPE_CHECKING:
     from proconsul.client import models
 
 
-class FederationOperations(ApiGroup[ClientT]):
+class FederationOperations[ClientT](ApiGroup[ClientT]):
     @operation
     def invite(
         self,

@@ -9,7 +9,6 @@ from typing import TYPE_CHECKING
 from proconsul.client.call import (
     ApiCall,
     ApiGroup,
-    ClientT,
     flag,
     operation,
 )
@@ -18,7 +17,7 @@ if TYPE_CHECKING:
     from proconsul.client import models
 
 
-class HealthOperations(ApiGroup[ClientT]):
+class HealthOperations[ClientT](ApiGroup[ClientT]):
     @operation
     def service(
         self,

@@ -10,7 +10,6 @@ from typing import TYPE_CHECKING, Any
 from proconsul.client.call import (
     ApiCall,
     ApiGroup,
-    ClientT,
     flag,
     object_body,
     operation,
@@ -20,7 +19,7 @@ if TYPE_CHECKING:
     from proconsul.client import models
 
 
-class IntentionOperations(ApiGroup[ClientT]):
+class IntentionOperations[ClientT](ApiGroup[ClientT]):
     @operation
     def list(
         self,

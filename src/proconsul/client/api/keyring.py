@@ -10,7 +10,6 @@ from typing import TYPE_CHECKING, Any
 from proconsul.client.call import (
     ApiCall,
     ApiGroup,
-    ClientT,
     as_none,
     object_body,
     operation,
@@ -20,7 +19,7 @@ if TYPE_CHECKING:
     from proconsul.client import models
 
 
-class KeyringOperations(ApiGroup[ClientT]):
+class KeyringOperations[ClientT](ApiGroup[ClientT]):
     @operation
     def list(
         self, *, relay_factor: int | None = None, local_only: bool = False

@@ -10,7 +10,6 @@ from typing import TYPE_CHECKING, Any
 from proconsul.client.call import (
     ApiCall,
     ApiGroup,
-    ClientT,
     object_body,
     operation,
 )
@@ -19,7 +18,7 @@ if TYPE_CHECKING:
     from proconsul.client import models
 
 
-class MachineOperations(ApiGroup[ClientT]):
+class MachineOperations[ClientT](ApiGroup[ClientT]):
     @operation
     def list(
         self, *, stale: bool = False, contacts: bool = False, dc: str | None = None

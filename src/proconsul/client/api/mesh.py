@@ -9,7 +9,6 @@ from typing import TYPE_CHECKING, Any
 from proconsul.client.call import (
     ApiCall,
     ApiGroup,
-    ClientT,
     as_bytes,
     as_none,
     flag,
@@ -21,7 +20,7 @@ if TYPE_CHECKING:
     from proconsul.client import models
 
 
-class MeshOperations(ApiGroup[ClientT]):
+class MeshOperations[ClientT](ApiGroup[ClientT]):
     @operation
     def why(
         self,

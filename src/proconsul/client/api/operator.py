@@ -9,7 +9,6 @@ from typing import TYPE_CHECKING, Any
 from proconsul.client.call import (
     ApiCall,
     ApiGroup,
-    ClientT,
     as_none,
     flag,
     object_body,
@@ -20,7 +19,7 @@ if TYPE_CHECKING:
     from proconsul.client import models
 
 
-class OperatorOperations(ApiGroup[ClientT]):
+class OperatorOperations[ClientT](ApiGroup[ClientT]):
     @operation
     def raft_configuration(
         self,

@@ -8,7 +8,6 @@ from typing import TYPE_CHECKING, Any
 from proconsul.client.call import (
     ApiCall,
     ApiGroup,
-    ClientT,
     flag,
     operation,
 )
@@ -17,7 +16,7 @@ if TYPE_CHECKING:
     from proconsul.client import models
 
 
-class OverviewOperations(ApiGroup[ClientT]):
+class OverviewOperations[ClientT](ApiGroup[ClientT]):
     @operation
     def nodes(
         self,

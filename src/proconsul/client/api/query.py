@@ -10,7 +10,6 @@ from typing import TYPE_CHECKING, Any
 from proconsul.client.call import (
     ApiCall,
     ApiGroup,
-    ClientT,
     as_none,
     flag,
     object_body,
@@ -21,7 +20,7 @@ if TYPE_CHECKING:
     from proconsul.client import models
 
 
-class QueryOperations(ApiGroup[ClientT]):
+class QueryOperations[ClientT](ApiGroup[ClientT]):
     @operation
     def create(
         self,

@@ -8,7 +8,6 @@ from typing import IO, TYPE_CHECKING
 from proconsul.client.call import (
     ApiCall,
     ApiGroup,
-    ClientT,
     as_bytes,
     operation,
     raw_body,
@@ -18,7 +17,7 @@ if TYPE_CHECKING:
     from proconsul.client import models
 
 
-class SnapshotOperations(ApiGroup[ClientT]):
+class SnapshotOperations[ClientT](ApiGroup[ClientT]):
     @operation
     def save(self, *, stale: bool = False, dc: str | None = None) -> ApiCall[bytes]:
         """Returns a snapshot of the servers' state, as a gzipped tar archive.

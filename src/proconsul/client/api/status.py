@@ -6,12 +6,11 @@ from __future__ import annotations
 from proconsul.client.call import (
     ApiCall,
     ApiGroup,
-    ClientT,
     operation,
 )
 
 
-class StatusOperations(ApiGroup[ClientT]):
+class StatusOperations[ClientT](ApiGroup[ClientT]):
     @operation
     def leader(self, *, dc: str | None = None) -> ApiCall[str]:
         """Returns the leader's `IP:port` as a string, which is empty if there is none."""

@@ -9,7 +9,6 @@ from typing import TYPE_CHECKING, Any
 from proconsul.client.call import (
     ApiCall,
     ApiGroup,
-    ClientT,
     flag,
     json_body,
     operation,
@@ -19,7 +18,7 @@ if TYPE_CHECKING:
     from proconsul.client import models
 
 
-class TxnOperations(ApiGroup[ClientT]):
+class TxnOperations[ClientT](ApiGroup[ClientT]):
     @operation
     def apply(
         self,

@@ -7,9 +7,7 @@ import os
 import threading
 from collections.abc import AsyncGenerator, AsyncIterator
 from contextlib import asynccontextmanager
-from typing import TYPE_CHECKING, TypeVar
-
-from typing_extensions import override
+from typing import TYPE_CHECKING, override
 
 from proconsul.client.call import ApiCall
 from proconsul.client.errors import ApiError, ClientClosedError
@@ -21,8 +19,6 @@ if TYPE_CHECKING:
     from proconsul.client.recipes.registration import Registrant
     from proconsul.client.recipes.routine import Routine
     from proconsul.client.recipes.watch import Watcher
-
-T = TypeVar("T")
 
 
 class _LossEvent(threading.Event):
@@ -47,7 +43,7 @@ def now() -> float:
     return asyncio.get_running_loop().time()
 
 
-async def run_routine(client: AsyncClient, routine: Routine[T]) -> T:
+async def run_routine[T](client: AsyncClient, routine: Routine[T]) -> T:
     """Returns the result of a routine."""
     outcome: object = None
     while True:
@@ -71,7 +67,7 @@ async def _clean_up(client: AsyncClient, routine: Routine[None]) -> None:
     await asyncio.shield(run_routine(client, routine))
 
 
-async def changes(client: AsyncClient, watcher: Watcher[T]) -> AsyncGenerator[T, None]:
+async def changes[T](client: AsyncClient, watcher: Watcher[T]) -> AsyncGenerator[T]:
     """Yields each new result until the client is closed."""
     while True:
         try:

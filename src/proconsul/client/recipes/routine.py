@@ -20,13 +20,13 @@ TIMEOUT_S_MIN = 5.0
 """The shortest timeout of a recipe's request, even if the TTL or the time until the deadline is shorter."""
 
 
-def result_of(call: ApiCall[T]) -> Routine[T]:
+def result_of[T](call: ApiCall[T]) -> Routine[T]:
     """Sends a call, and returns its result. Raises `ApiError`."""
     response: ApiResponse[T] = yield call
     return response.result()
 
 
-def with_timeouts(routine: Routine[T], timeout_s: Callable[[], float]) -> Routine[T]:
+def with_timeouts[T](routine: Routine[T], timeout_s: Callable[[], float]) -> Routine[T]:
     """Runs a routine, and limits each of its calls to `timeout_s()`, but not below `TIMEOUT_S_MIN`."""
     try:
         step = next(routine)

@@ -10,7 +10,7 @@ import threading
 import time
 from collections.abc import Generator, Iterable, Iterator
 from contextlib import contextmanager, suppress
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 from proconsul.client.call import ApiCall
 from proconsul.client.errors import ApiError, ClientClosedError
@@ -22,14 +22,12 @@ if TYPE_CHECKING:
     from proconsul.client.recipes.watch import Watcher
     from proconsul.client.sync import Client
 
-T = TypeVar("T")
-
 
 class _StoppedError(Exception):
     """Ends a background thread."""
 
 
-def run_routine(client: Client, routine: Routine[T], stop: threading.Event | None = None) -> T:
+def run_routine[T](client: Client, routine: Routine[T], stop: threading.Event | None = None) -> T:
     """Returns the result of a routine. Once `stop` is set, the routine is not resumed."""
     outcome: object = None
     while not (stop and stop.is_set()):
@@ -74,7 +72,7 @@ def in_background(
                 thread.join()
 
 
-def changes(client: Client, watcher: Watcher[T]) -> Generator[T, None, None]:
+def changes[T](client: Client, watcher: Watcher[T]) -> Generator[T]:
     """Yields each new result until the client is closed."""
     with suppress(ClientClosedError):
         while True:

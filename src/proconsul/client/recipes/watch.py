@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Generic, TypeVar
 
 from proconsul.client.call import WAIT_S, ApiCall, ApiResponse
 from proconsul.client.errors import ApiError, ClientClosedError
@@ -15,8 +14,6 @@ from proconsul.client.recipes.routine import (
     warn,
 )
 
-T = TypeVar("T")
-
 ErrorHandler = Callable[[ApiError], object]
 
 INTERVAL_S = 0.1
@@ -26,7 +23,7 @@ PAUSE_S_MAX = 1.0
 """If the caller takes longer for a result, the next request does not block."""
 
 
-class Watcher(Generic[T]):
+class Watcher[T]:
     """The state of one watch. Raises ValueError if the call cannot block."""
 
     def __init__(
@@ -83,7 +80,9 @@ class Watcher(Generic[T]):
             warn(f"watch {self._call.path}, and will try again", error)
 
 
-def _next_position(previous: int | str, response: ApiResponse[T], *, is_early: bool) -> int | str:
+def _next_position[T](
+    previous: int | str, response: ApiResponse[T], *, is_early: bool
+) -> int | str:
     """Returns the index or hash for the next query, or 0 to read without blocking."""
     if not response.index:
         return response.headers.get("x-consul-contenthash") or 1  # 0 would never block

@@ -6,10 +6,9 @@ import asyncio
 import os
 from collections.abc import AsyncGenerator, AsyncIterator
 from contextlib import suppress
-from typing import Any
+from typing import Any, override
 
 import httpcore
-from typing_extensions import override
 
 from proconsul.client.call import ApiResponse
 from proconsul.client.transport.messages import PreparedCall, tls_context
@@ -119,7 +118,7 @@ class AsyncTransport:
     def __init__(self) -> None:
         self.pool: KeepAlivePool[_Connection] = KeepAlivePool()
 
-    async def exchange(self, request: PreparedCall) -> AsyncGenerator[Any, None]:
+    async def exchange(self, request: PreparedCall) -> AsyncGenerator[Any]:
         """Yields an `ApiResponse` without a body, and then the chunks of the body. Raises `ApiError`."""
         idle = self.pool.take()
         connection = idle or _Connection()
@@ -153,7 +152,7 @@ class AsyncTransport:
             self.pool.begin(connection)
             try:
                 return await connection.send(request)
-            except (ConnectionError, httpcore.RemoteProtocolError):
+            except ConnectionError, httpcore.RemoteProtocolError:
                 if not request.is_repeatable:
                     raise
             connection.close()

@@ -7,7 +7,7 @@ import select
 import time
 from collections import deque
 from contextlib import suppress
-from typing import Generic, Protocol, TypeVar
+from typing import Protocol
 
 from proconsul.client.errors import ClientClosedError
 
@@ -27,10 +27,7 @@ class _Connection(Protocol):
     def close(self) -> None: ...
 
 
-ConnectionT = TypeVar("ConnectionT", bound=_Connection)
-
-
-class KeepAlivePool(Generic[ConnectionT]):
+class KeepAlivePool[ConnectionT: _Connection]:
     """Keeps connections for reuse. It uses only atomic operations, as a fork could inherit a held lock."""
 
     def __init__(self) -> None:

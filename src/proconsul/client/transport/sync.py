@@ -78,7 +78,7 @@ class SyncTransport:
             # Scripts need not close their client, and may still use it in an exit handler.
             weakref.finalize(self, self.pool.close).atexit = False
 
-    def exchange(self, request: PreparedCall) -> Generator[Any, None, None]:
+    def exchange(self, request: PreparedCall) -> Generator[Any]:
         """Yields an `ApiResponse` without a body, and then the chunks of the body. Raises `ApiError`."""
         idle = self.pool.take()
         connection = idle or _Connection(request)

@@ -72,7 +72,7 @@ class ClaimExchange:
             finally:
                 connection.session.abort()
             return decode(response, RaftStats)
-        except (ProconsulError, TimeoutError, ValueError):
+        except ProconsulError, TimeoutError, ValueError:
             return None
 
     async def query_agent(
@@ -85,7 +85,7 @@ class ClaimExchange:
         try:
             to = address.host, address.gossip_port
             return (decode(await self._lan.request(to, encode(claim), deadline), SignedClaim),)
-        except (ProconsulError, TimeoutError, ValueError):
+        except ProconsulError, TimeoutError, ValueError:
             return None
 
 

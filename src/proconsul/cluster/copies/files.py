@@ -91,7 +91,7 @@ def read_fence(data_dir: Path) -> IdentityFence | None:
         return None
     try:
         fence: IdentityFence = msgspec.json.decode(data, type=IdentityFence)
-    except (ValueError, msgspec.DecodeError):
+    except ValueError, msgspec.DecodeError:
         # Release 0.2.0 wrote only the reason.
         last = _LAST_RUN.read_or_ignore(data_dir / LAST_RUN_FILE)
         original = IdentityClaim(last.node, last.node_id, last.address, "") if last else None

@@ -53,7 +53,7 @@ class ReceiverClient:
             try:
                 async with asyncio.timeout(ATTEMPT_S):
                     await self._thread.run(call)
-            except (TimeoutError, PoolFullError):
+            except TimeoutError, PoolFullError:
                 raise DeliveryError("it did not respond in time") from None
         except DeliveryError as error:
             log.warning("a receiver of alerts fails: receiver=%r error=%s", self.name, error)

@@ -15,10 +15,10 @@ import sys
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
+from typing import override
 
 import apprise
 import requests
-from typing_extensions import override
 
 from proconsul.diagnostics.alerts.errors import DeliveryError, InvalidReceiverError
 from proconsul.diagnostics.alerts.wording import AlertMessage

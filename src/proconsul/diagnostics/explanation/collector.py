@@ -6,7 +6,7 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Callable
-from typing import Any, TypeVar
+from typing import Any
 
 from msgspec.structs import replace
 
@@ -24,8 +24,6 @@ from proconsul.rpc.caller import RpcCaller
 from proconsul.rpc.table import Method
 from proconsul.runtime.scope import TaskScope
 from proconsul.runtime.workers import compute
-
-T = TypeVar("T")
 
 RESPONSE_TIMEOUT_S = 2.0
 ROUNDS_MAX = 7
@@ -82,7 +80,7 @@ async def diagnose_and_measure(facts: Facts, token: str, rpc: RpcCaller) -> Repo
     return await with_observed_calls(report, facts.call, token, rpc)
 
 
-async def collect(decide: Callable[[Facts], T], facts: Facts, token: str, rpc: RpcCaller) -> T:
+async def collect[T](decide: Callable[[Facts], T], facts: Facts, token: str, rpc: RpcCaller) -> T:
     """Repeats `decide` until it lacks no facts. The requests of one round are sent together."""
 
     async def call(key: str, method: Method | None, request: Any) -> None:

@@ -84,7 +84,7 @@ async def _attempt(request: Handshake, context: ssl.SSLContext, deadline: float)
         return HandshakeResult(Reach.CLOSED, str(error))
     except TlsTimeoutError as error:
         return HandshakeResult(Reach.NOT_ANSWERED, str(error))
-    except (TlsClientCertificateError, TlsHandshakeAlertError):
+    except TlsClientCertificateError, TlsHandshakeAlertError:
         pass  # in TLS 1.2, the proxy ends the handshake for lack of our certificate, after showing its own
     except TlsProtocolError as error:
         return HandshakeResult(Reach.CLOSED, str(error))

@@ -139,7 +139,7 @@ async def _samples(request: TrafficRequest, rpc: RpcCaller) -> dict[tuple[str, s
     try:
         async with asyncio.timeout(SAMPLES_TIMEOUT_S):
             proxies = await rpc(methods.TRAFFIC_SAMPLES, request)
-    except (ProconsulError, OSError):  # there is no leader, or it runs Consul
+    except ProconsulError, OSError:  # there is no leader, or it runs Consul
         return {}
     return {(proxy.node, proxy.sample.proxy_id): proxy.sample for proxy in proxies}
 

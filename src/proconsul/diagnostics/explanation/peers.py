@@ -207,10 +207,10 @@ def _handshake_hop(
         return
     results = [(facts.handshake(Handshake(at, names.sni, roots)), at) for at in addresses]
     outcomes = [
-        (*(found.response or (Reach.NOT_CONNECTED, found.error)), host_port(at))
+        (found.response or (Reach.NOT_CONNECTED, found.error), host_port(at))
         for found, at in results
     ]
-    reach, error, address = max(outcomes, key=lambda outcome: outcome[0].value)
+    (reach, error), address = max(outcomes, key=lambda outcome: outcome[0][0].value)
     if reach is Reach.VERIFIED:
         yield hop.works(f"{peer} answers {facts.node} through {address} with a valid certificate.")
         return

@@ -4,11 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 from enum import StrEnum
-from typing import Self
+from typing import Self, override
 
 from msgspec import Struct
 from msgspec.structs import force_setattr, replace
-from typing_extensions import override
 
 from proconsul.domain.diagnosis.findings import Cause, Finding, FindingRow, Severity, sentence
 

@@ -18,7 +18,7 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from collections.abc import Iterable, Iterator, Set
-from typing import NamedTuple, TypeAlias, TypeVar
+from typing import NamedTuple, TypeAlias
 
 from msgspec.structs import replace
 
@@ -38,9 +38,6 @@ from proconsul.domain.diagnosis.site_report import CallPath, DownService, Failed
 from proconsul.domain.mesh.config_entries.kinds import WILDCARD
 from proconsul.mesh.envoy.external_target import device_of
 from proconsul.util.gocase import go_lower
-
-K = TypeVar("K")
-V = TypeVar("V")
 
 _ENTRANCES = catalog.API_GATEWAY, catalog.INGRESS_GATEWAY
 """Their callers are outside the mesh."""
@@ -175,7 +172,7 @@ class SummaryBuilder:
         )
 
 
-def _put(table: dict[K, V], key: K, value: V | None) -> None:
+def _put[K, V](table: dict[K, V], key: K, value: V | None) -> None:
     """Stores a value, or removes the key if the value is None or empty."""
     if value:
         table[key] = value

@@ -11,9 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from functools import cache
-from typing import Literal, TypeAlias
-
-from typing_extensions import override
+from typing import Literal, TypeAlias, override
 
 from proconsul.domain.acl.names import (
     MAY_LIST,

@@ -11,7 +11,7 @@ import re
 from collections.abc import Iterator
 from functools import cache
 from operator import attrgetter
-from typing import Annotated, Any, TypeAlias, TypeVar
+from typing import Annotated, Any, TypeAlias
 
 from msgspec import UNSET, Raw, UnsetType
 from msgspec.structs import replace
@@ -337,16 +337,17 @@ class ACLAuthMethodListStub(GoStruct, frozen=True, gc=False):
     modify_index: Uint64 = 0
 
 
-Stub = TypeVar("Stub", ACLTokenListStub, ACLPolicyListStub, ACLAuthMethodListStub)
-
-
-def stub_of(row: ACLToken | ACLPolicy | ACLAuthMethod, type_: type[Stub]) -> Stub:
+def stub_of[Stub: (ACLTokenListStub, ACLPolicyListStub, ACLAuthMethodListStub)](
+    row: ACLToken | ACLPolicy | ACLAuthMethod, type_: type[Stub]
+) -> Stub:
     """Returns the form that lists have: a struct with some of the row's fields."""
     return type_(*_fields_of(type_)(row))
 
 
 @cache
-def _fields_of(type_: type[Stub]) -> attrgetter[tuple[Any, ...]]:
+def _fields_of[Stub: (ACLTokenListStub, ACLPolicyListStub, ACLAuthMethodListStub)](
+    type_: type[Stub],
+) -> attrgetter[tuple[Any, ...]]:
     return attrgetter(*type_.__struct_fields__)
 
 

@@ -10,7 +10,7 @@ accept snake_case. Durations are text ("10s") or nanoseconds. The errors are Go'
 from __future__ import annotations
 
 from functools import cache
-from typing import Any, TypeVar, get_args, get_origin
+from typing import Any, get_args, get_origin
 
 import msgspec
 
@@ -44,7 +44,6 @@ from proconsul.domain.golang.parse import (
 from proconsul.util.goduration import parse_duration_ns
 from proconsul.util.unsupported import names_other_tenant
 
-T = TypeVar("T")
 _Field = tuple[str, Any, str, type | None]
 """The attribute, its type, its name for error texts, and the type of JSON values that need no conversion."""
 
@@ -75,7 +74,7 @@ _UNCHANGED = (str, bool)
 """Values of these types need no conversion and no check. Most fields have such a type."""
 
 
-def decode_struct(value: Any, type_: type[T], where: str = "") -> T:
+def decode_struct[T](value: Any, type_: type[T], where: str = "") -> T:
     """Converts `value` to a struct. Raises `GoDecodeError`."""
     if value is None:
         return type_()
@@ -129,7 +128,7 @@ def _field_path(type_: type, where: str, field: str) -> str:
     return f"{_go_struct_name(type_)}.{path}{field}"
 
 
-def decode_json(body: bytes, type_: type[T]) -> T:
+def decode_json[T](body: bytes, type_: type[T]) -> T:
     """Converts a request's body to a struct. Raises `GoDecodeError`."""
     return decode_struct(parse_json(body), type_)
 

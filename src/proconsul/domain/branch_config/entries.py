@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterable, Sequence, Set
-from typing import Any, TypeVar
+from typing import Any
 
 from msgspec import UNSET, Struct
 from msgspec.structs import asdict, replace
@@ -29,8 +29,6 @@ from proconsul.domain.mesh.config_entries.service_intentions import SourceIntent
 from proconsul.domain.mesh.config_entries.service_router import ServiceRoute
 from proconsul.domain.mesh.config_entries.upstream_config import UpstreamSettings
 from proconsul.domain.mesh.intentions import types as ixn
-
-StructT = TypeVar("StructT", bound=Struct)
 
 SHARED_WITH = "branches"
 """The key in `Meta` whose value lists the branches that get the whole entry: "shop7,shop8", or "*"."""
@@ -172,7 +170,7 @@ def has_private_key(entry: c.ConfigEntry) -> bool:
     return bool(keys and keys.local and keys.local.has_secret_key())
 
 
-def _only(struct: StructT, names: str) -> StructT:
+def _only[StructT: Struct](struct: StructT, names: str) -> StructT:
     values = asdict(struct)
     return type(struct)(**{name: values[name] for name in names.split()})
 

@@ -1,8 +1,7 @@
 """Makes decoded catalog rows share their most common values (the flyweight pattern).
 
 Decoding gives each row its own copy of every empty struct. Use these functions for rows that stay in
-memory. Each returns an equal row with the same encoding. Names are not interned, because Python 3.12 never
-frees interned strings.
+memory. Each returns an equal row with the same encoding.
 """
 
 from __future__ import annotations

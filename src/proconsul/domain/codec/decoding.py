@@ -8,7 +8,7 @@ limits the memory: for untrusted messages, call `wire.msgpack_depth.count_values
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Any, TypeVar, cast, get_args, get_origin
+from typing import Any, cast, get_args, get_origin
 
 import msgspec
 from msgspec import Raw
@@ -26,8 +26,6 @@ from proconsul.domain.fields import declared_fields
 from proconsul.util.errors import WireError
 from proconsul.wire.msgpack import LENGTH_BYTES, size_of_first
 
-T = TypeVar("T")
-
 BATCH_BYTES = 64 * 1024
 """About this much is decoded in one call."""
 _SKIPPED_BYTES_MAX = 1 << 20
@@ -35,14 +33,14 @@ _SKIPPED_BYTES_MAX = 1 << 20
 _FIELDS_MAX = 256
 
 
-def decode_large(data: bytes | memoryview | Raw, type_: type[T]) -> T:
+def decode_large[T](data: bytes | memoryview | Raw, type_: type[T]) -> T:
     """Does the same as `decode` for a value of any size, and lets other threads run. Raises `WireError`."""
     if len(data) <= BATCH_BYTES:
         # The bytes are copied, since a row would otherwise keep the whole message in memory.
         return decode(bytes(data), type_)
     try:
         return cast("T", _decode_parts(memoryview(data), non_optional(cast("Any", type_))))
-    except (msgspec.MsgspecError, RecursionError):
+    except msgspec.MsgspecError, RecursionError:
         return decode(data, type_)  # it copes with keys that are not UTF-8, or reports the error
 
 

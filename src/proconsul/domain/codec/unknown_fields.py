@@ -23,7 +23,6 @@ from typing import (
     Annotated,
     Any,
     TypeAlias,
-    TypeVar,
     Union,
     cast,
     get_args,
@@ -39,12 +38,10 @@ from proconsul.domain.fields import declared_fields
 from proconsul.util.unsupported import asks_nothing
 from proconsul.wire.msgpack import pack, unpack_large, unpack_text
 
-T = TypeVar("T")
-
 Unknown: TypeAlias = dict[bytes, Any]
 
 
-def decode_whole(data: bytes | memoryview, type_: type[T]) -> tuple[T, Unknown]:
+def decode_whole[T](data: bytes | memoryview, type_: type[T]) -> tuple[T, Unknown]:
     """Decodes one struct. Returns it and the fields that it lacks. Raises `WireError`."""
     value = decode_large(data, type_)
     strict = _strict_decoder(cast("Any", type_))
@@ -55,7 +52,7 @@ def decode_whole(data: bytes | memoryview, type_: type[T]) -> tuple[T, Unknown]:
             if not is_about_utf8(error):
                 raise
             strict.decode(_readable(data))
-    except (msgspec.ValidationError, ValueError):
+    except msgspec.ValidationError, ValueError:
         return value, _missing(unpack_large(data), type_) or {}
     return value, {}
 
@@ -72,7 +69,7 @@ def encode_whole(value: GoStruct, unknown: Unknown | None) -> bytes:
     return pack(_merged(unpack_large(encoded), unknown)) if unknown else encoded
 
 
-def each_with_unknown(
+def each_with_unknown[T](
     rows: Iterable[T] | None, unknown: Unknown, field: bytes
 ) -> Iterator[tuple[T, Unknown | None]]:
     """Returns the `rows` in the list `field` of a request, each with its part of the request's `unknown`."""

@@ -12,11 +12,10 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from enum import StrEnum
-from typing import NamedTuple, Self
+from typing import NamedTuple, Self, override
 
 from msgspec import Struct
 from msgspec.structs import force_setattr, replace
-from typing_extensions import override
 
 from proconsul.domain.base import ReportRecord
 from proconsul.domain.federation.remedies import Clause, Remedy, Values, investigate, remedy_text

@@ -6,10 +6,10 @@ The mesh has a CA of its own. Neither trusts the other. Certificates and keys ar
 from __future__ import annotations
 
 from enum import StrEnum
+from typing import override
 
 from msgspec import Struct, json
 from msgspec.structs import replace
-from typing_extensions import override
 
 from proconsul.domain.base import GoStruct
 from proconsul.domain.errors import DomainError

@@ -213,7 +213,7 @@ def decode_services(text: str) -> tuple[ServiceDeclaration, ...] | None:
     """Returns the declarations in a JSON list, or None unless they are valid."""
     try:
         services = json.decode(text, type=list[ServiceDeclaration])
-    except (DecodeError, RecursionError):
+    except DecodeError, RecursionError:
         return None
     return tuple(services) if are_valid(services) else None
 

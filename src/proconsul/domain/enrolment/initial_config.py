@@ -5,10 +5,9 @@ Our clients use them only with Consul's servers, since they lack the node ID and
 
 from __future__ import annotations
 
-from typing import Self
+from typing import Self, override
 
 from msgspec.structs import asdict
-from typing_extensions import override
 
 from proconsul import proto
 from proconsul.domain.base import SelfMarshalled, encode, raw_bytes, view_of

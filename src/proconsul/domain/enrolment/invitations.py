@@ -18,10 +18,9 @@ import base64
 import hashlib
 import re
 import zlib
-from typing import Annotated, Self
+from typing import Annotated, Self, override
 
 import msgspec
-from typing_extensions import override
 
 from proconsul.compat.capabilities import Capability
 from proconsul.domain.base import GoStruct
@@ -97,7 +96,7 @@ class InvitationLine(msgspec.Struct, frozen=True, array_like=True, omit_defaults
         try:
             checked = base64.urlsafe_b64decode(text.removeprefix(LINE_PREFIX) + "==")
             line = msgspec.msgpack.decode(checked[:-4], type=cls)
-        except (ValueError, msgspec.DecodeError, RecursionError):
+        except ValueError, msgspec.DecodeError, RecursionError:
             line = None
         if line is None or line.encode() != text:
             raise DomainError(

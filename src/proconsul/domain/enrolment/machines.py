@@ -10,8 +10,7 @@ from __future__ import annotations
 import ipaddress
 import re
 from collections.abc import Collection
-
-from typing_extensions import override
+from typing import override
 
 from proconsul.domain.base import GoStruct
 from proconsul.domain.catalog.kubernetes import CLUSTER

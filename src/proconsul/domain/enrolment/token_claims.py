@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing_extensions import override
+from typing import override
 
 from proconsul.domain.base import GoStruct
 from proconsul.domain.options import QueryMeta, QueryOptions, WriteRequest

@@ -20,10 +20,9 @@ they are.
 from __future__ import annotations
 
 import re
-from typing import NamedTuple
+from typing import NamedTuple, override
 
 from msgspec.structs import replace
-from typing_extensions import override
 
 from proconsul.domain.acl.authorizer import Authorizer, Permission
 from proconsul.domain.acl.types import ACLToken

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
 from functools import reduce
-from typing import Any, Protocol, Self, TypeAlias, TypeVar
+from typing import Any, Protocol, Self, TypeAlias
 
 from msgspec import Struct, field
 from msgspec.structs import replace
@@ -397,10 +397,9 @@ class _Mergeable(Protocol):
     def merged(self, other: Self) -> Self: ...
 
 
-RowT = TypeVar("RowT", bound=_Mergeable)
-
-
-def _union(ours: Mapping[str, RowT], theirs: Iterable[RowT]) -> Mapping[str, RowT]:
+def _union[RowT: _Mergeable](
+    ours: Mapping[str, RowT], theirs: Iterable[RowT]
+) -> Mapping[str, RowT]:
     """Returns `ours` itself if nothing is new, so that comparing the result costs nothing."""
     changed: dict[str, RowT] = {}
     for row in theirs:
@@ -410,9 +409,11 @@ def _union(ours: Mapping[str, RowT], theirs: Iterable[RowT]) -> Mapping[str, Row
     return updated(ours, changed)
 
 
-def _without(rows: Mapping[str, RowT], is_covered: Callable[[RowT], bool]) -> Mapping[str, RowT]:
+def _without[RowT: _Mergeable](
+    rows: Mapping[str, RowT], is_covered: Callable[[RowT], bool]
+) -> Mapping[str, RowT]:
     return updated(rows, {}, (key for key, row in rows.items() if is_covered(row)))
 
 
-def _encode(record: Record[RowT], rows: Mapping[str, RowT]) -> dict[str, str]:
+def _encode[RowT: _Mergeable](record: Record[RowT], rows: Mapping[str, RowT]) -> dict[str, str]:
     return {record.key(row_id): record.encode(row) for row_id, row in rows.items()}

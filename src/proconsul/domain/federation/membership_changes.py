@@ -6,7 +6,7 @@ The logs leave out the addresses of gateways and the hashes of tokens, since the
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
-from typing import TypeAlias, TypeVar
+from typing import TypeAlias
 
 from msgspec.structs import replace
 
@@ -19,8 +19,6 @@ from proconsul.domain.federation.removed_people import removed_name
 from proconsul.domain.federation.roles import Roles
 from proconsul.domain.federation.row_maps import differing_keys, lookup
 from proconsul.domain.federation.token_ledger import TokenLedger
-
-T = TypeVar("T")
 
 MembershipChange: TypeAlias = dict[str, str]
 """`op` names the kind of change. The other keys depend on it."""
@@ -161,5 +159,5 @@ def _owner(record: Membership, subject: str) -> dict[str, str]:
     return {"datacenter": owner.datacenter, "node": owner.node} if owner else {}
 
 
-def _changed(before: Mapping[str, T], after: Mapping[str, T]) -> list[T]:
+def _changed[T](before: Mapping[str, T], after: Mapping[str, T]) -> list[T]:
     return [after[key] for key in differing_keys(before, after) if key in after]

@@ -5,8 +5,9 @@ See docs/design/consensus.md.
 
 from __future__ import annotations
 
+from typing import override
+
 from msgspec import Struct
-from typing_extensions import override
 
 from proconsul.domain.base import GoStruct
 from proconsul.domain.system_metadata import Record

@@ -28,7 +28,7 @@ class _RowMap(dict[str, T]):
     """The keys of the last updates, the latest first. The identity of that list identifies the version."""
 
 
-def updated(
+def updated[T](
     rows: Mapping[str, T], changed: Mapping[str, T], removed: Iterable[str] = ()
 ) -> Mapping[str, T]:
     """Returns `rows` without the `removed` keys and with `changed`; `rows` itself if there are neither."""
@@ -50,7 +50,7 @@ def updated(
     return result
 
 
-def differing_keys(first: Mapping[str, T], second: Mapping[str, T]) -> list[str]:
+def differing_keys[T](first: Mapping[str, T], second: Mapping[str, T]) -> list[str]:
     """Returns the keys that only one of the maps has, or under which they have different rows."""
     if first is second:
         return []
@@ -58,7 +58,7 @@ def differing_keys(first: Mapping[str, T], second: Mapping[str, T]) -> list[str]
     return [key for key in dict.fromkeys(keys) if first.get(key) != second.get(key)]
 
 
-def grouped(rows: Mapping[str, T], index: Index[T]) -> Mapping[Hashable, Mapping[str, T]]:
+def grouped[T](rows: Mapping[str, T], index: Index[T]) -> Mapping[Hashable, Mapping[str, T]]:
     """Returns the rows by their value of `index`. A group stays the same object until it changes."""
     indexes = rows.indexes if isinstance(rows, _RowMap) else {}
     if index not in indexes:
@@ -66,13 +66,13 @@ def grouped(rows: Mapping[str, T], index: Index[T]) -> Mapping[Hashable, Mapping
     return indexes[index]
 
 
-def lookup(rows: Mapping[str, T], index: Index[T], *values: Hashable) -> list[T]:
+def lookup[T](rows: Mapping[str, T], index: Index[T], *values: Hashable) -> list[T]:
     """Returns the rows for which `index` returns one of the values."""
     groups = grouped(rows, index)
     return [row for value in values if value in groups for row in groups[value].values()]
 
 
-def _updated_keys(first: Mapping[str, T], second: Mapping[str, T]) -> list[str]:
+def _updated_keys[T](first: Mapping[str, T], second: Mapping[str, T]) -> list[str]:
     """Returns the keys of all updates since the last common ancestor, or none if that is unknown."""
     if isinstance(first, _RowMap) and isinstance(second, _RowMap):
         ages = {id(keys): age for age, keys in enumerate(first.updates)}
@@ -83,7 +83,7 @@ def _updated_keys(first: Mapping[str, T], second: Mapping[str, T]) -> list[str]:
     return []
 
 
-def _regrouped(
+def _regrouped[T](
     groups: _Groups[T], index: Index[T], removed: Mapping[str, T], added: Mapping[str, T]
 ) -> _Groups[T]:
     values = dict.fromkeys(map(index, (*removed.values(), *added.values())))

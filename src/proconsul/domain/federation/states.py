@@ -43,7 +43,7 @@ class FederationState(GoStruct, frozen=True, gc=False):
         return (
             self.datacenter == other.datacenter
             and len(mine) == len(theirs)
-            and all(map(_is_same_instance, mine, theirs))
+            and all(map(_is_same_instance, mine, theirs, strict=True))
         )
 
 
@@ -54,7 +54,7 @@ def _is_same_instance(gateway: CheckServiceNode, other: CheckServiceNode) -> boo
         gateway.node.is_same(other.node)
         and gateway.service.is_same(other.service)
         and len(checks) == len(others)
-        and all(map(HealthCheck.is_same, checks, others))
+        and all(map(HealthCheck.is_same, checks, others, strict=True))
     )
 
 

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import json
 import re
-from typing import Any, NoReturn, TypeVar
+from typing import Any, NoReturn
 
 import msgspec
 
@@ -15,8 +15,6 @@ from proconsul.util.errors import ProconsulError
 from proconsul.util.goquote import go_quote
 from proconsul.util.nesting import MAP_VALUES_MIN, VALUES_MAX, nesting_of
 from proconsul.util.unsupported import asks_nothing, explain_field
-
-T = TypeVar("T")
 
 NESTING_MAX = 32
 """The limit for nested lists and maps. Data in the log must be readable on every server, however deep its
@@ -66,7 +64,7 @@ def decode_text(body: bytes) -> str:
         raise GoDecodeError(f"line {line} is not UTF-8 text: send it as UTF-8") from None
 
 
-def parse_as(body: bytes, container: type[T], go_type: str, *, exact: bool = False) -> T:
+def parse_as[T](body: bytes, container: type[T], go_type: str, *, exact: bool = False) -> T:
     """Parses a `dict` or a `list`, which errors call `go_type`. Null is empty. Raises `GoDecodeError`."""
     value = parse_json(body, exact=exact)
     if value is not None and not isinstance(value, container):

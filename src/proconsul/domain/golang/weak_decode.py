@@ -10,7 +10,7 @@ from __future__ import annotations
 import math
 from decimal import Decimal
 from functools import cache
-from typing import Annotated, Any, TypeVar, cast, get_args, get_origin
+from typing import Annotated, Any, cast, get_args, get_origin
 
 from msgspec import Raw, Struct, field
 
@@ -20,8 +20,6 @@ from proconsul.domain.golang.parse import is_unset
 from proconsul.util.errors import ProconsulError
 from proconsul.util.goduration import parse_duration_ns
 from proconsul.util.unsupported import names_other_tenant
-
-T = TypeVar("T", bound=GoStruct)
 
 REPORTED_MAX = 32
 """How many errors, and how many unused keys, are reported. Each repeats its whole path."""
@@ -53,7 +51,7 @@ class Decoded(Struct):
             self.errors.append(error)
 
 
-def weak_decode(value: Any, type_: type[T]) -> tuple[T, list[str]]:
+def weak_decode[T: GoStruct](value: Any, type_: type[T]) -> tuple[T, list[str]]:
     """Converts a map of JSON values to a struct. Also returns the paths of the first unknown keys.
 
     Raises `WeakDecodeError` with the first errors.

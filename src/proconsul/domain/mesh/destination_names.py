@@ -3,10 +3,9 @@
 from __future__ import annotations
 
 import re
-from typing import Protocol
+from typing import Protocol, override
 
 from msgspec import Struct, UnsetType
-from typing_extensions import override
 
 SCOPE_PREFIXES = ("dc:", "group:")
 """How the destinations begin that name a datacenter or a group."""

@@ -47,7 +47,7 @@ def network_in_record(value: str) -> IPv4Network:
     """Returns the range in an encoded `VIRTUAL_RANGE`, or the default if that is empty or damaged."""
     try:
         return IPv4Network(VIRTUAL_RANGE.decode(value).cidr)
-    except (DomainError, ValueError):
+    except DomainError, ValueError:
         return DEFAULT_NETWORK
 
 

@@ -5,7 +5,7 @@ See docs/design/gossip.md.
 
 from __future__ import annotations
 
-from typing_extensions import override
+from typing import override
 
 from proconsul.domain.base import GoStruct
 from proconsul.util.address import host_port

@@ -7,7 +7,7 @@ As in Consul, stored rows keep the fields that the schema lacks. Messages of gRP
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Any, TypeVar
+from typing import Any
 
 from google.protobuf.message import Message
 from msgspec.structs import replace
@@ -17,18 +17,15 @@ from proconsul.proto import parse, peering_pb2
 from proconsul.wire.msgpack import pack, unpack_text
 from proconsul.wire.proto_rows import fill, row_of
 
-M = TypeVar("M", bound=Message)
-S = TypeVar("S", bound=GoStruct)
 
-
-def to_message(struct: GoStruct, type_: type[M]) -> M:
+def to_message[M: Message](struct: GoStruct, type_: type[M]) -> M:
     """Returns the message with the struct's values. Raises `WireError` for an unknown enum value."""
     message = type_()
     fill(message, unpack_text(encode(struct)))
     return message
 
 
-def from_message(message: Message, type_: type[S]) -> S:
+def from_message[S: GoStruct](message: Message, type_: type[S]) -> S:
     """Returns the struct with the message's values. Raises `WireError` for one that is out of range."""
     return decode(pack(row_of(message)), type_)
 
@@ -40,13 +37,13 @@ def encode_stored(struct: GoStruct) -> bytes:
     return message.SerializeToString(deterministic=True)
 
 
-def decode_stored(data: bytes, type_: type[S]) -> S:
+def decode_stored[S: GoStruct](data: bytes, type_: type[S]) -> S:
     """Returns the row or command that `encode_stored` or Consul has encoded. Raises `WireError`."""
     message = parse(getattr(peering_pb2, type_.__name__), data)
     return _take_unknown(from_message(message, type_), message)
 
 
-def _take_unknown(struct: S, message: Message) -> S:
+def _take_unknown[S: GoStruct](struct: S, message: Message) -> S:
     """Returns the struct with the unknown fields at all levels. It clears the message's other fields."""
     changes: dict[str, Any] = {
         name: _take_unknown(inner, value) for name, inner, value in _nested(struct, message)

@@ -189,7 +189,7 @@ class CertificateRenewer:
             check_valid(request.certificate, datetime.now(UTC))
             async with asyncio.timeout(CALL_S):
                 return await self._call_servers(method, request)
-        except (ProconsulError, TimeoutError):
+        except ProconsulError, TimeoutError:
             own = self._node
             known = [server.destination for server in self._router.candidates(self._datacenter)]
             if not (others := [server for server in known if server.node != own]):

@@ -94,7 +94,7 @@ class ServerKeys:
     async def _has_listed_key(self, server: Destination) -> bool:
         try:
             peer = await self.fetch(server)
-        except (ProconsulError, TimeoutError):
+        except ProconsulError, TimeoutError:
             return False
         holders = self._record.members(server.datacenter, server.node.lower())
         return any(machine.key_id == peer.key_id for machine in holders)

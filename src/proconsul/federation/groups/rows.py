@@ -118,7 +118,7 @@ def _with_datacenter(row: Any, member: str) -> Any:
 def _json_size(row: Any) -> int:
     try:
         return len(to_json(json_view(row) if isinstance(row, Struct) else list(row)))
-    except (ProconsulError, MsgspecError, ValueError, TypeError, RecursionError):
+    except ProconsulError, MsgspecError, ValueError, TypeError, RecursionError:
         raise DomainError("it has sent a row that JSON cannot represent") from None
 
 

@@ -12,11 +12,8 @@ from __future__ import annotations
 
 from collections.abc import Container, Mapping
 from itertools import islice
-from typing import TypeVar
 
 from proconsul.domain.federation.membership import Membership
-
-T = TypeVar("T")
 
 VERIFIED_ROWS_MAX = 128
 """How many rows of each kind are verified in one message."""
@@ -50,6 +47,6 @@ def signed_updates(
     return found.merged(Membership(generations=_changed(record.generations, generations)))
 
 
-def _changed(ours: Mapping[str, T], theirs: Mapping[str, T]) -> dict[str, T]:
+def _changed[T](ours: Mapping[str, T], theirs: Mapping[str, T]) -> dict[str, T]:
     changed = ((key, row) for key, row in theirs.items() if ours.get(key) != row)
     return dict(islice(changed, VERIFIED_ROWS_MAX))

@@ -95,7 +95,7 @@ class FederationStates:
             remote = await self._context.call_datacenter(
                 methods.FEDERATION_STATE_LIST, primary, request
             )
-        except (ProconsulError, TimeoutError):
+        except ProconsulError, TimeoutError:
             if self._locator is not None:
                 self._locator.replication_failed()
             raise

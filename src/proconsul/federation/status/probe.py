@@ -130,8 +130,8 @@ class FederationProber:
             self.ping_through(gateway, datacenter, node),
             self._banner(gateway, datacenter),
         ]
-        outcome: ProbeOutcome
-        outcome, banner = await run_concurrently("federation-status", calls)
+        pinged, banner = await run_concurrently("federation-status", calls)
+        outcome: ProbeOutcome = pinged
         is_closed = outcome.failure and is_silent(outcome.failure) and not outcome.failure.timed_out
         if is_closed and not banner and gateway.source is GatewaySource.CATALOG:
             async with self._slots:
@@ -202,7 +202,7 @@ class FederationProber:
             return route_cause_named(cause) if cause else None
         except RemoteError:
             return None
-        except (ProconsulError, TimeoutError, ValueError):
+        except ProconsulError, TimeoutError, ValueError:
             return routes.RPC
 
     async def call_through(
@@ -244,7 +244,7 @@ class FederationProber:
             try:
                 name = server_name(datacenter, self._domain, node)
                 return await read_banner(gateway.address, name, until, protocol, self._egress)
-            except (ProconsulError, OSError, ValueError):
+            except ProconsulError, OSError, ValueError:
                 return ""
 
     async def timed(
@@ -338,6 +338,6 @@ async def _clock_ahead_s(
     try:
         async with asyncio.timeout_at(until):
             clock = decode(await client.call(methods.STATUS_CLOCK.name, request), ServerClock)
-    except (ProconsulError, TimeoutError):  # Consul lacks the method
+    except ProconsulError, TimeoutError:  # Consul lacks the method
         return 0.0
     return clock.unix_s - (sent_at + time.time()) / 2

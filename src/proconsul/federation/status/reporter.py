@@ -108,8 +108,8 @@ class StatusReporter:
         Concurrent callers share the probes. Each probe is a connection, and other servers accept only 100
         from a gateway, including those that the federation needs.
         """
-        report: FederationStatus
-        report, found = await gather_in_order(self._shared, self._replication_problems(token))
+        shared, found = await gather_in_order(self._shared, self._replication_problems(token))
+        report: FederationStatus = shared
         if report.replication and found is not None:
             report = replace(report, replication=replace(report.replication, is_checked=True))
             # The inspection reports a more precise cause, which then explains this one.

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from typing import TypeVar
-
 from msgspec.structs import replace
 
 from proconsul.acl.resolver import TokenResolver
@@ -12,10 +10,8 @@ from proconsul.federation.status.probed_route import ProbeFinding
 from proconsul.federation.status.reports import ProbeSummary
 from proconsul.util.errors import ProconsulError
 
-SummaryT = TypeVar("SummaryT", bound=ProbeSummary)
 
-
-async def visible_report(
+async def visible_report[SummaryT: ProbeSummary](
     status: SummaryT, here: str, authorizer: Authorizer, tokens: TokenResolver, token: str
 ) -> SummaryT:
     """Returns the report for this token, whose permissions in the datacenter `here` are `authorizer`.

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Sequence
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from msgspec import UNSET
 from msgspec.structs import replace
@@ -18,8 +18,6 @@ from proconsul.federation.sync.acl_rows import ACL_TABLES
 from proconsul.server.context import ServerContext
 
 log = logging.getLogger("proconsul.replication")
-
-Owner = TypeVar("Owner", t.ACLRole, t.ACLToken)
 
 
 class AclCommands(NamedTuple):
@@ -87,7 +85,9 @@ class AclCommands(NamedTuple):
         return MessageType.ACL_TOKEN_SET, command
 
 
-def _storable(context: ServerContext, rows: Sequence[Owner]) -> list[Owner]:
+def _storable[Owner: (t.ACLRole, t.ACLToken)](
+    context: ServerContext, rows: Sequence[Owner]
+) -> list[Owner]:
     """Drops the fields that a Consul in Raft lacks. Refusing them would hold up all other changes."""
     has_rules = any(getattr(row, "rules", "") for row in rows)
     if has_rules and not context.raft_servers().has(Capability.LEGACY_ACLS):

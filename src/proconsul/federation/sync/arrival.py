@@ -120,7 +120,7 @@ class _Arrivals:
                 anchors = await self._context.call_datacenter(
                     methods.CONNECT_CA_ANCHORS, branch, request
                 )
-        except (ProconsulError, TimeoutError):
+        except ProconsulError, TimeoutError:
             return PendingSite(branch, "has not shown its trust anchors", unknown=True)
         return None if markers.issubset(anchors.local_markers) else PendingSite(branch)
 

@@ -118,6 +118,6 @@ class Follower:
             await call_primary(self._context, self._kinds, UnitChangesRequest(token=token))
         except ListsNeededError:
             return True
-        except (ProconsulError, TimeoutError):
+        except ProconsulError, TimeoutError:
             return False
         return False

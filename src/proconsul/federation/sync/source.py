@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping, Sequence
-from typing import NamedTuple, Protocol, TypeVar
+from typing import NamedTuple, Protocol
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -24,9 +24,6 @@ from proconsul.state.sorted_rows import SortedRows
 from proconsul.state.store import Store
 from proconsul.state.watch import Watch
 from proconsul.util.steps import Steps
-
-K = TypeVar("K", bound=Hashable)
-V = TypeVar("V")
 
 
 class EncodedRow(NamedTuple):
@@ -57,7 +54,7 @@ class UnitReader(Protocol):
         """Returns the index of the unit's last change, and a watch for the next one."""
 
 
-def mirror_changes(
+def mirror_changes[K: Hashable, V](
     mirror: dict[K, V], table: Mapping[K, V], keys: Iterable[K] | None
 ) -> list[tuple[V | None, V | None]]:
     """Makes `mirror` equal to `table` at `keys`, or at all keys if that is None.
@@ -147,7 +144,7 @@ class UnitSource:
             yield
 
 
-def _replace_row(table: SortedRows[V], key: str, row: V | None) -> bool:
+def _replace_row[V](table: SortedRows[V], key: str, row: V | None) -> bool:
     """Returns False if the table has an equal row, which stays so that no tree hashes it again."""
     if table.get(key) == row:
         return False

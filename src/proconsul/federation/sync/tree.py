@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator
 from hashlib import sha256
-from typing import Any, Generic, Protocol, Self, TypeAlias, TypeVar
+from typing import Any, Protocol, Self, TypeAlias
 
 from msgspec import Struct
 
@@ -30,9 +30,6 @@ class RowTable(Protocol):
 
     def differences(self, other: Self, /) -> Iterator[tuple[str, Any, Any]]:
         """Yields at least the keys whose rows differ, each with the row here and that in `other`."""
-
-
-TableT = TypeVar("TableT", bound=RowTable)
 
 
 def split_hashes(joined: bytes) -> list[bytes]:
@@ -62,7 +59,7 @@ def _digest_of(hashes: Iterable[bytes]) -> bytes:
     return sha256(b"".join(hashes)).digest()[:HASH_BYTES]
 
 
-class RowTree(Struct, Generic[TableT], frozen=True, eq=False):
+class RowTree[TableT: RowTable](Struct, frozen=True, eq=False):
     """Rows with their hashes. It never changes, and shares its unchanged parts with its successors."""
 
     rows: TableT
@@ -142,7 +139,7 @@ StoredTree: TypeAlias = RowTree[SortedRows[Any]]
 """A tree whose rows are in memory, rather than derived when they are needed."""
 
 
-def empty_tree(rows: TableT) -> RowTree[TableT]:
+def empty_tree[TableT: RowTable](rows: TableT) -> RowTree[TableT]:
     """Returns the tree of a table without rows."""
     digests = [_digest_of(())] * BUCKETS
     return RowTree(rows, [{}] * BUCKETS, digests, _digest_of(digests).hex(), 0)

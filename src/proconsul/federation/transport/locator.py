@@ -26,9 +26,9 @@ import logging
 import math
 from collections.abc import Callable, Iterable, Sequence
 from enum import Enum
+from typing import override
 
 from msgspec import Struct
-from typing_extensions import override
 
 from proconsul.domain.catalog.types import CheckServiceNode
 from proconsul.domain.federation.states import FederationState, addresses, exposed, usable

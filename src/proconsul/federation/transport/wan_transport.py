@@ -181,7 +181,7 @@ class WanTransport:
                 if data and self._on_packet is not None:
                     self._on_packet(data, stream.peer.address)
                 await asyncio.sleep(0)  # Reading does not suspend while frames are buffered.
-        except (StreamError, TimeoutError):
+        except StreamError, TimeoutError:
             # The sender opens a new connection, whatever the reason was
             return
         finally:

@@ -5,8 +5,7 @@ from __future__ import annotations
 from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
-
-from typing_extensions import override
+from typing import override
 
 from proconsul.host import sockets, texts
 from proconsul.host import system as host

@@ -5,8 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
-
-from typing_extensions import override
+from typing import override
 
 from proconsul.host import system as host
 from proconsul.host import texts, units

@@ -77,7 +77,7 @@ class Envoy:
         self.address = address
         try:
             self._proxy_id = json.loads(self._request("GET", "/server_info"))["node"]["id"]
-        except (ValueError, LookupError, TypeError, RecursionError):
+        except ValueError, LookupError, TypeError, RecursionError:
             raise EnvoyError(f"{address} is not the admin interface of an Envoy") from None
         probe = quote(r"^cluster\.local_app\.membership_total$")
         self._is_shared = self._proxy_id == SHARED_ID

@@ -81,7 +81,7 @@ def install(chain: FilterChain, rules: Sequence[FilterRule]) -> None:
         wanted = [f"-A {chain.name} {rule.text}" for rule in rules if rule.version == version]
         try:
             present = _listing(program)
-        except (CommandError, OSError):
+        except CommandError, OSError:
             if wanted:
                 raise
             continue
@@ -97,7 +97,7 @@ def remove(chain: FilterChain) -> None:
     for program in _PROGRAMS.values():
         try:
             present = _listing(program)
-        except (CommandError, OSError):
+        except CommandError, OSError:
             continue
         if f"-N {chain.name}" in present:
             jumps = (line for line in present if line.endswith(f" -j {chain.name}"))

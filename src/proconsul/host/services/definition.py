@@ -249,7 +249,7 @@ def parse(text: str) -> Definition | None:
             shared_envoy=Settings(proxy.get("config")).text(SECRET_DIGEST),
         )
         return found if MANAGED_BY.items() <= service["meta"].items() else None
-    except (ValueError, LookupError, TypeError, AttributeError):
+    except ValueError, LookupError, TypeError, AttributeError:
         return None
 
 

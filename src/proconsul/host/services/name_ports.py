@@ -102,7 +102,7 @@ class _Catalogs:
         for place in dict.fromkeys(places):
             try:
                 self._read(name, place, found)
-            except (ApiError, TimeoutError):
+            except ApiError, TimeoutError:
                 found.unread.add(place.peer or place.datacenter)
             if found.declared:
                 break

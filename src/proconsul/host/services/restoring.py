@@ -46,7 +46,7 @@ def restore(
     while True:
         try:
             return lifecycle.add(machine, _request(machine, declared, report), report)
-        except (ApiError, NameNotGrantedError):
+        except ApiError, NameNotGrantedError:
             if time.monotonic() >= deadline:
                 raise
         time.sleep(RETRY_S)

@@ -59,7 +59,7 @@ def redeem(spec: MachineSpec, invitation: InvitationLine, gossip_port: int) -> C
     key = pending.read_text(encoding="utf-8")
     try:
         enrolment = _enrol(spec, invitation, _applicant(spec, key, gossip_port))
-    except (EnrolmentRefusedError, NoServerReachedError):
+    except EnrolmentRefusedError, NoServerReachedError:
         if is_new:
             pending.unlink()
         raise

@@ -10,8 +10,7 @@ import time
 from dataclasses import dataclass
 from enum import Enum
 from pathlib import Path
-
-from typing_extensions import override
+from typing import override
 
 from proconsul.agent.services.persisted import delete_service
 from proconsul.cluster import membership_file

@@ -11,8 +11,7 @@ import shutil
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
-
-from typing_extensions import override
+from typing import override
 
 from proconsul.client import ApiError
 from proconsul.domain.enrolment.machines import GATEWAY

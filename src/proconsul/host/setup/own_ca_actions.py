@@ -5,9 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
-from typing import NamedTuple
-
-from typing_extensions import override
+from typing import NamedTuple, override
 
 from proconsul.host import system as host
 from proconsul.host.changes.executor import Executor, HostAction

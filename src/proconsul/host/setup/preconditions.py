@@ -5,8 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection
 from dataclasses import dataclass
 from itertools import product
-
-from typing_extensions import override
+from typing import override
 
 from proconsul.domain.enrolment.machines import (
     EDGE,

@@ -51,7 +51,7 @@ def public_keys(text: str) -> list[str]:
 def _is_plain_key(kind: str, data: str) -> bool:
     try:
         load_ssh_public_key(f"{kind} {data}".encode())
-    except (ValueError, UnsupportedAlgorithm):
+    except ValueError, UnsupportedAlgorithm:
         return False
     return "-cert-" not in kind
 

@@ -49,7 +49,7 @@ def _callers(machine: Installed, service: Definition) -> ObservedCallers:
 def _are_in_force(chain: FilterChain, rules: Sequence[FilterRule]) -> bool | Unobserved:
     try:
         return chains.are_in_force(chain, rules)
-    except (CommandError, OSError):
+    except CommandError, OSError:
         return Unobserved("iptables does not work here")
 
 

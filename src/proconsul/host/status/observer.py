@@ -6,7 +6,6 @@ from collections.abc import Callable
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
-from typing import TypeVar
 
 import msgspec
 
@@ -44,8 +43,6 @@ from proconsul.host.status.observations import (
     Unobserved,
 )
 from proconsul.host.status.system import describe_machine, observe_system
-
-T = TypeVar("T")
 
 QUICK_S = 3.0
 LINKS_S = 60.0
@@ -98,7 +95,7 @@ def findings_reader(machine: Installed) -> Client:
     return machine.agent(AgentTokenKind.REPLICATION, REPORT_S)
 
 
-def to_report(response: Model, kind: type[T]) -> T:
+def to_report[T](response: Model, kind: type[T]) -> T:
     """Returns a response as the struct from which the agent made it. Raises `ApiError`."""
     try:
         return msgspec.convert(response.raw, kind)
@@ -106,7 +103,7 @@ def to_report(response: Model, kind: type[T]) -> T:
         raise ApiError(f"the agent's report cannot be read by this version: {error}") from None
 
 
-def _attempt(request: Callable[[], T]) -> T | Unobserved:
+def _attempt[T](request: Callable[[], T]) -> T | Unobserved:
     try:
         return request()
     except ApiError as error:

@@ -103,7 +103,7 @@ def _certificate(machine: Installed) -> Validity | Unobserved:
     try:
         with host.as_owner(machine.directory):
             return facts_of(regular_file.read_text(Path(path))).validity
-    except (OSError, ValueError, ProconsulError):
+    except OSError, ValueError, ProconsulError:
         return Unobserved(f"{path} cannot be read")
 
 
@@ -132,7 +132,7 @@ def _incidents(machine: Installed) -> Iterator[tuple[Path, str]]:
                 report = regular_file.read_text(path).strip()
         except FileNotFoundError:
             continue
-        except (OSError, ValueError, ProconsulError):
+        except OSError, ValueError, ProconsulError:
             report = f"{path} cannot be read"
         yield path, report
 

@@ -89,7 +89,7 @@ def _read(root: Path, name: str) -> tuple[bytes, str, str]:
         if path.stat().st_size > FILE_BYTES_MAX:
             raise HttpError(500, f"Files in ui_config.dir may have {FILE_BYTES_MAX >> 20} MiB")
         body = path.read_bytes()
-    except (OSError, ValueError):
+    except OSError, ValueError:
         raise HttpError(404, "The console has no such file") from None
     media_type = _MEDIA_TYPES.get(path.suffix, "application/octet-stream")
     return body, media_type, f'"{hashlib.sha256(body).hexdigest()[:20]}"'

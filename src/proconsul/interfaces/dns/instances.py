@@ -91,7 +91,7 @@ def instances_of(common: Shape, rows: Sequence[CheckServiceNode]) -> Steps[list[
                     records = meta_records(node_name(shape, row.node), row.node, shape.ttl)
                     meta_of[key] = tuple(records)
                 instance = _with_meta(instance, meta_of[key])
-        except (WireError, struct.error):
+        except WireError, struct.error:
             instance = None  # the name of the node or host is not allowed, or does not fit in a DNS message
         if instance is not None:
             found.append(instance)

@@ -155,7 +155,7 @@ async def _is_peer(labels: Name, lookups: Lookups) -> bool:
         return False
     try:
         return bool((await lookups.nodes(peer=dns.label_text(labels[-1]))).nodes)
-    except (ProconsulError, TimeoutError):  # Consul 1.8 has no peers
+    except ProconsulError, TimeoutError:  # Consul 1.8 has no peers
         return False
 
 

@@ -156,5 +156,5 @@ def _address(parts: list[str]) -> AddressLookup | None:
         return AddressLookup(b"")
     try:
         return AddressLookup(binascii.unhexlify(parts[0]))
-    except (binascii.Error, ValueError):
+    except binascii.Error, ValueError:
         return None

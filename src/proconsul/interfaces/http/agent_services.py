@@ -7,7 +7,7 @@ import time
 from contextlib import suppress
 from functools import partial
 from operator import attrgetter
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from msgspec.structs import replace
 
@@ -47,8 +47,6 @@ from proconsul.runtime.scheduler import run_steps
 from proconsul.util.errors import ProconsulError
 from proconsul.util.goduration import format_duration_ns
 from proconsul.util.steps import map_rows
-
-T = TypeVar("T", bound=GoStruct)
 
 HASH_WAIT_S_MAX = 10 * 60.0
 
@@ -95,7 +93,7 @@ def _service_view(api: HttpApi, row: NodeService, content_hash: str = "") -> dic
     return views.agent_service(row, content_hash) | {"Datacenter": api.config.datacenter}
 
 
-async def _filtered(
+async def _filtered[T: GoStruct](
     req: ApiRequest, found: dict[str, T], row: type[T], *, lenient: bool = False
 ) -> dict[str, T]:
     """Returns the entries of `found` that match `?filter=`."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 
@@ -39,8 +39,6 @@ from proconsul.reads.agent_cache.types import CATALOG_SERVICES, DATACENTERS, LIS
 from proconsul.rpc import methods
 from proconsul.rpc.table import Method
 
-T = TypeVar("T")
-
 
 def register(api: HttpApi, req: ApiRequest) -> HandlerResult:
     """Writes a node, a service or checks directly."""
@@ -66,7 +64,7 @@ async def _write(api: HttpApi, req: ApiRequest, method: Method, type_: type[Any]
     return api.json(req, True)
 
 
-async def decode_body(api: HttpApi, req: ApiRequest, type_: type[T]) -> T:
+async def decode_body[T](api: HttpApi, req: ApiRequest, type_: type[T]) -> T:
     """Decodes the request's body into a struct. Raises `HttpError` 400 with Consul's text."""
     with decode_errors("Request decode failed"):
         return await api.decode(partial(decode_json, type_=type_), req.request.body)

@@ -70,5 +70,5 @@ async def _listed(api: HttpApi, req: ApiRequest) -> list[Intention] | None:
     )
     try:
         return (await api.agent.rpc(methods.INTENTION_LIST, request)).intentions or []
-    except (ProconsulError, TimeoutError):
+    except ProconsulError, TimeoutError:
         return None

@@ -30,7 +30,7 @@ async def known_sites(api: HttpApi) -> KnownSites:
         if roles.is_branch(api.config.datacenter):
             return KnownSites(roles.branches)
         routed = await api.agent.rpc(methods.CATALOG_LIST_DATACENTERS, DatacentersRequest())
-    except (ProconsulError, TimeoutError):
+    except ProconsulError, TimeoutError:
         return KnownSites(roles.branches)
     names = {*(routed or ()), *roles.topology.spokes, *roles.topology.relays}
     return KnownSites(roles.branches, names)

@@ -82,7 +82,7 @@ async def claim_tokens(api: HttpApi, req: ApiRequest) -> Response:
     await api.agent.access.require_agent_write(api.token(req))
     try:
         claim = msgspec.json.decode(req.request.body[:CLAIM_BYTES_MAX], type=TokenClaim)
-    except (msgspec.DecodeError, ValueError, RecursionError):
+    except msgspec.DecodeError, ValueError, RecursionError:
         raise bad_request(
             "The body must be a claim, as `proconsul services add` sends it"
         ) from None

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 from msgspec.structs import replace
 
@@ -25,9 +25,6 @@ from proconsul.reads.agent_cache.types import PEERINGS
 from proconsul.rpc import methods
 from proconsul.rpc.table import Method
 from proconsul.util.goquote import go_quote
-
-T = TypeVar("T")
-R = TypeVar("R", pr.GenerateTokenRequest, pr.EstablishRequest)
 
 _NAME_MISSING = "Must specify a name to fetch."
 
@@ -101,7 +98,7 @@ async def _services(api: HttpApi, req: ApiRequest, method: Method) -> Response:
     return await _if_supported(complete(api.query(method, request, render)))
 
 
-async def _if_supported(call: Awaitable[T]) -> T:
+async def _if_supported[T](call: Awaitable[T]) -> T:
     try:
         return await call
     except UnknownMethodError:
@@ -109,7 +106,9 @@ async def _if_supported(call: Awaitable[T]) -> T:
         raise HttpError(501, reason) from None
 
 
-async def _decode(api: HttpApi, req: ApiRequest, type_: type[R]) -> R:
+async def _decode[R: (pr.GenerateTokenRequest, pr.EstablishRequest)](
+    api: HttpApi, req: ApiRequest, type_: type[R]
+) -> R:
     with decode_errors("Body decoding failed"):
         given = await api.decode(partial(decode_json, type_=type_), req.request.body)
     datacenter = req.first("dc") or given.datacenter or api.config.datacenter
@@ -118,7 +117,7 @@ async def _decode(api: HttpApi, req: ApiRequest, type_: type[R]) -> R:
 
 def _query(api: HttpApi, req: ApiRequest) -> pr.PeeringQuery:
     """Only the leader knows the streams, so a stale read goes there too."""
-    options = query_options(req, api.config) | {"allow_stale": False}
+    options: dict[str, Any] = query_options(req, api.config) | {"allow_stale": False}
     return pr.PeeringQuery(name=req.rest, **options)
 
 

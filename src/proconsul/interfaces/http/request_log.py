@@ -12,9 +12,8 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Iterator, Set
 from itertools import islice
+from typing import override
 from urllib.parse import unquote, unquote_plus
-
-from typing_extensions import override
 
 from proconsul.net.http.message import Request
 from proconsul.util.address import host_port

@@ -6,7 +6,7 @@ A transaction that only reads is not written to the log, and any server may answ
 from __future__ import annotations
 
 from functools import cache, partial
-from typing import Any, TypeVar
+from typing import Any
 
 from msgspec.structs import replace
 
@@ -44,8 +44,6 @@ from proconsul.rpc import methods
 from proconsul.runtime.clients import BusyError
 from proconsul.util import gobase64
 from proconsul.util.goquote import go_quote
-
-Row = TypeVar("Row", Node, NodeService, HealthCheck)
 
 _LIMIT_HELP = "See https://www.consul.io/docs/agent/options.html#txn_max_req_len."
 
@@ -151,7 +149,7 @@ def _operation(api: HttpApi, given: ApiTxnOp) -> TxnOp | None:
     return None
 
 
-def _without_ignored(row: Row) -> Row:
+def _without_ignored[Row: (Node, NodeService, HealthCheck)](row: Row) -> Row:
     """Resets the fields that Consul does not copy from a client's operation."""
     struct: type = type(row)
     return replace(row, **_ignored_defaults(struct), create_index=0)

@@ -74,8 +74,6 @@ class Certificates:
                 raise StreamError(f"{datacenter} has not published its root certificate yet")
             # Services are identified by a URI.
             context = _restricted(trust.client_context([roots], check_name=False))
-            # With this default of Python 3.11.2, a cut connection would look like a finished one.
-            context.options &= ~ssl.OP_IGNORE_UNEXPECTED_EOF
             trust.load_pair(context, self._leaf.cert_pem, self._leaf.private_key_pem)
             # The hints select a filter chain of Envoy. Go's servers refuse a list without a name they know.
             hints = caller_hints(self._leaf.service, self.datacenter)

@@ -152,7 +152,7 @@ class RouteLookup:
         try:
             async with asyncio.timeout(REMOTE_HEALTH_S):
                 entries = await self._agent.execute(_instances(target, passing=False))
-        except (ApiError, TimeoutError):
+        except ApiError, TimeoutError:
             return False
         return bool(entries) and all(map(is_critical, entries))
 

@@ -181,7 +181,7 @@ class SingleCall:
                 self._settle(CallOutcome.CONNECTED)
                 await stdio.write_output(first, stream, self._output)
                 self.output_ended()
-            except (CommandError, StreamError):
+            except CommandError, StreamError:
                 if sending.done() and isinstance(error := sending.result(), OSError):
                     raise error from None
                 raise
@@ -266,7 +266,7 @@ class SingleCall:
             async with asyncio.timeout(DIAGNOSIS_S):
                 instances = calls.health.connect(route.service, dc=there, stale=True)
                 entries = await self._agent.execute(instances)
-        except (ApiError, TimeoutError):
+        except ApiError, TimeoutError:
             return None if has_answered else await self._silence(there)
         if entries and all(map(is_critical, entries)):
             return f"no instance is healthy. See `proconsul federation status {there}`."

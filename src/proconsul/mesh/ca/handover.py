@@ -174,6 +174,6 @@ async def _roots_in(context: ServerContext, datacenter: str) -> list[ca.CARoot] 
             response = await context.call_datacenter(methods.CONNECT_CA_ROOTS, datacenter, request)
     except ConnectDisabledError:
         return []
-    except (ProconsulError, TimeoutError):
+    except ProconsulError, TimeoutError:
         return None
     return response.roots or []

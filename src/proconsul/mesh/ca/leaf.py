@@ -367,7 +367,7 @@ class LeafManager:
         try:
             roots = await self._current_roots()
             trusted = await self._trusted(roots)
-        except (ProconsulError, TimeoutError):
+        except ProconsulError, TimeoutError:
             return
         active = next((root for root in roots.roots or () if root.active), None)
         now = self._wall()

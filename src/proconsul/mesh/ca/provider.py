@@ -11,11 +11,10 @@ import asyncio
 import hashlib
 from collections.abc import Awaitable, Callable
 from datetime import datetime, timedelta
-from typing import TYPE_CHECKING, NamedTuple, Self
+from typing import TYPE_CHECKING, NamedTuple, Self, override
 
 from msgspec import Struct
 from msgspec.structs import replace
-from typing_extensions import override
 
 from proconsul.domain.base import raw_time
 from proconsul.domain.errors import CaNotReadyError, DomainError

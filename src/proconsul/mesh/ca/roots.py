@@ -18,7 +18,7 @@ log = logging.getLogger("proconsul.agent.connect")
 QUERY_S = 60.0
 
 
-def mesh_roots(cache: Cache, datacenter: str) -> AsyncGenerator[IndexedCARoots, None]:
+def mesh_roots(cache: Cache, datacenter: str) -> AsyncGenerator[IndexedCARoots]:
     """Yields the roots now and after each change, and at least every `QUERY_S` seconds.
 
     Errors are not raised but retried, because the last roots stay valid.
@@ -33,7 +33,7 @@ def mesh_roots(cache: Cache, datacenter: str) -> AsyncGenerator[IndexedCARoots, 
     return follow(fetch, partial(log.debug, "roots of the mesh CA cannot be fetched: %s"))
 
 
-def mesh_anchors(cache: Cache, datacenter: str) -> AsyncGenerator[MeshAnchors, None]:
+def mesh_anchors(cache: Cache, datacenter: str) -> AsyncGenerator[MeshAnchors]:
     """Yields the anchors now, after each change, and when a query times out. Errors are retried."""
 
     async def fetch(index: int) -> MeshAnchors:

@@ -167,7 +167,7 @@ async def _change(
             await authority.activate(new, replace(config, modify_index=old.modify_index))
         else:
             await authority.set_config(config)
-    except (CaError, StateError, CertificateError):
+    except CaError, StateError, CertificateError:
         # These errors mean that the root will not be committed later, so its key can go. (But it may be
         # committed already, since the log writes roots before it checks the settings.)
         if is_new and new.state and not new.state.root_in(connect.roots().value):

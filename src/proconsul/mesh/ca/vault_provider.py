@@ -9,10 +9,9 @@ import asyncio
 import hashlib
 import logging
 from functools import partial
-from typing import Self
+from typing import Self, override
 
 from msgspec.structs import replace
-from typing_extensions import override
 
 from proconsul.domain.mesh.ca import types as ca
 from proconsul.domain.mesh.ca.spiffe import authority_common_name

@@ -149,7 +149,7 @@ class CatalogSource:
         envoy_version: tuple[int, ...] = (),
         *,
         is_running: bool = False,
-    ) -> AsyncGenerator[ResourceSet, None]:
+    ) -> AsyncGenerator[ResourceSet]:
         """Yields the proxy's resources once it is registered, and whenever they change.
 
         Raises `ProxyDeniedError`, `UnknownProxyError` after a deregistration, and `ProxyShedError`.

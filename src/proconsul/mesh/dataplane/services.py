@@ -119,7 +119,7 @@ class PublicServices:
 
     def _watch_servers(
         self, call: GrpcCall, request: pb.ServersRequest
-    ) -> AsyncGenerator[list[bytes], None]:
+    ) -> AsyncGenerator[list[bytes]]:
         def current() -> Message:
             response = pb.ServersResponse()
             for server in self._balancer.servers:
@@ -137,7 +137,7 @@ class PublicServices:
 
         return self._watch(call, fetch)
 
-    def _watch_roots(self, call: GrpcCall, _request: pb.Empty) -> AsyncGenerator[list[bytes], None]:
+    def _watch_roots(self, call: GrpcCall, _request: pb.Empty) -> AsyncGenerator[list[bytes]]:
         index = 0
 
         async def fetch(_last: Message | None) -> Message:
@@ -153,7 +153,7 @@ class PublicServices:
 
     async def _watch(
         self, call: GrpcCall, fetch: Callable[[Message | None], Awaitable[Message]]
-    ) -> AsyncGenerator[list[bytes], None]:
+    ) -> AsyncGenerator[list[bytes]]:
         """Yields each new result of `fetch(the last one)`, for as long as the caller's token exists."""
         last = current = None
         while True:

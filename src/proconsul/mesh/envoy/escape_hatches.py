@@ -11,7 +11,7 @@ import json
 import pkgutil
 import re
 from collections.abc import Iterator
-from typing import Any, TypeVar
+from typing import Any
 
 from envoy.config.cluster.v3.cluster_pb2 import Cluster
 from envoy.config.listener.v3 import listener_pb2
@@ -23,7 +23,6 @@ from proconsul.domain.catalog.types import ConnectProxyConfig
 from proconsul.mesh.envoy.api_v2 import translated, translated_cluster
 from proconsul.mesh.envoy.settings import Settings
 
-M = TypeVar("M", bound=Message)
 TRACING_JSON = "envoy_listener_tracing_json"
 _MESSAGES: dict[str, type[Message]] = {
     TRACING_JSON: http_connection_manager_pb2.HttpConnectionManager.Tracing,
@@ -41,7 +40,7 @@ def has_resources(proxy: ConnectProxyConfig) -> bool:
     return any(settings.text(name) for settings in map(Settings, configs) for name in _MESSAGES)
 
 
-def parse_resource(settings: Settings, name: str, type_: type[M]) -> M:
+def parse_resource[M: Message](settings: Settings, name: str, type_: type[M]) -> M:
     """Returns the message in the setting `name`. Raises ValueError, which names the setting.
 
     This imports modules and takes up to 5 ms for each kilobyte, so do not call it on the event loop.

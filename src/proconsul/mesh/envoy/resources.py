@@ -13,13 +13,12 @@ from __future__ import annotations
 import hashlib
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from envoy.config.core.v3.config_source_pb2 import ConfigSource
 from google.protobuf import any_pb2
 from google.protobuf.message import Message
 
-M = TypeVar("M", bound=Message)
 TYPE_PREFIX = "type.googleapis.com/"
 RESOURCE_BYTES_MAX = 4 << 20
 """The limit for the rules, filter chains or routes of a resource. They can grow with the square of the config
@@ -111,7 +110,7 @@ class ResourceTooLargeError(ValueError):
         )
 
 
-def within_limit(messages: Iterable[M]) -> Iterator[M]:
+def within_limit[M: Message](messages: Iterable[M]) -> Iterator[M]:
     """Yields the messages. Raises `ResourceTooLargeError` as soon as they exceed `RESOURCE_BYTES_MAX`
     together."""
     size = 0
@@ -146,7 +145,7 @@ class _Extension(Protocol):
     typed_config: any_pb2.Any
 
 
-def edit_configs(extensions: Iterable[_Extension], type_: type[M]) -> Iterator[M]:
+def edit_configs[M: Message](extensions: Iterable[_Extension], type_: type[M]) -> Iterator[M]:
     """Yields each `typed_config` of this type, and writes it back after the body of the caller's loop."""
     for extension in extensions:
         if extension.typed_config.TypeName() == type_.DESCRIPTOR.full_name:

@@ -55,7 +55,7 @@ class Settings:
             return None
         try:
             number = int(float(self.text(name)))
-        except (ValueError, OverflowError):
+        except ValueError, OverflowError:
             return None
         return min(number, NUMBER_MAX) if number >= 0 else None
 

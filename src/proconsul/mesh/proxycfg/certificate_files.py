@@ -48,6 +48,6 @@ def _version(*paths: str) -> str:
 def _leaf_in(path: str) -> str | None:
     try:
         text = regular_file.read(Path(path), CHAIN_BYTES_MAX).decode(errors="replace")
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return None
     return next(iter(readable_certificates([text])), "")

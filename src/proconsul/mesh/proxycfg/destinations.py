@@ -174,7 +174,7 @@ async def _addresses(query: ProxyQuery, name: str, purpose: str) -> tuple[str, .
     await asyncio.sleep(0 if query.value is None else REFRESH_S)
     try:
         found = sorted(set(await addresses_of(name, purpose)))
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return query.value or ()
     return tuple([address for address in found if ":" not in address] or found)
 

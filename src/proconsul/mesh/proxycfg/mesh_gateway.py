@@ -9,7 +9,7 @@ from __future__ import annotations
 import dataclasses
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from msgspec.structs import replace
 
@@ -69,7 +69,6 @@ from proconsul.util.address import host_port, is_ip
 from proconsul.util.gocase import go_lower
 from proconsul.util.steps import Steps
 
-T = TypeVar("T")
 CUTOFF_DELAY_S = 2.0
 """The sidecars get this long to distrust a removed datacenter, or it would just connect again."""
 _ALL = ServiceResolverSubset()
@@ -224,7 +223,7 @@ def _local_services(
     return services
 
 
-def _by_shard(by_service: Mapping[str, T]) -> Steps[dict[int, dict[str, T]]]:
+def _by_shard[T](by_service: Mapping[str, T]) -> Steps[dict[int, dict[str, T]]]:
     shards: dict[int, dict[str, T]] = {}
     for name, value in by_service.items():
         shards.setdefault(shard_of(name), {})[name] = value

@@ -107,7 +107,7 @@ class SharedEnvoys:
 
     async def watch(
         self, secret: str, envoy_version: tuple[int, ...] = (), *, is_running: bool = False
-    ) -> AsyncGenerator[ResourceSet, None]:
+    ) -> AsyncGenerator[ResourceSet]:
         """Yields the resources of all members whenever they change.
 
         Raises `TokenRefusedError` if no member names the secret at the start.

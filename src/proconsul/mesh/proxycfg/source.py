@@ -189,7 +189,7 @@ class _Builder:
 def _is_small(snapshot: Any) -> bool:
     try:
         return len(msgpack.encode(snapshot)) <= SMALL_SNAPSHOT_BYTES
-    except (ValueError, TypeError, OverflowError):  # a free-form setting may have any value
+    except ValueError, TypeError, OverflowError:  # a free-form setting may have any value
         return False
 
 
@@ -273,7 +273,7 @@ class ProxySource:
         splicer_directory: str = "",
         envoy_version: tuple[int, ...] = (),
         is_running: bool = False,
-    ) -> AsyncGenerator[ResourceSet, None]:
+    ) -> AsyncGenerator[ResourceSet]:
         """Gives the proxy's resources as soon as all of them are known, and whenever they change.
 
         With `stands_by`, the inputs stay current for the next Envoy. The later arguments describe Envoy.
@@ -292,7 +292,7 @@ class ProxySource:
 
     async def _follow(
         self, proxy_id: str, token: str, state: ProxyState, *, is_running: bool
-    ) -> AsyncGenerator[ResourceSet, None]:
+    ) -> AsyncGenerator[ResourceSet]:
         inputs = state.inputs
         builder = _Builder(self._shared, inputs.envoy_version)
         wake = partial(inputs.changed.set)  # it must differ from the callback of the standby

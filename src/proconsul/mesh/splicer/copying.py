@@ -141,7 +141,7 @@ async def _reset_on_failure(*calls: BareSocket) -> AsyncIterator[None]:
     """Resets the calls if the task group within fails. It suppresses only `OSError`."""
     try:
         yield
-    except ExceptionGroup as errors:  # Within `except*`, Python 3.11.2 would wrap a cancellation.
+    except ExceptionGroup as errors:
         await asyncio.sleep(RESET_DELAY_S)  # noqa: ASYNC120 - an eviction resets the call itself
         for call in calls:
             call.reset()

@@ -127,7 +127,7 @@ class BareListener:
                 for _number in range(ACCEPTS_PER_EVENT_MAX):
                     raw, _address = self._listener.raw.accept()
                     _ = self._scope.spawn("serve", self._run(BareSocket(raw)))
-            except (BlockingIOError, ConnectionError):
+            except BlockingIOError, ConnectionError:
                 continue
             except OSError as error:
                 log.warning("cannot accept a connection: %s", error)

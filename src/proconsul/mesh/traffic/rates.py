@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from msgspec import Struct, field
 from msgspec.structs import replace
@@ -21,8 +21,6 @@ from proconsul.domain.mesh.traffic import (
     MeasuredCall,
     ProxySample,
 )
-
-T = TypeVar("T")
 
 
 class CallTally(Struct):
@@ -131,7 +129,7 @@ def _increase(before: ClusterSample | None, after: ClusterSample) -> ClusterSamp
     )
 
 
-def _subtract(after: dict[T, int], before: dict[T, int]) -> dict[T, int]:
+def _subtract[T](after: dict[T, int], before: dict[T, int]) -> dict[T, int]:
     """Returns the positive differences, faster than `Counter` does."""
     return {key: rise for key, count in after.items() if (rise := count - before.get(key, 0)) > 0}
 

@@ -151,5 +151,5 @@ def _open(ticket: _Ticket) -> ListenerRecord | None:
     try:
         encoded = zlib.decompressobj().decompress(b64decode(ticket.compressed), ticket.record_bytes)
         return msgpack.decode(encoded, type=ListenerRecord)
-    except (ValueError, zlib.error, RecursionError):
+    except ValueError, zlib.error, RecursionError:
         return None

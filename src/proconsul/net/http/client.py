@@ -12,11 +12,10 @@ import zlib
 from collections.abc import AsyncGenerator, AsyncIterator, Mapping, Sequence
 from contextlib import aclosing, suppress
 from string import punctuation
-from typing import NamedTuple
+from typing import NamedTuple, override
 from urllib.parse import quote
 
 import httpcore
-from typing_extensions import override
 
 from proconsul.net import http2_client
 from proconsul.net.http.limits import RESPONSE_BYTES_MAX

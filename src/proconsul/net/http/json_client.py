@@ -7,7 +7,7 @@ import math
 import ssl
 from collections.abc import Collection, Iterable, Mapping
 from functools import partial
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 from urllib.parse import urlencode
 
 import msgspec
@@ -18,8 +18,6 @@ from proconsul.net.http.retry import with_retries
 from proconsul.util.errors import ConfigError, ProconsulError
 from proconsul.util.gourl import Url, is_downgrade, parse_url
 from proconsul.util.provider_errors import explanation_in, quoted
-
-T = TypeVar("T")
 
 TIMEOUT_S = 10.0
 REDIRECTS_MAX = 10
@@ -56,7 +54,7 @@ def split_url(url: str, *, referrer: str = "") -> Url:
     return parts
 
 
-async def call_json(
+async def call_json[T](
     url: str,
     result: type[T],
     tls: ssl.SSLContext | None = None,
@@ -115,5 +113,5 @@ async def call_json(
     raise RemoteApiError(f"{shown}: {problem}")
 
 
-def _decode(body: bytes, result: type[T]) -> T:
+def _decode[T](body: bytes, result: type[T]) -> T:
     return cast("T", body) if result is bytes else msgspec.json.decode(body, type=result)

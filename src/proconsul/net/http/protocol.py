@@ -14,9 +14,7 @@ import logging
 import math
 from collections.abc import Callable, Coroutine
 from functools import partial
-from typing import TYPE_CHECKING, Any, TypeAlias, cast
-
-from typing_extensions import override
+from typing import TYPE_CHECKING, Any, TypeAlias, cast, override
 
 from proconsul.net.http.incoming import BODY, HEADERS, IDLE, Incoming, forget, not_kept
 from proconsul.net.http.message import Request, Response, plain_error

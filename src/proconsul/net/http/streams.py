@@ -252,7 +252,7 @@ class _Stream:
             self._release(len(body))
             if self._send_body() and not self._is_closed:
                 self.connection.resume_writing()
-        except (H2Error, StreamError, TimeoutError):
+        except H2Error, StreamError, TimeoutError:
             self.abort()
 
     def _release(self, size: int) -> None:

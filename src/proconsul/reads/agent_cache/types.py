@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Hashable
-from typing import Any, Generic
+from typing import Any
 
 import msgspec
 from msgspec import Struct
@@ -15,7 +15,7 @@ from proconsul.rpc.table import Method, RequestT, ResponseT
 _DAYS_S = 72 * 3600.0
 
 
-class CacheType(Struct, Generic[RequestT, ResponseT], frozen=True):
+class CacheType[RequestT = Any, ResponseT = Any](Struct, frozen=True):
     """One kind of request. Requests that differ in `fields` have separate entries."""
 
     name: str

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 from functools import partial
-from typing import Generic, TypeVar
 
 from proconsul.domain.codec.decoding import BATCH_BYTES
 from proconsul.domain.error_decoder import remote_error
@@ -38,10 +37,8 @@ ROUND_TRIP_S_MAX = 1.0
 BATCHED_S_MAX = CALL_S
 """Calls with a later deadline are blocking queries, which would use up the places in the batch stream."""
 
-S = TypeVar("S", bound=PushStream)
 
-
-class RpcClientStream(Generic[S]):
+class RpcClientStream[S: PushStream]:
     """A stream that carries one call after another."""
 
     def __init__(self, stream: S, response_bytes_max: int = RESPONSE_BYTES_MAX) -> None:

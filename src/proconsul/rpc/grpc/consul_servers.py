@@ -119,7 +119,7 @@ class ConsulServers:
                     await asyncio.sleep(IDLE_S)
         except HopError as error:
             connection.error = error
-        except (StreamError, TimeoutError):
+        except StreamError, TimeoutError:
             pass  # the waiting calls report it
         finally:
             connection.ready.set()

@@ -9,7 +9,6 @@ from __future__ import annotations
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import aclosing
 from dataclasses import dataclass
-from typing import TypeVar
 
 from google.protobuf.message import Message
 
@@ -18,8 +17,6 @@ from proconsul.proto import parse
 from proconsul.rpc.grpc.call import GrpcCall, GrpcError, Status
 from proconsul.runtime.clients import BusyError
 from proconsul.util.errors import ProconsulError, WireError
-
-R = TypeVar("R", bound=Message)
 
 
 @dataclass(frozen=True, slots=True)
@@ -32,7 +29,7 @@ class GrpcMethod:
     """True if the handler only makes an RPC, which is counted and audited in its place."""
 
 
-def unary(
+def unary[R: Message](
     path: str,
     request_type: type[R],
     respond: Callable[[GrpcCall, R], Awaitable[Message]],
@@ -48,10 +45,10 @@ def unary(
     return GrpcMethod(path, handle, wraps_rpc)
 
 
-def server_streaming(
+def server_streaming[R: Message](
     path: str,
     request_type: type[R],
-    respond: Callable[[GrpcCall, R], AsyncGenerator[Sequence[bytes], None]],
+    respond: Callable[[GrpcCall, R], AsyncGenerator[Sequence[bytes]]],
 ) -> GrpcMethod:
     """Returns a method with one request. `respond` yields batches of encoded responses."""
 

@@ -158,7 +158,7 @@ class GrpcSession:
     async def _respond(self, call: GrpcCall) -> None:
         try:
             await self._handle(call)
-        except (TimeoutError, H2Error):
+        except TimeoutError, H2Error:
             call.abort()
         except GrpcError as error:
             call.finish(error.status, str(error))

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import Any, TypeAlias, TypeVar, cast
+from typing import Any, TypeAlias, cast
 
 from proconsul.domain.base import decode, encode
 from proconsul.domain.codec.decoding import BATCH_BYTES
@@ -18,7 +18,6 @@ from proconsul.runtime.budget import ByteBudget
 from proconsul.runtime.workers import compute
 from proconsul.util.errors import RemoteError, WireError
 
-T = TypeVar("T")
 Meter: TypeAlias = Callable[[int], None]
 """Is called with the size of each further part of a long response. It raises to end the call."""
 Transmit: TypeAlias = Callable[[bytes, Meter | None], Awaitable[bytes]]
@@ -93,5 +92,5 @@ class BranchLink:
             buffered.add(branch, -size)
 
 
-async def _by_size(message: bytes, work: Callable[[], T]) -> T:
+async def _by_size[T](message: bytes, work: Callable[[], T]) -> T:
     return work() if len(message) <= INLINE_BYTES_MAX else await compute(work)

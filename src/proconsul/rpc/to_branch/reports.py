@@ -82,7 +82,7 @@ def checked_report(method: Method, response: Any, branch: str) -> Any:
         raise WireError(f"its report exceeds {DOCUMENT_BYTES_MAX} bytes")
     try:
         document = msgspec.json.decode(response.document, type=dict[str, Any])
-    except (msgspec.DecodeError, ValueError, RecursionError):
+    except msgspec.DecodeError, ValueError, RecursionError:
         raise WireError("its report is not a JSON object") from None
     rewriter = _Rewriter(method, branch)
     return ServerReport(msgspec.json.encode(rewriter.rewrite("", document, 0)).decode())

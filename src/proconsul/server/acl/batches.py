@@ -3,16 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
-from typing import TypeVar
-
-S = TypeVar("S")
 
 BATCH_DELETES_MAX = 4096
 BATCH_BYTES = 64 * 1024
 """A batch ends once it has this many bytes, because a command is encoded and decoded in one call."""
 
 
-def batches(rows: Sequence[S], size: Callable[[S], int]) -> Iterator[Sequence[S]]:
+def batches[S](rows: Sequence[S], size: Callable[[S], int]) -> Iterator[Sequence[S]]:
     """The rows in order, in parts of about `BATCH_BYTES`."""
     start = total = 0
     for position, row in enumerate(rows):

@@ -7,7 +7,6 @@ Consul's message (agent/consul/acl_endpoint.go).
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import TypeVar
 
 from msgspec import UNSET, UnsetType
 from msgspec.structs import replace
@@ -33,8 +32,6 @@ from proconsul.state.acl_queries import AclQueries
 from proconsul.state.errors import StateError
 from proconsul.state.table import Table
 from proconsul.util.goquote import go_quote
-
-T = TypeVar("T")
 
 _NAMES = {"policy": POLICY_NAME, "role": ROLE_NAME}
 
@@ -97,7 +94,7 @@ def identified(rows: AclQueries, table: Table[Named], row: Named) -> Named:
 # --- permissions
 
 
-def rows_of_token(ids: list[str] | None, rows: Mapping[str, T | None]) -> list[T] | None:
+def rows_of_token[T](ids: list[str] | None, rows: Mapping[str, T | None]) -> list[T] | None:
     """The rows with these ids, each once, for agents that resolve a token. None stands for an invalid row.
 
     Raises `PermissionDeniedError` if one of the ids does not belong to the token, that is, to `rows`.

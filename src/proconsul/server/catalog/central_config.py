@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, TypeVar
+from typing import Any
 
 from msgspec.structs import replace
 
@@ -20,10 +20,8 @@ from proconsul.state.store import Store
 from proconsul.state.watch import QueryResult
 from proconsul.util.steps import Steps
 
-T = TypeVar("T")
 
-
-def merge_rows(
+def merge_rows[T](
     store: Store, result: QueryResult[list[T]], merge: Callable[[T, Find], T]
 ) -> Steps[QueryResult[list[T]]]:
     """Applies one of the functions below to each row. A blocking query also ends when an entry changes."""

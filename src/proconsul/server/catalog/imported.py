@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from copy import copy
-from typing import TypeVar
 
 from msgspec import UnsetType
 
@@ -16,8 +15,6 @@ from proconsul.state.store import Store
 from proconsul.state.watch import QueryResult
 from proconsul.util.steps import Steps
 
-T = TypeVar("T")
-
 
 def catalog_for(
     context: ServerContext, peer: str | UnsetType | None, call: Call
@@ -28,7 +25,7 @@ def catalog_for(
     return context.store.catalog_of(peer), Call(call.authorizer.for_imported(), call.source)
 
 
-def of_all_peers(
+def of_all_peers[T](
     store: Store,
     acl: AclFilter,
     fetch: Callable[[CatalogQueries, AclFilter], Steps[QueryResult[list[T]]]],

@@ -5,7 +5,6 @@ from __future__ import annotations
 import math
 from collections.abc import Callable
 from operator import attrgetter
-from typing import TypeVar
 
 from proconsul.domain import options as o
 from proconsul.domain.catalog.coordinate import Coordinate
@@ -13,11 +12,10 @@ from proconsul.gossip.core.serf.coordinate import VivaldiCoordinate
 from proconsul.server.context import ServerContext
 from proconsul.state.store import Store
 
-T = TypeVar("T")
 _NODE = attrgetter("node")
 
 
-def near(
+def near[T](
     context: ServerContext,
     request: o.DCSpecificRequest | o.ServiceSpecificRequest | o.ChecksInStateRequest,
     rows: list[T],
@@ -33,7 +31,9 @@ def near(
     return nearest_first(context.store, source.node, rows, node_of)
 
 
-def nearest_first(store: Store, node: str, rows: list[T], node_of: Callable[[T], str]) -> list[T]:
+def nearest_first[T](
+    store: Store, node: str, rows: list[T], node_of: Callable[[T], str]
+) -> list[T]:
     """Sorts rows by their distance from `node`. Rows without a coordinate come last."""
     own = store.coordinates.set_of(node)
     if not own:

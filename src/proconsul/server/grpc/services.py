@@ -79,7 +79,7 @@ class GrpcServices:
 
     async def _subscribe(
         self, call: GrpcCall, request: SubscribeRequest
-    ) -> AsyncGenerator[list[bytes], None]:
+    ) -> AsyncGenerator[list[bytes]]:
         subject = messages.subject_of(request)
         token = request.token
         index = request.index

@@ -44,7 +44,7 @@ BACKOFF_S_MAX = 10.0
 
 async def local_events(
     publisher: EventPublisher, subject: Subject, token: str, index: int
-) -> AsyncGenerator[Event, None]:
+) -> AsyncGenerator[Event]:
     """Yields a snapshot unless `index` is current, and then deltas. Raises as `publisher.subscribe` does."""
     held: list[Any] | None = None
     while True:
@@ -67,7 +67,7 @@ async def local_events(
 
 async def remote_events(
     call: RpcCaller, subject: Subject, token: str, datacenter: str
-) -> AsyncGenerator[Event, None]:
+) -> AsyncGenerator[Event]:
     """Yields a snapshot, and then the deltas between blocking queries. Raises their errors."""
     options = {"token": token, "datacenter": datacenter, "max_query_time_ns": REMOTE_WAIT_NS}
     index, held = await _query(call, subject, **options, allow_stale=True)

@@ -215,7 +215,7 @@ class ReplicaComparison:
                 peer.destination, methods.STATUS_STATE_DIGEST.name, request, self._clock() + CALL_S
             )
             report = decode(response, StateDigest)
-        except (ProconsulError, TimeoutError):
+        except ProconsulError, TimeoutError:
             return None
         return report if report.server_id == peer.id else None
 

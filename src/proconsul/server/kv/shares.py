@@ -133,7 +133,7 @@ async def changing_shares(
             await command.commit(context)
         try:
             yield
-        except (StateError, RequestError):  # After other errors, the write may still be applied.
+        except StateError, RequestError:  # After other errors, the write may still be applied.
             await fit_records(context)  # noqa: ASYNC120 - a cancelled call needs no error
             raise
         await fit_records(context)

@@ -10,7 +10,6 @@ import logging
 import re
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
-from typing import TypeVar
 
 from msgspec import json
 from msgspec.structs import replace
@@ -41,7 +40,6 @@ from proconsul.util.gocase import go_lower
 
 log = logging.getLogger("proconsul.federation")
 
-T = TypeVar("T")
 
 ROW_BYTES_MAX = 2 << 10
 """The limit for the JSON of one row that another server sends."""
@@ -233,7 +231,7 @@ class _Validator:
         )
 
 
-def _where(rows: Mapping[str, T], is_valid: Callable[[T], bool]) -> dict[str, T]:
+def _where[T](rows: Mapping[str, T], is_valid: Callable[[T], bool]) -> dict[str, T]:
     return {key: row for key, row in rows.items() if is_valid(row)}
 
 
@@ -303,5 +301,5 @@ def _is_readable(root: Root) -> bool:
     try:
         is_single = pem_of(load_certificate(root.certificate)) == root.certificate
         return is_single and oldest_generation(root.certificate) == root.generation
-    except (CertificateError, ValueError):
+    except CertificateError, ValueError:
         return False

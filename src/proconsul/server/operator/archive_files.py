@@ -6,9 +6,7 @@ import asyncio
 import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
-from typing import IO, BinaryIO, TypeVar
-
-File = TypeVar("File", bound=IO[bytes])
+from typing import IO, BinaryIO
 
 ARCHIVE_MODULE = "proconsul.raft.snapshot_archive"
 """This module is loaded at the first request, to save memory."""
@@ -21,7 +19,7 @@ def temporary_file(directory: str | None = None) -> BinaryIO:
 
 
 @contextmanager
-def closing_on_thread(file: File) -> Iterator[File]:
+def closing_on_thread[File: IO[bytes]](file: File) -> Iterator[File]:
     """Closes a file on a thread at the end, without waiting for that.
 
     Closing a file that has no name frees all its blocks, which takes 100 ms for 200 MB.

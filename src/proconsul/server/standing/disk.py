@@ -82,7 +82,7 @@ def read(directory: Path) -> DiskRecord | None:
     """
     try:
         record = _FORMAT.parse((directory / FILE).read_bytes())
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return None
     except NewerFormatError as error:
         raise ConfigError(

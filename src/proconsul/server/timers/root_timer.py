@@ -62,7 +62,7 @@ class RootTimer:
         try:
             async with asyncio.timeout(QUERY_S):
                 clock = await context.call_datacenter(methods.STATUS_CLOCK, datacenter, request)
-        except (ProconsulError, TimeoutError):
+        except ProconsulError, TimeoutError:
             return None
         return clock.unix_s - context.unix_ns() / 1e9
 

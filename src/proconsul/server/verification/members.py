@@ -151,7 +151,7 @@ class VerifiedMembers:
         try:
             to = Destination(self._pool.local().tags["dc"], "", parse_host_port(peer.address))
             found = await self._verifier.verify(to, None)
-        except (ProconsulError, ValueError):
+        except ProconsulError, ValueError:
             return False
         if found.meta.id != peer.id or not found.is_alive:
             return False

@@ -8,7 +8,6 @@ from __future__ import annotations
 import heapq
 from collections import defaultdict
 from collections.abc import Callable, Iterable
-from typing import TypeVar
 
 from proconsul.domain.catalog.matching import has_meta
 from proconsul.domain.catalog.types import (
@@ -21,8 +20,6 @@ from proconsul.domain.catalog.types import (
 from proconsul.state.tables import InstanceKey, NodeRows, Tables
 from proconsul.util.gocase import go_lower
 from proconsul.util.steps import ROWS_PER_STEP, Steps, map_rows
-
-T = TypeVar("T")
 
 _JOINED_MAX = 2048
 """How many instances of one node are joined in a step. Each may repeat thousands of the node's checks."""
@@ -54,7 +51,7 @@ def tags_by_service(
     return found
 
 
-def in_order(rows: dict[str, T]) -> list[T]:
+def in_order[T](rows: dict[str, T]) -> list[T]:
     """Returns the rows in the order of their keys."""
     return [rows[key] for key in sorted(rows)]
 
@@ -105,7 +102,7 @@ def instances_of(rows: NodeRows, keys: list[str]) -> list[CheckServiceNode]:
     return [cached[key] for key in keys]
 
 
-def by_node(
+def by_node[T](
     t: Tables, groups: list[list[InstanceKey]], make: Callable[[NodeRows, list[str]], list[T]]
 ) -> Steps[list[T]]:
     """Calls `make` for each node with the IDs of its instances, and joins the results, group by group.

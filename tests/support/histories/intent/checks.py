@@ -70,7 +70,7 @@ class _Call:
                 self._stream = self._stream or await tcp.connect(self._address, timeout.when())
                 await self._stream.write(b"hello")
                 return await self._stream.read() == self._response
-        except (ProconsulError, TimeoutError):
+        except ProconsulError, TimeoutError:
             return False
 
     def close(self) -> None:

@@ -4,9 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from types import SimpleNamespace
-from typing import Any, cast
-
-from typing_extensions import override
+from typing import Any, cast, override
 
 from proconsul.diagnostics.sites.route_probes import RouteProbes
 from proconsul.runtime.scope import TaskScope

@@ -89,7 +89,7 @@ def test_agrees_with_an_engine_that_backtracks() -> None:
             with warnings.catch_warnings():
                 warnings.simplefilter("ignore")
                 theirs = re.compile(expression)
-        except (RegexpError, re.error):
+        except RegexpError, re.error:
             continue
         compared += 1
         text = "".join(rng.choice("ab\n 2") for _ in range(rng.randint(0, 6)))

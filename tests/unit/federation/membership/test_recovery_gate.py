@@ -60,7 +60,7 @@ def serves(gate: CallGate, method: Method, node: str = "") -> bool:
         if node:
             gate.receive(method, PeerInfo(("10.0.0.1", 1), key_id=f"key-{node}"))
         gate.handle_now(method)
-    except (NoLeaderError, PermissionDeniedError):
+    except NoLeaderError, PermissionDeniedError:
         return False
     return True
 

@@ -113,7 +113,7 @@ async def test_a_transfer_ends_at_the_primarys_keys_through_writes_restarts_and_
     while completed < 12:
         try:
             await site.run(primary.ask, {}, "")
-        except (TimeoutError, DomainError):
+        except TimeoutError, DomainError:
             continue
         completed += 1
         for prefix in PREFIXES:

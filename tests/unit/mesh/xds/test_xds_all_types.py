@@ -63,7 +63,7 @@ async def test_destinations_come_before_what_leads_there_and_go_after_it(
 
     async def watch(
         proxy_id: str, _token: str, _domain: str, _node: str, _envoy: object
-    ) -> AsyncGenerator[ResourceSet, None]:
+    ) -> AsyncGenerator[ResourceSet]:
         if not proxy_id:
             raise UnknownProxyError("no proxy has the empty id")
         while True:

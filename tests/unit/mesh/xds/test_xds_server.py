@@ -39,7 +39,7 @@ class Source:
 
     async def watch(
         self, proxy_id: str, token: str, _domain: str, _node: str, _envoy: object
-    ) -> AsyncGenerator[ResourceSet, None]:
+    ) -> AsyncGenerator[ResourceSet]:
         self.token = token
         if "denied" in {proxy_id, token}:
             raise ProxyDeniedError("permission denied")

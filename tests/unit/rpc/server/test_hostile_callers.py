@@ -5,9 +5,9 @@ from __future__ import annotations
 import asyncio
 from collections import Counter
 from contextlib import suppress
+from typing import override
 
 import pytest
-from typing_extensions import override
 
 from proconsul.net.stream import PeerInfo, StreamError
 from proconsul.rpc import limits

@@ -5,9 +5,9 @@ from __future__ import annotations
 import asyncio
 import logging
 from pathlib import Path
+from typing import override
 
 import pytest
-from typing_extensions import override
 
 from proconsul.net.stream import PeerInfo
 from proconsul.rpc.client.connection import RpcClientStream

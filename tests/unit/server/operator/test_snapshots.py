@@ -9,10 +9,9 @@ import threading
 from collections.abc import AsyncIterator
 from contextlib import nullcontext
 from types import SimpleNamespace
-from typing import Any
+from typing import Any, override
 
 import pytest
-from typing_extensions import override
 
 from proconsul.app.server import Server
 from proconsul.domain.acl.authorizer import AllowAll

@@ -113,7 +113,7 @@ def _load_libcloud(endpoint: ApiEndpoint | None) -> None:
 
 
 def _verify_certificates_like_go() -> None:
-    """Keeps urllib3 from demanding the strict profile of RFC 5280, as it does since Python 3.13.
+    """Keeps urllib3 from demanding the strict profile of RFC 5280.
 
     That profile refuses private CAs that Consul and our other clients accept. Chains, dates and names are
     still verified. libcloud takes no `SSLContext`, so this replaces the flag that urllib3 would add.

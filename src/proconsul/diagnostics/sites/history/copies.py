@@ -106,7 +106,7 @@ class HistoryCopies:
         request = h.HistoryCopyRequest(account_since_s=max(0, gap[0] - CLOCK_BEHIND_S_MAX))
         try:
             response = await self._call(servers[0], request, ACCOUNT_TIMEOUT_S)
-        except (UnknownMethodError, PermissionDeniedError):
+        except UnknownMethodError, PermissionDeniedError:
             return True
         except (ProconsulError, TimeoutError) as error:
             log.debug("failed to fetch a site's history: site=%s error=%s", name, error)

@@ -174,7 +174,7 @@ def _number(name: str, value: Any, default: float) -> float:
         raise _wrong(name, "int", value)
     try:
         number = float(value)
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         number = math.nan
     if not math.isfinite(number):
         raise CaConfigError(

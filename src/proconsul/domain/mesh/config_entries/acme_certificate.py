@@ -10,12 +10,11 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable, Iterator
 from hashlib import sha256
-from typing import Self
+from typing import Self, override
 from urllib.parse import urlsplit
 
 from msgspec import field
 from msgspec.structs import replace
-from typing_extensions import override
 
 from proconsul.compat.capabilities import Capability
 from proconsul.domain.base import GoStruct, Int64

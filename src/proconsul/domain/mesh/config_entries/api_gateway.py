@@ -13,11 +13,10 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator
 from itertools import combinations
-from typing import Annotated, Self, TypeAlias
+from typing import Annotated, Self, TypeAlias, override
 
 from msgspec import UNSET, field
 from msgspec.structs import replace
-from typing_extensions import override
 
 from proconsul.compat.capabilities import Capability
 from proconsul.domain.acl.authorizer import Authorizer

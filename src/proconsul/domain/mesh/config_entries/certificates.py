@@ -4,10 +4,9 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator
-from typing import Annotated, Self
+from typing import Annotated, Self, override
 
 from msgspec.structs import replace
-from typing_extensions import override
 
 from proconsul.compat.capabilities import Capability
 from proconsul.domain.acl.authorizer import Authorizer

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 from itertools import islice
-from typing import Annotated, Self, TypeVar
+from typing import Annotated, Self
 
 from msgspec import UNSET
 from msgspec.structs import replace
@@ -22,8 +22,6 @@ from proconsul.domain.errors import DomainError
 from proconsul.domain.fields import Tag, declared_fields
 from proconsul.util.errors import ProconsulError
 from proconsul.util.goquote import go_quote as quote
-
-E = TypeVar("E", bound=GoStruct)
 
 WILDCARD = "*"
 DEFAULT_NAMESPACE = "default"
@@ -141,7 +139,7 @@ class ConfigEntry(_LastFields, frozen=True, gc=False):
         yield "Name", self.name
 
 
-def unset_if_empty(entry: E) -> E:
+def unset_if_empty[E: GoStruct](entry: E) -> E:
     """Unsets the later fields that have Go's zero value, so that they stay out of the log."""
     empty = {
         field.name: UNSET

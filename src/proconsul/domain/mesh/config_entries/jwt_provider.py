@@ -8,12 +8,11 @@ from __future__ import annotations
 import json
 from base64 import b64decode
 from collections.abc import Iterable, Iterator
-from typing import Annotated, Self
+from typing import Annotated, Self, override
 from urllib.parse import urlsplit
 
 from msgspec import field
 from msgspec.structs import astuple, replace
-from typing_extensions import override
 
 from proconsul.compat.capabilities import Capability
 from proconsul.domain.acl.authorizer import Authorizer
@@ -45,7 +44,7 @@ class LocalJWKS(_Sparse, frozen=True, gc=False):
         try:
             keys = json.loads(_from_base64(self.jwks))["keys"] if self.jwks else ()
             return any("k" in key or "d" in key for key in keys)
-        except (ValueError, LookupError, TypeError, RecursionError):
+        except ValueError, LookupError, TypeError, RecursionError:
             return True
 
 
@@ -237,7 +236,7 @@ def _local_problems(local: LocalJWKS) -> Iterator[str]:
     elif local.jwks:
         try:
             json.loads(_from_base64(local.jwks))["keys"][0]["kty"]
-        except (ValueError, LookupError, TypeError, RecursionError):
+        except ValueError, LookupError, TypeError, RecursionError:
             yield 'JWKS must be valid base64 encoded string of a key set, {"keys": [...]}'
 
 

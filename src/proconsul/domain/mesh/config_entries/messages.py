@@ -8,12 +8,11 @@ more.
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Any, Self
+from typing import Any, Self, override
 
 import msgspec
 from msgspec import UNSET, Raw, UnsetType, field
 from msgspec.structs import asdict, replace
-from typing_extensions import override
 
 from proconsul.domain.base import (
     GoStruct,

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator
+from typing import override
 
 from msgspec import field
-from typing_extensions import override
 
 from proconsul.compat.capabilities import Capability
 from proconsul.domain.base import GoStruct

@@ -6,11 +6,10 @@ Its rules are stricter than Consul's. If Envoy refuses one pattern, it keeps all
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from typing import Annotated, Self
+from typing import Annotated, Self, override
 
 from msgspec import UNSET, Raw, field
 from msgspec.structs import replace
-from typing_extensions import override
 
 from proconsul.compat.capabilities import Capability
 from proconsul.domain.acl.authorizer import Authorizer

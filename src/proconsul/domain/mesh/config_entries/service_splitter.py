@@ -5,11 +5,10 @@ from __future__ import annotations
 import math
 import struct
 from collections.abc import Iterator
-from typing import Annotated, Self
+from typing import Annotated, Self, override
 
 from msgspec import UNSET
 from msgspec.structs import replace
-from typing_extensions import override
 
 from proconsul.compat.capabilities import Capability
 from proconsul.domain.fields import Later, Tag, ToJson

@@ -8,10 +8,9 @@ See docs/design/replication.md.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from typing import Self
+from typing import Self, override
 
 from msgspec.structs import replace
-from typing_extensions import override
 
 from proconsul.compat.capabilities import Capability
 from proconsul.domain.acl.authorizer import Authorizer

@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-from typing import Annotated, Self
+from typing import Annotated, Self, override
 
 from msgspec import Raw
 from msgspec.structs import replace
-from typing_extensions import override
 
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.base import NIL, GoStruct

@@ -6,10 +6,9 @@ It is also the command in the log. Consul has nothing like it.
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Annotated, Self
+from typing import Annotated, Self, override
 
 from msgspec import UNSET, Raw, UnsetType
-from typing_extensions import override
 
 from proconsul.compat.capabilities import Capability
 from proconsul.domain.base import NIL, GoStruct, SelfMarshalled, Uint64, encode, is_nil

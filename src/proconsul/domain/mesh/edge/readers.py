@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from typing import override
 
 from msgspec.structs import asdict
-from typing_extensions import override
 
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.mesh.config_entries import kinds as c

@@ -15,7 +15,6 @@ cover a datacenter.
 from __future__ import annotations
 
 from collections.abc import Callable, Hashable, Iterable, Iterator
-from typing import TypeVar
 
 from msgspec import UNSET
 from msgspec.structs import replace
@@ -36,10 +35,10 @@ from proconsul.domain.mesh.destination_names import scope_of
 from proconsul.domain.mesh.intentions import types as ixn
 from proconsul.domain.mesh.intentions.types import Intention
 
-Rule = TypeVar("Rule", Intention, SourceIntention)
 
-
-def without_rivals(covering: Iterable[Rule], key: Callable[[Rule], Hashable]) -> Iterator[Rule]:
+def without_rivals[Rule: (Intention, SourceIntention)](
+    covering: Iterable[Rule], key: Callable[[Rule], Hashable]
+) -> Iterator[Rule]:
     """Yields the rule that decides among each set of rivals, by the table of this module."""
     rivals: dict[Hashable, list[Rule]] = {}
     for rule in covering:
@@ -125,14 +124,16 @@ def allows_all(rule: Intention | SourceIntention) -> bool:
     return rule.action == ALLOW and not rule.permissions
 
 
-def as_denial(rule: Rule) -> Rule:
+def as_denial[Rule: (Intention, SourceIntention)](rule: Rule) -> Rule:
     """Returns the rule as a denial without permissions."""
     if isinstance(rule, Intention):
         return ixn.with_hash(ixn.completed(replace(rule, action=DENY, permissions=UNSET)))
     return replace(rule, action=DENY, permissions=None)
 
 
-def _strictest(rules: Iterable[Rule], key: Callable[[Rule], Hashable]) -> list[Rule]:
+def _strictest[Rule: (Intention, SourceIntention)](
+    rules: Iterable[Rule], key: Callable[[Rule], Hashable]
+) -> list[Rule]:
     """Returns for each set of rivals a denial if one with a scope restricts, or else the one without."""
     found: dict[Hashable, Rule] = {}
     for rule in rules:

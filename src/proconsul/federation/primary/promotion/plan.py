@@ -185,7 +185,7 @@ class Planner:
             return await self._exchange.call(to, methods.FEDERATION_INSPECT, request)
         except RemoteError as error:
             return error
-        except (ProconsulError, TimeoutError):
+        except ProconsulError, TimeoutError:
             return None
 
     def _findings(

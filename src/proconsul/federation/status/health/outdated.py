@@ -77,6 +77,6 @@ async def probe_release(
             await server.send(to, methods.CONNECT_CA_LEAF_HOLDERS.name, encode(request), deadline)
     except UnknownMethodError:
         return outdated_site(datacenter)
-    except (ProconsulError, TimeoutError):
+    except ProconsulError, TimeoutError:
         pass
     return None

@@ -59,6 +59,6 @@ async def _awaited(context: ServerContext, datacenter: str) -> list[str]:
     try:
         async with asyncio.timeout(PROGRESS_S):
             progress = await context.call(methods.AGENT_CA_PROGRESS, request)
-    except (ProconsulError, TimeoutError):
+    except ProconsulError, TimeoutError:
         return [] if datacenter == context.datacenter else [datacenter]
     return [f"{datacenter}/{node}" for node, _ in progress.waiting]

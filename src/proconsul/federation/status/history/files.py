@@ -10,7 +10,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
-from typing import Generic, TypeVar
+from typing import TypeVar
 
 from proconsul.domain.golang.json import to_json
 from proconsul.runtime import atomic_file
@@ -19,13 +19,12 @@ from proconsul.runtime.journaled_file import JournaledFile
 
 log = logging.getLogger("proconsul.federation")
 
-T = TypeVar("T")
 R = TypeVar("R")
 
 RETRY_S = 60.0
 
 
-class HistoryFile(Generic[T]):
+class HistoryFile[T]:
     """A value in JSON, below `history/` in the data directory. Without a directory, nothing is stored."""
 
     def __init__(self, data_dir: Path | None, name: str, type_: type[T]) -> None:
@@ -62,7 +61,7 @@ class HistoryFile(Generic[T]):
         atomic_file.write(path, self._format.stamped(content).decode())
 
 
-class HistoryJournal(Generic[T]):
+class HistoryJournal[T]:
     """Like a `HistoryFile`, but for a value whose changes are appended, as values of the same type."""
 
     def __init__(self, data_dir: Path | None, name: str, type_: type[T]) -> None:

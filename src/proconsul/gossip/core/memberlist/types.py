@@ -5,10 +5,9 @@ from __future__ import annotations
 from collections.abc import Sequence
 from functools import lru_cache
 from ipaddress import IPv4Address, IPv6Address, ip_address
-from typing import Protocol
+from typing import Protocol, override
 
 import msgspec
-from typing_extensions import override
 
 from proconsul.util.address import Address, host_port
 from proconsul.util.refusal import Refusal

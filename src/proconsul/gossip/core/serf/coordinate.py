@@ -138,7 +138,7 @@ class CoordinateClient:
         self, to: Sequence[float], source: Sequence[float]
     ) -> tuple[list[float], float]:
         """Returns the direction and the distance; a random direction and 0 for two equal points."""
-        difference = list(map(operator.sub, to, source))
+        difference = list(map(operator.sub, to, source, strict=False))
         if (magnitude := math.hypot(*difference)) > _ZERO:
             return [part / magnitude for part in difference], magnitude
         difference = [self._rng.random() - 0.5 for _ in to]

@@ -5,8 +5,6 @@ Serf 0.9.4 has three such clocks: for members, events and queries (`lamport.go`,
 
 from __future__ import annotations
 
-from typing import Generic, TypeVar
-
 from msgspec import Struct
 
 # Beyond `_FREE_MAX`, one message advances a clock by at most `_LEAD_MAX`. Times have 64 bits, and a forged
@@ -36,8 +34,6 @@ class LamportClock:
         return other < self.time
 
 
-T = TypeVar("T")
-
 _PER_TIME_MAX = 1024
 """Different items with the same Lamport time. Normal clusters have a few; more is a flood."""
 RING_BYTES_MAX = 4 << 20
@@ -46,7 +42,7 @@ _ITEM_BYTES = 200
 """The memory of an item without its content."""
 
 
-class _Slot(Struct, Generic[T]):
+class _Slot[T](Struct):
     """The items of one Lamport time, and the memory that they need."""
 
     ltime: int
@@ -54,7 +50,7 @@ class _Slot(Struct, Generic[T]):
     size: int = 0
 
 
-class RecentRing(Generic[T]):
+class RecentRing[T]:
     """A ring of items, indexed by Lamport time modulo its size. Older items are ignored."""
 
     def __init__(self, size: int) -> None:

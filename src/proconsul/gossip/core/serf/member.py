@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from enum import IntEnum
+from typing import override
 
 import msgspec
-from typing_extensions import override
 
 
 class MemberStatus(IntEnum):

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, TypeVar
+from typing import Any
 
 from msgspec.structs import replace
 
@@ -31,15 +31,13 @@ from proconsul.rpc.table import Method, RequestT, ResponseT
 from proconsul.runtime.workers import compute
 from proconsul.util.errors import ProconsulError
 
-R = TypeVar("R")
-
 
 def required_id(req: ApiRequest, noun: str) -> str:
     """Returns the ID or name in the path. Raises `HttpError` with the `noun` if it is empty."""
     return req.required_rest(f"Bad request: Missing {noun}")
 
 
-async def decoded(api: HttpApi, read: Callable[[bytes], R], req: ApiRequest, noun: str) -> R:
+async def decoded[R](api: HttpApi, read: Callable[[bytes], R], req: ApiRequest, noun: str) -> R:
     """Decodes the body into a row, which errors call `noun`. Raises `HttpError`."""
     with decode_errors(f"Bad request: {noun} decoding failed"):
         return await api.decode(read, req.request.body)
@@ -251,7 +249,7 @@ async def translate_token(api: HttpApi, req: ApiRequest) -> Response:
     """Returns the rules of a legacy token in the present syntax."""
     if not req.rest:
         raise refused("Missing token ID")
-    options = query_options(req, api.config) | {"min_query_index": 0}
+    options: dict[str, Any] = query_options(req, api.config) | {"min_query_index": 0}
     request = r.ACLTokenGetRequest(token_id=req.rest, token_id_type=t.ID_ACCESSOR, **options)
     out = await call_acl(api, methods.ACL_TOKEN_READ, request)
     if out.token is None:

@@ -87,5 +87,5 @@ def _check_signatures(chain: list[x509.Certificate]) -> None:
         public_key_of(issuer)  # This refuses the kinds of key that take seconds to load.
         try:
             certificate.verify_directly_issued_by(issuer)
-        except (ValueError, TypeError, InvalidSignature, UnsupportedAlgorithm):
+        except ValueError, TypeError, InvalidSignature, UnsupportedAlgorithm:
             raise CertificateError("a certificate is not signed by the next one") from None

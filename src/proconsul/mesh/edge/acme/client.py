@@ -10,7 +10,7 @@ import asyncio
 from collections.abc import Callable
 from datetime import datetime, timedelta
 from functools import partial
-from typing import Any, TypeVar, cast
+from typing import Any, TypeVar, cast, override
 
 from acme import challenges, crypto_util, errors, messages
 from acme.client import ClientNetwork, ClientV2
@@ -20,7 +20,6 @@ from josepy.json_util import field
 from josepy.jwa import ES256
 from josepy.jwk import JWKEC
 from requests import Response
-from typing_extensions import override
 
 from proconsul import VERSION
 from proconsul.domain.mesh.config_entries.acme_certificate import AcmeCertificateConfigEntry

@@ -13,11 +13,10 @@ import asyncio
 import ssl
 from functools import partial
 from io import BytesIO
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, override
 
 from requests import PreparedRequest, Response
 from requests.adapters import BaseAdapter
-from typing_extensions import override
 
 from proconsul.mesh.edge.acme.schedule import OrderError
 from proconsul.net.http.fetch import fetch, without

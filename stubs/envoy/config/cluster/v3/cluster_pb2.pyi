@@ -14,7 +14,9 @@ from envoy.config.core.v3 import health_check_pb2 as _health_check_pb2
 from envoy.config.core.v3 import protocol_pb2 as _protocol_pb2
 from envoy.config.core.v3 import resolver_pb2 as _resolver_pb2
 from envoy.config.endpoint.v3 import endpoint_pb2 as _endpoint_pb2
-from envoy.type.metadata.v3 import metadata_pb2 as _metadata_pb2
+from envoy.config.metrics.v3 import stats_pb2 as _stats_pb2
+from envoy.type.matcher.v3 import metadata_pb2 as _metadata_pb2
+from envoy.type.metadata.v3 import metadata_pb2 as _metadata_pb2_1
 from envoy.type.v3 import percent_pb2 as _percent_pb2
 from google.protobuf import any_pb2 as _any_pb2
 from google.protobuf import duration_pb2 as _duration_pb2
@@ -272,12 +274,12 @@ class Cluster(_message.Message):
         use_http_header: bool
         http_header_name: str
         upstream_port_override: _wrappers_pb2.UInt32Value
-        metadata_key: _metadata_pb2.MetadataKey
+        metadata_key: _metadata_pb2_1.MetadataKey
         class _Fields(_t.TypedDict, total=False):
             use_http_header: _Optional[bool]
             http_header_name: _Optional[str]
             upstream_port_override: _Optional[_Union[_wrappers_pb2.UInt32Value, dict[_t.Literal["value"], _t.Any]]]
-            metadata_key: _Optional[_Union[_metadata_pb2.MetadataKey, _metadata_pb2.MetadataKey._Fields]]
+            metadata_key: _Optional[_Union[_metadata_pb2_1.MetadataKey, _metadata_pb2_1.MetadataKey._Fields]]
         class _List(_containers.RepeatedCompositeFieldContainer[Cluster.OriginalDstLbConfig]):
             def add(self, **fields: _t.Unpack[Cluster.OriginalDstLbConfig._Fields]) -> Cluster.OriginalDstLbConfig: ...
         def __init__(self, **fields: _t.Unpack[Cluster.OriginalDstLbConfig._Fields]) -> None: ...
@@ -354,13 +356,25 @@ class Cluster(_message.Message):
     class PreconnectPolicy(_message.Message):
         per_upstream_preconnect_ratio: _wrappers_pb2.DoubleValue
         predictive_preconnect_ratio: _wrappers_pb2.DoubleValue
+        preconnect_enabled_metadata: _metadata_pb2.MetadataMatcher
         class _Fields(_t.TypedDict, total=False):
             per_upstream_preconnect_ratio: _Optional[_Union[_wrappers_pb2.DoubleValue, dict[_t.Literal["value"], _t.Any]]]
             predictive_preconnect_ratio: _Optional[_Union[_wrappers_pb2.DoubleValue, dict[_t.Literal["value"], _t.Any]]]
+            preconnect_enabled_metadata: _Optional[_Union[_metadata_pb2.MetadataMatcher, _metadata_pb2.MetadataMatcher._Fields]]
         class _List(_containers.RepeatedCompositeFieldContainer[Cluster.PreconnectPolicy]):
             def add(self, **fields: _t.Unpack[Cluster.PreconnectPolicy._Fields]) -> Cluster.PreconnectPolicy: ...
         def __init__(self, **fields: _t.Unpack[Cluster.PreconnectPolicy._Fields]) -> None: ...
-        _Name = _t.Literal['per_upstream_preconnect_ratio', 'predictive_preconnect_ratio']
+        _Name = _t.Literal['per_upstream_preconnect_ratio', 'predictive_preconnect_ratio', 'preconnect_enabled_metadata']
+        def HasField(self, name: _Name) -> bool: ...
+        def ClearField(self, name: _Name) -> None: ...
+    class QueuingPolicies(_message.Message):
+        pending_rq_policy: _extension_pb2.TypedExtensionConfig
+        class _Fields(_t.TypedDict, total=False):
+            pending_rq_policy: _Optional[_Union[_extension_pb2.TypedExtensionConfig, _extension_pb2.TypedExtensionConfig._Fields]]
+        class _List(_containers.RepeatedCompositeFieldContainer[Cluster.QueuingPolicies]):
+            def add(self, **fields: _t.Unpack[Cluster.QueuingPolicies._Fields]) -> Cluster.QueuingPolicies: ...
+        def __init__(self, **fields: _t.Unpack[Cluster.QueuingPolicies._Fields]) -> None: ...
+        _Name = _t.Literal['pending_rq_policy']
         def HasField(self, name: _Name) -> bool: ...
         def ClearField(self, name: _Name) -> None: ...
     class TypedExtensionProtocolOptionsEntry(_message.Message):
@@ -379,11 +393,13 @@ class Cluster(_message.Message):
     transport_socket_matcher: _matcher_pb2.Matcher
     name: str
     alt_stat_name: str
+    stats_matcher: _stats_pb2.StatsMatcher
     type: Cluster.DiscoveryType
     cluster_type: Cluster.CustomClusterType
     eds_cluster_config: Cluster.EdsClusterConfig
     connect_timeout: _duration_pb2.Duration
     per_connection_buffer_limit_bytes: _wrappers_pb2.UInt32Value
+    per_connection_buffer_high_watermark_timeout: _duration_pb2.Duration
     lb_policy: Cluster.LbPolicy
     load_assignment: _endpoint_pb2.ClusterLoadAssignment
     health_checks: _health_check_pb2.HealthCheck._List
@@ -429,16 +445,19 @@ class Cluster(_message.Message):
     track_cluster_stats: TrackClusterStats
     preconnect_policy: Cluster.PreconnectPolicy
     connection_pool_per_downstream_connection: bool
+    queuing_policies: Cluster.QueuingPolicies
     class _Fields(_t.TypedDict, total=False):
         transport_socket_matches: _Optional[_Iterable[_Union[Cluster.TransportSocketMatch, Cluster.TransportSocketMatch._Fields]]]
         transport_socket_matcher: _Optional[_Union[_matcher_pb2.Matcher, _matcher_pb2.Matcher._Fields]]
         name: _Optional[str]
         alt_stat_name: _Optional[str]
+        stats_matcher: _Optional[_Union[_stats_pb2.StatsMatcher, _stats_pb2.StatsMatcher._Fields]]
         type: _Optional[_Union[Cluster.DiscoveryType, str]]
         cluster_type: _Optional[_Union[Cluster.CustomClusterType, Cluster.CustomClusterType._Fields]]
         eds_cluster_config: _Optional[_Union[Cluster.EdsClusterConfig, Cluster.EdsClusterConfig._Fields]]
         connect_timeout: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration]]
         per_connection_buffer_limit_bytes: _Optional[_Union[_wrappers_pb2.UInt32Value, dict[_t.Literal["value"], _t.Any]]]
+        per_connection_buffer_high_watermark_timeout: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration]]
         lb_policy: _Optional[_Union[Cluster.LbPolicy, str]]
         load_assignment: _Optional[_Union[_endpoint_pb2.ClusterLoadAssignment, _endpoint_pb2.ClusterLoadAssignment._Fields]]
         health_checks: _Optional[_Iterable[_Union[_health_check_pb2.HealthCheck, _health_check_pb2.HealthCheck._Fields]]]
@@ -484,10 +503,11 @@ class Cluster(_message.Message):
         track_cluster_stats: _Optional[_Union[TrackClusterStats, TrackClusterStats._Fields]]
         preconnect_policy: _Optional[_Union[Cluster.PreconnectPolicy, Cluster.PreconnectPolicy._Fields]]
         connection_pool_per_downstream_connection: _Optional[bool]
+        queuing_policies: _Optional[_Union[Cluster.QueuingPolicies, Cluster.QueuingPolicies._Fields]]
     class _List(_containers.RepeatedCompositeFieldContainer[Cluster]):
         def add(self, **fields: _t.Unpack[Cluster._Fields]) -> Cluster: ...
     def __init__(self, **fields: _t.Unpack[Cluster._Fields]) -> None: ...
-    _Name = _t.Literal['transport_socket_matches', 'transport_socket_matcher', 'name', 'alt_stat_name', 'type', 'cluster_type', 'eds_cluster_config', 'connect_timeout', 'per_connection_buffer_limit_bytes', 'lb_policy', 'load_assignment', 'health_checks', 'max_requests_per_connection', 'circuit_breakers', 'upstream_http_protocol_options', 'common_http_protocol_options', 'http_protocol_options', 'http2_protocol_options', 'typed_extension_protocol_options', 'dns_refresh_rate', 'dns_jitter', 'dns_failure_refresh_rate', 'respect_dns_ttl', 'dns_lookup_family', 'dns_resolvers', 'use_tcp_for_dns_lookups', 'dns_resolution_config', 'typed_dns_resolver_config', 'wait_for_warm_on_init', 'outlier_detection', 'cleanup_interval', 'upstream_bind_config', 'lb_subset_config', 'ring_hash_lb_config', 'maglev_lb_config', 'original_dst_lb_config', 'least_request_lb_config', 'round_robin_lb_config', 'common_lb_config', 'transport_socket', 'metadata', 'protocol_selection', 'upstream_connection_options', 'close_connections_on_host_health_failure', 'ignore_health_on_host_removal', 'filters', 'load_balancing_policy', 'lrs_server', 'lrs_report_endpoint_metrics', 'track_timeout_budgets', 'upstream_config', 'track_cluster_stats', 'preconnect_policy', 'connection_pool_per_downstream_connection']
+    _Name = _t.Literal['transport_socket_matches', 'transport_socket_matcher', 'name', 'alt_stat_name', 'stats_matcher', 'type', 'cluster_type', 'eds_cluster_config', 'connect_timeout', 'per_connection_buffer_limit_bytes', 'per_connection_buffer_high_watermark_timeout', 'lb_policy', 'load_assignment', 'health_checks', 'max_requests_per_connection', 'circuit_breakers', 'upstream_http_protocol_options', 'common_http_protocol_options', 'http_protocol_options', 'http2_protocol_options', 'typed_extension_protocol_options', 'dns_refresh_rate', 'dns_jitter', 'dns_failure_refresh_rate', 'respect_dns_ttl', 'dns_lookup_family', 'dns_resolvers', 'use_tcp_for_dns_lookups', 'dns_resolution_config', 'typed_dns_resolver_config', 'wait_for_warm_on_init', 'outlier_detection', 'cleanup_interval', 'upstream_bind_config', 'lb_subset_config', 'ring_hash_lb_config', 'maglev_lb_config', 'original_dst_lb_config', 'least_request_lb_config', 'round_robin_lb_config', 'common_lb_config', 'transport_socket', 'metadata', 'protocol_selection', 'upstream_connection_options', 'close_connections_on_host_health_failure', 'ignore_health_on_host_removal', 'filters', 'load_balancing_policy', 'lrs_server', 'lrs_report_endpoint_metrics', 'track_timeout_budgets', 'upstream_config', 'track_cluster_stats', 'preconnect_policy', 'connection_pool_per_downstream_connection', 'queuing_policies']
     def HasField(self, name: _Name) -> bool: ...
     def ClearField(self, name: _Name) -> None: ...
 
@@ -519,9 +539,13 @@ class UpstreamConnectionOptions(_message.Message):
         DEFAULT: _ClassVar[UpstreamConnectionOptions.FirstAddressFamilyVersion]
         V4: _ClassVar[UpstreamConnectionOptions.FirstAddressFamilyVersion]
         V6: _ClassVar[UpstreamConnectionOptions.FirstAddressFamilyVersion]
+        PIPE: _ClassVar[UpstreamConnectionOptions.FirstAddressFamilyVersion]
+        INTERNAL: _ClassVar[UpstreamConnectionOptions.FirstAddressFamilyVersion]
     DEFAULT: UpstreamConnectionOptions.FirstAddressFamilyVersion
     V4: UpstreamConnectionOptions.FirstAddressFamilyVersion
     V6: UpstreamConnectionOptions.FirstAddressFamilyVersion
+    PIPE: UpstreamConnectionOptions.FirstAddressFamilyVersion
+    INTERNAL: UpstreamConnectionOptions.FirstAddressFamilyVersion
     class HappyEyeballsConfig(_message.Message):
         first_address_family_version: UpstreamConnectionOptions.FirstAddressFamilyVersion
         first_address_family_count: _wrappers_pb2.UInt32Value

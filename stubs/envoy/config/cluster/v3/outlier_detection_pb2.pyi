@@ -39,6 +39,7 @@ class OutlierDetection(_message.Message):
     successful_active_health_check_uneject_host: _wrappers_pb2.BoolValue
     monitors: _extension_pb2.TypedExtensionConfig._List
     always_eject_one_host: _wrappers_pb2.BoolValue
+    detect_degraded_hosts: _wrappers_pb2.BoolValue
     class _Fields(_t.TypedDict, total=False):
         consecutive_5xx: _Optional[_Union[_wrappers_pb2.UInt32Value, dict[_t.Literal["value"], _t.Any]]]
         interval: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration]]
@@ -65,9 +66,10 @@ class OutlierDetection(_message.Message):
         successful_active_health_check_uneject_host: _Optional[_Union[_wrappers_pb2.BoolValue, dict[_t.Literal["value"], _t.Any]]]
         monitors: _Optional[_Iterable[_Union[_extension_pb2.TypedExtensionConfig, _extension_pb2.TypedExtensionConfig._Fields]]]
         always_eject_one_host: _Optional[_Union[_wrappers_pb2.BoolValue, dict[_t.Literal["value"], _t.Any]]]
+        detect_degraded_hosts: _Optional[_Union[_wrappers_pb2.BoolValue, dict[_t.Literal["value"], _t.Any]]]
     class _List(_containers.RepeatedCompositeFieldContainer[OutlierDetection]):
         def add(self, **fields: _t.Unpack[OutlierDetection._Fields]) -> OutlierDetection: ...
     def __init__(self, **fields: _t.Unpack[OutlierDetection._Fields]) -> None: ...
-    _Name = _t.Literal['consecutive_5xx', 'interval', 'base_ejection_time', 'max_ejection_percent', 'enforcing_consecutive_5xx', 'enforcing_success_rate', 'success_rate_minimum_hosts', 'success_rate_request_volume', 'success_rate_stdev_factor', 'consecutive_gateway_failure', 'enforcing_consecutive_gateway_failure', 'split_external_local_origin_errors', 'consecutive_local_origin_failure', 'enforcing_consecutive_local_origin_failure', 'enforcing_local_origin_success_rate', 'failure_percentage_threshold', 'enforcing_failure_percentage', 'enforcing_failure_percentage_local_origin', 'failure_percentage_minimum_hosts', 'failure_percentage_request_volume', 'max_ejection_time', 'max_ejection_time_jitter', 'successful_active_health_check_uneject_host', 'monitors', 'always_eject_one_host']
+    _Name = _t.Literal['consecutive_5xx', 'interval', 'base_ejection_time', 'max_ejection_percent', 'enforcing_consecutive_5xx', 'enforcing_success_rate', 'success_rate_minimum_hosts', 'success_rate_request_volume', 'success_rate_stdev_factor', 'consecutive_gateway_failure', 'enforcing_consecutive_gateway_failure', 'split_external_local_origin_errors', 'consecutive_local_origin_failure', 'enforcing_consecutive_local_origin_failure', 'enforcing_local_origin_success_rate', 'failure_percentage_threshold', 'enforcing_failure_percentage', 'enforcing_failure_percentage_local_origin', 'failure_percentage_minimum_hosts', 'failure_percentage_request_volume', 'max_ejection_time', 'max_ejection_time_jitter', 'successful_active_health_check_uneject_host', 'monitors', 'always_eject_one_host', 'detect_degraded_hosts']
     def HasField(self, name: _Name) -> bool: ...
     def ClearField(self, name: _Name) -> None: ...

@@ -103,6 +103,7 @@ class BindConfig(_message.Message):
     extra_source_addresses: ExtraSourceAddress._List
     additional_source_addresses: SocketAddress._List
     local_address_selector: _extension_pb2.TypedExtensionConfig
+    validate_network_namespaces: bool
     class _Fields(_t.TypedDict, total=False):
         source_address: _Optional[_Union[SocketAddress, SocketAddress._Fields]]
         freebind: _Optional[_Union[_wrappers_pb2.BoolValue, dict[_t.Literal["value"], _t.Any]]]
@@ -110,10 +111,11 @@ class BindConfig(_message.Message):
         extra_source_addresses: _Optional[_Iterable[_Union[ExtraSourceAddress, ExtraSourceAddress._Fields]]]
         additional_source_addresses: _Optional[_Iterable[_Union[SocketAddress, SocketAddress._Fields]]]
         local_address_selector: _Optional[_Union[_extension_pb2.TypedExtensionConfig, _extension_pb2.TypedExtensionConfig._Fields]]
+        validate_network_namespaces: _Optional[bool]
     class _List(_containers.RepeatedCompositeFieldContainer[BindConfig]):
         def add(self, **fields: _t.Unpack[BindConfig._Fields]) -> BindConfig: ...
     def __init__(self, **fields: _t.Unpack[BindConfig._Fields]) -> None: ...
-    _Name = _t.Literal['source_address', 'freebind', 'socket_options', 'extra_source_addresses', 'additional_source_addresses', 'local_address_selector']
+    _Name = _t.Literal['source_address', 'freebind', 'socket_options', 'extra_source_addresses', 'additional_source_addresses', 'local_address_selector', 'validate_network_namespaces']
     def HasField(self, name: _Name) -> bool: ...
     def ClearField(self, name: _Name) -> None: ...
 

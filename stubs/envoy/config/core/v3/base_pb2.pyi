@@ -202,6 +202,19 @@ class RuntimeUInt32(_message.Message):
     def HasField(self, name: _Name) -> bool: ...
     def ClearField(self, name: _Name) -> None: ...
 
+class RuntimeUInt64(_message.Message):
+    default_value: int
+    runtime_key: str
+    class _Fields(_t.TypedDict, total=False):
+        default_value: _Optional[int]
+        runtime_key: _Optional[str]
+    class _List(_containers.RepeatedCompositeFieldContainer[RuntimeUInt64]):
+        def add(self, **fields: _t.Unpack[RuntimeUInt64._Fields]) -> RuntimeUInt64: ...
+    def __init__(self, **fields: _t.Unpack[RuntimeUInt64._Fields]) -> None: ...
+    _Name = _t.Literal['default_value', 'runtime_key']
+    def HasField(self, name: _Name) -> bool: ...
+    def ClearField(self, name: _Name) -> None: ...
+
 class RuntimePercent(_message.Message):
     default_value: _percent_pb2.Percent
     runtime_key: str
@@ -375,12 +388,14 @@ class HeaderMap(_message.Message):
 
 class WatchedDirectory(_message.Message):
     path: str
+    watch_modify: bool
     class _Fields(_t.TypedDict, total=False):
         path: _Optional[str]
+        watch_modify: _Optional[bool]
     class _List(_containers.RepeatedCompositeFieldContainer[WatchedDirectory]):
         def add(self, **fields: _t.Unpack[WatchedDirectory._Fields]) -> WatchedDirectory: ...
     def __init__(self, **fields: _t.Unpack[WatchedDirectory._Fields]) -> None: ...
-    _Name = _t.Literal['path']
+    _Name = _t.Literal['path', 'watch_modify']
     def HasField(self, name: _Name) -> bool: ...
     def ClearField(self, name: _Name) -> None: ...
 

@@ -36,6 +36,28 @@ class QuicKeepAliveSettings(_message.Message):
     def ClearField(self, name: _Name) -> None: ...
 
 class QuicProtocolOptions(_message.Message):
+    class ConnectionMigrationSettings(_message.Message):
+        class MigrateIdleConnectionSettings(_message.Message):
+            max_idle_time_before_migration: _duration_pb2.Duration
+            class _Fields(_t.TypedDict, total=False):
+                max_idle_time_before_migration: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration]]
+            class _List(_containers.RepeatedCompositeFieldContainer[QuicProtocolOptions.ConnectionMigrationSettings.MigrateIdleConnectionSettings]):
+                def add(self, **fields: _t.Unpack[QuicProtocolOptions.ConnectionMigrationSettings.MigrateIdleConnectionSettings._Fields]) -> QuicProtocolOptions.ConnectionMigrationSettings.MigrateIdleConnectionSettings: ...
+            def __init__(self, **fields: _t.Unpack[QuicProtocolOptions.ConnectionMigrationSettings.MigrateIdleConnectionSettings._Fields]) -> None: ...
+            _Name = _t.Literal['max_idle_time_before_migration']
+            def HasField(self, name: _Name) -> bool: ...
+            def ClearField(self, name: _Name) -> None: ...
+        migrate_idle_connections: QuicProtocolOptions.ConnectionMigrationSettings.MigrateIdleConnectionSettings
+        max_time_on_non_default_network: _duration_pb2.Duration
+        class _Fields(_t.TypedDict, total=False):
+            migrate_idle_connections: _Optional[_Union[QuicProtocolOptions.ConnectionMigrationSettings.MigrateIdleConnectionSettings, QuicProtocolOptions.ConnectionMigrationSettings.MigrateIdleConnectionSettings._Fields]]
+            max_time_on_non_default_network: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration]]
+        class _List(_containers.RepeatedCompositeFieldContainer[QuicProtocolOptions.ConnectionMigrationSettings]):
+            def add(self, **fields: _t.Unpack[QuicProtocolOptions.ConnectionMigrationSettings._Fields]) -> QuicProtocolOptions.ConnectionMigrationSettings: ...
+        def __init__(self, **fields: _t.Unpack[QuicProtocolOptions.ConnectionMigrationSettings._Fields]) -> None: ...
+        _Name = _t.Literal['migrate_idle_connections', 'max_time_on_non_default_network']
+        def HasField(self, name: _Name) -> bool: ...
+        def ClearField(self, name: _Name) -> None: ...
     max_concurrent_streams: _wrappers_pb2.UInt32Value
     initial_stream_window_size: _wrappers_pb2.UInt32Value
     initial_connection_window_size: _wrappers_pb2.UInt32Value
@@ -45,6 +67,10 @@ class QuicProtocolOptions(_message.Message):
     client_connection_options: str
     idle_network_timeout: _duration_pb2.Duration
     max_packet_length: _wrappers_pb2.UInt64Value
+    client_packet_writer: _extension_pb2.TypedExtensionConfig
+    connection_migration: QuicProtocolOptions.ConnectionMigrationSettings
+    memory_reduction_timeout: _duration_pb2.Duration
+    enable_scone: _wrappers_pb2.BoolValue
     class _Fields(_t.TypedDict, total=False):
         max_concurrent_streams: _Optional[_Union[_wrappers_pb2.UInt32Value, dict[_t.Literal["value"], _t.Any]]]
         initial_stream_window_size: _Optional[_Union[_wrappers_pb2.UInt32Value, dict[_t.Literal["value"], _t.Any]]]
@@ -55,10 +81,14 @@ class QuicProtocolOptions(_message.Message):
         client_connection_options: _Optional[str]
         idle_network_timeout: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration]]
         max_packet_length: _Optional[_Union[_wrappers_pb2.UInt64Value, dict[_t.Literal["value"], _t.Any]]]
+        client_packet_writer: _Optional[_Union[_extension_pb2.TypedExtensionConfig, _extension_pb2.TypedExtensionConfig._Fields]]
+        connection_migration: _Optional[_Union[QuicProtocolOptions.ConnectionMigrationSettings, QuicProtocolOptions.ConnectionMigrationSettings._Fields]]
+        memory_reduction_timeout: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration]]
+        enable_scone: _Optional[_Union[_wrappers_pb2.BoolValue, dict[_t.Literal["value"], _t.Any]]]
     class _List(_containers.RepeatedCompositeFieldContainer[QuicProtocolOptions]):
         def add(self, **fields: _t.Unpack[QuicProtocolOptions._Fields]) -> QuicProtocolOptions: ...
     def __init__(self, **fields: _t.Unpack[QuicProtocolOptions._Fields]) -> None: ...
-    _Name = _t.Literal['max_concurrent_streams', 'initial_stream_window_size', 'initial_connection_window_size', 'num_timeouts_to_trigger_port_migration', 'connection_keepalive', 'connection_options', 'client_connection_options', 'idle_network_timeout', 'max_packet_length']
+    _Name = _t.Literal['max_concurrent_streams', 'initial_stream_window_size', 'initial_connection_window_size', 'num_timeouts_to_trigger_port_migration', 'connection_keepalive', 'connection_options', 'client_connection_options', 'idle_network_timeout', 'max_packet_length', 'client_packet_writer', 'connection_migration', 'memory_reduction_timeout', 'enable_scone']
     def HasField(self, name: _Name) -> bool: ...
     def ClearField(self, name: _Name) -> None: ...
 
@@ -120,6 +150,7 @@ class HttpProtocolOptions(_message.Message):
     DROP_HEADER: HttpProtocolOptions.HeadersWithUnderscoresAction
     idle_timeout: _duration_pb2.Duration
     max_connection_duration: _duration_pb2.Duration
+    max_connection_duration_jitter: _percent_pb2.Percent
     max_headers_count: _wrappers_pb2.UInt32Value
     max_response_headers_kb: _wrappers_pb2.UInt32Value
     max_stream_duration: _duration_pb2.Duration
@@ -128,6 +159,7 @@ class HttpProtocolOptions(_message.Message):
     class _Fields(_t.TypedDict, total=False):
         idle_timeout: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration]]
         max_connection_duration: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration]]
+        max_connection_duration_jitter: _Optional[_Union[_percent_pb2.Percent, _percent_pb2.Percent._Fields]]
         max_headers_count: _Optional[_Union[_wrappers_pb2.UInt32Value, dict[_t.Literal["value"], _t.Any]]]
         max_response_headers_kb: _Optional[_Union[_wrappers_pb2.UInt32Value, dict[_t.Literal["value"], _t.Any]]]
         max_stream_duration: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration]]
@@ -136,7 +168,7 @@ class HttpProtocolOptions(_message.Message):
     class _List(_containers.RepeatedCompositeFieldContainer[HttpProtocolOptions]):
         def add(self, **fields: _t.Unpack[HttpProtocolOptions._Fields]) -> HttpProtocolOptions: ...
     def __init__(self, **fields: _t.Unpack[HttpProtocolOptions._Fields]) -> None: ...
-    _Name = _t.Literal['idle_timeout', 'max_connection_duration', 'max_headers_count', 'max_response_headers_kb', 'max_stream_duration', 'headers_with_underscores_action', 'max_requests_per_connection']
+    _Name = _t.Literal['idle_timeout', 'max_connection_duration', 'max_connection_duration_jitter', 'max_headers_count', 'max_response_headers_kb', 'max_stream_duration', 'headers_with_underscores_action', 'max_requests_per_connection']
     def HasField(self, name: _Name) -> bool: ...
     def ClearField(self, name: _Name) -> None: ...
 
@@ -235,6 +267,11 @@ class Http2ProtocolOptions(_message.Message):
     connection_keepalive: KeepaliveSettings
     use_oghttp2_codec: _wrappers_pb2.BoolValue
     max_metadata_size: _wrappers_pb2.UInt64Value
+    enable_huffman_encoding: _wrappers_pb2.BoolValue
+    max_header_field_size_kb: _wrappers_pb2.UInt32Value
+    disallow_obs_text: _wrappers_pb2.BoolValue
+    stream_reset_burst: _wrappers_pb2.UInt64Value
+    stream_reset_rate: _wrappers_pb2.UInt64Value
     class _Fields(_t.TypedDict, total=False):
         hpack_table_size: _Optional[_Union[_wrappers_pb2.UInt32Value, dict[_t.Literal["value"], _t.Any]]]
         max_concurrent_streams: _Optional[_Union[_wrappers_pb2.UInt32Value, dict[_t.Literal["value"], _t.Any]]]
@@ -253,10 +290,15 @@ class Http2ProtocolOptions(_message.Message):
         connection_keepalive: _Optional[_Union[KeepaliveSettings, KeepaliveSettings._Fields]]
         use_oghttp2_codec: _Optional[_Union[_wrappers_pb2.BoolValue, dict[_t.Literal["value"], _t.Any]]]
         max_metadata_size: _Optional[_Union[_wrappers_pb2.UInt64Value, dict[_t.Literal["value"], _t.Any]]]
+        enable_huffman_encoding: _Optional[_Union[_wrappers_pb2.BoolValue, dict[_t.Literal["value"], _t.Any]]]
+        max_header_field_size_kb: _Optional[_Union[_wrappers_pb2.UInt32Value, dict[_t.Literal["value"], _t.Any]]]
+        disallow_obs_text: _Optional[_Union[_wrappers_pb2.BoolValue, dict[_t.Literal["value"], _t.Any]]]
+        stream_reset_burst: _Optional[_Union[_wrappers_pb2.UInt64Value, dict[_t.Literal["value"], _t.Any]]]
+        stream_reset_rate: _Optional[_Union[_wrappers_pb2.UInt64Value, dict[_t.Literal["value"], _t.Any]]]
     class _List(_containers.RepeatedCompositeFieldContainer[Http2ProtocolOptions]):
         def add(self, **fields: _t.Unpack[Http2ProtocolOptions._Fields]) -> Http2ProtocolOptions: ...
     def __init__(self, **fields: _t.Unpack[Http2ProtocolOptions._Fields]) -> None: ...
-    _Name = _t.Literal['hpack_table_size', 'max_concurrent_streams', 'initial_stream_window_size', 'initial_connection_window_size', 'allow_connect', 'allow_metadata', 'max_outbound_frames', 'max_outbound_control_frames', 'max_consecutive_inbound_frames_with_empty_payload', 'max_inbound_priority_frames_per_stream', 'max_inbound_window_update_frames_per_data_frame_sent', 'stream_error_on_invalid_http_messaging', 'override_stream_error_on_invalid_http_message', 'custom_settings_parameters', 'connection_keepalive', 'use_oghttp2_codec', 'max_metadata_size']
+    _Name = _t.Literal['hpack_table_size', 'max_concurrent_streams', 'initial_stream_window_size', 'initial_connection_window_size', 'allow_connect', 'allow_metadata', 'max_outbound_frames', 'max_outbound_control_frames', 'max_consecutive_inbound_frames_with_empty_payload', 'max_inbound_priority_frames_per_stream', 'max_inbound_window_update_frames_per_data_frame_sent', 'stream_error_on_invalid_http_messaging', 'override_stream_error_on_invalid_http_message', 'custom_settings_parameters', 'connection_keepalive', 'use_oghttp2_codec', 'max_metadata_size', 'enable_huffman_encoding', 'max_header_field_size_kb', 'disallow_obs_text', 'stream_reset_burst', 'stream_reset_rate']
     def HasField(self, name: _Name) -> bool: ...
     def ClearField(self, name: _Name) -> None: ...
 
@@ -278,6 +320,7 @@ class Http3ProtocolOptions(_message.Message):
     allow_metadata: bool
     disable_qpack: bool
     disable_connection_flow_control_for_streams: bool
+    disallow_obs_text: _wrappers_pb2.BoolValue
     class _Fields(_t.TypedDict, total=False):
         quic_protocol_options: _Optional[_Union[QuicProtocolOptions, QuicProtocolOptions._Fields]]
         override_stream_error_on_invalid_http_message: _Optional[_Union[_wrappers_pb2.BoolValue, dict[_t.Literal["value"], _t.Any]]]
@@ -285,10 +328,11 @@ class Http3ProtocolOptions(_message.Message):
         allow_metadata: _Optional[bool]
         disable_qpack: _Optional[bool]
         disable_connection_flow_control_for_streams: _Optional[bool]
+        disallow_obs_text: _Optional[_Union[_wrappers_pb2.BoolValue, dict[_t.Literal["value"], _t.Any]]]
     class _List(_containers.RepeatedCompositeFieldContainer[Http3ProtocolOptions]):
         def add(self, **fields: _t.Unpack[Http3ProtocolOptions._Fields]) -> Http3ProtocolOptions: ...
     def __init__(self, **fields: _t.Unpack[Http3ProtocolOptions._Fields]) -> None: ...
-    _Name = _t.Literal['quic_protocol_options', 'override_stream_error_on_invalid_http_message', 'allow_extended_connect', 'allow_metadata', 'disable_qpack', 'disable_connection_flow_control_for_streams']
+    _Name = _t.Literal['quic_protocol_options', 'override_stream_error_on_invalid_http_message', 'allow_extended_connect', 'allow_metadata', 'disable_qpack', 'disable_connection_flow_control_for_streams', 'disallow_obs_text']
     def HasField(self, name: _Name) -> bool: ...
     def ClearField(self, name: _Name) -> None: ...
 

@@ -19,6 +19,15 @@ class SocketOption(_message.Message):
     STATE_PREBIND: SocketOption.SocketState
     STATE_BOUND: SocketOption.SocketState
     STATE_LISTENING: SocketOption.SocketState
+    class SocketIpVersion(int):
+        @classmethod
+        def Value(cls, name: str) -> _t.Self: ...
+        SOCKET_IP_VERSION_UNSPECIFIED: _ClassVar[SocketOption.SocketIpVersion]
+        SOCKET_IP_VERSION_IPV4: _ClassVar[SocketOption.SocketIpVersion]
+        SOCKET_IP_VERSION_IPV6: _ClassVar[SocketOption.SocketIpVersion]
+    SOCKET_IP_VERSION_UNSPECIFIED: SocketOption.SocketIpVersion
+    SOCKET_IP_VERSION_IPV4: SocketOption.SocketIpVersion
+    SOCKET_IP_VERSION_IPV6: SocketOption.SocketIpVersion
     class SocketType(_message.Message):
         class Stream(_message.Message):
             class _Fields(_t.TypedDict, total=False): ...
@@ -48,6 +57,7 @@ class SocketOption(_message.Message):
     buf_value: bytes
     state: SocketOption.SocketState
     type: SocketOption.SocketType
+    ip_version: SocketOption.SocketIpVersion
     class _Fields(_t.TypedDict, total=False):
         description: _Optional[str]
         level: _Optional[int]
@@ -56,10 +66,11 @@ class SocketOption(_message.Message):
         buf_value: _Optional[bytes]
         state: _Optional[_Union[SocketOption.SocketState, str]]
         type: _Optional[_Union[SocketOption.SocketType, SocketOption.SocketType._Fields]]
+        ip_version: _Optional[_Union[SocketOption.SocketIpVersion, str]]
     class _List(_containers.RepeatedCompositeFieldContainer[SocketOption]):
         def add(self, **fields: _t.Unpack[SocketOption._Fields]) -> SocketOption: ...
     def __init__(self, **fields: _t.Unpack[SocketOption._Fields]) -> None: ...
-    _Name = _t.Literal['description', 'level', 'name', 'int_value', 'buf_value', 'state', 'type']
+    _Name = _t.Literal['description', 'level', 'name', 'int_value', 'buf_value', 'state', 'type', 'ip_version']
     def HasField(self, name: _Name) -> bool: ...
     def ClearField(self, name: _Name) -> None: ...
 

@@ -45,15 +45,17 @@ class Endpoint(_message.Message):
     health_check_config: Endpoint.HealthCheckConfig
     hostname: str
     additional_addresses: Endpoint.AdditionalAddress._List
+    observability_name: str
     class _Fields(_t.TypedDict, total=False):
         address: _Optional[_Union[_address_pb2.Address, _address_pb2.Address._Fields]]
         health_check_config: _Optional[_Union[Endpoint.HealthCheckConfig, Endpoint.HealthCheckConfig._Fields]]
         hostname: _Optional[str]
         additional_addresses: _Optional[_Iterable[_Union[Endpoint.AdditionalAddress, Endpoint.AdditionalAddress._Fields]]]
+        observability_name: _Optional[str]
     class _List(_containers.RepeatedCompositeFieldContainer[Endpoint]):
         def add(self, **fields: _t.Unpack[Endpoint._Fields]) -> Endpoint: ...
     def __init__(self, **fields: _t.Unpack[Endpoint._Fields]) -> None: ...
-    _Name = _t.Literal['address', 'health_check_config', 'hostname', 'additional_addresses']
+    _Name = _t.Literal['address', 'health_check_config', 'hostname', 'additional_addresses', 'observability_name']
     def HasField(self, name: _Name) -> bool: ...
     def ClearField(self, name: _Name) -> None: ...
 
@@ -77,9 +79,9 @@ class LbEndpoint(_message.Message):
     def ClearField(self, name: _Name) -> None: ...
 
 class LbEndpointCollection(_message.Message):
-    entries: _collection_entry_pb2.CollectionEntry
+    entries: _collection_entry_pb2.CollectionEntry._List
     class _Fields(_t.TypedDict, total=False):
-        entries: _Optional[_Union[_collection_entry_pb2.CollectionEntry, _collection_entry_pb2.CollectionEntry._Fields]]
+        entries: _Optional[_Iterable[_Union[_collection_entry_pb2.CollectionEntry, _collection_entry_pb2.CollectionEntry._Fields]]]
     class _List(_containers.RepeatedCompositeFieldContainer[LbEndpointCollection]):
         def add(self, **fields: _t.Unpack[LbEndpointCollection._Fields]) -> LbEndpointCollection: ...
     def __init__(self, **fields: _t.Unpack[LbEndpointCollection._Fields]) -> None: ...

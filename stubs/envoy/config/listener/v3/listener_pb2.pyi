@@ -12,6 +12,7 @@ from envoy.config.core.v3 import socket_option_pb2 as _socket_option_pb2
 from envoy.config.listener.v3 import api_listener_pb2 as _api_listener_pb2
 from envoy.config.listener.v3 import listener_components_pb2 as _listener_components_pb2
 from envoy.config.listener.v3 import udp_listener_config_pb2 as _udp_listener_config_pb2
+from envoy.config.metrics.v3 import stats_pb2 as _stats_pb2
 from google.protobuf import duration_pb2 as _duration_pb2
 from google.protobuf import wrappers_pb2 as _wrappers_pb2
 from xds.core.v3 import collection_entry_pb2 as _collection_entry_pb2
@@ -27,13 +28,15 @@ DESCRIPTOR: _descriptor.FileDescriptor
 class AdditionalAddress(_message.Message):
     address: _address_pb2.Address
     socket_options: _socket_option_pb2.SocketOptionsOverride
+    tcp_keepalive: _address_pb2.TcpKeepalive
     class _Fields(_t.TypedDict, total=False):
         address: _Optional[_Union[_address_pb2.Address, _address_pb2.Address._Fields]]
         socket_options: _Optional[_Union[_socket_option_pb2.SocketOptionsOverride, _socket_option_pb2.SocketOptionsOverride._Fields]]
+        tcp_keepalive: _Optional[_Union[_address_pb2.TcpKeepalive, _address_pb2.TcpKeepalive._Fields]]
     class _List(_containers.RepeatedCompositeFieldContainer[AdditionalAddress]):
         def add(self, **fields: _t.Unpack[AdditionalAddress._Fields]) -> AdditionalAddress: ...
     def __init__(self, **fields: _t.Unpack[AdditionalAddress._Fields]) -> None: ...
-    _Name = _t.Literal['address', 'socket_options']
+    _Name = _t.Literal['address', 'socket_options', 'tcp_keepalive']
     def HasField(self, name: _Name) -> bool: ...
     def ClearField(self, name: _Name) -> None: ...
 
@@ -72,15 +75,22 @@ class Listener(_message.Message):
             class _List(_containers.RepeatedCompositeFieldContainer[Listener.ConnectionBalanceConfig.ExactBalance]):
                 def add(self, **fields: _t.Unpack[Listener.ConnectionBalanceConfig.ExactBalance._Fields]) -> Listener.ConnectionBalanceConfig.ExactBalance: ...
             def __init__(self, **fields: _t.Unpack[Listener.ConnectionBalanceConfig.ExactBalance._Fields]) -> None: ...
+        class CpuLocalityBalance(_message.Message):
+            class _Fields(_t.TypedDict, total=False): ...
+            class _List(_containers.RepeatedCompositeFieldContainer[Listener.ConnectionBalanceConfig.CpuLocalityBalance]):
+                def add(self, **fields: _t.Unpack[Listener.ConnectionBalanceConfig.CpuLocalityBalance._Fields]) -> Listener.ConnectionBalanceConfig.CpuLocalityBalance: ...
+            def __init__(self, **fields: _t.Unpack[Listener.ConnectionBalanceConfig.CpuLocalityBalance._Fields]) -> None: ...
         exact_balance: Listener.ConnectionBalanceConfig.ExactBalance
         extend_balance: _extension_pb2.TypedExtensionConfig
+        cpu_locality_balance: Listener.ConnectionBalanceConfig.CpuLocalityBalance
         class _Fields(_t.TypedDict, total=False):
             exact_balance: _Optional[_Union[Listener.ConnectionBalanceConfig.ExactBalance, Listener.ConnectionBalanceConfig.ExactBalance._Fields]]
             extend_balance: _Optional[_Union[_extension_pb2.TypedExtensionConfig, _extension_pb2.TypedExtensionConfig._Fields]]
+            cpu_locality_balance: _Optional[_Union[Listener.ConnectionBalanceConfig.CpuLocalityBalance, Listener.ConnectionBalanceConfig.CpuLocalityBalance._Fields]]
         class _List(_containers.RepeatedCompositeFieldContainer[Listener.ConnectionBalanceConfig]):
             def add(self, **fields: _t.Unpack[Listener.ConnectionBalanceConfig._Fields]) -> Listener.ConnectionBalanceConfig: ...
         def __init__(self, **fields: _t.Unpack[Listener.ConnectionBalanceConfig._Fields]) -> None: ...
-        _Name = _t.Literal['exact_balance', 'extend_balance']
+        _Name = _t.Literal['exact_balance', 'extend_balance', 'cpu_locality_balance']
         def HasField(self, name: _Name) -> bool: ...
         def ClearField(self, name: _Name) -> None: ...
     class InternalListenerConfig(_message.Message):
@@ -104,12 +114,14 @@ class Listener(_message.Message):
     address: _address_pb2.Address
     additional_addresses: AdditionalAddress._List
     stat_prefix: str
+    stats_matcher: _stats_pb2.StatsMatcher
     filter_chains: _listener_components_pb2.FilterChain._List
     fcds_config: Listener.FcdsConfig
     filter_chain_matcher: _matcher_pb2.Matcher
     use_original_dst: _wrappers_pb2.BoolValue
     default_filter_chain: _listener_components_pb2.FilterChain
     per_connection_buffer_limit_bytes: _wrappers_pb2.UInt32Value
+    per_connection_buffer_high_watermark_timeout: _duration_pb2.Duration
     metadata: _base_pb2.Metadata
     deprecated_v1: Listener.DeprecatedV1
     drain_type: Listener.DrainType
@@ -134,17 +146,20 @@ class Listener(_message.Message):
     enable_mptcp: bool
     ignore_global_conn_limit: bool
     bypass_overload_manager: bool
+    tcp_keepalive: _address_pb2.TcpKeepalive
     class _Fields(_t.TypedDict, total=False):
         name: _Optional[str]
         address: _Optional[_Union[_address_pb2.Address, _address_pb2.Address._Fields]]
         additional_addresses: _Optional[_Iterable[_Union[AdditionalAddress, AdditionalAddress._Fields]]]
         stat_prefix: _Optional[str]
+        stats_matcher: _Optional[_Union[_stats_pb2.StatsMatcher, _stats_pb2.StatsMatcher._Fields]]
         filter_chains: _Optional[_Iterable[_Union[_listener_components_pb2.FilterChain, _listener_components_pb2.FilterChain._Fields]]]
         fcds_config: _Optional[_Union[Listener.FcdsConfig, Listener.FcdsConfig._Fields]]
         filter_chain_matcher: _Optional[_Union[_matcher_pb2.Matcher, _matcher_pb2.Matcher._Fields]]
         use_original_dst: _Optional[_Union[_wrappers_pb2.BoolValue, dict[_t.Literal["value"], _t.Any]]]
         default_filter_chain: _Optional[_Union[_listener_components_pb2.FilterChain, _listener_components_pb2.FilterChain._Fields]]
         per_connection_buffer_limit_bytes: _Optional[_Union[_wrappers_pb2.UInt32Value, dict[_t.Literal["value"], _t.Any]]]
+        per_connection_buffer_high_watermark_timeout: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration]]
         metadata: _Optional[_Union[_base_pb2.Metadata, _base_pb2.Metadata._Fields]]
         deprecated_v1: _Optional[_Union[Listener.DeprecatedV1, Listener.DeprecatedV1._Fields]]
         drain_type: _Optional[_Union[Listener.DrainType, str]]
@@ -169,27 +184,10 @@ class Listener(_message.Message):
         enable_mptcp: _Optional[bool]
         ignore_global_conn_limit: _Optional[bool]
         bypass_overload_manager: _Optional[bool]
+        tcp_keepalive: _Optional[_Union[_address_pb2.TcpKeepalive, _address_pb2.TcpKeepalive._Fields]]
     class _List(_containers.RepeatedCompositeFieldContainer[Listener]):
         def add(self, **fields: _t.Unpack[Listener._Fields]) -> Listener: ...
     def __init__(self, **fields: _t.Unpack[Listener._Fields]) -> None: ...
-    _Name = _t.Literal['name', 'address', 'additional_addresses', 'stat_prefix', 'filter_chains', 'fcds_config', 'filter_chain_matcher', 'use_original_dst', 'default_filter_chain', 'per_connection_buffer_limit_bytes', 'metadata', 'deprecated_v1', 'drain_type', 'listener_filters', 'listener_filters_timeout', 'continue_on_listener_filters_timeout', 'transparent', 'freebind', 'socket_options', 'tcp_fast_open_queue_length', 'traffic_direction', 'udp_listener_config', 'api_listener', 'connection_balance_config', 'reuse_port', 'enable_reuse_port', 'access_log', 'tcp_backlog_size', 'max_connections_to_accept_per_socket_event', 'bind_to_port', 'internal_listener', 'enable_mptcp', 'ignore_global_conn_limit', 'bypass_overload_manager']
+    _Name = _t.Literal['name', 'address', 'additional_addresses', 'stat_prefix', 'stats_matcher', 'filter_chains', 'fcds_config', 'filter_chain_matcher', 'use_original_dst', 'default_filter_chain', 'per_connection_buffer_limit_bytes', 'per_connection_buffer_high_watermark_timeout', 'metadata', 'deprecated_v1', 'drain_type', 'listener_filters', 'listener_filters_timeout', 'continue_on_listener_filters_timeout', 'transparent', 'freebind', 'socket_options', 'tcp_fast_open_queue_length', 'traffic_direction', 'udp_listener_config', 'api_listener', 'connection_balance_config', 'reuse_port', 'enable_reuse_port', 'access_log', 'tcp_backlog_size', 'max_connections_to_accept_per_socket_event', 'bind_to_port', 'internal_listener', 'enable_mptcp', 'ignore_global_conn_limit', 'bypass_overload_manager', 'tcp_keepalive']
     def HasField(self, name: _Name) -> bool: ...
     def ClearField(self, name: _Name) -> None: ...
-
-class ListenerManager(_message.Message):
-    class _Fields(_t.TypedDict, total=False): ...
-    class _List(_containers.RepeatedCompositeFieldContainer[ListenerManager]):
-        def add(self, **fields: _t.Unpack[ListenerManager._Fields]) -> ListenerManager: ...
-    def __init__(self, **fields: _t.Unpack[ListenerManager._Fields]) -> None: ...
-
-class ValidationListenerManager(_message.Message):
-    class _Fields(_t.TypedDict, total=False): ...
-    class _List(_containers.RepeatedCompositeFieldContainer[ValidationListenerManager]):
-        def add(self, **fields: _t.Unpack[ValidationListenerManager._Fields]) -> ValidationListenerManager: ...
-    def __init__(self, **fields: _t.Unpack[ValidationListenerManager._Fields]) -> None: ...
-
-class ApiListenerManager(_message.Message):
-    class _Fields(_t.TypedDict, total=False): ...
-    class _List(_containers.RepeatedCompositeFieldContainer[ApiListenerManager]):
-        def add(self, **fields: _t.Unpack[ApiListenerManager._Fields]) -> ApiListenerManager: ...
-    def __init__(self, **fields: _t.Unpack[ApiListenerManager._Fields]) -> None: ...

@@ -8,6 +8,7 @@ from envoy.config.core.v3 import base_pb2 as _base_pb2
 from envoy.config.core.v3 import extension_pb2 as _extension_pb2
 from envoy.config.core.v3 import proxy_protocol_pb2 as _proxy_protocol_pb2
 from envoy.config.core.v3 import substitution_format_string_pb2 as _substitution_format_string_pb2
+from envoy.type.matcher.v3 import address_pb2 as _address_pb2
 from envoy.type.matcher.v3 import filter_state_pb2 as _filter_state_pb2
 from envoy.type.matcher.v3 import metadata_pb2 as _metadata_pb2
 from envoy.type.matcher.v3 import regex_pb2 as _regex_pb2
@@ -16,6 +17,7 @@ from envoy.type.metadata.v3 import metadata_pb2 as _metadata_pb2_1
 from envoy.type.tracing.v3 import custom_tag_pb2 as _custom_tag_pb2
 from envoy.type.v3 import percent_pb2 as _percent_pb2
 from envoy.type.v3 import range_pb2 as _range_pb2
+from envoy.type.v3 import ratelimit_unit_pb2 as _ratelimit_unit_pb2
 from google.protobuf import any_pb2 as _any_pb2
 from google.protobuf import duration_pb2 as _duration_pb2
 from google.protobuf import wrappers_pb2 as _wrappers_pb2
@@ -288,6 +290,7 @@ class RouteMatch(_message.Message):
     runtime_fraction: _base_pb2.RuntimeFractionalPercent
     headers: HeaderMatcher._List
     query_parameters: QueryParameterMatcher._List
+    cookies: CookieMatcher._List
     grpc: RouteMatch.GrpcRouteMatchOptions
     tls_context: RouteMatch.TlsContextMatchOptions
     dynamic_metadata: _metadata_pb2.MetadataMatcher._List
@@ -303,6 +306,7 @@ class RouteMatch(_message.Message):
         runtime_fraction: _Optional[_Union[_base_pb2.RuntimeFractionalPercent, _base_pb2.RuntimeFractionalPercent._Fields]]
         headers: _Optional[_Iterable[_Union[HeaderMatcher, HeaderMatcher._Fields]]]
         query_parameters: _Optional[_Iterable[_Union[QueryParameterMatcher, QueryParameterMatcher._Fields]]]
+        cookies: _Optional[_Iterable[_Union[CookieMatcher, CookieMatcher._Fields]]]
         grpc: _Optional[_Union[RouteMatch.GrpcRouteMatchOptions, RouteMatch.GrpcRouteMatchOptions._Fields]]
         tls_context: _Optional[_Union[RouteMatch.TlsContextMatchOptions, RouteMatch.TlsContextMatchOptions._Fields]]
         dynamic_metadata: _Optional[_Iterable[_Union[_metadata_pb2.MetadataMatcher, _metadata_pb2.MetadataMatcher._Fields]]]
@@ -310,7 +314,7 @@ class RouteMatch(_message.Message):
     class _List(_containers.RepeatedCompositeFieldContainer[RouteMatch]):
         def add(self, **fields: _t.Unpack[RouteMatch._Fields]) -> RouteMatch: ...
     def __init__(self, **fields: _t.Unpack[RouteMatch._Fields]) -> None: ...
-    _Name = _t.Literal['prefix', 'path', 'safe_regex', 'connect_matcher', 'path_separated_prefix', 'path_match_policy', 'case_sensitive', 'runtime_fraction', 'headers', 'query_parameters', 'grpc', 'tls_context', 'dynamic_metadata', 'filter_state']
+    _Name = _t.Literal['prefix', 'path', 'safe_regex', 'connect_matcher', 'path_separated_prefix', 'path_match_policy', 'case_sensitive', 'runtime_fraction', 'headers', 'query_parameters', 'cookies', 'grpc', 'tls_context', 'dynamic_metadata', 'filter_state']
     def HasField(self, name: _Name) -> bool: ...
     def ClearField(self, name: _Name) -> None: ...
 
@@ -675,6 +679,7 @@ class RetryPolicy(_message.Message):
     rate_limited_retry_back_off: RetryPolicy.RateLimitedRetryBackOff
     retriable_headers: HeaderMatcher._List
     retriable_request_headers: HeaderMatcher._List
+    refresh_cluster_on_retry: bool
     class _Fields(_t.TypedDict, total=False):
         retry_on: _Optional[str]
         num_retries: _Optional[_Union[_wrappers_pb2.UInt32Value, dict[_t.Literal["value"], _t.Any]]]
@@ -689,10 +694,11 @@ class RetryPolicy(_message.Message):
         rate_limited_retry_back_off: _Optional[_Union[RetryPolicy.RateLimitedRetryBackOff, RetryPolicy.RateLimitedRetryBackOff._Fields]]
         retriable_headers: _Optional[_Iterable[_Union[HeaderMatcher, HeaderMatcher._Fields]]]
         retriable_request_headers: _Optional[_Iterable[_Union[HeaderMatcher, HeaderMatcher._Fields]]]
+        refresh_cluster_on_retry: _Optional[bool]
     class _List(_containers.RepeatedCompositeFieldContainer[RetryPolicy]):
         def add(self, **fields: _t.Unpack[RetryPolicy._Fields]) -> RetryPolicy: ...
     def __init__(self, **fields: _t.Unpack[RetryPolicy._Fields]) -> None: ...
-    _Name = _t.Literal['retry_on', 'num_retries', 'per_try_timeout', 'per_try_idle_timeout', 'retry_priority', 'retry_host_predicate', 'retry_options_predicates', 'host_selection_retry_max_attempts', 'retriable_status_codes', 'retry_back_off', 'rate_limited_retry_back_off', 'retriable_headers', 'retriable_request_headers']
+    _Name = _t.Literal['retry_on', 'num_retries', 'per_try_timeout', 'per_try_idle_timeout', 'retry_priority', 'retry_host_predicate', 'retry_options_predicates', 'host_selection_retry_max_attempts', 'retriable_status_codes', 'retry_back_off', 'rate_limited_retry_back_off', 'retriable_headers', 'retriable_request_headers', 'refresh_cluster_on_retry']
     def HasField(self, name: _Name) -> bool: ...
     def ClearField(self, name: _Name) -> None: ...
 
@@ -732,6 +738,7 @@ class RedirectAction(_message.Message):
     path_redirect: str
     prefix_rewrite: str
     regex_rewrite: _regex_pb2.RegexMatchAndSubstitute
+    path_rewrite: str
     response_code: RedirectAction.RedirectResponseCode
     strip_query: bool
     class _Fields(_t.TypedDict, total=False):
@@ -742,12 +749,13 @@ class RedirectAction(_message.Message):
         path_redirect: _Optional[str]
         prefix_rewrite: _Optional[str]
         regex_rewrite: _Optional[_Union[_regex_pb2.RegexMatchAndSubstitute, _regex_pb2.RegexMatchAndSubstitute._Fields]]
+        path_rewrite: _Optional[str]
         response_code: _Optional[_Union[RedirectAction.RedirectResponseCode, str]]
         strip_query: _Optional[bool]
     class _List(_containers.RepeatedCompositeFieldContainer[RedirectAction]):
         def add(self, **fields: _t.Unpack[RedirectAction._Fields]) -> RedirectAction: ...
     def __init__(self, **fields: _t.Unpack[RedirectAction._Fields]) -> None: ...
-    _Name = _t.Literal['https_redirect', 'scheme_redirect', 'host_redirect', 'port_redirect', 'path_redirect', 'prefix_rewrite', 'regex_rewrite', 'response_code', 'strip_query']
+    _Name = _t.Literal['https_redirect', 'scheme_redirect', 'host_redirect', 'port_redirect', 'path_redirect', 'prefix_rewrite', 'regex_rewrite', 'path_rewrite', 'response_code', 'strip_query']
     def HasField(self, name: _Name) -> bool: ...
     def ClearField(self, name: _Name) -> None: ...
 
@@ -820,6 +828,15 @@ class VirtualCluster(_message.Message):
     def ClearField(self, name: _Name) -> None: ...
 
 class RateLimit(_message.Message):
+    class XRateLimitOption(int):
+        @classmethod
+        def Value(cls, name: str) -> _t.Self: ...
+        UNSPECIFIED: _ClassVar[RateLimit.XRateLimitOption]
+        OFF: _ClassVar[RateLimit.XRateLimitOption]
+        DRAFT_VERSION_03: _ClassVar[RateLimit.XRateLimitOption]
+    UNSPECIFIED: RateLimit.XRateLimitOption
+    OFF: RateLimit.XRateLimitOption
+    DRAFT_VERSION_03: RateLimit.XRateLimitOption
     class Action(_message.Message):
         class SourceCluster(_message.Message):
             class _Fields(_t.TypedDict, total=False): ...
@@ -878,30 +895,34 @@ class RateLimit(_message.Message):
             def ClearField(self, name: _Name) -> None: ...
         class GenericKey(_message.Message):
             descriptor_value: str
+            default_value: str
             descriptor_key: str
             class _Fields(_t.TypedDict, total=False):
                 descriptor_value: _Optional[str]
+                default_value: _Optional[str]
                 descriptor_key: _Optional[str]
             class _List(_containers.RepeatedCompositeFieldContainer[RateLimit.Action.GenericKey]):
                 def add(self, **fields: _t.Unpack[RateLimit.Action.GenericKey._Fields]) -> RateLimit.Action.GenericKey: ...
             def __init__(self, **fields: _t.Unpack[RateLimit.Action.GenericKey._Fields]) -> None: ...
-            _Name = _t.Literal['descriptor_value', 'descriptor_key']
+            _Name = _t.Literal['descriptor_value', 'default_value', 'descriptor_key']
             def HasField(self, name: _Name) -> bool: ...
             def ClearField(self, name: _Name) -> None: ...
         class HeaderValueMatch(_message.Message):
-            descriptor_key: str
             descriptor_value: str
+            default_value: str
+            descriptor_key: str
             expect_match: _wrappers_pb2.BoolValue
             headers: HeaderMatcher._List
             class _Fields(_t.TypedDict, total=False):
-                descriptor_key: _Optional[str]
                 descriptor_value: _Optional[str]
+                default_value: _Optional[str]
+                descriptor_key: _Optional[str]
                 expect_match: _Optional[_Union[_wrappers_pb2.BoolValue, dict[_t.Literal["value"], _t.Any]]]
                 headers: _Optional[_Iterable[_Union[HeaderMatcher, HeaderMatcher._Fields]]]
             class _List(_containers.RepeatedCompositeFieldContainer[RateLimit.Action.HeaderValueMatch]):
                 def add(self, **fields: _t.Unpack[RateLimit.Action.HeaderValueMatch._Fields]) -> RateLimit.Action.HeaderValueMatch: ...
             def __init__(self, **fields: _t.Unpack[RateLimit.Action.HeaderValueMatch._Fields]) -> None: ...
-            _Name = _t.Literal['descriptor_key', 'descriptor_value', 'expect_match', 'headers']
+            _Name = _t.Literal['descriptor_value', 'default_value', 'descriptor_key', 'expect_match', 'headers']
             def HasField(self, name: _Name) -> bool: ...
             def ClearField(self, name: _Name) -> None: ...
         class DynamicMetaData(_message.Message):
@@ -924,8 +945,12 @@ class RateLimit(_message.Message):
                 def Value(cls, name: str) -> _t.Self: ...
                 DYNAMIC: _ClassVar[RateLimit.Action.MetaData.Source]
                 ROUTE_ENTRY: _ClassVar[RateLimit.Action.MetaData.Source]
+                CLUSTER_ENTRY: _ClassVar[RateLimit.Action.MetaData.Source]
+                CLUSTER_LOCALITY_ENTRY: _ClassVar[RateLimit.Action.MetaData.Source]
             DYNAMIC: RateLimit.Action.MetaData.Source
             ROUTE_ENTRY: RateLimit.Action.MetaData.Source
+            CLUSTER_ENTRY: RateLimit.Action.MetaData.Source
+            CLUSTER_LOCALITY_ENTRY: RateLimit.Action.MetaData.Source
             descriptor_key: str
             metadata_key: _metadata_pb2_1.MetadataKey
             default_value: str
@@ -944,19 +969,37 @@ class RateLimit(_message.Message):
             def HasField(self, name: _Name) -> bool: ...
             def ClearField(self, name: _Name) -> None: ...
         class QueryParameterValueMatch(_message.Message):
-            descriptor_key: str
             descriptor_value: str
+            default_value: str
+            descriptor_key: str
             expect_match: _wrappers_pb2.BoolValue
             query_parameters: QueryParameterMatcher._List
             class _Fields(_t.TypedDict, total=False):
-                descriptor_key: _Optional[str]
                 descriptor_value: _Optional[str]
+                default_value: _Optional[str]
+                descriptor_key: _Optional[str]
                 expect_match: _Optional[_Union[_wrappers_pb2.BoolValue, dict[_t.Literal["value"], _t.Any]]]
                 query_parameters: _Optional[_Iterable[_Union[QueryParameterMatcher, QueryParameterMatcher._Fields]]]
             class _List(_containers.RepeatedCompositeFieldContainer[RateLimit.Action.QueryParameterValueMatch]):
                 def add(self, **fields: _t.Unpack[RateLimit.Action.QueryParameterValueMatch._Fields]) -> RateLimit.Action.QueryParameterValueMatch: ...
             def __init__(self, **fields: _t.Unpack[RateLimit.Action.QueryParameterValueMatch._Fields]) -> None: ...
-            _Name = _t.Literal['descriptor_key', 'descriptor_value', 'expect_match', 'query_parameters']
+            _Name = _t.Literal['descriptor_value', 'default_value', 'descriptor_key', 'expect_match', 'query_parameters']
+            def HasField(self, name: _Name) -> bool: ...
+            def ClearField(self, name: _Name) -> None: ...
+        class RemoteAddressMatch(_message.Message):
+            descriptor_value: str
+            descriptor_key: str
+            default_value: str
+            address_matcher: _address_pb2.AddressMatcher
+            class _Fields(_t.TypedDict, total=False):
+                descriptor_value: _Optional[str]
+                descriptor_key: _Optional[str]
+                default_value: _Optional[str]
+                address_matcher: _Optional[_Union[_address_pb2.AddressMatcher, _address_pb2.AddressMatcher._Fields]]
+            class _List(_containers.RepeatedCompositeFieldContainer[RateLimit.Action.RemoteAddressMatch]):
+                def add(self, **fields: _t.Unpack[RateLimit.Action.RemoteAddressMatch._Fields]) -> RateLimit.Action.RemoteAddressMatch: ...
+            def __init__(self, **fields: _t.Unpack[RateLimit.Action.RemoteAddressMatch._Fields]) -> None: ...
+            _Name = _t.Literal['descriptor_value', 'descriptor_key', 'default_value', 'address_matcher']
             def HasField(self, name: _Name) -> bool: ...
             def ClearField(self, name: _Name) -> None: ...
         source_cluster: RateLimit.Action.SourceCluster
@@ -971,6 +1014,7 @@ class RateLimit(_message.Message):
         extension: _extension_pb2.TypedExtensionConfig
         masked_remote_address: RateLimit.Action.MaskedRemoteAddress
         query_parameter_value_match: RateLimit.Action.QueryParameterValueMatch
+        remote_address_match: RateLimit.Action.RemoteAddressMatch
         class _Fields(_t.TypedDict, total=False):
             source_cluster: _Optional[_Union[RateLimit.Action.SourceCluster, RateLimit.Action.SourceCluster._Fields]]
             destination_cluster: _Optional[_Union[RateLimit.Action.DestinationCluster, RateLimit.Action.DestinationCluster._Fields]]
@@ -984,10 +1028,11 @@ class RateLimit(_message.Message):
             extension: _Optional[_Union[_extension_pb2.TypedExtensionConfig, _extension_pb2.TypedExtensionConfig._Fields]]
             masked_remote_address: _Optional[_Union[RateLimit.Action.MaskedRemoteAddress, RateLimit.Action.MaskedRemoteAddress._Fields]]
             query_parameter_value_match: _Optional[_Union[RateLimit.Action.QueryParameterValueMatch, RateLimit.Action.QueryParameterValueMatch._Fields]]
+            remote_address_match: _Optional[_Union[RateLimit.Action.RemoteAddressMatch, RateLimit.Action.RemoteAddressMatch._Fields]]
         class _List(_containers.RepeatedCompositeFieldContainer[RateLimit.Action]):
             def add(self, **fields: _t.Unpack[RateLimit.Action._Fields]) -> RateLimit.Action: ...
         def __init__(self, **fields: _t.Unpack[RateLimit.Action._Fields]) -> None: ...
-        _Name = _t.Literal['source_cluster', 'destination_cluster', 'request_headers', 'query_parameters', 'remote_address', 'generic_key', 'header_value_match', 'dynamic_metadata', 'metadata', 'extension', 'masked_remote_address', 'query_parameter_value_match']
+        _Name = _t.Literal['source_cluster', 'destination_cluster', 'request_headers', 'query_parameters', 'remote_address', 'generic_key', 'header_value_match', 'dynamic_metadata', 'metadata', 'extension', 'masked_remote_address', 'query_parameter_value_match', 'remote_address_match']
         def HasField(self, name: _Name) -> bool: ...
         def ClearField(self, name: _Name) -> None: ...
     class Override(_message.Message):
@@ -1001,25 +1046,41 @@ class RateLimit(_message.Message):
             _Name = _t.Literal['metadata_key']
             def HasField(self, name: _Name) -> bool: ...
             def ClearField(self, name: _Name) -> None: ...
+        class RateLimitOverride(_message.Message):
+            requests_per_unit: int
+            unit: _ratelimit_unit_pb2.RateLimitUnit
+            class _Fields(_t.TypedDict, total=False):
+                requests_per_unit: _Optional[int]
+                unit: _Optional[_Union[_ratelimit_unit_pb2.RateLimitUnit, str]]
+            class _List(_containers.RepeatedCompositeFieldContainer[RateLimit.Override.RateLimitOverride]):
+                def add(self, **fields: _t.Unpack[RateLimit.Override.RateLimitOverride._Fields]) -> RateLimit.Override.RateLimitOverride: ...
+            def __init__(self, **fields: _t.Unpack[RateLimit.Override.RateLimitOverride._Fields]) -> None: ...
+            _Name = _t.Literal['requests_per_unit', 'unit']
+            def HasField(self, name: _Name) -> bool: ...
+            def ClearField(self, name: _Name) -> None: ...
         dynamic_metadata: RateLimit.Override.DynamicMetadata
+        rate_limit: RateLimit.Override.RateLimitOverride
         class _Fields(_t.TypedDict, total=False):
             dynamic_metadata: _Optional[_Union[RateLimit.Override.DynamicMetadata, RateLimit.Override.DynamicMetadata._Fields]]
+            rate_limit: _Optional[_Union[RateLimit.Override.RateLimitOverride, RateLimit.Override.RateLimitOverride._Fields]]
         class _List(_containers.RepeatedCompositeFieldContainer[RateLimit.Override]):
             def add(self, **fields: _t.Unpack[RateLimit.Override._Fields]) -> RateLimit.Override: ...
         def __init__(self, **fields: _t.Unpack[RateLimit.Override._Fields]) -> None: ...
-        _Name = _t.Literal['dynamic_metadata']
+        _Name = _t.Literal['dynamic_metadata', 'rate_limit']
         def HasField(self, name: _Name) -> bool: ...
         def ClearField(self, name: _Name) -> None: ...
     class HitsAddend(_message.Message):
         number: _wrappers_pb2.UInt64Value
         format: str
+        is_negative_hits: bool
         class _Fields(_t.TypedDict, total=False):
             number: _Optional[_Union[_wrappers_pb2.UInt64Value, dict[_t.Literal["value"], _t.Any]]]
             format: _Optional[str]
+            is_negative_hits: _Optional[bool]
         class _List(_containers.RepeatedCompositeFieldContainer[RateLimit.HitsAddend]):
             def add(self, **fields: _t.Unpack[RateLimit.HitsAddend._Fields]) -> RateLimit.HitsAddend: ...
         def __init__(self, **fields: _t.Unpack[RateLimit.HitsAddend._Fields]) -> None: ...
-        _Name = _t.Literal['number', 'format']
+        _Name = _t.Literal['number', 'format', 'is_negative_hits']
         def HasField(self, name: _Name) -> bool: ...
         def ClearField(self, name: _Name) -> None: ...
     stage: _wrappers_pb2.UInt32Value
@@ -1028,6 +1089,7 @@ class RateLimit(_message.Message):
     limit: RateLimit.Override
     hits_addend: RateLimit.HitsAddend
     apply_on_stream_done: bool
+    x_ratelimit_option: RateLimit.XRateLimitOption
     class _Fields(_t.TypedDict, total=False):
         stage: _Optional[_Union[_wrappers_pb2.UInt32Value, dict[_t.Literal["value"], _t.Any]]]
         disable_key: _Optional[str]
@@ -1035,10 +1097,11 @@ class RateLimit(_message.Message):
         limit: _Optional[_Union[RateLimit.Override, RateLimit.Override._Fields]]
         hits_addend: _Optional[_Union[RateLimit.HitsAddend, RateLimit.HitsAddend._Fields]]
         apply_on_stream_done: _Optional[bool]
+        x_ratelimit_option: _Optional[_Union[RateLimit.XRateLimitOption, str]]
     class _List(_containers.RepeatedCompositeFieldContainer[RateLimit]):
         def add(self, **fields: _t.Unpack[RateLimit._Fields]) -> RateLimit: ...
     def __init__(self, **fields: _t.Unpack[RateLimit._Fields]) -> None: ...
-    _Name = _t.Literal['stage', 'disable_key', 'actions', 'limit', 'hits_addend', 'apply_on_stream_done']
+    _Name = _t.Literal['stage', 'disable_key', 'actions', 'limit', 'hits_addend', 'apply_on_stream_done', 'x_ratelimit_option']
     def HasField(self, name: _Name) -> bool: ...
     def ClearField(self, name: _Name) -> None: ...
 
@@ -1085,6 +1148,21 @@ class QueryParameterMatcher(_message.Message):
         def add(self, **fields: _t.Unpack[QueryParameterMatcher._Fields]) -> QueryParameterMatcher: ...
     def __init__(self, **fields: _t.Unpack[QueryParameterMatcher._Fields]) -> None: ...
     _Name = _t.Literal['name', 'string_match', 'present_match']
+    def HasField(self, name: _Name) -> bool: ...
+    def ClearField(self, name: _Name) -> None: ...
+
+class CookieMatcher(_message.Message):
+    name: str
+    string_match: _string_pb2.StringMatcher
+    invert_match: bool
+    class _Fields(_t.TypedDict, total=False):
+        name: _Optional[str]
+        string_match: _Optional[_Union[_string_pb2.StringMatcher, _string_pb2.StringMatcher._Fields]]
+        invert_match: _Optional[bool]
+    class _List(_containers.RepeatedCompositeFieldContainer[CookieMatcher]):
+        def add(self, **fields: _t.Unpack[CookieMatcher._Fields]) -> CookieMatcher: ...
+    def __init__(self, **fields: _t.Unpack[CookieMatcher._Fields]) -> None: ...
+    _Name = _t.Literal['name', 'string_match', 'invert_match']
     def HasField(self, name: _Name) -> bool: ...
     def ClearField(self, name: _Name) -> None: ...
 

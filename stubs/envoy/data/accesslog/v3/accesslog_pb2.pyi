@@ -23,6 +23,7 @@ class AccessLogType(int):
     NotSet: _ClassVar[AccessLogType]
     TcpUpstreamConnected: _ClassVar[AccessLogType]
     TcpPeriodic: _ClassVar[AccessLogType]
+    TcpConnectionStart: _ClassVar[AccessLogType]
     TcpConnectionEnd: _ClassVar[AccessLogType]
     DownstreamStart: _ClassVar[AccessLogType]
     DownstreamPeriodic: _ClassVar[AccessLogType]
@@ -37,6 +38,7 @@ class AccessLogType(int):
 NotSet: AccessLogType
 TcpUpstreamConnected: AccessLogType
 TcpPeriodic: AccessLogType
+TcpConnectionStart: AccessLogType
 TcpConnectionEnd: AccessLogType
 DownstreamStart: AccessLogType
 DownstreamPeriodic: AccessLogType

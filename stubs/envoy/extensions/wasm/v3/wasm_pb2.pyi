@@ -73,6 +73,7 @@ class VmConfig(_message.Message):
     allow_precompiled: bool
     nack_on_code_cache_miss: bool
     environment_variables: EnvironmentVariables
+    capability_restriction_config: CapabilityRestrictionConfig
     class _Fields(_t.TypedDict, total=False):
         vm_id: _Optional[str]
         runtime: _Optional[str]
@@ -81,10 +82,11 @@ class VmConfig(_message.Message):
         allow_precompiled: _Optional[bool]
         nack_on_code_cache_miss: _Optional[bool]
         environment_variables: _Optional[_Union[EnvironmentVariables, EnvironmentVariables._Fields]]
+        capability_restriction_config: _Optional[_Union[CapabilityRestrictionConfig, CapabilityRestrictionConfig._Fields]]
     class _List(_containers.RepeatedCompositeFieldContainer[VmConfig]):
         def add(self, **fields: _t.Unpack[VmConfig._Fields]) -> VmConfig: ...
     def __init__(self, **fields: _t.Unpack[VmConfig._Fields]) -> None: ...
-    _Name = _t.Literal['vm_id', 'runtime', 'code', 'configuration', 'allow_precompiled', 'nack_on_code_cache_miss', 'environment_variables']
+    _Name = _t.Literal['vm_id', 'runtime', 'code', 'configuration', 'allow_precompiled', 'nack_on_code_cache_miss', 'environment_variables', 'capability_restriction_config']
     def HasField(self, name: _Name) -> bool: ...
     def ClearField(self, name: _Name) -> None: ...
 

@@ -11,11 +11,13 @@ DESCRIPTOR: _descriptor.FileDescriptor
 
 class AddressMatcher(_message.Message):
     ranges: _cidr_pb2.CidrRange._List
+    invert_match: bool
     class _Fields(_t.TypedDict, total=False):
         ranges: _Optional[_Iterable[_Union[_cidr_pb2.CidrRange, _cidr_pb2.CidrRange._Fields]]]
+        invert_match: _Optional[bool]
     class _List(_containers.RepeatedCompositeFieldContainer[AddressMatcher]):
         def add(self, **fields: _t.Unpack[AddressMatcher._Fields]) -> AddressMatcher: ...
     def __init__(self, **fields: _t.Unpack[AddressMatcher._Fields]) -> None: ...
-    _Name = _t.Literal['ranges']
+    _Name = _t.Literal['ranges', 'invert_match']
     def HasField(self, name: _Name) -> bool: ...
     def ClearField(self, name: _Name) -> None: ...

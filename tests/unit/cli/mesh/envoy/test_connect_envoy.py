@@ -9,10 +9,9 @@ import threading
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any
+from typing import Any, override
 
 import pytest
-from typing_extensions import override
 
 from proconsul.cli.main import main
 from proconsul.client import ApiCall, ApiResponse, Client, startup_retry

@@ -4,11 +4,10 @@ from __future__ import annotations
 
 import re
 from datetime import UTC, datetime
-from typing import Any
+from typing import Any, override
 
 import pytest
 from msgspec.structs import replace
-from typing_extensions import override
 
 from proconsul.domain.acl.authorizer import AllowAll
 from proconsul.domain.base import decode, encode

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+from typing import override
+
 import pytest
 from msgspec.structs import replace
-from typing_extensions import override
 
 from proconsul.domain.acl.authorizer import AllowAll
 from proconsul.domain.base import decode, encode

@@ -3,10 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import NamedTuple
+from typing import NamedTuple, override
 
 from msgspec import field
-from typing_extensions import override
 
 from proconsul.domain.base import GoStruct
 from proconsul.domain.catalog.types import API_GATEWAY, CONNECT_PROXY

@@ -8,9 +8,9 @@ identity, and the caller's metadata stay first, and the router stays last. A new
 from __future__ import annotations
 
 from collections.abc import Iterator
+from typing import override
 
 from msgspec import field
-from typing_extensions import override
 
 from proconsul.domain.golang.regexp import RegexpError, check_for_envoy
 from proconsul.domain.mesh.config_entries.extensions.arguments import (

@@ -3,10 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Any
+from typing import Any, override
 
 from msgspec import field
-from typing_extensions import override
 
 from proconsul.domain.catalog.types import CONNECT_PROXY
 from proconsul.domain.mesh.config_entries.extensions.arguments import (

@@ -58,27 +58,31 @@ class RateLimitDescriptor(_message.Message):
     entries: RateLimitDescriptor.Entry._List
     limit: RateLimitDescriptor.RateLimitOverride
     hits_addend: _wrappers_pb2.UInt64Value
+    is_negative_hits: bool
     class _Fields(_t.TypedDict, total=False):
         entries: _Optional[_Iterable[_Union[RateLimitDescriptor.Entry, RateLimitDescriptor.Entry._Fields]]]
         limit: _Optional[_Union[RateLimitDescriptor.RateLimitOverride, RateLimitDescriptor.RateLimitOverride._Fields]]
         hits_addend: _Optional[_Union[_wrappers_pb2.UInt64Value, dict[_t.Literal["value"], _t.Any]]]
+        is_negative_hits: _Optional[bool]
     class _List(_containers.RepeatedCompositeFieldContainer[RateLimitDescriptor]):
         def add(self, **fields: _t.Unpack[RateLimitDescriptor._Fields]) -> RateLimitDescriptor: ...
     def __init__(self, **fields: _t.Unpack[RateLimitDescriptor._Fields]) -> None: ...
-    _Name = _t.Literal['entries', 'limit', 'hits_addend']
+    _Name = _t.Literal['entries', 'limit', 'hits_addend', 'is_negative_hits']
     def HasField(self, name: _Name) -> bool: ...
     def ClearField(self, name: _Name) -> None: ...
 
 class LocalRateLimitDescriptor(_message.Message):
     entries: RateLimitDescriptor.Entry._List
     token_bucket: _token_bucket_pb2.TokenBucket
+    shadow_mode: bool
     class _Fields(_t.TypedDict, total=False):
         entries: _Optional[_Iterable[_Union[RateLimitDescriptor.Entry, RateLimitDescriptor.Entry._Fields]]]
         token_bucket: _Optional[_Union[_token_bucket_pb2.TokenBucket, _token_bucket_pb2.TokenBucket._Fields]]
+        shadow_mode: _Optional[bool]
     class _List(_containers.RepeatedCompositeFieldContainer[LocalRateLimitDescriptor]):
         def add(self, **fields: _t.Unpack[LocalRateLimitDescriptor._Fields]) -> LocalRateLimitDescriptor: ...
     def __init__(self, **fields: _t.Unpack[LocalRateLimitDescriptor._Fields]) -> None: ...
-    _Name = _t.Literal['entries', 'token_bucket']
+    _Name = _t.Literal['entries', 'token_bucket', 'shadow_mode']
     def HasField(self, name: _Name) -> bool: ...
     def ClearField(self, name: _Name) -> None: ...
 

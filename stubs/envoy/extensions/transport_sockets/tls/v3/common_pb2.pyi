@@ -32,7 +32,11 @@ class TlsParameters(_message.Message):
         @classmethod
         def Value(cls, name: str) -> _t.Self: ...
         FIPS_202205: _ClassVar[TlsParameters.CompliancePolicy]
+        CNSA2_202603: _ClassVar[TlsParameters.CompliancePolicy]
+        CNSA1_202603: _ClassVar[TlsParameters.CompliancePolicy]
     FIPS_202205: TlsParameters.CompliancePolicy
+    CNSA2_202603: TlsParameters.CompliancePolicy
+    CNSA1_202603: TlsParameters.CompliancePolicy
     tls_minimum_protocol_version: TlsParameters.TlsProtocol
     tls_maximum_protocol_version: TlsParameters.TlsProtocol
     cipher_suites: _containers.RepeatedScalarFieldContainer[str]
@@ -175,6 +179,7 @@ class CertificateValidationContext(_message.Message):
     custom_validator_config: _extension_pb2.TypedExtensionConfig
     only_verify_leaf_cert_crl: bool
     max_verify_depth: _wrappers_pb2.UInt32Value
+    suppress_client_ca_list: bool
     class _Fields(_t.TypedDict, total=False):
         trusted_ca: _Optional[_Union[_base_pb2.DataSource, _base_pb2.DataSource._Fields]]
         ca_certificate_provider_instance: _Optional[_Union[CertificateProviderPluginInstance, CertificateProviderPluginInstance._Fields]]
@@ -191,9 +196,10 @@ class CertificateValidationContext(_message.Message):
         custom_validator_config: _Optional[_Union[_extension_pb2.TypedExtensionConfig, _extension_pb2.TypedExtensionConfig._Fields]]
         only_verify_leaf_cert_crl: _Optional[bool]
         max_verify_depth: _Optional[_Union[_wrappers_pb2.UInt32Value, dict[_t.Literal["value"], _t.Any]]]
+        suppress_client_ca_list: _Optional[bool]
     class _List(_containers.RepeatedCompositeFieldContainer[CertificateValidationContext]):
         def add(self, **fields: _t.Unpack[CertificateValidationContext._Fields]) -> CertificateValidationContext: ...
     def __init__(self, **fields: _t.Unpack[CertificateValidationContext._Fields]) -> None: ...
-    _Name = _t.Literal['trusted_ca', 'ca_certificate_provider_instance', 'system_root_certs', 'watched_directory', 'verify_certificate_spki', 'verify_certificate_hash', 'match_typed_subject_alt_names', 'match_subject_alt_names', 'require_signed_certificate_timestamp', 'crl', 'allow_expired_certificate', 'trust_chain_verification', 'custom_validator_config', 'only_verify_leaf_cert_crl', 'max_verify_depth']
+    _Name = _t.Literal['trusted_ca', 'ca_certificate_provider_instance', 'system_root_certs', 'watched_directory', 'verify_certificate_spki', 'verify_certificate_hash', 'match_typed_subject_alt_names', 'match_subject_alt_names', 'require_signed_certificate_timestamp', 'crl', 'allow_expired_certificate', 'trust_chain_verification', 'custom_validator_config', 'only_verify_leaf_cert_crl', 'max_verify_depth', 'suppress_client_ca_list']
     def HasField(self, name: _Name) -> bool: ...
     def ClearField(self, name: _Name) -> None: ...

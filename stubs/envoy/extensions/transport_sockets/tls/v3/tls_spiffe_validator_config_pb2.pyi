@@ -13,13 +13,15 @@ class SPIFFECertValidatorConfig(_message.Message):
     class TrustDomain(_message.Message):
         name: str
         trust_bundle: _base_pb2.DataSource
+        workload_trust_domain: str
         class _Fields(_t.TypedDict, total=False):
             name: _Optional[str]
             trust_bundle: _Optional[_Union[_base_pb2.DataSource, _base_pb2.DataSource._Fields]]
+            workload_trust_domain: _Optional[str]
         class _List(_containers.RepeatedCompositeFieldContainer[SPIFFECertValidatorConfig.TrustDomain]):
             def add(self, **fields: _t.Unpack[SPIFFECertValidatorConfig.TrustDomain._Fields]) -> SPIFFECertValidatorConfig.TrustDomain: ...
         def __init__(self, **fields: _t.Unpack[SPIFFECertValidatorConfig.TrustDomain._Fields]) -> None: ...
-        _Name = _t.Literal['name', 'trust_bundle']
+        _Name = _t.Literal['name', 'trust_bundle', 'workload_trust_domain']
         def HasField(self, name: _Name) -> bool: ...
         def ClearField(self, name: _Name) -> None: ...
     trust_domains: SPIFFECertValidatorConfig.TrustDomain._List

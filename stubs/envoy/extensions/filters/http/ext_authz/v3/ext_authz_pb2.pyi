@@ -11,6 +11,7 @@ from envoy.type.matcher.v3 import string_pb2 as _string_pb2
 from envoy.type.v3 import http_status_pb2 as _http_status_pb2
 from google.protobuf import struct_pb2 as _struct_pb2
 from google.protobuf import wrappers_pb2 as _wrappers_pb2
+from google.protobuf.internal import enum_type_wrapper as _enum_type_wrapper
 from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
 from collections.abc import Iterable as _Iterable, Mapping as _Mapping
@@ -49,6 +50,7 @@ class ExtAuthz(_message.Message):
     emit_filter_state_stats: bool
     max_denied_response_body_bytes: int
     enforce_response_header_limits: bool
+    shadow_mode: bool
     class _Fields(_t.TypedDict, total=False):
         grpc_service: _Optional[_Union[_grpc_service_pb2.GrpcService, _grpc_service_pb2.GrpcService._Fields]]
         http_service: _Optional[_Union[HttpService, HttpService._Fields]]
@@ -80,10 +82,37 @@ class ExtAuthz(_message.Message):
         emit_filter_state_stats: _Optional[bool]
         max_denied_response_body_bytes: _Optional[int]
         enforce_response_header_limits: _Optional[bool]
+        shadow_mode: _Optional[bool]
     class _List(_containers.RepeatedCompositeFieldContainer[ExtAuthz]):
         def add(self, **fields: _t.Unpack[ExtAuthz._Fields]) -> ExtAuthz: ...
     def __init__(self, **fields: _t.Unpack[ExtAuthz._Fields]) -> None: ...
-    _Name = _t.Literal['grpc_service', 'http_service', 'transport_api_version', 'failure_mode_allow', 'failure_mode_allow_header_add', 'with_request_body', 'clear_route_cache', 'status_on_error', 'validate_mutations', 'metadata_context_namespaces', 'typed_metadata_context_namespaces', 'route_metadata_context_namespaces', 'route_typed_metadata_context_namespaces', 'filter_enabled', 'filter_enabled_metadata', 'deny_at_disable', 'include_peer_certificate', 'stat_prefix', 'bootstrap_metadata_labels_key', 'allowed_headers', 'disallowed_headers', 'include_tls_session', 'charge_cluster_response_stats', 'encode_raw_headers', 'decoder_header_mutation_rules', 'enable_dynamic_metadata_ingestion', 'filter_metadata', 'emit_filter_state_stats', 'max_denied_response_body_bytes', 'enforce_response_header_limits']
+    _Name = _t.Literal['grpc_service', 'http_service', 'transport_api_version', 'failure_mode_allow', 'failure_mode_allow_header_add', 'with_request_body', 'clear_route_cache', 'status_on_error', 'validate_mutations', 'metadata_context_namespaces', 'typed_metadata_context_namespaces', 'route_metadata_context_namespaces', 'route_typed_metadata_context_namespaces', 'filter_enabled', 'filter_enabled_metadata', 'deny_at_disable', 'include_peer_certificate', 'stat_prefix', 'bootstrap_metadata_labels_key', 'allowed_headers', 'disallowed_headers', 'include_tls_session', 'charge_cluster_response_stats', 'encode_raw_headers', 'decoder_header_mutation_rules', 'enable_dynamic_metadata_ingestion', 'filter_metadata', 'emit_filter_state_stats', 'max_denied_response_body_bytes', 'enforce_response_header_limits', 'shadow_mode']
+    def HasField(self, name: _Name) -> bool: ...
+    def ClearField(self, name: _Name) -> None: ...
+
+class ShadowDecision(_message.Message):
+    class CheckResult(int):
+        @classmethod
+        def Value(cls, name: str) -> _t.Self: ...
+        UNSPECIFIED: _ClassVar[ShadowDecision.CheckResult]
+        OK: _ClassVar[ShadowDecision.CheckResult]
+        DENIED: _ClassVar[ShadowDecision.CheckResult]
+        ERROR: _ClassVar[ShadowDecision.CheckResult]
+    UNSPECIFIED: ShadowDecision.CheckResult
+    OK: ShadowDecision.CheckResult
+    DENIED: ShadowDecision.CheckResult
+    ERROR: ShadowDecision.CheckResult
+    check_result: ShadowDecision.CheckResult
+    status_code: int
+    response_headers: _base_pb2.HeaderValue._List
+    class _Fields(_t.TypedDict, total=False):
+        check_result: _Optional[_Union[ShadowDecision.CheckResult, str]]
+        status_code: _Optional[int]
+        response_headers: _Optional[_Iterable[_Union[_base_pb2.HeaderValue, _base_pb2.HeaderValue._Fields]]]
+    class _List(_containers.RepeatedCompositeFieldContainer[ShadowDecision]):
+        def add(self, **fields: _t.Unpack[ShadowDecision._Fields]) -> ShadowDecision: ...
+    def __init__(self, **fields: _t.Unpack[ShadowDecision._Fields]) -> None: ...
+    _Name = _t.Literal['check_result', 'status_code', 'response_headers']
     def HasField(self, name: _Name) -> bool: ...
     def ClearField(self, name: _Name) -> None: ...
 
@@ -105,19 +134,21 @@ class BufferSettings(_message.Message):
 class HttpService(_message.Message):
     server_uri: _http_uri_pb2.HttpUri
     path_prefix: str
+    path_override: str
     authorization_request: AuthorizationRequest
     authorization_response: AuthorizationResponse
     retry_policy: _base_pb2.RetryPolicy
     class _Fields(_t.TypedDict, total=False):
         server_uri: _Optional[_Union[_http_uri_pb2.HttpUri, _http_uri_pb2.HttpUri._Fields]]
         path_prefix: _Optional[str]
+        path_override: _Optional[str]
         authorization_request: _Optional[_Union[AuthorizationRequest, AuthorizationRequest._Fields]]
         authorization_response: _Optional[_Union[AuthorizationResponse, AuthorizationResponse._Fields]]
         retry_policy: _Optional[_Union[_base_pb2.RetryPolicy, _base_pb2.RetryPolicy._Fields]]
     class _List(_containers.RepeatedCompositeFieldContainer[HttpService]):
         def add(self, **fields: _t.Unpack[HttpService._Fields]) -> HttpService: ...
     def __init__(self, **fields: _t.Unpack[HttpService._Fields]) -> None: ...
-    _Name = _t.Literal['server_uri', 'path_prefix', 'authorization_request', 'authorization_response', 'retry_policy']
+    _Name = _t.Literal['server_uri', 'path_prefix', 'path_override', 'authorization_request', 'authorization_response', 'retry_policy']
     def HasField(self, name: _Name) -> bool: ...
     def ClearField(self, name: _Name) -> None: ...
 

@@ -153,6 +153,7 @@ class JwtRequirement(_message.Message):
     requires_all: JwtRequirementAndList
     allow_missing_or_failed: _empty_pb2.Empty
     allow_missing: _empty_pb2.Empty
+    extract_only_without_validation: ExtractOnlyWithoutValidation
     class _Fields(_t.TypedDict, total=False):
         provider_name: _Optional[str]
         provider_and_audiences: _Optional[_Union[ProviderWithAudiences, ProviderWithAudiences._Fields]]
@@ -160,10 +161,22 @@ class JwtRequirement(_message.Message):
         requires_all: _Optional[_Union[JwtRequirementAndList, JwtRequirementAndList._Fields]]
         allow_missing_or_failed: _Optional[_Union[_empty_pb2.Empty]]
         allow_missing: _Optional[_Union[_empty_pb2.Empty]]
+        extract_only_without_validation: _Optional[_Union[ExtractOnlyWithoutValidation, ExtractOnlyWithoutValidation._Fields]]
     class _List(_containers.RepeatedCompositeFieldContainer[JwtRequirement]):
         def add(self, **fields: _t.Unpack[JwtRequirement._Fields]) -> JwtRequirement: ...
     def __init__(self, **fields: _t.Unpack[JwtRequirement._Fields]) -> None: ...
-    _Name = _t.Literal['provider_name', 'provider_and_audiences', 'requires_any', 'requires_all', 'allow_missing_or_failed', 'allow_missing']
+    _Name = _t.Literal['provider_name', 'provider_and_audiences', 'requires_any', 'requires_all', 'allow_missing_or_failed', 'allow_missing', 'extract_only_without_validation']
+    def HasField(self, name: _Name) -> bool: ...
+    def ClearField(self, name: _Name) -> None: ...
+
+class ExtractOnlyWithoutValidation(_message.Message):
+    verification_status_header: str
+    class _Fields(_t.TypedDict, total=False):
+        verification_status_header: _Optional[str]
+    class _List(_containers.RepeatedCompositeFieldContainer[ExtractOnlyWithoutValidation]):
+        def add(self, **fields: _t.Unpack[ExtractOnlyWithoutValidation._Fields]) -> ExtractOnlyWithoutValidation: ...
+    def __init__(self, **fields: _t.Unpack[ExtractOnlyWithoutValidation._Fields]) -> None: ...
+    _Name = _t.Literal['verification_status_header']
     def HasField(self, name: _Name) -> bool: ...
     def ClearField(self, name: _Name) -> None: ...
 
@@ -290,14 +303,26 @@ class PerRouteConfig(_message.Message):
     def ClearField(self, name: _Name) -> None: ...
 
 class JwtClaimToHeader(_message.Message):
+    class PathSegment(_message.Message):
+        key: str
+        class _Fields(_t.TypedDict, total=False):
+            key: _Optional[str]
+        class _List(_containers.RepeatedCompositeFieldContainer[JwtClaimToHeader.PathSegment]):
+            def add(self, **fields: _t.Unpack[JwtClaimToHeader.PathSegment._Fields]) -> JwtClaimToHeader.PathSegment: ...
+        def __init__(self, **fields: _t.Unpack[JwtClaimToHeader.PathSegment._Fields]) -> None: ...
+        _Name = _t.Literal['key']
+        def HasField(self, name: _Name) -> bool: ...
+        def ClearField(self, name: _Name) -> None: ...
     header_name: str
     claim_name: str
+    claim_path: JwtClaimToHeader.PathSegment._List
     class _Fields(_t.TypedDict, total=False):
         header_name: _Optional[str]
         claim_name: _Optional[str]
+        claim_path: _Optional[_Iterable[_Union[JwtClaimToHeader.PathSegment, JwtClaimToHeader.PathSegment._Fields]]]
     class _List(_containers.RepeatedCompositeFieldContainer[JwtClaimToHeader]):
         def add(self, **fields: _t.Unpack[JwtClaimToHeader._Fields]) -> JwtClaimToHeader: ...
     def __init__(self, **fields: _t.Unpack[JwtClaimToHeader._Fields]) -> None: ...
-    _Name = _t.Literal['header_name', 'claim_name']
+    _Name = _t.Literal['header_name', 'claim_name', 'claim_path']
     def HasField(self, name: _Name) -> bool: ...
     def ClearField(self, name: _Name) -> None: ...

@@ -32,6 +32,7 @@ class LocalRateLimit(_message.Message):
     rate_limited_as_resource_exhausted: bool
     rate_limits: _route_components_pb2.RateLimit._List
     max_dynamic_descriptors: _wrappers_pb2.UInt32Value
+    enable_retry_after_header: bool
     class _Fields(_t.TypedDict, total=False):
         stat_prefix: _Optional[str]
         status: _Optional[_Union[_http_status_pb2.HttpStatus, _http_status_pb2.HttpStatus._Fields]]
@@ -50,9 +51,10 @@ class LocalRateLimit(_message.Message):
         rate_limited_as_resource_exhausted: _Optional[bool]
         rate_limits: _Optional[_Iterable[_Union[_route_components_pb2.RateLimit, _route_components_pb2.RateLimit._Fields]]]
         max_dynamic_descriptors: _Optional[_Union[_wrappers_pb2.UInt32Value, dict[_t.Literal["value"], _t.Any]]]
+        enable_retry_after_header: _Optional[bool]
     class _List(_containers.RepeatedCompositeFieldContainer[LocalRateLimit]):
         def add(self, **fields: _t.Unpack[LocalRateLimit._Fields]) -> LocalRateLimit: ...
     def __init__(self, **fields: _t.Unpack[LocalRateLimit._Fields]) -> None: ...
-    _Name = _t.Literal['stat_prefix', 'status', 'token_bucket', 'filter_enabled', 'filter_enforced', 'request_headers_to_add_when_not_enforced', 'response_headers_to_add', 'descriptors', 'stage', 'local_rate_limit_per_downstream_connection', 'local_cluster_rate_limit', 'enable_x_ratelimit_headers', 'vh_rate_limits', 'always_consume_default_token_bucket', 'rate_limited_as_resource_exhausted', 'rate_limits', 'max_dynamic_descriptors']
+    _Name = _t.Literal['stat_prefix', 'status', 'token_bucket', 'filter_enabled', 'filter_enforced', 'request_headers_to_add_when_not_enforced', 'response_headers_to_add', 'descriptors', 'stage', 'local_rate_limit_per_downstream_connection', 'local_cluster_rate_limit', 'enable_x_ratelimit_headers', 'vh_rate_limits', 'always_consume_default_token_bucket', 'rate_limited_as_resource_exhausted', 'rate_limits', 'max_dynamic_descriptors', 'enable_retry_after_header']
     def HasField(self, name: _Name) -> bool: ...
     def ClearField(self, name: _Name) -> None: ...

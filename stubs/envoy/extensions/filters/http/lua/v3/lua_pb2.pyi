@@ -29,16 +29,18 @@ class Lua(_message.Message):
     default_source_code: _base_pb2.DataSource
     stat_prefix: str
     clear_route_cache: _wrappers_pb2.BoolValue
+    filter_context: _struct_pb2.Struct
     class _Fields(_t.TypedDict, total=False):
         inline_code: _Optional[str]
         source_codes: _Optional[_Mapping[str, _base_pb2.DataSource]]
         default_source_code: _Optional[_Union[_base_pb2.DataSource, _base_pb2.DataSource._Fields]]
         stat_prefix: _Optional[str]
         clear_route_cache: _Optional[_Union[_wrappers_pb2.BoolValue, dict[_t.Literal["value"], _t.Any]]]
+        filter_context: _Optional[_Union[_struct_pb2.Struct]]
     class _List(_containers.RepeatedCompositeFieldContainer[Lua]):
         def add(self, **fields: _t.Unpack[Lua._Fields]) -> Lua: ...
     def __init__(self, **fields: _t.Unpack[Lua._Fields]) -> None: ...
-    _Name = _t.Literal['inline_code', 'source_codes', 'default_source_code', 'stat_prefix', 'clear_route_cache']
+    _Name = _t.Literal['inline_code', 'source_codes', 'default_source_code', 'stat_prefix', 'clear_route_cache', 'filter_context']
     def HasField(self, name: _Name) -> bool: ...
     def ClearField(self, name: _Name) -> None: ...
 

@@ -36,6 +36,7 @@ class Router(_message.Message):
     respect_expected_rq_timeout: bool
     suppress_grpc_request_failure_code_stats: bool
     upstream_http_filters: _http_connection_manager_pb2.HttpFilter._List
+    reject_connect_request_early_data: _wrappers_pb2.BoolValue
     class _Fields(_t.TypedDict, total=False):
         dynamic_stats: _Optional[_Union[_wrappers_pb2.BoolValue, dict[_t.Literal["value"], _t.Any]]]
         start_child_span: _Optional[bool]
@@ -46,9 +47,10 @@ class Router(_message.Message):
         respect_expected_rq_timeout: _Optional[bool]
         suppress_grpc_request_failure_code_stats: _Optional[bool]
         upstream_http_filters: _Optional[_Iterable[_Union[_http_connection_manager_pb2.HttpFilter, _http_connection_manager_pb2.HttpFilter._Fields]]]
+        reject_connect_request_early_data: _Optional[_Union[_wrappers_pb2.BoolValue, dict[_t.Literal["value"], _t.Any]]]
     class _List(_containers.RepeatedCompositeFieldContainer[Router]):
         def add(self, **fields: _t.Unpack[Router._Fields]) -> Router: ...
     def __init__(self, **fields: _t.Unpack[Router._Fields]) -> None: ...
-    _Name = _t.Literal['dynamic_stats', 'start_child_span', 'upstream_log', 'upstream_log_options', 'suppress_envoy_headers', 'strict_check_headers', 'respect_expected_rq_timeout', 'suppress_grpc_request_failure_code_stats', 'upstream_http_filters']
+    _Name = _t.Literal['dynamic_stats', 'start_child_span', 'upstream_log', 'upstream_log_options', 'suppress_envoy_headers', 'strict_check_headers', 'respect_expected_rq_timeout', 'suppress_grpc_request_failure_code_stats', 'upstream_http_filters', 'reject_connect_request_early_data']
     def HasField(self, name: _Name) -> bool: ...
     def ClearField(self, name: _Name) -> None: ...

@@ -19,15 +19,26 @@ class ProxyProtocol(_message.Message):
     DYNAMIC_METADATA: ProxyProtocol.TlvLocation
     FILTER_STATE: ProxyProtocol.TlvLocation
     class KeyValuePair(_message.Message):
+        class ValueStringEncoding(int):
+            @classmethod
+            def Value(cls, name: str) -> _t.Self: ...
+            UNSPECIFIED: _ClassVar[ProxyProtocol.KeyValuePair.ValueStringEncoding]
+            SANITIZED_UTF8: _ClassVar[ProxyProtocol.KeyValuePair.ValueStringEncoding]
+            BASE64: _ClassVar[ProxyProtocol.KeyValuePair.ValueStringEncoding]
+        UNSPECIFIED: ProxyProtocol.KeyValuePair.ValueStringEncoding
+        SANITIZED_UTF8: ProxyProtocol.KeyValuePair.ValueStringEncoding
+        BASE64: ProxyProtocol.KeyValuePair.ValueStringEncoding
         metadata_namespace: str
         key: str
+        value_string_encoding: ProxyProtocol.KeyValuePair.ValueStringEncoding
         class _Fields(_t.TypedDict, total=False):
             metadata_namespace: _Optional[str]
             key: _Optional[str]
+            value_string_encoding: _Optional[_Union[ProxyProtocol.KeyValuePair.ValueStringEncoding, str]]
         class _List(_containers.RepeatedCompositeFieldContainer[ProxyProtocol.KeyValuePair]):
             def add(self, **fields: _t.Unpack[ProxyProtocol.KeyValuePair._Fields]) -> ProxyProtocol.KeyValuePair: ...
         def __init__(self, **fields: _t.Unpack[ProxyProtocol.KeyValuePair._Fields]) -> None: ...
-        _Name = _t.Literal['metadata_namespace', 'key']
+        _Name = _t.Literal['metadata_namespace', 'key', 'value_string_encoding']
         def HasField(self, name: _Name) -> bool: ...
         def ClearField(self, name: _Name) -> None: ...
     class Rule(_message.Message):

@@ -75,6 +75,13 @@ class HttpConnectionManager(_message.Message):
     REJECT_REQUEST: HttpConnectionManager.PathWithEscapedSlashesAction
     UNESCAPE_AND_REDIRECT: HttpConnectionManager.PathWithEscapedSlashesAction
     UNESCAPE_AND_FORWARD: HttpConnectionManager.PathWithEscapedSlashesAction
+    class ForwardClientCertFormat(int):
+        @classmethod
+        def Value(cls, name: str) -> _t.Self: ...
+        TEXT: _ClassVar[HttpConnectionManager.ForwardClientCertFormat]
+        JSON: _ClassVar[HttpConnectionManager.ForwardClientCertFormat]
+    TEXT: HttpConnectionManager.ForwardClientCertFormat
+    JSON: HttpConnectionManager.ForwardClientCertFormat
     class Tracing(_message.Message):
         class OperationName(int):
             @classmethod
@@ -93,6 +100,7 @@ class HttpConnectionManager(_message.Message):
         spawn_upstream_span: _wrappers_pb2.BoolValue
         operation: str
         upstream_operation: str
+        no_context_propagation: bool
         class _Fields(_t.TypedDict, total=False):
             client_sampling: _Optional[_Union[_percent_pb2.Percent, _percent_pb2.Percent._Fields]]
             random_sampling: _Optional[_Union[_percent_pb2.Percent, _percent_pb2.Percent._Fields]]
@@ -104,10 +112,11 @@ class HttpConnectionManager(_message.Message):
             spawn_upstream_span: _Optional[_Union[_wrappers_pb2.BoolValue, dict[_t.Literal["value"], _t.Any]]]
             operation: _Optional[str]
             upstream_operation: _Optional[str]
+            no_context_propagation: _Optional[bool]
         class _List(_containers.RepeatedCompositeFieldContainer[HttpConnectionManager.Tracing]):
             def add(self, **fields: _t.Unpack[HttpConnectionManager.Tracing._Fields]) -> HttpConnectionManager.Tracing: ...
         def __init__(self, **fields: _t.Unpack[HttpConnectionManager.Tracing._Fields]) -> None: ...
-        _Name = _t.Literal['client_sampling', 'random_sampling', 'overall_sampling', 'verbose', 'max_path_tag_length', 'custom_tags', 'provider', 'spawn_upstream_span', 'operation', 'upstream_operation']
+        _Name = _t.Literal['client_sampling', 'random_sampling', 'overall_sampling', 'verbose', 'max_path_tag_length', 'custom_tags', 'provider', 'spawn_upstream_span', 'operation', 'upstream_operation', 'no_context_propagation']
         def HasField(self, name: _Name) -> bool: ...
         def ClearField(self, name: _Name) -> None: ...
     class InternalAddressConfig(_message.Message):
@@ -128,16 +137,20 @@ class HttpConnectionManager(_message.Message):
         chain: bool
         dns: bool
         uri: bool
+        issuer: bool
+        format: HttpConnectionManager.ForwardClientCertFormat
         class _Fields(_t.TypedDict, total=False):
             subject: _Optional[_Union[_wrappers_pb2.BoolValue, dict[_t.Literal["value"], _t.Any]]]
             cert: _Optional[bool]
             chain: _Optional[bool]
             dns: _Optional[bool]
             uri: _Optional[bool]
+            issuer: _Optional[bool]
+            format: _Optional[_Union[HttpConnectionManager.ForwardClientCertFormat, str]]
         class _List(_containers.RepeatedCompositeFieldContainer[HttpConnectionManager.SetCurrentClientCertDetails]):
             def add(self, **fields: _t.Unpack[HttpConnectionManager.SetCurrentClientCertDetails._Fields]) -> HttpConnectionManager.SetCurrentClientCertDetails: ...
         def __init__(self, **fields: _t.Unpack[HttpConnectionManager.SetCurrentClientCertDetails._Fields]) -> None: ...
-        _Name = _t.Literal['subject', 'cert', 'chain', 'dns', 'uri']
+        _Name = _t.Literal['subject', 'cert', 'chain', 'dns', 'uri', 'issuer', 'format']
         def HasField(self, name: _Name) -> bool: ...
         def ClearField(self, name: _Name) -> None: ...
     class ForwardClientCertConfig(_message.Message):
@@ -234,6 +247,7 @@ class HttpConnectionManager(_message.Message):
     request_timeout: _duration_pb2.Duration
     request_headers_timeout: _duration_pb2.Duration
     drain_timeout: _duration_pb2.Duration
+    drain_timeout_jitter: _percent_pb2.Percent
     delayed_close_timeout: _duration_pb2.Duration
     access_log: _accesslog_pb2.AccessLog._List
     access_log_flush_interval: _duration_pb2.Duration
@@ -270,6 +284,7 @@ class HttpConnectionManager(_message.Message):
     append_x_forwarded_port: bool
     append_local_overload: bool
     add_proxy_protocol_connection_state: _wrappers_pb2.BoolValue
+    forward_proto_config: ForwardProtoConfig
     class _Fields(_t.TypedDict, total=False):
         codec_type: _Optional[_Union[HttpConnectionManager.CodecType, str]]
         stat_prefix: _Optional[str]
@@ -293,6 +308,7 @@ class HttpConnectionManager(_message.Message):
         request_timeout: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration]]
         request_headers_timeout: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration]]
         drain_timeout: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration]]
+        drain_timeout_jitter: _Optional[_Union[_percent_pb2.Percent, _percent_pb2.Percent._Fields]]
         delayed_close_timeout: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration]]
         access_log: _Optional[_Iterable[_Union[_accesslog_pb2.AccessLog, _accesslog_pb2.AccessLog._Fields]]]
         access_log_flush_interval: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration]]
@@ -329,10 +345,24 @@ class HttpConnectionManager(_message.Message):
         append_x_forwarded_port: _Optional[bool]
         append_local_overload: _Optional[bool]
         add_proxy_protocol_connection_state: _Optional[_Union[_wrappers_pb2.BoolValue, dict[_t.Literal["value"], _t.Any]]]
+        forward_proto_config: _Optional[_Union[ForwardProtoConfig, ForwardProtoConfig._Fields]]
     class _List(_containers.RepeatedCompositeFieldContainer[HttpConnectionManager]):
         def add(self, **fields: _t.Unpack[HttpConnectionManager._Fields]) -> HttpConnectionManager: ...
     def __init__(self, **fields: _t.Unpack[HttpConnectionManager._Fields]) -> None: ...
-    _Name = _t.Literal['codec_type', 'stat_prefix', 'rds', 'route_config', 'scoped_routes', 'http_filters', 'add_user_agent', 'tracing', 'common_http_protocol_options', 'http1_safe_max_connection_duration', 'http_protocol_options', 'http2_protocol_options', 'http3_protocol_options', 'server_name', 'server_header_transformation', 'scheme_header_transformation', 'max_request_headers_kb', 'stream_idle_timeout', 'stream_flush_timeout', 'request_timeout', 'request_headers_timeout', 'drain_timeout', 'delayed_close_timeout', 'access_log', 'access_log_flush_interval', 'flush_access_log_on_new_request', 'access_log_options', 'use_remote_address', 'xff_num_trusted_hops', 'original_ip_detection_extensions', 'early_header_mutation_extensions', 'internal_address_config', 'skip_xff_append', 'via', 'generate_request_id', 'preserve_external_request_id', 'always_set_request_id_in_response', 'forward_client_cert_details', 'set_current_client_cert_details', 'forward_client_cert_matcher', 'proxy_100_continue', 'represent_ipv4_remote_address_as_ipv4_mapped_ipv6', 'upgrade_configs', 'normalize_path', 'merge_slashes', 'path_with_escaped_slashes_action', 'request_id_extension', 'local_reply_config', 'strip_matching_host_port', 'strip_any_host_port', 'stream_error_on_invalid_http_message', 'path_normalization_options', 'strip_trailing_host_dot', 'proxy_status_config', 'typed_header_validation_config', 'append_x_forwarded_port', 'append_local_overload', 'add_proxy_protocol_connection_state']
+    _Name = _t.Literal['codec_type', 'stat_prefix', 'rds', 'route_config', 'scoped_routes', 'http_filters', 'add_user_agent', 'tracing', 'common_http_protocol_options', 'http1_safe_max_connection_duration', 'http_protocol_options', 'http2_protocol_options', 'http3_protocol_options', 'server_name', 'server_header_transformation', 'scheme_header_transformation', 'max_request_headers_kb', 'stream_idle_timeout', 'stream_flush_timeout', 'request_timeout', 'request_headers_timeout', 'drain_timeout', 'drain_timeout_jitter', 'delayed_close_timeout', 'access_log', 'access_log_flush_interval', 'flush_access_log_on_new_request', 'access_log_options', 'use_remote_address', 'xff_num_trusted_hops', 'original_ip_detection_extensions', 'early_header_mutation_extensions', 'internal_address_config', 'skip_xff_append', 'via', 'generate_request_id', 'preserve_external_request_id', 'always_set_request_id_in_response', 'forward_client_cert_details', 'set_current_client_cert_details', 'forward_client_cert_matcher', 'proxy_100_continue', 'represent_ipv4_remote_address_as_ipv4_mapped_ipv6', 'upgrade_configs', 'normalize_path', 'merge_slashes', 'path_with_escaped_slashes_action', 'request_id_extension', 'local_reply_config', 'strip_matching_host_port', 'strip_any_host_port', 'stream_error_on_invalid_http_message', 'path_normalization_options', 'strip_trailing_host_dot', 'proxy_status_config', 'typed_header_validation_config', 'append_x_forwarded_port', 'append_local_overload', 'add_proxy_protocol_connection_state', 'forward_proto_config']
+    def HasField(self, name: _Name) -> bool: ...
+    def ClearField(self, name: _Name) -> None: ...
+
+class ForwardProtoConfig(_message.Message):
+    https_destination_ports: _containers.RepeatedScalarFieldContainer[int]
+    http_destination_ports: _containers.RepeatedScalarFieldContainer[int]
+    class _Fields(_t.TypedDict, total=False):
+        https_destination_ports: _Optional[_Iterable[int]]
+        http_destination_ports: _Optional[_Iterable[int]]
+    class _List(_containers.RepeatedCompositeFieldContainer[ForwardProtoConfig]):
+        def add(self, **fields: _t.Unpack[ForwardProtoConfig._Fields]) -> ForwardProtoConfig: ...
+    def __init__(self, **fields: _t.Unpack[ForwardProtoConfig._Fields]) -> None: ...
+    _Name = _t.Literal['https_destination_ports', 'http_destination_ports']
     def HasField(self, name: _Name) -> bool: ...
     def ClearField(self, name: _Name) -> None: ...
 

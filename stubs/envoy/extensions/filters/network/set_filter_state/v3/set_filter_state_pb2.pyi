@@ -11,11 +11,15 @@ DESCRIPTOR: _descriptor.FileDescriptor
 
 class Config(_message.Message):
     on_new_connection: _value_pb2.FilterStateValue._List
+    on_downstream_tls_handshake: _value_pb2.FilterStateValue._List
+    on_downstream_data: _value_pb2.FilterStateValue._List
     class _Fields(_t.TypedDict, total=False):
         on_new_connection: _Optional[_Iterable[_Union[_value_pb2.FilterStateValue, _value_pb2.FilterStateValue._Fields]]]
+        on_downstream_tls_handshake: _Optional[_Iterable[_Union[_value_pb2.FilterStateValue, _value_pb2.FilterStateValue._Fields]]]
+        on_downstream_data: _Optional[_Iterable[_Union[_value_pb2.FilterStateValue, _value_pb2.FilterStateValue._Fields]]]
     class _List(_containers.RepeatedCompositeFieldContainer[Config]):
         def add(self, **fields: _t.Unpack[Config._Fields]) -> Config: ...
     def __init__(self, **fields: _t.Unpack[Config._Fields]) -> None: ...
-    _Name = _t.Literal['on_new_connection']
+    _Name = _t.Literal['on_new_connection', 'on_downstream_tls_handshake', 'on_downstream_data']
     def HasField(self, name: _Name) -> bool: ...
     def ClearField(self, name: _Name) -> None: ...

@@ -7,6 +7,7 @@ from envoy.config.accesslog.v3 import accesslog_pb2 as _accesslog_pb2
 from envoy.config.core.v3 import backoff_pb2 as _backoff_pb2
 from envoy.config.core.v3 import base_pb2 as _base_pb2
 from envoy.config.core.v3 import config_source_pb2 as _config_source_pb2
+from envoy.config.core.v3 import extension_pb2 as _extension_pb2
 from envoy.config.core.v3 import proxy_protocol_pb2 as _proxy_protocol_pb2
 from envoy.extensions.filters.network.http_connection_manager.v3 import http_connection_manager_pb2 as _http_connection_manager_pb2
 from envoy.type.v3 import hash_policy_pb2 as _hash_policy_pb2
@@ -27,9 +28,19 @@ class UpstreamConnectMode(int):
     IMMEDIATE: _ClassVar[UpstreamConnectMode]
     ON_DOWNSTREAM_DATA: _ClassVar[UpstreamConnectMode]
     ON_DOWNSTREAM_TLS_HANDSHAKE: _ClassVar[UpstreamConnectMode]
+
+class ProxyProtocolTlvMergePolicy(int):
+    @classmethod
+    def Value(cls, name: str) -> _t.Self: ...
+    ADD_IF_ABSENT: _ClassVar[ProxyProtocolTlvMergePolicy]
+    OVERWRITE_BY_TYPE_IF_EXISTS_OR_ADD: _ClassVar[ProxyProtocolTlvMergePolicy]
+    APPEND_IF_EXISTS_OR_ADD: _ClassVar[ProxyProtocolTlvMergePolicy]
 IMMEDIATE: UpstreamConnectMode
 ON_DOWNSTREAM_DATA: UpstreamConnectMode
 ON_DOWNSTREAM_TLS_HANDSHAKE: UpstreamConnectMode
+ADD_IF_ABSENT: ProxyProtocolTlvMergePolicy
+OVERWRITE_BY_TYPE_IF_EXISTS_OR_ADD: ProxyProtocolTlvMergePolicy
+APPEND_IF_EXISTS_OR_ADD: ProxyProtocolTlvMergePolicy
 
 class TcpProxy(_message.Message):
     class WeightedCluster(_message.Message):
@@ -66,6 +77,7 @@ class TcpProxy(_message.Message):
         request_id_extension: _http_connection_manager_pb2.RequestIDExtension
         request_id_header: str
         request_id_metadata_key: str
+        formatters: _extension_pb2.TypedExtensionConfig._List
         class _Fields(_t.TypedDict, total=False):
             hostname: _Optional[str]
             use_post: _Optional[bool]
@@ -76,10 +88,11 @@ class TcpProxy(_message.Message):
             request_id_extension: _Optional[_Union[_http_connection_manager_pb2.RequestIDExtension, _http_connection_manager_pb2.RequestIDExtension._Fields]]
             request_id_header: _Optional[str]
             request_id_metadata_key: _Optional[str]
+            formatters: _Optional[_Iterable[_Union[_extension_pb2.TypedExtensionConfig, _extension_pb2.TypedExtensionConfig._Fields]]]
         class _List(_containers.RepeatedCompositeFieldContainer[TcpProxy.TunnelingConfig]):
             def add(self, **fields: _t.Unpack[TcpProxy.TunnelingConfig._Fields]) -> TcpProxy.TunnelingConfig: ...
         def __init__(self, **fields: _t.Unpack[TcpProxy.TunnelingConfig._Fields]) -> None: ...
-        _Name = _t.Literal['hostname', 'use_post', 'headers_to_add', 'propagate_response_headers', 'post_path', 'propagate_response_trailers', 'request_id_extension', 'request_id_header', 'request_id_metadata_key']
+        _Name = _t.Literal['hostname', 'use_post', 'headers_to_add', 'propagate_response_headers', 'post_path', 'propagate_response_trailers', 'request_id_extension', 'request_id_header', 'request_id_metadata_key', 'formatters']
         def HasField(self, name: _Name) -> bool: ...
         def ClearField(self, name: _Name) -> None: ...
     class OnDemand(_message.Message):
@@ -99,13 +112,15 @@ class TcpProxy(_message.Message):
     class TcpAccessLogOptions(_message.Message):
         access_log_flush_interval: _duration_pb2.Duration
         flush_access_log_on_connected: bool
+        flush_access_log_on_start: bool
         class _Fields(_t.TypedDict, total=False):
             access_log_flush_interval: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration]]
             flush_access_log_on_connected: _Optional[bool]
+            flush_access_log_on_start: _Optional[bool]
         class _List(_containers.RepeatedCompositeFieldContainer[TcpProxy.TcpAccessLogOptions]):
             def add(self, **fields: _t.Unpack[TcpProxy.TcpAccessLogOptions._Fields]) -> TcpProxy.TcpAccessLogOptions: ...
         def __init__(self, **fields: _t.Unpack[TcpProxy.TcpAccessLogOptions._Fields]) -> None: ...
-        _Name = _t.Literal['access_log_flush_interval', 'flush_access_log_on_connected']
+        _Name = _t.Literal['access_log_flush_interval', 'flush_access_log_on_connected', 'flush_access_log_on_start']
         def HasField(self, name: _Name) -> bool: ...
         def ClearField(self, name: _Name) -> None: ...
     stat_prefix: str
@@ -127,8 +142,10 @@ class TcpProxy(_message.Message):
     flush_access_log_on_connected: bool
     access_log_options: TcpProxy.TcpAccessLogOptions
     proxy_protocol_tlvs: _proxy_protocol_pb2.TlvEntry._List
+    proxy_protocol_tlv_merge_policy: ProxyProtocolTlvMergePolicy
     upstream_connect_mode: UpstreamConnectMode
     max_early_data_bytes: _wrappers_pb2.UInt32Value
+    check_drain_close: _wrappers_pb2.BoolValue
     class _Fields(_t.TypedDict, total=False):
         stat_prefix: _Optional[str]
         cluster: _Optional[str]
@@ -149,11 +166,13 @@ class TcpProxy(_message.Message):
         flush_access_log_on_connected: _Optional[bool]
         access_log_options: _Optional[_Union[TcpProxy.TcpAccessLogOptions, TcpProxy.TcpAccessLogOptions._Fields]]
         proxy_protocol_tlvs: _Optional[_Iterable[_Union[_proxy_protocol_pb2.TlvEntry, _proxy_protocol_pb2.TlvEntry._Fields]]]
+        proxy_protocol_tlv_merge_policy: _Optional[_Union[ProxyProtocolTlvMergePolicy, str]]
         upstream_connect_mode: _Optional[_Union[UpstreamConnectMode, str]]
         max_early_data_bytes: _Optional[_Union[_wrappers_pb2.UInt32Value, dict[_t.Literal["value"], _t.Any]]]
+        check_drain_close: _Optional[_Union[_wrappers_pb2.BoolValue, dict[_t.Literal["value"], _t.Any]]]
     class _List(_containers.RepeatedCompositeFieldContainer[TcpProxy]):
         def add(self, **fields: _t.Unpack[TcpProxy._Fields]) -> TcpProxy: ...
     def __init__(self, **fields: _t.Unpack[TcpProxy._Fields]) -> None: ...
-    _Name = _t.Literal['stat_prefix', 'cluster', 'weighted_clusters', 'on_demand', 'metadata_match', 'idle_timeout', 'downstream_idle_timeout', 'upstream_idle_timeout', 'access_log', 'max_connect_attempts', 'backoff_options', 'hash_policy', 'tunneling_config', 'max_downstream_connection_duration', 'max_downstream_connection_duration_jitter_percentage', 'access_log_flush_interval', 'flush_access_log_on_connected', 'access_log_options', 'proxy_protocol_tlvs', 'upstream_connect_mode', 'max_early_data_bytes']
+    _Name = _t.Literal['stat_prefix', 'cluster', 'weighted_clusters', 'on_demand', 'metadata_match', 'idle_timeout', 'downstream_idle_timeout', 'upstream_idle_timeout', 'access_log', 'max_connect_attempts', 'backoff_options', 'hash_policy', 'tunneling_config', 'max_downstream_connection_duration', 'max_downstream_connection_duration_jitter_percentage', 'access_log_flush_interval', 'flush_access_log_on_connected', 'access_log_options', 'proxy_protocol_tlvs', 'proxy_protocol_tlv_merge_policy', 'upstream_connect_mode', 'max_early_data_bytes', 'check_drain_close']
     def HasField(self, name: _Name) -> bool: ...
     def ClearField(self, name: _Name) -> None: ...

@@ -64,12 +64,14 @@ class ApplicationProtocolInput(_message.Message):
 
 class FilterStateInput(_message.Message):
     key: str
+    field: str
     class _Fields(_t.TypedDict, total=False):
         key: _Optional[str]
+        field: _Optional[str]
     class _List(_containers.RepeatedCompositeFieldContainer[FilterStateInput]):
         def add(self, **fields: _t.Unpack[FilterStateInput._Fields]) -> FilterStateInput: ...
     def __init__(self, **fields: _t.Unpack[FilterStateInput._Fields]) -> None: ...
-    _Name = _t.Literal['key']
+    _Name = _t.Literal['key', 'field']
     def HasField(self, name: _Name) -> bool: ...
     def ClearField(self, name: _Name) -> None: ...
 
