@@ -67,7 +67,9 @@ class Program:
         self.command = command
         self.files = files
         self.is_old = command == THEIRS
-        self.token = jwt.encode({"sub": "a"}, rsa.generate_private_key(65537, 2048), "RS256")
+        self.token = jwt.encode(
+            {"sub": "a"}, jwt.Key.load(rsa.generate_private_key(65537, 2048), "RS256")
+        )
         common: dict[str, Any] = {
             **self._paths(),
             "verify_server_hostname": True,

@@ -143,7 +143,9 @@ async def test_the_leader_logs_in_by_password_certificate_or_jwt(tmp_path: Path)
     """Consul #11573, #16262, #16266. The login of Kubernetes has the same fields as that of a JWT."""
     key = generate()
     file = tmp_path / "jwt"
-    file.write_text(jwt.encode({"sub": "s1", "nbf": 1, "exp": 2**32}, key, "ES256") + "\n")
+    file.write_text(
+        jwt.encode({"sub": "s1", "nbf": 1, "exp": 2**32}, jwt.Key.load(key, "ES256")) + "\n"
+    )
     public = key.public_key().public_bytes(Encoding.PEM, PublicFormat.SubjectPublicKeyInfo).decode()
     with Vault(tmp_path / "vault").running() as vault:
         for kind in ("userpass", "cert", "jwt"):

@@ -87,7 +87,10 @@ def provider(name: str, **keys: Any) -> Json:
 
 
 def bearer(name: str, **claims: Any) -> dict[str, str]:
-    return {"authorization": "Bearer " + jwt.encode({"iss": name, **claims}, KEYS[name], "ES256")}
+    return {
+        "authorization": "Bearer "
+        + jwt.encode({"iss": name, **claims}, jwt.Key.load(KEYS[name], "ES256"))
+    }
 
 
 def bind(*written: Json) -> tuple[Sequence[ListenerBinding], RouteInputs]:

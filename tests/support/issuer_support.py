@@ -46,7 +46,9 @@ class Issuer:
 
     def sign(self, **changes: Any) -> str:
         payload = json.dumps(self.claims(**changes)).encode()
-        return jwt.api_jws.encode(payload, self.key, "ES256", {"kid": self.key_id})
+        return jwt.api_jws.encode(
+            payload, jwt.Key.load(self.key, "ES256"), headers={"kid": self.key_id}
+        )
 
     def config(self, **source: Any) -> dict[str, Any]:
         """Returns the configuration of an auth method, by default with a static key."""

@@ -87,7 +87,7 @@ def _log_in(profile: Profile, name: str) -> str:
     profile.api("PUT", "acl/auth-method", method)
     rule = {"AuthMethod": name, "BindType": "role", "BindName": name}
     profile.api("PUT", "acl/binding-rule", rule)
-    bearer = jwt.encode({"sub": name, "nbf": 1, "exp": 2**32}, key, "ES256")
+    bearer = jwt.encode({"sub": name, "nbf": 1, "exp": 2**32}, jwt.Key.load(key, "ES256"))
     return profile.api("POST", "acl/login", {"AuthMethod": name, "BearerToken": bearer})["SecretID"]
 
 

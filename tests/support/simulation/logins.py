@@ -20,6 +20,6 @@ def login_method(server: Machine, locality: str) -> Callable[[], str]:
     server.put(
         "/v1/acl/binding-rule", {"AuthMethod": "ci", "BindType": "service", "BindName": "web"}
     )
-    bearer = jwt.encode({"sub": "job", "nbf": 1, "exp": 2**32}, key, "ES256")
+    bearer = jwt.encode({"sub": "job", "nbf": 1, "exp": 2**32}, jwt.Key.load(key, "ES256"))
     request = {"AuthMethod": "ci", "BearerToken": bearer}
     return lambda: str(server.http("POST", "/v1/acl/login", request).json()["SecretID"])

@@ -117,5 +117,5 @@ def _verify_signature(token: str, header: dict[str, Any], keys: list[PublicKey])
     for key, algorithms, key_id in keys:
         if header["alg"] in algorithms and (not wanted or not key_id or wanted == key_id):
             with suppress(jwt.PyJWTError):
-                return bytes(jwt.api_jws.decode(token, key, algorithms))
+                return bytes(jwt.api_jws.decode(token, jwt.Key.load(key, header["alg"])))
     return None

@@ -76,12 +76,14 @@ HOSTILE = {
     "no known key": [
         STRANGER.sign(), forged({"alg": "ES256"}, b""), forged({"alg": "ES256"}, bytes(64)),
         forged({"alg": "RS256"}), forged({"alg": "ES384"}, bytes(96)),
-        jwt.encode(CLAIMS, STRANGER.key, "ES256", {"jwk": STRANGER.jwk, "jku": "http://127.0.0.1:1"}),
+        jwt.encode(CLAIMS, jwt.Key.load(STRANGER.key, "ES256"),
+                   headers={"jwk": STRANGER.jwk, "jku": "http://127.0.0.1:1"}),
         signed(sub="root").rpartition(".")[0] + "." + signed().rpartition(".")[2],
     ],
     "not a JSON object": [
         signed(exp=float("nan")), signed(exp=float("inf")), signed(sub="\udc80"),
-        *(jwt.api_jws.encode(text, ISSUER.key, "ES256") for text in (b"[]", b'{"a":' + b"[" * 20_000)),
+        *(jwt.api_jws.encode(text, jwt.Key.load(ISSUER.key, "ES256"))
+          for text in (b"[]", b'{"a":' + b"[" * 20_000)),
     ],
     "audience": [signed(aud=aud) for aud in (None, [], "consul2", "Consul", {"consul": 1}, [["consul"]])],
     "issuer": [signed(iss=iss) for iss in (None, "https://issuer", [ISSUER.url])],
@@ -118,7 +120,7 @@ def test_all_kinds_of_keys_work_but_only_with_the_supported_algorithms() -> None
     private["EdDSA"] = ed25519.Ed25519PrivateKey.generate()
     public = [public_pem(key) for key in private.values()]
     for name, key in private.items():
-        verify(token := jwt.encode(CLAIMS, key, name), JWTValidationPubKeys=public)
+        verify(token := jwt.encode(CLAIMS, jwt.Key.load(key, name)), JWTValidationPubKeys=public)
         with pytest.raises(PermissionDeniedError, match="must be one of RS512"):
             verify(token, JWTValidationPubKeys=public, JWTSupportedAlgs=["RS512"])
 
@@ -360,7 +362,9 @@ def test_a_token_may_have_exactly_the_greatest_length(monkeypatch: pytest.Monkey
 async def test_a_token_that_names_no_key_is_verified_with_any() -> None:
     async with serving_issuer() as issuer:
         remote = validator(issuer.config(JWKSURL=f"{issuer.url}/keys"))
-        assert await remote.verify(jwt.encode(issuer.claims(), issuer.key, "ES256"), time.time())
+        assert await remote.verify(
+            jwt.encode(issuer.claims(), jwt.Key.load(issuer.key, "ES256")), time.time()
+        )
 
 
 def test_no_sign_in_is_possible_without_allowed_addresses() -> None:
