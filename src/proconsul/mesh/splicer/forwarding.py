@@ -81,7 +81,7 @@ class ProxyForwarder:
         with self._refusals.attempt(proxy):
             raw = await http_proxy.open_tunnel(proxy, self._gateway.target, deadline)
         portable.enable_keepalive(raw, *KEEPALIVE)
-        raw.setsockopt(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, sockets.BUFFER_BYTES)
+        raw.setsockopt(socket.IPPROTO_TCP, sockets.TCP_NOTSENT_LOWAT, sockets.BUFFER_BYTES)
         return BareSocket(raw)
 
     async def _follow_failures(self) -> None:

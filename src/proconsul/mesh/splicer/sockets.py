@@ -20,6 +20,8 @@ SocketAddress: TypeAlias = str | tuple[str, int]
 """The path of a Unix socket, or a host and a port."""
 BUFFER_BYTES = 128 * 1024
 """Linux doubles it. Without a limit, a stalled call would hold megabytes in each loopback connection."""
+TCP_NOTSENT_LOWAT = 25
+"""Linux's number. `socket` lacks it in builds for old kernels, such as that of conda-forge."""
 ACCEPTS_PER_EVENT_MAX = 16
 ACCEPT_PAUSE_S = 1.0
 
