@@ -10,12 +10,11 @@ import asyncio
 import json
 import os
 import sys
-import urllib.error
-import urllib.request
 import uuid
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, closing, contextmanager, suppress
 from functools import partial
+from http.client import HTTPConnection
 from pathlib import Path
 from typing import BinaryIO
 
@@ -78,24 +77,18 @@ class Consul:
 
     def get(self, path: str) -> bytes | None:
         """The body, None on any error."""
-        try:
-            with urllib.request.urlopen(
-                f"http://127.0.0.1:{self.http}{path}", timeout=20
-            ) as response:
-                body: bytes = response.read()
-                return body
-        except urllib.error.URLError, OSError:
-            return None
+        return self._send("GET", path)
 
     def put(self, path: str, data: bytes) -> bool:
-        request = urllib.request.Request(
-            f"http://127.0.0.1:{self.http}{path}", data=data, method="PUT"
-        )
-        try:
-            with urllib.request.urlopen(request, timeout=60) as response:
-                return bool(response.read().strip() == b"true")
-        except urllib.error.URLError, OSError:
-            return False
+        return (self._send("PUT", path, data) or b"").strip() == b"true"
+
+    def _send(self, method: str, path: str, data: bytes | None = None) -> bytes | None:
+        connection = HTTPConnection("127.0.0.1", self.http, timeout=60)
+        with suppress(OSError), closing(connection):
+            connection.request(method, path, data)
+            with connection.getresponse() as response:
+                return response.read() if response.status == 200 else None
+        return None
 
 
 class Recorder:

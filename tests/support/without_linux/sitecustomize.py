@@ -31,6 +31,7 @@ for module, prefixes in _PREFIXES.items():
     for name in dir(module):
         if name.startswith(prefixes):
             delattr(module, name)
+os.process_cpu_count = os.cpu_count  # as `os` defines it without `sched_getaffinity`
 sys.addaudithook(_hide_kernel_files)
 portable.IS_LINUX = False
 portable.PROC = "/proc/absent"  # for paths that are passed to OpenSSL or to connect(2)
