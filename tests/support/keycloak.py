@@ -18,6 +18,7 @@ import requests
 
 from proconsul.dev.ports import free_port
 from proconsul.dev.waiting import until
+from proconsul.net import trust
 from tests.support import peers
 from tests.support.certs import TestAuthority
 
@@ -33,6 +34,9 @@ class Keycloak(NamedTuple):
         with requests.Session() as browser:
             browser.trust_env = False
             browser.verify = self.ca_file
+            # Like a browser, this context accepts certificates without key IDs.
+            context = trust.client_context([Path(self.ca_file).read_text()])
+            browser.get_adapter(auth_url).init_poolmanager(1, 1, ssl_context=context)
             page = browser.get(auth_url, allow_redirects=False, timeout=60)
             if not page.is_redirect:
                 (action,) = re.findall(r'<form[^>]* action="([^"]+)"', page.text)
