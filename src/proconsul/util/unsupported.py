@@ -16,6 +16,7 @@ NAMESPACES = enterprise("Namespaces")
 PARTITIONS = enterprise("Partitions")
 SAMENESS_GROUPS = enterprise("Sameness groups")
 NAMED_PORTS = enterprise("Named ports in the mesh")
+CREDENTIALS = enterprise("Credentials that a gateway adds to calls")
 LAMBDA = "AWS Lambda is not supported: call the function's URL through a terminating gateway"
 LAMBDA_EXTENSION = "builtin/aws/lambda"
 EXTENSION_SETTINGS = "Some settings of Envoy extensions are not supported: change them"
@@ -42,6 +43,7 @@ COLLECTOR_SETTING = "envoy_telemetry_collector_bind_socket_dir"
 KINDS = {
     "sameness-group": SAMENESS_GROUPS,
     "control-plane-request-limit": enterprise("Request limits by IP address"),
+    "inference-gateway": "Inference gateways are not supported: use a terminating gateway",
     "rate-limit": "Global rate limits are not supported: set limits.request_limits on the servers",
 }
 """Kinds of config entries."""
@@ -69,6 +71,8 @@ _FIELDS = {
     "localserviceports": NAMED_PORTS,
     "authmethodnamespace": NAMESPACES,
     "ai": "The roles and limits of AI services are not supported: remove the field AI",
+    "credential": CREDENTIALS,
+    "credentialinjection": CREDENTIALS,
     "extproc": enterprise("External processors"),
 }
 """Fields of any struct, in lower case and without underscores."""
