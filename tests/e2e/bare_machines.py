@@ -105,7 +105,7 @@ def install_oldest(directory: Path) -> Path:
     directory.mkdir()
     source = extract_previous(directory, ".")
     dist = directory / "packages"
-    run(sys.executable, source / "packaging/build.py", dist, "--formats=deb", "--system-python")
+    run(sys.executable, source / "packaging/build.py", dist, "--formats=deb")
     script = "apt-get install -y /mnt/proconsul_*.deb /mnt/proconsul-envoy_*.deb"
     add_layer(directory / "installed", script, f"{dist}:/mnt:ro")
     return directory / "installed/upper"
