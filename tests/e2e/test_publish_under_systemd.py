@@ -164,7 +164,9 @@ def _change_routes(machine: Machine, internet: Machine, ca: Pebble) -> None:
     ca.resolve_to(machine.address)
     machine.types(STEPS["host"], SLOW_S)
     assert internet.types(f"{CURL} https://www.example.com") == "m2:8080"
-    machine.types("proconsul services unpublish web -host www.example.com", SLOW_S)
+    machine.types(
+        "proconsul services unpublish web -host www.example.com -keep-connections", SLOW_S
+    )
     machine.types("proconsul services unpublish api", SLOW_S)
     until_seen(internet, f"{CURL} {SITE}/api/a", "^m2:8080")
 
