@@ -43,6 +43,8 @@ class RelayGateway(NamedTuple):
     host: str
     port: int
     exit_host: str
+    reserved: str = ""
+    """An agent of the previous release sends an address here, while its gateway may be upgraded already."""
     spare_s_max: float = 0.0
     """If it is not 0, the site replaces a spare connection before it has been idle for this long."""
 

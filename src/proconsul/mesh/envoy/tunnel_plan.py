@@ -124,7 +124,7 @@ class TunnelPlanner:
             host, port = row.behind or (row.host, row.port)
             spare_s_max = PROXIED_SPARE_S_MAX if row.behind else 0.0
             gateway = RelayGateway(
-                relay.name, path, label, host, port, self._exit.host, spare_s_max
+                relay.name, path, label, host, port, self._exit.host, spare_s_max=spare_s_max
             )
             self._assembly.add(label, tunnel_spoke.dialling_cluster, gateway, endpoint, own_id)
             self._relays.append(gateway)
