@@ -121,7 +121,8 @@ def _is_denied(federation: Federation, call: Call) -> None:
             continue
         raise Missing(f"{responder} answers")
     path = _why(federation, call, "fails")
-    _expect(path, _causes(path), {"denied"})
+    # The refused calls may already count as errors.
+    _expect(path, _causes(path) - {"measured-errors"}, {"denied"})
 
 
 def _why(federation: Federation, call: Call, verdict: str) -> Any:
