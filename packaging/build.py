@@ -184,7 +184,9 @@ def pack_deb(tree: Path, output: Path, fields: dict[str, str]) -> None:
 def pack_rpms(trees: Path, output: Path, fields: dict[str, str]) -> None:
     """Builds all three packages. Their scriptlets embed the scripts of the Debian packages."""
     scripts = {
-        f"{path.parent.name}_{path.name}".replace("-", "_"): path.read_text().replace("%", "%%")
+        f"{path.parent.name}_{path.name}".replace("-", "_"): path.read_text("utf-8").replace(
+            "%", "%%"
+        )
         for path in HERE.glob("debian/*/p*")
     }
     template = Template((HERE / "proconsul.spec").read_text(encoding="utf-8"))

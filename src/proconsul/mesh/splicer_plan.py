@@ -44,7 +44,7 @@ class RelayGateway(NamedTuple):
     port: int
     exit_host: str
     reserved: str = ""
-    """An agent of the previous release sends an address here, while its gateway may be upgraded already."""
+    """Unused. An agent of the previous release sends an address here, and its gateway may be newer."""
     spare_s_max: float = 0.0
     """If it is not 0, the site replaces a spare connection before it has been idle for this long."""
 

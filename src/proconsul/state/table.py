@@ -15,7 +15,7 @@ To keep another type of rows, add a `Table` here and its type to `Row`.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from typing import Any, TypeVar
+from typing import Any, Generic, TypeVar
 
 from msgspec import Struct
 
@@ -52,18 +52,7 @@ Row = TypeVar(
 )
 
 
-class Table[
-    Row: (
-        ACLToken,
-        ACLPolicy,
-        ACLRole,
-        ACLBindingRule,
-        ACLAuthMethod,
-        Intention,
-        PreparedQuery,
-        SystemMetadataEntry,
-    )
-](Struct, frozen=True):
+class Table(Struct, Generic[Row], frozen=True):  # noqa: UP046 - other modules share `Row`
     """How the rows of one type are kept. The rows themselves are in `Tables`."""
 
     record: MessageType
