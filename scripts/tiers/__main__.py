@@ -18,7 +18,7 @@ def _parser() -> argparse.ArgumentParser:
     ci.add_argument("--after-test", action="store_true", help="leave out what `make test` runs")
     everything = commands.add_parser("test-all", allow_abbrev=False)
     everything.add_argument(
-        "--jobs", type=int, default=3 * CORES, help="how many waiting tests run concurrently"
+        "--jobs", type=int, default=3 * CORES, help="the most waiting tests that run concurrently"
     )
     start = everything.add_mutually_exclusive_group()
     start.add_argument(

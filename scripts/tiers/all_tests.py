@@ -13,9 +13,11 @@ import time
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
+from dataclasses import replace
 from pathlib import Path
 
 from scripts.tiers import plan, results
+from scripts.tiers.admission import CpuAdmission
 from scripts.tiers.plan import Batch, Case, Durations, Lane
 from scripts.tiers.processes import PYTEST, Command, LoggedProcess, Queue, Stopwatch, run_queues
 from scripts.tiers.summary import Summary, commits_since, present_revision
@@ -121,7 +123,10 @@ class BatchRunner:
                 queues = []
                 for lane, batches in phase.items():
                     commands = [self._command(lane, batch) for batch in batches]
-                    queues.append(Queue(commands, plan.slots_of(lane, jobs)))
+                    queue = Queue(commands, plan.slots_of(lane, jobs))
+                    if lane is Lane.WAITING:
+                        queue = replace(queue, admit=CpuAdmission().admit)
+                    queues.append(queue)
                 run_queues(queues, self._start, self._finish, self._show_progress)
 
     def _command(self, lane: Lane, batch: Batch) -> Command:

@@ -5,7 +5,7 @@ phase run concurrently:
 
     phase   lane        has                                       processes on two cores
     1       quick       the tests of `make test`                  4
-    2       waiting     other tests that run in real time         6
+    2       waiting     other tests that run in real time         up to 6, while CPU time is spare
     2       computing   other simulations and generated tests     2, at a low priority
     3       alone       tests that measure time                   1
 

@@ -34,6 +34,12 @@ class Queue:
 
     commands: Sequence[Command]
     slots: int = 1
+    admit: Callable[[], bool] = lambda: True
+    """Decides whether a command may start beside those of this queue that run already."""
+
+    def may_start(self, running: int) -> bool:
+        """The first command always starts, so a machine that is never idle still finishes."""
+        return running == 0 or (running < self.slots and self.admit())
 
 
 class LoggedProcess:
@@ -87,7 +93,7 @@ def run_queues(
     try:
         while running or any(pending):
             for index, queue in enumerate(queues):
-                while pending[index] and list(running.values()).count(index) < queue.slots:
+                while pending[index] and queue.may_start(list(running.values()).count(index)):
                     running[start(pending[index].pop(0))] = index
             report([process.command.name for process in running])
             time.sleep(0.2)

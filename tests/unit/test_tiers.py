@@ -13,6 +13,7 @@ from pathlib import Path
 import pytest
 
 from scripts.tiers import plan, stages
+from scripts.tiers.admission import INTERVAL_S, CpuAdmission, CpuTicks, parse_ticks
 from scripts.tiers.plan import Batch, Case, Duration, Lane
 from scripts.tiers.processes import PYTEST, Command, Queue
 from scripts.tiers.results import Result
@@ -191,6 +192,28 @@ def test_concurrency_saves_waiting_but_no_computing() -> None:
     computing = {Lane.WAITING: [Batch(seconds=100, cpu_s=100)] * 4 * plan.CORES}
     assert plan.estimate_s(waiting, jobs=4 * plan.CORES) == 100
     assert plan.estimate_s(computing, jobs=4 * plan.CORES) == 400
+
+
+def test_simulations_at_a_low_priority_count_as_spare_time() -> None:
+    stat = "cpu  500 200 100 80 20 0 40 60 7 3\ncpu0 250 100 50 40 10 0 20 30 7 3\n"
+    assert parse_ticks(stat) == CpuTicks(spare=300, total=1000)
+
+
+def test_one_batch_is_admitted_after_each_interval_with_spare_time() -> None:
+    readings = iter([(0, 0), (900, 1000), (1100, 2000), (1400, 3000)])
+    now_s = 0.0
+    admission = CpuAdmission(lambda: CpuTicks(*next(readings)), lambda: now_s)
+    decisions = []
+    for _ in range(6):
+        now_s += INTERVAL_S / 2
+        decisions.append(admission.admit())
+    assert decisions == [False, True, False, False, False, True]
+
+
+def test_a_machine_that_is_never_idle_runs_one_batch_at_a_time() -> None:
+    busy = Queue([], slots=2, admit=lambda: False)
+    assert [busy.may_start(running) for running in range(3)] == [True, False, False]
+    assert [Queue([], slots=2).may_start(running) for running in range(3)] == [True, True, False]
 
 
 def test_a_file_keeps_its_duration_until_all_its_tests_have_run() -> None:
