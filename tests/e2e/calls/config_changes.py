@@ -316,9 +316,11 @@ def _router() -> list[Change]:
 
 
 def _intentions() -> list[Change]:
+    # Each change removes the rows of the one before. Removing a peer's allowed service would close
+    # the connections that all services of that peer share.
     more = [
         {"Name": "intruder", "Action": "deny"},
-        {"Name": "new", "Peer": PEER, "Action": "allow"},
+        {"Name": "new", "Peer": PEER, "Action": "deny"},
     ]
     located = [*sources(Action="allow"), {"Name": "new", "Datacenter": "dc2", "Action": "allow"}]
     contains = {"HTTP": {"Header": [{"Name": "x", "Contains": "a", "IgnoreCase": True}]}}

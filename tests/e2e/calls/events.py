@@ -149,7 +149,8 @@ def _name_another(trial: Trial) -> None:
     trial.linger()
     with trial.calls():
         named = {"Name": "newcomer", "Action": "allow"}
-        _write_intentions(trial.deployment, ALL_SERVICES, [*everybody, named])
+        rows = [*everybody, named, named | {"Peer": PEER}]
+        _write_intentions(trial.deployment, ALL_SERVICES, rows)
         trial.linger()
     # Removing the wildcard closes the connections that it has admitted, which must not hit the next event.
     trial.deployment.restore_entries()
