@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import itertools
+import subprocess
 import threading
 import time
 from collections.abc import Iterator
@@ -11,9 +12,12 @@ from contextlib import contextmanager
 from functools import partial
 
 from proconsul.dev.mesh import Instance, call
+from proconsul.dev.spec import GATEWAY_SERVICE, Host, Software
 from proconsul.dev.waiting import equals, until
+from proconsul.dev.world import World
 from proconsul.pki import certs
 from proconsul.pki.certificates import authorities_of, facts_of
+from proconsul.util.address import host_port
 from tests.e2e.e2e_support import leader_of, settles
 from tests.e2e.peered_clusters import DATACENTER, PeeringSide, PeeringSides
 
@@ -158,6 +162,17 @@ def replace_gateway(side: PeeringSide, other: PeeringSide) -> None:
     until(lambda: len(other.imported("db", "connect")), accept=equals(2))
     world.api(old).put("/v1/agent/service/maintenance/mesh-gateway", enable="true")
     until(peer_calls, accept=equals({new.wan}))
-    time.sleep(3)  # calls in flight end, and our own sidecars get their endpoints too
+    if old.software is Software.PROCONSUL:
+        _drain(world, old)
+    else:
+        time.sleep(3)  # calls in flight end, and the side's sidecars get their endpoints too
     world.api(old, 60).put("/v1/agent/leave")
     world.retire(old)
+
+
+def _drain(world: World, gateway: Host) -> None:
+    """Waits for the last call. Consul's callers keep using an open connection despite maintenance."""
+    admin = host_port(world.network.ports(gateway).envoy_admin)
+    flags = ("-timeout=2m", f"-admin-addr={admin}", f"-token={world.spec.acl.gateway}")
+    argv = [*world.programs.proconsul(), "services", "drain", *flags, GATEWAY_SERVICE]
+    subprocess.run(world.network.command(gateway, argv), check=True, timeout=180)
