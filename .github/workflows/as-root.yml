@@ -30,6 +30,13 @@ jobs:
         with:
           persist-credentials: false
           fetch-depth: 0 # one test runs an earlier commit
+      - uses: actions/setup-go@v6
+        with:
+          go-version-file: tests/interop/go_client/go.mod
+          cache: false
+      - uses: actions/setup-node@v6
+        with:
+          node-version-file: scripts/console-tools/package.json
       - uses: mamba-org/setup-micromamba@v2
         with:
           init-shell: none

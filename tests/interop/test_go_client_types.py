@@ -39,7 +39,7 @@ def calls() -> list[dict[str, Any]]:
         [go, "mod", "download"], cwd=PROGRAM, capture_output=True, text=True, check=False
     )
     if download.returncode:
-        missing(f"no Go 1.26, or its modules cannot be downloaded: {download.stderr[-300:]}")
+        missing(f"no Go 1.27, or its modules cannot be downloaded: {download.stderr[-300:]}")
     return json.loads(subprocess.check_output([go, "run", "."], cwd=PROGRAM))
 
 

@@ -156,7 +156,7 @@ def node() -> str:
 
 def go() -> str:
     """Returns the path of Go, which reads profiles and builds programs with Consul's client."""
-    return shutil.which("go") or missing("no go: apt-get install golang-go")
+    return shutil.which("go") or missing("no go: install Go 1.27")
 
 
 def maven() -> str:

@@ -30,7 +30,7 @@ def check_installation(program: str) -> None:
     for path in (program, sys.executable, proconsul.__file__):
         if refusal := why_hidden(path) or why_private(path):
             raise CommandError(
-                f"{refusal}. Install proconsul below /opt with the system's Python ({_GUIDE}), or use -dir"
+                f"{refusal}. Install proconsul and its Python below /opt ({_GUIDE}), or use -dir"
             )
 
 

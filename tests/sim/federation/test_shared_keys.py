@@ -170,7 +170,9 @@ def test_local_keys_are_replaced_only_on_request(federation: Federation) -> None
 
 
 @starts_from(hub_and_branch)
-def test_nothing_is_deleted_without_the_evidence_of_adr_17(federation: Federation) -> None:
+def test_nothing_is_deleted_until_the_primarys_generation_is_verified(
+    federation: Federation,
+) -> None:
     t1 = federation["t1"]
     share_prices(federation, "t1")
     primary = server_of(t1).context.primary
