@@ -57,7 +57,10 @@ def main(options: argparse.Namespace, selection: Sequence[str]) -> int:
         _print_estimate(phases, remaining, durations, options.jobs)
         if options.estimate:
             return 0
-        BatchRunner(revision, len(remaining)).run(phases, options.jobs)
+        with tempfile.TemporaryDirectory(prefix="proconsul-packages-") as packages:
+            # Otherwise each of about twenty batches would build the same packages, in a minute of CPU.
+            os.environ.setdefault("PROCONSUL_PACKAGES", packages)
+            BatchRunner(revision, len(remaining)).run(phases, options.jobs)
     summary = summarise()
     print(summary.as_markdown(shlex.join(selection)))
     return 0 if summary.has_passed else 1
