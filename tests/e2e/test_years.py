@@ -76,6 +76,17 @@ def _wait_for_calls(hub: Node, sites: list[NatSite]) -> None:
         hub.until(_call(site))
 
 
+def _skip_to_just_before_the_rotation(clock: ShiftedClock) -> None:
+    """Returns half a minute before the leaders' hourly check finds that their three hours are over.
+
+    A skip times out the health checks that are in flight, so none may happen during the calls.
+    """
+    clock.advance(2.5 * HOUR_S)
+    time.sleep(10)  # The leaders check, and begin to wait for an hour.
+    clock.advance(HOUR_S - 55)
+    time.sleep(15)
+
+
 def _rotate_under_calls(clock: ShiftedClock, hub: Node, sites: list[NatSite]) -> None:
     """New leaders wait for three hours, so the leaves of the new date are in use before the roots change."""
     nodes = hub, *sites
@@ -86,14 +97,15 @@ def _rotate_under_calls(clock: ShiftedClock, hub: Node, sites: list[NatSite]) ->
         node.start("agent")
     _wait_for_calls(hub, sites)
     before = [_roots(node) for node in nodes]
-    time.sleep(15)
+    _skip_to_just_before_the_rotation(clock)
+    _wait_for_calls(hub, sites)
     for site in sites:
         for caller, target in ((hub, site), (site, hub)):
             loop = (
                 f"while [ ! -e stop ]; do {_call(target)} && echo ok || echo lost; sleep 0.2; done"
             )
             caller.run(f"rm -f stop; ({loop}) >> calls 2>&1 & disown")
-    clock.advance(3.1 * HOUR_S)
+    assert _roots(hub) == before[0], "the calls begin before the rotation"
     hub.until(
         "proconsul tls ca status -format json | tr -d ' \\n'", '"Phase":"stable".*"IsRenewal":true'
     )
