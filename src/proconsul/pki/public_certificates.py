@@ -31,8 +31,9 @@ def dns_names(certificate: x509.Certificate) -> list[str]:
     return sorted({name.lower() for name in names})
 
 
-def _alternative_names(certificate: x509.Certificate) -> x509.SubjectAlternativeName:
+def _alternative_names(certificate: x509.Certificate) -> x509.GeneralNames:
     try:
-        return certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+        found = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName)
     except x509.ExtensionNotFound:
-        return x509.SubjectAlternativeName([])
+        return x509.GeneralNames([])
+    return x509.GeneralNames(found.value)
