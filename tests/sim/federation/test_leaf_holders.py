@@ -45,7 +45,6 @@ def test_a_machine_is_admitted_from_its_leaf_until_its_revocation(federation: Fe
     assert "c1" not in [holder.node for holder in holders]
 
 
-@pytest.mark.ci
 @starts_from(clients_in_both)
 def test_an_admission_outlasts_restarts_and_ends_with_the_leaf(federation: Federation) -> None:
     s1 = federation["s1"]
@@ -57,9 +56,9 @@ def test_an_admission_outlasts_restarts_and_ends_with_the_leaf(federation: Feder
     for machine in s1, c1:
         machine.restart()
         federation.until(machine.is_ready)
-    federation.sleep(3300)
+    federation.network.kernel.skip(3300)
     assert is_admitted(c1)
-    federation.sleep(300)
+    federation.network.kernel.skip(300)
     assert not is_admitted(c1)
 
 
