@@ -176,8 +176,8 @@ def test_a_blocking_query_sees_a_gateway_die(fragile: World) -> None:
 
     @settles
     def the_commands_explain_it() -> None:
-        for arguments in (["matrix"], ["test", "dc1", "dc2"]):
+        for arguments in (["federation", "status", "-matrix"], ["mesh", "why", "dc:dc1", "dc:dc2"]):
             host = world.host("dc1-g1")
-            status, text = command(world, host, "federation", *arguments)
+            status, text = command(world, host, *arguments)
             assert status == 1
             assert "remote-gateway-unreachable" in text
