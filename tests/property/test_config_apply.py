@@ -175,8 +175,8 @@ def is_copied(copies: tuple[kinds.ConfigEntry, ...], primary: PrimaryInMemory) -
     ("seed", "rounds"),
     [
         (0, 2),
-        *(pytest.param(seed, ROUNDS, marks=pytest.mark.ci) for seed in range(1, 5)),
-        *(pytest.param(seed, ROUNDS, marks=pytest.mark.nightly) for seed in range(5, 45 + FURTHER)),
+        pytest.param(1, ROUNDS, marks=pytest.mark.ci),
+        *(pytest.param(seed, ROUNDS, marks=pytest.mark.nightly) for seed in range(2, 45 + FURTHER)),
     ],
 )
 async def test_a_transaction_reaches_the_states_that_single_writes_do_and_no_others(

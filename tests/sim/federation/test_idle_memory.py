@@ -132,7 +132,7 @@ def growing(
     return {name: row for name, row in series.items() if row == sorted(set(row))}
 
 
-@pytest.mark.ci
+@pytest.mark.nightly
 def test_deleted_tokens_services_keys_and_sessions_leave_the_memory(federation: Federation) -> None:
     server_and_client(federation)
     found = growing(federation, lambda number: churn_data(federation, f"job{number}"), 70)

@@ -247,7 +247,7 @@ def hub_and_three_sites(federation: Federation) -> None:
 
 
 @pytest.mark.ci
-@pytest.mark.parametrize("signer", ["s1", "t1"])
+@pytest.mark.parametrize("signer", [pytest.param("s1", marks=pytest.mark.nightly), "t1"])
 @starts_from(hub_and_three_sites)
 def test_a_sign_in_with_its_certificate_costs_idle_sites_as_much_as_one_token(
     federation: Federation, signer: str

@@ -18,8 +18,11 @@ CALLS = {"dc1": ("dc2", "dc3"), "dc2": ("dc1", "dc3"), "dc3": ("dc1",)}
 """The datacenters whose service each datacenter's service calls."""
 FURTHER_LOSSES = (
     *CALLS,
+    "-machine=dc1/g1",
     "-gateway=dc1/s1",
     "-gateway=dc2/t1",
+    "-gateway=dc3/u1",
+    "-server=dc1/s1",
     "-server=dc3/u1",
     "-link=dc1/dc2",
     "-link=dc1/dc3",
@@ -108,10 +111,7 @@ def stop(federation: Federation, loss: str) -> None:
 @pytest.mark.parametrize(
     "loss",
     [
-        "-machine=dc1/g1",
         "-gateway=dc1/s1 -machine=dc1/g1",
-        "-gateway=dc3/u1",
-        "-server=dc1/s1",
         *(pytest.param(loss, marks=pytest.mark.nightly) for loss in FURTHER_LOSSES),
     ],
 )

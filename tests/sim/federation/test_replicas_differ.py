@@ -72,7 +72,7 @@ def test_the_server_that_differs_keeps_its_data_and_takes_the_state_of_the_major
     assert "in: kvs" in alerts(faulty)[0]
 
 
-@pytest.mark.ci
+@pytest.mark.nightly
 @starts_from(three_servers)
 def test_an_idle_cluster_reports_an_edited_snapshot_until_an_operator_acknowledges_it(
     federation: Federation,

@@ -112,7 +112,7 @@ def test_no_call_is_lost_while_all_roots_rotate(federation: Federation, layout: 
     assert all(before.isdisjoint(roots_of(server)) for server in servers)
 
 
-@pytest.mark.ci
+@pytest.mark.nightly
 @starts_from(client_in_secondary)
 def test_sites_that_run_eight_hours_a_day_rotate_without_a_dead_machine(
     federation: Federation,

@@ -302,7 +302,7 @@ def test_the_list_of_machines_says_which_need_a_restart(
     federation.until(lambda: needs()["u1"] == ["release", "envoy"], 90)
 
 
-@pytest.mark.ci
+@pytest.mark.nightly
 def test_a_scraped_hub_costs_an_idle_site_almost_nothing(federation: Federation) -> None:
     names = ["dc2", "dc3"]
 
