@@ -7,8 +7,6 @@ from __future__ import annotations
 
 import json
 import re
-import shlex
-import sys
 import time
 from collections.abc import Iterator
 from contextlib import ExitStack
@@ -42,8 +40,7 @@ mkdir layers && mount -t tmpfs none layers && mkdir layers/{upper,work} &&
 mount -t overlay -o lowerdir=/etc,upperdir=$PWD/layers/upper,workdir=$PWD/layers/work none /etc &&
 echo 127.0.0.1 localhost > /etc/hosts &&
 mount -t tmpfs -o mode=755 none /run && mount -t tmpfs -o mode=755 none /var/lib &&
-mount -t tmpfs -o mode=755 none /var/log && mkdir layers/home && mount --rbind /root layers/home &&
-mount -t tmpfs -o mode=755 none /root && mkdir /root/.ssh"""
+mount -t tmpfs -o mode=755 none /var/log"""
 _SSHD = """
 for package in $PACKAGES/{openssh-server,libwrap0}_*.deb; do dpkg-deb -x $package sshd; done
 export LD_LIBRARY_PATH=$(echo $PWD/sshd/usr/lib/*-gnu) PATH=$PWD/sshd/usr/sbin:$PATH
@@ -70,14 +67,6 @@ socketserver.ThreadingUnixStreamServer(address[0], Echo).serve_forever()
 '"""
 
 
-def _keep_programs(shell: Machine) -> None:
-    """Brings back the checkout and Python if they are in root's home, as with pyenv. Carl runs them too."""
-    for path in ROOT, Path(sys.base_prefix):
-        if path.is_relative_to("/root"):
-            name = shlex.quote(str(path.relative_to("/root")))
-            shell.types(f"mkdir -p /root/{name} && mount --rbind layers/home/{name} /root/{name}")
-
-
 def _tool(port: int) -> str:
     """Returns a command that sends a line to a local port, and prints the response."""
     return f"timeout 20 bash -c 'exec 8<> /dev/tcp/127.0.0.1/{port}; echo ping >&8; head -1 <&8'"
@@ -97,7 +86,8 @@ class Company(ExitStack):
         )
         for shell in shells:
             shell.types(_OWN_FILES)
-            _keep_programs(shell)
+            shell.empty_roots_home()
+            shell.types("mkdir /root/.ssh")
             shell.types(f"PACKAGES={peers.debian_packages()}/shop")
             shell.types(f"PATH={Path(peers.envoy()).parent}:$PATH")
         self.hub = hub = Node(shells[0], "main", "hub", "server,gateway")

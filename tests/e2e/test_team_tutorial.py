@@ -101,6 +101,7 @@ class Team(ExitStack):
         shop = self.shop
         shop.run(f"unset CONSUL_HTTP_TOKEN; POSTGRESQL={peers.postgresql()}{_POSTGRESQL}")
         _add(shop, "ssh -port 22 -protocol tcp")
+        self.desk.shell.empty_roots_home()
         self.desk.run(_ACCOUNTS)
         shop.run(f"PACKAGES={peers.debian_packages()}/shop{_ACCOUNTS}{_SSHD}")
         for user in "ada", "bob":

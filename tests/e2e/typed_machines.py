@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import re
 import select
+import shlex
 import subprocess
 import sys
 import time
@@ -109,6 +110,20 @@ class Machine:
         print(f"[{time.monotonic():.2f}] machine {self.number}: {text.strip()[:60]!r}")
         printed, _, status = output.decode().rpartition(end)
         return printed.strip(), int(status)
+
+    def empty_roots_home(self) -> None:
+        """Leaves only the checkout and Python in this machine's /root, and lets all users run them.
+
+        With pyenv, for example, Python is in the home of the user who runs the tests.
+        """
+        self.types(
+            "mkdir home && mount --rbind /root home && mount -t tmpfs -o mode=755 none /root"
+        )
+        for path in Path(__file__).parents[2], Path(sys.base_prefix):
+            if path.is_relative_to("/root"):
+                name = shlex.quote(str(path.relative_to("/root")))
+                self.types(f"mkdir -p /root/{name} && mount --rbind home/{name} /root/{name}")
+        self.types("umount --lazy home && rmdir home")
 
     def logs(self) -> str:
         paths = sorted(self.directory.glob("**/*.log"))
