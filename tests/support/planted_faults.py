@@ -78,8 +78,10 @@ def commands_commit_one_by_one() -> AbstractContextManager[object]:
 
 
 def lists_are_compared_without_a_reason() -> AbstractContextManager[object]:
-    """A site falls back to lists, although it knows that all servers run this build."""
-    return mock.patch.object(replica, "obstacle", return_value=Refusal("it was planted"))
+    """A full member falls back to lists, although it knows that all servers run this build."""
+    return mock.patch.object(
+        replica, "obstacle", lambda site: None if site.is_branch else Refusal("it was planted")
+    )
 
 
 def live_token_is_deleted_early() -> AbstractContextManager[object]:
@@ -91,7 +93,7 @@ def live_token_is_deleted_early() -> AbstractContextManager[object]:
         if plan.commands:
             kind = acl_plan.RowKind.TOKENS
             last = max(row.key for row in difference.local[kind].rows.values())
-            acl_plan._delete(plan, planner._kinds[kind], [last.removeprefix(kind.prefix)])
+            acl_plan._delete(plan, planner._commands[kind], [last.removeprefix(kind.prefix)])
         return plan
 
     return mock.patch.object(acl_plan.AclPlanner, "plan_urgent", with_another)

@@ -18,7 +18,6 @@ from tests.support.histories.runner import play
 SHORT = History.parse("600000 single:relay single:branch; wait +2")
 SYMPTOMS = {
     planted_faults.commands_commit_one_by_one: "that no primary has had",
-    planted_faults.lists_are_compared_without_a_reason: "that no primary has had",
     planted_faults.live_token_is_deleted_early: "that no primary has had",
     planted_faults.primary_repeats_an_old_state: "of an earlier state than it has had",
     planted_faults.compared_counts_as_arrived: "that count as arrived",
@@ -56,6 +55,13 @@ def test_a_site_that_restarts_without_one_of_its_servers_has_only_whole_states()
 def test_a_planted_fault_is_found(plant: Any) -> None:
     with plant():
         assert SYMPTOMS[plant] in play(SHORT).failure
+
+
+@pytest.mark.nightly
+def test_a_full_member_that_compares_lists_without_a_reason_is_found() -> None:
+    with planted_faults.lists_are_compared_without_a_reason():
+        outcome = play(History.parse("600000 single single; wait +2"))
+    assert "that no primary has had" in outcome.failure
 
 
 def test_these_histories_have_every_kind_of_step() -> None:
