@@ -131,6 +131,8 @@ class MembershipExchange:
                 await membership.next_change(record, PARTNERS_S)
                 if membership.current is record:
                     continue
+                for names in self._greeted, self._with_other_key:
+                    names.difference_update(membership.roles.removed)
                 introduced = introduced_branches(record, membership.current)
                 if introduced is None and is_urgent(record, membership.current):
                     self._close_refused()
