@@ -342,6 +342,7 @@ def test_each_former_primary_follows_through_a_promotion_and_back(
         _assert_follows(federation, former, u1)
         if "*" not in members["Datacenters"]:
             share(federation.server(), Datacenters=["dc3"])  # It now omits the next former primary.
+            federation.sleep(2)  # Otherwise, the power cut would lose this write.
 
 
 @pytest.mark.ci
