@@ -317,6 +317,12 @@ def test_a_former_primary_holds_a_copy_although_the_entry_omits_it(federation: F
     assert not is_read_only(s1)
 
 
+def _shares_only_with_dc3(machine: Machine) -> bool:
+    """Reads the site's own copy of the entry."""
+    (copy,) = machine.get(f"/v1/config/shared-keys?dc={machine.datacenter}")
+    return copy["Datacenters"] == ["dc3"]
+
+
 @pytest.mark.nightly
 @pytest.mark.parametrize("force", [False, True])
 @pytest.mark.parametrize(
@@ -342,7 +348,7 @@ def test_each_former_primary_follows_through_a_promotion_and_back(
         _assert_follows(federation, former, u1)
         if "*" not in members["Datacenters"]:
             share(federation.server(), Datacenters=["dc3"])  # It now omits the next former primary.
-            federation.sleep(2)  # Otherwise, the power cut would lose this write.
+            federation.until(partial(_shares_only_with_dc3, former), 5)  # before a power cut
 
 
 @pytest.mark.ci

@@ -94,10 +94,12 @@ class MembershipExchange:
         """By datacenter: the loop's time of the last exchange in either direction."""
         self._greeted: set[str] = set()
         """The datacenters with a connection that has been opened since the last `reconnect`."""
-        self._with_other_key: set[str] = set()
+        self._has_other_key: dict[str, bool] = {}
         self._dialled_at: dict[str, float] = {}
         """By datacenter: the loop's time at which it last opened a connection to us."""
-        context.membership.forget_removed_in(self.exchanged_at, self._dialled_at)
+        context.membership.forget_removed_in(
+            self.exchanged_at, self._dialled_at, self._has_other_key
+        )
 
     def has_called_since(self, datacenter: str, pinged_at: float) -> bool:
         """Returns True if a datacenter still calls, although it last answered a ping at that loop time."""
@@ -109,7 +111,8 @@ class MembershipExchange:
 
     def with_other_gossip_key(self) -> set[str]:
         """Returns the datacenters whose recent exchange shows that gossip with them cannot be decrypted."""
-        return set(filter(self._was_heard, self._with_other_key))
+        differing = (name for name, differs in self._has_other_key.items() if differs)
+        return set(filter(self._was_heard, differing))
 
     def _was_heard(self, datacenter: str) -> bool:
         since = asyncio.get_running_loop().time() - INTERVAL_S - GREETING_S
@@ -131,8 +134,8 @@ class MembershipExchange:
                 await membership.next_change(record, PARTNERS_S)
                 if membership.current is record:
                     continue
-                for names in self._greeted, self._with_other_key:
-                    names.difference_update(membership.roles.removed)
+                # `reconnect` replaces this set, so `forget_removed_in` cannot keep it.
+                self._greeted -= membership.roles.removed
                 introduced = introduced_branches(record, membership.current)
                 if introduced is None and is_urgent(record, membership.current):
                     self._close_refused()
@@ -330,7 +333,4 @@ class MembershipExchange:
     def _note_exchange(self, connection: ExchangeConnection) -> None:
         name = connection.theirs.datacenter
         self.exchanged_at[name] = asyncio.get_running_loop().time()
-        if connection.has_other_gossip_key:
-            self._with_other_key.add(name)
-        else:
-            self._with_other_key.discard(name)
+        self._has_other_key[name] = connection.has_other_gossip_key
