@@ -76,9 +76,9 @@ class Job:
                 # It asks for the terminal. If we are in the background, it will ask again.
                 if not _pass_terminal(os.getpgrp(), self._group):
                     time.sleep(_FOREGROUND_POLL_S)
-                self.groups.send(signal.SIGCONT)
+                self.groups.resume()
             elif os.WSTOPSIG(status) == signal.SIGTSTP:
-                self.groups.send(signal.SIGCONT)
+                self.groups.resume()
         self.process.returncode = os.waitstatus_to_exitcode(status)
         on_exit()
 

@@ -24,21 +24,42 @@ class JobGroups:
     """It remembers the groups that it has signalled, because their parents may end before them."""
 
     def __init__(self, group: int) -> None:
-        self._groups = {group}
+        self._groups = [group]  # A group stands after that of its founder's parent.
 
     def send(self, number: int) -> None:
-        """Signals all processes of the job."""
-        self._groups = {group for group in _with_descendants(self._groups) if _kill(group, number)}
+        """Signals all processes of the job, and continues those that are stopped.
+
+        The job is stopped meanwhile. Otherwise a shell could see its child end before its own signal
+        arrives, and start its next command.
+        """
+        self._stop()
+        self._groups = [group for group in self._groups if _kill(group, number)]
+        # Children continue first, because the kernel sends SIGHUP to a stopped group whose parent ends.
+        for group in reversed(self._groups):
+            _kill(group, signal.SIGCONT)
+
+    def resume(self) -> None:
+        """Continues the processes that the terminal has stopped."""
+        for group in reversed(_with_descendants(self._groups)):
+            _kill(group, signal.SIGCONT)
 
     def terminate(self) -> bool:
         """Sends SIGTERM. Returns True if the job has ended within the grace period."""
         self.send(signal.SIGTERM)
-        self.send(signal.SIGCONT)
         deadline = time.monotonic() + KILL_GRACE_S
         while self._groups and time.monotonic() < deadline:
             time.sleep(_POLL_S)
-            self._groups = {group for group in self._groups if _kill(group, 0)}
+            self._groups = [group for group in self._groups if _kill(group, 0)]
         return not self._groups
+
+    def _stop(self) -> None:
+        """Stops parents before their children, and also the groups that are founded meanwhile."""
+        stopped = 0
+        while stopped < len(self._groups):
+            for group in self._groups[stopped:]:
+                _kill(group, signal.SIGSTOP)
+            stopped = len(self._groups)
+            self._groups = _with_descendants(self._groups)
 
 
 def _kill(group: int, number: int) -> bool:
@@ -50,15 +71,16 @@ def _kill(group: int, number: int) -> bool:
     return True
 
 
-def _with_descendants(groups: set[int]) -> set[int]:
+def _with_descendants(groups: list[int]) -> list[int]:
+    """Returns the groups, followed by those that their members' descendants have founded."""
     processes = list(_processes())
-    found = set(groups)
+    found = list(groups)
     while True:
         members = {pid for pid, _, group in processes if group in found}
         founded = {pid for pid, parent, group in processes if pid == group and parent in members}
-        if founded <= found:
+        if not (new := founded.difference(found)):
             return found
-        found |= founded
+        found += new
 
 
 def _processes() -> Iterator[tuple[int, int, int]]:
