@@ -7,8 +7,6 @@ The agent's CPU time for one request is shown too: other load hardly touches it,
 program that uses one core beside one that uses all.
 """
 
-from __future__ import annotations
-
 import argparse
 import http.client
 import json

@@ -6,8 +6,6 @@ Both use the same Envoy with one worker, and no ACLs. Consul 1.8 cannot configur
 All processes share one machine, and the response is empty. The ratio of the direct call shows the noise.
 """
 
-from __future__ import annotations
-
 import argparse
 from collections.abc import Iterator
 from contextlib import ExitStack

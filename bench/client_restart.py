@@ -9,8 +9,6 @@ applications see them. The two take turns; figures are medians. `-join` leaves t
 `retry_join` only: their gossip snapshot is deleted before each start.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

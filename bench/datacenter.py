@@ -1,7 +1,5 @@
 """A datacenter as in production: three servers, a client agent, TLS, encrypted gossip and default deny."""
 
-from __future__ import annotations
-
 import json
 import tempfile
 from collections.abc import Iterator

@@ -6,8 +6,6 @@ A shell loop adds the devices with `services add -external`, and each command wa
 One program plays all devices. Memory is anonymous memory, without mapped files.
 """
 
-from __future__ import annotations
-
 import argparse
 import re
 import tempfile

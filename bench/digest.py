@@ -12,8 +12,6 @@ With the default sizes, a digest took 0.7 s of CPU, in steps of at most 2 ms. Th
 settled: single rounds on two shared cores lost up to 6%.
 """
 
-from __future__ import annotations
-
 import argparse
 import io
 import statistics

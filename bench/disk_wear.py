@@ -12,8 +12,6 @@ The output is a Markdown table, and the exit code is 1 if the goal is missed. A 
 first hour. A shorter measurement misses the hourly writes, which `test_idle_disks.py` counts.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import re

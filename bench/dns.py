@@ -1,7 +1,5 @@
 """A load of DNS questions over UDP, from one process that keeps WINDOW of them in flight."""
 
-from __future__ import annotations
-
 import select
 import socket
 import time

@@ -8,8 +8,6 @@ of the run, or if a request fails. The load has a fixed rate, so the machine nee
 A run under an hour proves nothing: tombstones, unused certificates and views stay for up to 20 minutes.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import json

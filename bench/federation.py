@@ -6,8 +6,6 @@ Network namespaces, one server a datacenter, one gateway each; real Consul's gat
 static configuration, since it cannot drive a current Envoy. Needs root.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

@@ -7,8 +7,6 @@ the hub calls it. Each needs about 300 MB. The output is a Markdown table, and t
 is missed. The cost of an event is the CPU time until `-window` seconds after it, less the idle cost.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import re

@@ -1,7 +1,5 @@
 """A lean HTTP client for measurements: bytes over sockets, no parsing beyond Content-Length."""
 
-from __future__ import annotations
-
 import selectors
 import socket
 import time

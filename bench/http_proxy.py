@@ -7,8 +7,6 @@ figures show the cost in CPU. A call of the mesh passes two sidecars and two gat
 passes a tunnel.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import re

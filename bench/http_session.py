@@ -1,7 +1,5 @@
 """A kept-alive HTTP connection to an agent, for loads of thousands of connections in one event loop."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import AsyncIterator

@@ -6,8 +6,6 @@ A site is one machine with a server, a gateway and a sidecar. It has called each
 in dc1 once. Bytes are counted in both directions, with all headers. The federations run concurrently.
 """
 
-from __future__ import annotations
-
 import argparse
 import re
 import sys

@@ -7,8 +7,6 @@ catalog and run no agents; `bench.sizing` measures the load of agents. Each prog
 into a new server. Each figure is one measurement, and a restart includes the election.
 """
 
-from __future__ import annotations
-
 import argparse
 import base64
 import json

@@ -7,8 +7,6 @@ call crosses two links. HTTP calls get 300 ms. Bytes are counted at the WAN side
 with all headers.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import math

@@ -6,8 +6,6 @@ Logins are far enough apart that the server handles each one separately. The sam
 measured too, and subtracted.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import json

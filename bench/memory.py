@@ -6,8 +6,6 @@ TLS with all verification, gossip encryption, federation through gateways switch
 its own. Prints the time from exec to a leader that answers HTTP, resident memory, and CPU at idle.
 """
 
-from __future__ import annotations
-
 import argparse
 import http.client
 import json

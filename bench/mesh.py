@@ -6,8 +6,6 @@ The datacenters are on the loopback and joined directly, without TLS or ACLs. Pr
 a client agent. Only `traffic` runs real Envoys; the other parts use streams that behave like them.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import math

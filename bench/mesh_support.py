@@ -1,7 +1,5 @@
 """Datacenters on the loopback and simulated Envoys, for benchmarks. This module measures nothing."""
 
-from __future__ import annotations
-
 import asyncio
 import http.client
 import json

@@ -4,8 +4,6 @@ Four Envoys get their configuration from agents. Four others have the shortest s
 does mutual TLS 1.3 and routes by server name. Both chains proxy TCP to the same application, in turns.
 """
 
-from __future__ import annotations
-
 import argparse
 import http.client
 import json

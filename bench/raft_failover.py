@@ -8,8 +8,6 @@ is sent to the next of the surviving servers, whether earlier ones were answered
 measures SIGSTOP in place of kill -9, which nobody can tell from a slow network.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import itertools

@@ -7,8 +7,6 @@ some writes behind it, are killed, started again, and timed from exec until a `c
 the last key answers. They take turns; every figure is the median over the rounds.
 """
 
-from __future__ import annotations
-
 import argparse
 import gzip
 import hashlib

@@ -6,8 +6,6 @@ One node with log and snapshots on disk, the real state machine, and a ticker of
 a snapshot, while one is taken, and while one replaces the living state, as a follower's is.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import gc

@@ -7,8 +7,6 @@ are keep-alive connections, each with one PUT in flight, to the leader, the foll
 The clusters take turns; every figure is the median over the rounds.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

@@ -10,8 +10,6 @@ headers, and to 294 or 342 with unread downloads by HTTP/1 or HTTP/2. Uploads th
 raised it to 235 or 1,170 MiB. The limit of the heap bounds their sum.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import resource

@@ -1,7 +1,5 @@
 """Starts commands, and times a dev agent from exec until it leads and answers `GET /v1/kv/x`."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import time

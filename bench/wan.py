@@ -5,8 +5,6 @@
 The worlds are those of `bench.federation`, with a round-trip time of 160 ms. Needs root.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import statistics

@@ -28,8 +28,6 @@ of Python, and a second run of all tests. mypyc also turns generator expressions
 the batching of long work.
 """
 
-from __future__ import annotations
-
 import argparse
 import hashlib
 import json

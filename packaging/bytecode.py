@@ -6,8 +6,6 @@ Bytecode has the hash of its source (PEP 552), so it stays valid if an image bui
 of files. `compileall` always compiles such files again, while this reuses those that are still valid.
 """
 
-from __future__ import annotations
-
 import py_compile
 import sys
 from importlib.util import MAGIC_NUMBER, cache_from_source, source_hash

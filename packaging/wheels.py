@@ -1,7 +1,5 @@
 """Builds our wheel, and unpacks the locked wheels for any architecture."""
 
-from __future__ import annotations
-
 import re
 import shutil
 import subprocess

@@ -4,8 +4,6 @@ It chooses the tests that are nearest to each change in the graph of imports or 
 imports nearly everything indirectly, so a complete choice would be `make test`.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterable
 

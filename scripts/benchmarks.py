@@ -4,8 +4,6 @@ With --publish, its table replaces the one between `<!-- NAME -->` and `<!-- end
 docs/explanation/performance.md. Do that only on a quiet machine.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import platform

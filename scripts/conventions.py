@@ -3,8 +3,6 @@
 It only reads syntax trees. The rules for imports are contracts in pyproject.toml.
 """
 
-from __future__ import annotations
-
 import ast
 import re
 import sys
@@ -126,6 +124,8 @@ def _statements(node: ast.AST) -> Iterator[ast.stmt]:
 def _check_statement(statement: ast.stmt, *, in_package: bool) -> Iterator[str]:
     if _is_packed(statement):
         yield "bind one name in each statement, unless it swaps values"
+    if isinstance(statement, ast.ImportFrom) and statement.module == "__future__":
+        yield "delete this import: annotations are evaluated lazily without it"
     if not in_package:
         return
     if isinstance(statement, Function) and _returns_failure_as_string(statement):

@@ -4,8 +4,6 @@ A name is a kind and a spelling, such as `flag kv put -cas`. The references are 
 a test keeps them current. Nothing is imported, so the checkout may be an earlier release.
 """
 
-from __future__ import annotations
-
 import ast
 import re
 from collections.abc import Iterator

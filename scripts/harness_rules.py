@@ -4,8 +4,6 @@
 Only syntax is read. So an agent is missed if its command comes from a guide's page, or if systemd starts it.
 """
 
-from __future__ import annotations
-
 import ast
 import re
 import sys

@@ -3,8 +3,6 @@
 See docs/design/rpc.md.
 """
 
-from __future__ import annotations
-
 import ast
 import importlib
 import re

@@ -15,8 +15,6 @@ this environment, so put dependencies that we no longer have into PYTHONPATH. Th
 Early commits lack some of these. All keys and tokens in it are made for the fixture, and protect nothing.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -3,8 +3,6 @@
 It builds the site, and runs the site's own search code on its index. That needs Node.js.
 """
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

@@ -3,8 +3,6 @@
 To see the effect of a change, run `python -m scripts.search QUESTION`.
 """
 
-from __future__ import annotations
-
 import re
 import tomllib
 from pathlib import Path

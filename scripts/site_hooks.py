@@ -1,7 +1,5 @@
 """Hooks for MkDocs, which let the same Markdown work in the repository and on the site."""
 
-from __future__ import annotations
-
 import posixpath
 import re
 from pathlib import Path

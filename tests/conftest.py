@@ -1,7 +1,5 @@
 """What all tests share: worlds of agents, who goes first, and the rule that CI leaves nothing out."""
 
-from __future__ import annotations
-
 import gc
 import logging
 import math

@@ -14,8 +14,6 @@ pause of the whole server can thus be underestimated by 7 ms, and one of writes 
 stay well within the promise for ordinary requests are not marked as floods, so that a regression shows.
 """
 
-from __future__ import annotations
-
 import argparse
 import itertools
 import math

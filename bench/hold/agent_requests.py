@@ -3,8 +3,6 @@
 Each scenario removes its registrations again, so that later requests meet the same state.
 """
 
-from __future__ import annotations
-
 import json
 import time
 

@@ -4,8 +4,6 @@ It has its own process, address and token. Each kind of request has its own thre
 write that waits does not hide a delay of reads.
 """
 
-from __future__ import annotations
-
 import multiprocessing
 import os
 import socket

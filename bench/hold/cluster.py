@@ -3,8 +3,6 @@
 Every agent has a loopback address of its own. Timeouts are the defaults of a production server.
 """
 
-from __future__ import annotations
-
 import http.client
 import json
 import os

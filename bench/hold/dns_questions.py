@@ -3,8 +3,6 @@
 In default deny they find nothing. Where DNS is used, the anonymous token may read nodes and services.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Sequence
 

@@ -1,7 +1,5 @@
 """Gossip without encryption: what any machine of the network can send to a member."""
 
-from __future__ import annotations
-
 import functools
 import os
 import struct

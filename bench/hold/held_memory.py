@@ -1,7 +1,5 @@
 """Many requests in parallel, each of which needs far more memory than it has bytes. See the column `+MB`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from bench.hold.cluster import RPC_PORT

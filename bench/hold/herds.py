@@ -1,7 +1,5 @@
 """Thundering herds: many short requests that become ready in the same loop iteration."""
 
-from __future__ import annotations
-
 import collections
 import json
 import queue

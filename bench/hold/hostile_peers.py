@@ -3,8 +3,6 @@
 None of them introduces a member or a later term, so that the cluster stays as it was.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from bench.hold.cluster import GOSSIP_PORT, RPC_PORT

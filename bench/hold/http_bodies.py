@@ -1,7 +1,5 @@
 """Large bodies over HTTP, from callers with and without permission."""
 
-from __future__ import annotations
-
 from bench.hold.scenario import Scenario, concurrent, repeated
 from bench.hold.senders import Send
 from bench.hold.state import MANAGER, NOBODY

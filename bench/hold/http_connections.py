@@ -1,7 +1,5 @@
 """Clients that abuse HTTP connections: with deep pipelines, without reading, without finishing."""
 
-from __future__ import annotations
-
 from bench.hold.http_reads import EVERY_KEY
 from bench.hold.scenario import Scenario, pipelined
 from bench.hold.senders import Send, Target, flood, http

@@ -1,7 +1,5 @@
 """Reads over HTTP that cost more than their few bytes suggest."""
 
-from __future__ import annotations
-
 import json
 import urllib.parse
 

@@ -3,8 +3,6 @@
 What they write is deleted again, so that later requests meet the same state.
 """
 
-from __future__ import annotations
-
 import base64
 import json
 

@@ -3,8 +3,6 @@
 Each scenario deletes its rows again, so that later requests find the same state.
 """
 
-from __future__ import annotations
-
 import itertools
 import json
 from collections.abc import Iterable

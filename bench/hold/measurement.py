@@ -1,7 +1,5 @@
 """Runs scenarios against a cluster, and evaluates their effects against the promise."""
 
-from __future__ import annotations
-
 import math
 import sys
 import tempfile

@@ -1,7 +1,5 @@
 """Calls to the RPC port without TLS: what any machine of the network can send to a server."""
 
-from __future__ import annotations
-
 import struct
 
 import msgpack

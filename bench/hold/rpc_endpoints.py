@@ -1,7 +1,5 @@
 """Well-formed calls by RPC whose contents are dangerous, or whose responses are huge."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import msgpack

@@ -1,7 +1,5 @@
 """A scenario has a name, a caller, the promise that applies, and a function that sends its requests."""
 
-from __future__ import annotations
-
 import json
 import math
 from dataclasses import dataclass

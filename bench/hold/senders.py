@@ -1,7 +1,5 @@
 """Ways to send hostile requests. Each is bounded in number and time, and goes to loopback only."""
 
-from __future__ import annotations
-
 import collections
 import math
 import re

@@ -1,7 +1,5 @@
 """Saves and restores a snapshot, which leaves the state as it was."""
 
-from __future__ import annotations
-
 from bench.hold.scenario import Scenario
 from bench.hold.senders import Target, exchange, http
 from bench.hold.state import MANAGER

@@ -1,7 +1,5 @@
 """Fills a cluster with a catalog and keys of production size, in transactions."""
 
-from __future__ import annotations
-
 import base64
 import itertools
 import time

@@ -1,7 +1,5 @@
 """TLS handshakes and records, which cost a server CPU time before it knows who the client is."""
 
-from __future__ import annotations
-
 import socket
 import ssl
 import time

@@ -1,7 +1,5 @@
 """Requests to the port for Envoys, of a client that is none."""
 
-from __future__ import annotations
-
 import collections
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress

@@ -7,8 +7,6 @@ read follows a change of what it reads, so that no cache has the response. A fig
 of the server, plus that of the command or the client if there is one. The programs take turns.
 """
 
-from __future__ import annotations
-
 import argparse
 import itertools
 import json

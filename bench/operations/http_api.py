@@ -1,7 +1,5 @@
 """The operations of the HTTP API, by the areas of its OpenAPI description."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from functools import partial

@@ -1,7 +1,5 @@
 """What the benchmark measures: an operation, the change that precedes it, and the server that gets both."""
 
-from __future__ import annotations
-
 import http.client
 import json
 from collections.abc import Callable

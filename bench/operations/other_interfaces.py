@@ -1,7 +1,5 @@
 """The operations of DNS, of the commands, and of the Python client."""
 
-from __future__ import annotations
-
 import os
 import time
 from collections.abc import Callable

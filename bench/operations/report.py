@@ -1,7 +1,5 @@
 """The figures of all operations, and their summary by family."""
 
-from __future__ import annotations
-
 import csv
 import statistics
 from collections.abc import Iterable, Sequence

@@ -1,7 +1,5 @@
 """The data that each server holds, at the usual size and at ten times that."""
 
-from __future__ import annotations
-
 import asyncio
 import uuid
 from collections.abc import Iterable, Iterator

@@ -7,8 +7,6 @@ Envoys are simulated, and there is no TLS. Changes come a second apart, and thei
 second. The row "an idle second" shows how much of them is not caused by the change.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import time

@@ -3,8 +3,6 @@
 It uses only the HTTP API and xDS, so that every program gets the same requests. This module measures nothing.
 """
 
-from __future__ import annotations
-
 import asyncio
 import http.client
 import json

@@ -5,8 +5,6 @@
 It prints the figures as Markdown tables.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 

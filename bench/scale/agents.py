@@ -1,7 +1,5 @@
 """Helpers for the measurements that use real agents."""
 
-from __future__ import annotations
-
 import http.client
 import time
 from collections.abc import Callable

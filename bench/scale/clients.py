@@ -5,8 +5,6 @@ The clients start first and join afterwards, so that the cost of starting does n
 Run it on a quiet machine: agents that get too little CPU suspect each other, which costs even more CPU.
 """
 
-from __future__ import annotations
-
 import base64
 import json
 import selectors

@@ -4,8 +4,6 @@ The settings are Consul's defaults, without encryption. CPU time is real, but it
 protocol: no sockets, gateways, catalog or cycle collection. All other times are simulated.
 """
 
-from __future__ import annotations
-
 import gc
 import logging
 import random

@@ -5,8 +5,6 @@ whole table and stand-ins answer for the others. In the WAN, every server runs t
 Keys and instances are written to a real, durable server (`state.py`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from bench.scale import gossip, state

@@ -1,7 +1,5 @@
 """The result of a measurement at several sizes."""
 
-from __future__ import annotations
-
 import math
 from dataclasses import dataclass
 

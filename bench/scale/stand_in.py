@@ -1,7 +1,5 @@
 """Cheap members of a simulated pool, which answer a real member but keep no table of their own."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from proconsul.gossip.core.memberlist import MemberlistOutput, OpenStream, SendPacket, WriteStream

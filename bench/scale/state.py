@@ -6,8 +6,6 @@ Every read follows a write to the data that it reads, so that no cache can answe
 snapshot, the server is killed, and the restart lasts until it answers a consistent read.
 """
 
-from __future__ import annotations
-
 import base64
 import json
 import statistics

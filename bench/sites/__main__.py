@@ -7,8 +7,6 @@ process of its own, so that none inherits another's heap. The exit code is 1 if 
 goal is missed.
 """
 
-from __future__ import annotations
-
 import argparse
 import importlib
 import multiprocessing

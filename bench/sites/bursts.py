@@ -3,8 +3,6 @@
 Each entry is the resolver of one of its upstreams, so each of them changes the configuration.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Iterator
 from functools import partial

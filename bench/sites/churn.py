@@ -1,7 +1,5 @@
 """The size of the membership record after an autoscaling group has replaced its machines many times."""
 
-from __future__ import annotations
-
 import secrets
 import time
 import uuid

@@ -3,8 +3,6 @@
 PROCONSUL_CURRENT_CONSUL_BIN names the Consul to compare with. The default is the one of `make peers`.
 """
 
-from __future__ import annotations
-
 import os
 import statistics
 from collections.abc import Mapping, Sequence

@@ -1,7 +1,5 @@
 """Counts the exchanges of the membership record that one enrolment causes in a simulated full mesh."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from bench.sites.figure import Figure

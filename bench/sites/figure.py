@@ -1,7 +1,5 @@
 """The table that `bench.sites` and `bench.fleet` print."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import TextIO

@@ -13,8 +13,6 @@ core. A change reached the hub after 13 ms, and responding to all watchers took 
 See docs/design/branches.md.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import re

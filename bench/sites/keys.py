@@ -4,8 +4,6 @@
 totals of both directions on a spoke's link, with TLS and packet headers, and need no quiet machine.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 import time

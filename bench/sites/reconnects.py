@@ -4,8 +4,6 @@ The same simulated clients use both servers, with mutual TLS and a token each. A
 and compares its five instances with the catalog. With Consul, the watches are blocking queries.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import logging

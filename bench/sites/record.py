@@ -3,8 +3,6 @@
 The federations are simulated. Each listed machine has a signed row, and two ACL tokens with their rows.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from statistics import median
 

@@ -7,8 +7,6 @@ Every second spoke is a branch. The other datacenters have a federation state an
 to checks, but no servers, so they add no gossip. The topic `simulated` covers that.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import re

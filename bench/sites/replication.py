@@ -8,8 +8,6 @@ In one run on two cores, a replicated change cost each side 3 to 5 ms at both si
 with Consul after 3.9 s.
 """
 
-from __future__ import annotations
-
 import json
 import random
 import sys

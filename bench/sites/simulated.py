@@ -5,8 +5,6 @@ spoke is a branch. The figures are counts in virtual time, so they need no quiet
 both directions on a spoke's link, without Envoy's health checks, which the topic `relay` measures.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 import time

@@ -6,8 +6,6 @@ most expensive case. The CPU time includes TLS and the simulated network's share
 In one run, the objects of the primary's agent took 90 MB, and an idle branch caused 157 B/s.
 """
 
-from __future__ import annotations
-
 import gc
 import os
 import sys

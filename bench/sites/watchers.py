@@ -4,8 +4,6 @@ The datacenter has three servers, TLS and default deny. Each registration uses a
 is sent at its time whether or not earlier ones have ended.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 import statistics

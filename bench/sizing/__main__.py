@@ -6,8 +6,6 @@ The server is the leader and has all connections, which is the worst case of a d
 checkout, on both sides, set `PYTHONPATH` to its `src`.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import gc

@@ -3,8 +3,6 @@
 Its connections, retries, views, anti-entropy and coordinate updates are the product's own code.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 import ssl

@@ -6,8 +6,6 @@
 It needs `wrk`, and root for the part `federation`.
 """
 
-from __future__ import annotations
-
 import argparse
 import re
 import resource

@@ -1,7 +1,5 @@
 """Figures of several programs, taken in turns, and the table that compares them."""
 
-from __future__ import annotations
-
 import statistics
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field

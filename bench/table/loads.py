@@ -1,7 +1,5 @@
 """The loads that three servers get. Most are sent by `wrk`."""
 
-from __future__ import annotations
-
 import http.client
 import json
 import selectors

@@ -1,7 +1,5 @@
 """The rows of the path that production uses: random keys and services, through a client agent."""
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import random

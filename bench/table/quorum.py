@@ -1,7 +1,5 @@
 """Three servers with default settings and logs on disk, filled with what the loads ask for."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager

@@ -1,7 +1,5 @@
 """Reads as applications send them: each has its own tracing header, and the data changes meanwhile."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import random

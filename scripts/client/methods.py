@@ -1,7 +1,5 @@
 """Writes the methods for one operation of the description."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 

@@ -1,7 +1,5 @@
 """Python's spelling of the names, types and descriptions of the API."""
 
-from __future__ import annotations
-
 import keyword
 import textwrap
 from typing import Any

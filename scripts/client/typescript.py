@@ -3,8 +3,6 @@
 `python -m scripts.client.typescript` fails if that file is stale.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import sys

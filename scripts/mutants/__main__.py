@@ -5,8 +5,6 @@ comparison (`==`, `in`, `is`). The first run traces the tests, which takes minut
 after changing a condition or a helper of the tests.
 """
 
-from __future__ import annotations
-
 import argparse
 import random
 import sys

@@ -1,7 +1,5 @@
 """A pytest plugin that collects the tests once, and then runs some of them in a fork for each mutant."""
 
-from __future__ import annotations
-
 import gc
 import json
 import os

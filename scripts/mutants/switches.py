@@ -8,8 +8,6 @@ While no mutant is active, the probes record which mutants could have changed a 
 is always true cannot notice that `a` was dropped, so it need not run for that mutant.
 """
 
-from __future__ import annotations
-
 import ast
 import builtins
 import mmap

@@ -1,7 +1,5 @@
 """The modules that are mutated, and the tests that may notice it."""
 
-from __future__ import annotations
-
 QUICK = "not ci and not nightly"
 """The marks of the tests that `make test` runs."""
 

@@ -1,7 +1,5 @@
 """The methods and the quotas of a branch."""
 
-from __future__ import annotations
-
 from proconsul.rpc.from_branch.quota import IN_FLIGHT_MAX, Quota
 from proconsul.rpc.methods import METHODS
 from scripts.references.markdown import code, table

@@ -1,7 +1,5 @@
 """Renders the reference of causes from their declarations."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 

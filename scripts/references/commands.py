@@ -1,7 +1,5 @@
 """The commands, with the texts of their own help."""
 
-from __future__ import annotations
-
 import html
 import re
 import textwrap

@@ -1,7 +1,5 @@
 """The pages of config entries, and of the definitions of services and checks."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from proconsul.domain.catalog.definitions import CheckDefinition, CheckType, ServiceBody

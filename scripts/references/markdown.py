@@ -1,7 +1,5 @@
 """Reads descriptions, and writes the Markdown that both GitHub and MkDocs understand."""
 
-from __future__ import annotations
-
 import json
 import re
 import tomllib

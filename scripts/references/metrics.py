@@ -1,7 +1,5 @@
 """The metrics. The code has no table of them, so they are compared with its strings."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from fnmatch import fnmatchcase

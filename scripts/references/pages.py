@@ -1,7 +1,5 @@
 """Assembles the pages. The text outside the two markers of a page is written by hand."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from scripts.references import branches, causes, commands, entries, metrics, routes, settings

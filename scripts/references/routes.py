@@ -1,7 +1,5 @@
 """The HTTP API. tests/interop/test_documented_api.py sends each example, and checks what is said of it."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from typing import get_args

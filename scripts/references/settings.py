@@ -1,7 +1,5 @@
 """The agent's settings, from their declarations and docstrings in `proconsul.settings`."""
 
-from __future__ import annotations
-
 import ast
 import inspect
 import re

@@ -1,7 +1,5 @@
 """Tables of the fields of structs: config entries, services, checks and request bodies."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from functools import cache
 from typing import Annotated, Any, get_args, get_origin

@@ -1,7 +1,5 @@
 """Runs tiers of tests. Further arguments go to pytest. See "Three tiers" in docs/testing.md."""
 
-from __future__ import annotations
-
 import argparse
 import signal
 import sys

@@ -5,8 +5,6 @@ time, and their calls time out although nothing is wrong. So a batch starts only
 spare time, and the next interval shows what that batch needs.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from pathlib import Path

@@ -1,7 +1,5 @@
 """`make test-all`: runs the tests that have not passed yet. Its files are in build/test-all."""
 
-from __future__ import annotations
-
 import argparse
 import fcntl
 import json

@@ -13,8 +13,6 @@ Concurrency only saves waiting. So a phase takes as long as its longest lane, or
 by the cores, whichever is longer.
 """
 
-from __future__ import annotations
-
 import csv
 import os
 from collections import defaultdict

@@ -1,7 +1,5 @@
 """The pytest plugin through which `scripts.tiers` lists and selects tests, and learns their results."""
 
-from __future__ import annotations
-
 import json
 import os
 import time

@@ -1,7 +1,5 @@
 """Runs commands concurrently, each with a log of its own, and stops them cleanly after an interrupt."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import signal

@@ -1,7 +1,5 @@
 """The journal of test results. Several processes append to it, one line of JSON for each test."""
 
-from __future__ import annotations
-
 import json
 from collections import Counter
 from collections.abc import Iterable

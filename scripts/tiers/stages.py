@@ -1,7 +1,5 @@
 """The stages of `make test` and `make ci`. A failure stops nothing, so that it hides no later failure."""
 
-from __future__ import annotations
-
 import json
 import re
 import tempfile

@@ -11,8 +11,6 @@ For a commit A and its fix B:
     passed on A, failed on B    runs         runs
 """
 
-from __future__ import annotations
-
 import hashlib
 import subprocess
 from collections import Counter, defaultdict

@@ -1,7 +1,5 @@
 """`python -m proconsul`: the command line, for where the script is not on the path."""
 
-from __future__ import annotations
-
 import sys
 
 from proconsul.cli.main import main

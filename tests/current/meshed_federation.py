@@ -8,8 +8,6 @@ Each datacenter has three services with sidecars, whose names end with the datac
 So a lost intention would let a denied call pass, although the default policy denies.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import json

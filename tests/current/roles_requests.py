@@ -1,7 +1,5 @@
 """HTTP requests that make a client agent call the RPCs of its servers."""
 
-from __future__ import annotations
-
 from typing import Any, TypeAlias
 
 from tests.current.roles_support import fixed_id

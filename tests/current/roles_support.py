@@ -4,8 +4,6 @@ Gossip is encrypted, clients get their certificates by `auto_encrypt`, and ACLs 
 services have only the tokens of their identities.
 """
 
-from __future__ import annotations
-
 import base64
 import uuid
 from collections.abc import Iterator

@@ -4,8 +4,6 @@
 PROCONSUL_CURRENT_CONSUL_BIN.
 """
 
-from __future__ import annotations
-
 import socket
 import sys
 import tempfile

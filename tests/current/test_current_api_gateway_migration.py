@@ -4,8 +4,6 @@ The gateway's Envoy outlives both changes of its agent. After each step a route 
 so every mixture of leader, followers and the gateway's agent has to bind routes.
 """
 
-from __future__ import annotations
-
 import http.client
 import json
 import ssl

@@ -3,8 +3,6 @@
 The inputs avoid the deliberate differences, which `tests/unit/mesh/edge/test_bindings.py` covers.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from contextlib import closing

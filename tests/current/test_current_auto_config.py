@@ -1,7 +1,5 @@
 """A client of either program joins the servers of the other with nothing but a JWT."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

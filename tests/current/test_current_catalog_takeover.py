@@ -3,8 +3,6 @@
 Consul's results are those in the table of advisories in docs/explanation/security-model.md.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import closing

@@ -1,7 +1,5 @@
 """A client agent gives the same responses whether its servers are today's Consul or proconsul."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterator

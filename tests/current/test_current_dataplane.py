@@ -1,7 +1,5 @@
 """The recording of the public gRPC methods is what a current Consul responds."""
 
-from __future__ import annotations
-
 import json
 import os
 from pathlib import Path

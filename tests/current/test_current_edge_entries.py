@@ -1,7 +1,5 @@
 """Consul 1.16 and we read, refuse and show the entries of API gateways alike. Its gateways serve ours."""
 
-from __future__ import annotations
-
 import json
 import re
 import ssl

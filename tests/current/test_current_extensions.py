@@ -1,7 +1,5 @@
 """Consul 1.16 and we store each other's Envoy extensions."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path

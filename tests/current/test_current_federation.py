@@ -1,7 +1,5 @@
 """proconsul as the secondary and as the primary of a current Consul, through mesh gateways."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from functools import partial
 

@@ -3,8 +3,6 @@
 make explore NAME=current SECONDS=300 CONSUL=/usr/bin/consul ARGS="-k current_hostile_peer"
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from contextlib import closing
 from pathlib import Path

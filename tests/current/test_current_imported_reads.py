@@ -3,8 +3,6 @@
 Both servers import the same services from a third cluster, which runs Consul.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor

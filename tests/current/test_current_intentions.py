@@ -1,7 +1,5 @@
 """Intentions beside a current Consul: in one quorum, in snapshots, and replicated in both directions."""
 
-from __future__ import annotations
-
 import json
 import random
 from collections.abc import Iterator

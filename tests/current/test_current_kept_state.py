@@ -3,8 +3,6 @@
 With `PROCONSUL_RECORD=1`, this rewrites tests/golden/kept/history.msgpack.xz.
 """
 
-from __future__ import annotations
-
 import json
 import lzma
 import os

@@ -1,7 +1,5 @@
 """Consul's servers follow the writes by which our leader retires addresses and changes the CA's key."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from pathlib import Path
 

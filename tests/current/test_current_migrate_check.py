@@ -1,7 +1,5 @@
 """`migrate check` against running servers of Consul, and the restore of what it finds."""
 
-from __future__ import annotations
-
 import json
 import socket
 from contextlib import closing

@@ -1,7 +1,5 @@
 """During a migration, a gateway of one program forwards a peer's calls to sidecars of the other."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The diagnosis of a peering whose other side runs Consul, and of one whose own leader does."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The stream between our servers and Consul's, in both roles and in shared quorums. There is no Envoy."""
 
-from __future__ import annotations
-
 import time
 from contextlib import closing
 from pathlib import Path

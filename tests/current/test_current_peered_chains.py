@@ -1,7 +1,5 @@
 """Entries and registrations that name a peer have the same outcome here and in a current Consul."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterator
 from contextlib import ExitStack

@@ -1,7 +1,5 @@
 """A peered cluster of Consul becomes ours one server at a time, and goes back. Its peer notices nothing."""
 
-from __future__ import annotations
-
 import json
 import shutil
 from contextlib import closing

@@ -1,7 +1,5 @@
 """Peerings are managed alike through every route between agents of proconsul and of a current Consul."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import re

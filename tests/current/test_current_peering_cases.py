@@ -3,8 +3,6 @@
 Each case that runs in one direction only has the acceptor call. So both programs call, and are called.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

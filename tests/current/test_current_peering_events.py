@@ -3,8 +3,6 @@
 While it is ours, both sides lose their leader, rotate their CA and replace their gateway.
 """
 
-from __future__ import annotations
-
 import pytest
 
 from proconsul.testing.worlds import Software, Worlds

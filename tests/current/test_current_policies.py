@@ -1,7 +1,5 @@
 """Generated changes of intentions and their entries give the same decisions and reads as in Consul."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 from contextlib import closing

@@ -1,7 +1,5 @@
 """Real Envoys on a client agent of each program call each other, with the servers of either program."""
 
-from __future__ import annotations
-
 import base64
 import json
 import socket

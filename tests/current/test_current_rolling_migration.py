@@ -5,8 +5,6 @@ route is away, but no response may be wrong, and after each step every kind of r
 The secondary goes first in both directions, so that each program is the other's primary once.
 """
 
-from __future__ import annotations
-
 import re
 import subprocess
 import time

@@ -1,7 +1,5 @@
 """Equal catalogs look equal to a peer, whether Consul exports them to us or we export them to Consul."""
 
-from __future__ import annotations
-
 import json
 import re
 from contextlib import closing

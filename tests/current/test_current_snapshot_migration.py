@@ -1,7 +1,5 @@
 """Follows "Migrate by snapshot" of docs/how-to/migrating.md, with the record that Consul 2.1 adds."""
 
-from __future__ import annotations
-
 import signal
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Agents of a current Consul subscribe to our servers, with TLS and default deny."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

@@ -1,7 +1,5 @@
 """Our agents start in the data directories of Consul, and Consul starts there again."""
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Iterator
 from contextlib import closing

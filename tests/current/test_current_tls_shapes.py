@@ -3,8 +3,6 @@
 make explore NAME=current SECONDS=600 CONSUL=/usr/bin/consul ARGS="-k current_tls_shapes"
 """
 
-from __future__ import annotations
-
 import pytest
 
 from tests.interop.agent_support import current

@@ -4,8 +4,6 @@ Each machine is a container that boots systemd from a minimal Debian, and reache
 programs stand in for `scp` and `dig`.
 """
 
-from __future__ import annotations
-
 import fcntl
 import os
 import re

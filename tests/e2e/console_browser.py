@@ -1,7 +1,5 @@
 """Opens the console in a real Chromium."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 from collections.abc import Iterator

@@ -4,8 +4,6 @@ The matrix comes from the real collector and `LiveMatrix`, on the network model 
 machines, calls and the history are invented to match it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from concurrent.futures import ThreadPoolExecutor

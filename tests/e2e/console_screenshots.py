@@ -4,8 +4,6 @@ All go into build/screenshots, in light, in dark and at the width of a phone. Th
 shows are copied to docs/assets/console. They look as in the documentation if the font Inter is installed.
 """
 
-from __future__ import annotations
-
 import shutil
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Real Envoys and a real Prometheus for the traffic screen, configured as in docs/monitoring."""
 
-from __future__ import annotations
-
 import itertools
 import json
 import re

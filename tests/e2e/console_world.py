@@ -4,8 +4,6 @@ Servers, gateways, certificates and ACLs are real. The shop's machines and servi
 catalogs, since the console sees nothing else of them.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 from collections.abc import Iterator, Sequence

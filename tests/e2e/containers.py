@@ -1,7 +1,5 @@
 """Runs the last stage of the Containerfile and its entry point without a container engine."""
 
-from __future__ import annotations
-
 import json
 import re
 import shlex

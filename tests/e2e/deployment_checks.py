@@ -2,8 +2,6 @@
 the mesh CA. Each check takes a world whose ACLs deny by default, and waits.
 """
 
-from __future__ import annotations
-
 import json
 import uuid
 from collections.abc import Callable, Mapping

@@ -3,8 +3,6 @@
 Everything is verified and encrypted, and ACLs deny by default.
 """
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from collections.abc import Iterable, Mapping

@@ -1,7 +1,5 @@
 """Traffic between dc2 and the primary, and how long it takes to follow a change of their link."""
 
-from __future__ import annotations
-
 import http.client
 import json
 import secrets

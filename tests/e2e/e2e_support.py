@@ -1,7 +1,5 @@
 """What the end-to-end tests of the federation share: measuring, Envoy's view, single RPCs."""
 
-from __future__ import annotations
-
 import itertools
 import json
 import os

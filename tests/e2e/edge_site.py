@@ -7,8 +7,6 @@ with running_edge(worlds, folder) as edge:
     assert edge.wait_for(200, "http://shop.test/").echo["name"] == "web"
 """
 
-from __future__ import annotations
-
 import json
 import socket
 import ssl

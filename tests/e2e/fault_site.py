@@ -4,8 +4,6 @@
 addresses from the text. It knows only the values that the text leaves open with `<...>`.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import re

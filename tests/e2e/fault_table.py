@@ -1,7 +1,5 @@
 """The faults of a federation, what each side has to say about them, and the proof for one of them."""
 
-from __future__ import annotations
-
 import base64
 import json
 import shutil

@@ -3,8 +3,6 @@
 With `serve PORT NAME`, it responds with that name instead.
 """
 
-from __future__ import annotations
-
 import sys
 from concurrent.futures import ThreadPoolExecutor
 

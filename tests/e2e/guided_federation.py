@@ -1,7 +1,5 @@
 """Builds the federation of docs/tutorials/install.md and docs/how-to/add-a-site.md with their commands."""
 
-from __future__ import annotations
-
 import re
 import shlex
 from collections.abc import Iterator

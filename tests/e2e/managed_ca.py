@@ -1,7 +1,5 @@
 """Worlds whose agents have certificates from the managed CA, and what their tests check."""
 
-from __future__ import annotations
-
 import ssl
 
 from proconsul.dev.waiting import WAIT_TIMEOUT_S

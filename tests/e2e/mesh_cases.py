@@ -4,8 +4,6 @@ Consul 1.8.7 has them in test/integration/connect/envoy. Its `case-http-badauthz
 here. Cases share a world, so each has its own names for Consul's services `s1`, `s2` and `s3`.
 """
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import socket

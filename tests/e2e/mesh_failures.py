@@ -4,8 +4,6 @@ Callers in `dc1` use the instances `home` in `dc2`, and fail over to the instanc
 for each protocol and each mode of gateways, so that one failure tests all of them.
 """
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 from collections.abc import Callable, Iterable, Iterator, Sequence

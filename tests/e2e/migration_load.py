@@ -4,8 +4,6 @@ Each client host has an application that talks to its own agent alone: it writes
 back in every datacenter, looks a service up, and waits in a blocking query. Tests can add other requests.
 """
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import json

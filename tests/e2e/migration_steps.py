@@ -1,7 +1,5 @@
 """The procedure of docs/how-to/migrating.md for one agent of a world."""
 
-from __future__ import annotations
-
 import signal
 import time
 

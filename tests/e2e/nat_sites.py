@@ -3,8 +3,6 @@
 The hub and the routers' outer sides are in 10.9.0.0/24. Every site has the same private network.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager

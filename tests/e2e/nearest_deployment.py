@@ -1,7 +1,5 @@
 """Callers in `dc2` of a service that may run in any datacenter, on the client agents of the gateways."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """A real Nomad beside a client agent, set up as docs/how-to/integrations.md says, and jobs for it."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """A real PostgreSQL and a web server with mutual TLS, on a machine that runs no agent."""
 
-from __future__ import annotations
-
 import re
 import shutil
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Generates calls through the mesh in which every possible pair of settings occurs (a covering array)."""
 
-from __future__ import annotations
-
 import itertools
 import random
 from collections import Counter

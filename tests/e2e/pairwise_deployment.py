@@ -1,7 +1,5 @@
 """Turns a batch of cases into registrations and config entries, and puts faulty ones beside them."""
 
-from __future__ import annotations
-
 import itertools
 import json
 import random

@@ -3,8 +3,6 @@
 The proxies are at client agents, and ACLs deny by default. The applications are threads of the test.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import socket

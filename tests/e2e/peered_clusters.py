@@ -4,8 +4,6 @@ Both have TLS and deny by default. They also have the same datacenter name and t
 only the trust domain tells their services apart. Requests go through client agents.
 """
 
-from __future__ import annotations
-
 import itertools
 import json
 from collections.abc import Iterator

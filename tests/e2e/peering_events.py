@@ -1,7 +1,5 @@
 """Continuous calls between two peered clusters, and the events that a peering must survive."""
 
-from __future__ import annotations
-
 import itertools
 import subprocess
 import threading

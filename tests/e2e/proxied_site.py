@@ -1,7 +1,5 @@
 """A hub, and a factory whose network has no DNS, and no way out but Squid."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path

@@ -6,8 +6,6 @@ compare-and-set a few registers, whose history has to be linearizable. If the wo
 half of these operations go through them, and the first is kept so busy that it calls the leader directly.
 """
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import itertools

@@ -1,7 +1,5 @@
 """Worlds in which some datacenters are run by real Consul, and what is asked of them."""
 
-from __future__ import annotations
-
 import contextlib
 import re
 import subprocess

@@ -1,7 +1,5 @@
 """Continuous calls through real sidecars, for tests in which datacenters change their roles."""
 
-from __future__ import annotations
-
 import contextlib
 import http.client
 import itertools

@@ -4,8 +4,6 @@ They are an application that misbehaves on request, a web server for `keys.json`
 The latter two use `cert.pem` and `key.pem`. All files are in DIRECTORY.
 """
 
-from __future__ import annotations
-
 import os
 import ssl
 import sys

@@ -4,8 +4,6 @@
 `moody` misbehaves on request. `vault` requires JWTs. The other names exist only in config entries.
 """
 
-from __future__ import annotations
-
 import json
 import socket
 import sys

@@ -1,7 +1,5 @@
 """Two datacenters that `proconsul setup -dir` has made, with real agents and Envoys in namespaces."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """An attacker who has the disk of a real server, and reaches only the gateway port of dc1."""
 
-from __future__ import annotations
-
 import json
 import socket
 import ssl

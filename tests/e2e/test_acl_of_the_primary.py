@@ -1,8 +1,6 @@
 """The primary is a real Consul with ACLs that deny by default: a secondary of ours whose replication
 token is missing, unknown or too weak says so, and federates as soon as it is right."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from typing import Any

@@ -1,7 +1,5 @@
 """The agents' CA with three servers per datacenter and default timing, while leaders and machines fail."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor

@@ -1,7 +1,5 @@
 """The agents' CA is rotated and their certificates renew themselves, while real sidecars call each other."""
 
-from __future__ import annotations
-
 import pytest
 
 from proconsul.dev import proof

@@ -1,7 +1,5 @@
 """The alerts and the dashboard that we ship, on what a healthy and a broken federation measure."""
 
-from __future__ import annotations
-
 import json
 import re
 import socket

@@ -1,7 +1,5 @@
 """The reports about all datacenters agree with what happens. Client agents are asked for them."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

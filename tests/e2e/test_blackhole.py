@@ -1,8 +1,6 @@
 """A gateway that swallows packets in one direction: with others beside it the federation heals
 although it stays so, alone as soon as it ends."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator
 

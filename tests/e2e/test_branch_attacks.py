@@ -5,8 +5,6 @@ All agents and Envoys are real, were made by `proconsul setup`, and are behind t
 See docs/design/branches.md.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import ssl

@@ -4,8 +4,6 @@ There, the datacenters have routes to each other. Cases that can do without thes
 through gateways, whose ACLs deny by default.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

@@ -1,7 +1,5 @@
 """Consul's cases with gateways in one datacenter, whose ACLs deny by default."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

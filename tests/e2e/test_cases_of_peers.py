@@ -4,8 +4,6 @@ Consul runs them without ACLs, and mostly with routes between the clusters. Here
 `tests/current` runs this module with Consul on either side.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from contextlib import ExitStack, suppress

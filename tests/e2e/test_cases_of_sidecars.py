@@ -1,7 +1,5 @@
 """Consul's cases with two sidecars: protocols, intentions, limits and telemetry."""
 
-from __future__ import annotations
-
 import http.client
 import json
 import re

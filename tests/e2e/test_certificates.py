@@ -1,7 +1,5 @@
 """Servers with wrong certificates are refused, and `federation status` names the reason."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta

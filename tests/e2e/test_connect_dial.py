@@ -1,7 +1,5 @@
 """`connect dial` and `connect proxy` between all kinds of sites, with real agents, Envoys and NAT."""
 
-from __future__ import annotations
-
 import time
 from itertools import product
 from pathlib import Path

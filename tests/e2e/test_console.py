@@ -3,8 +3,6 @@
 All tests share one world. Those that damage it come last.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from base64 import b64encode

@@ -1,7 +1,5 @@
 """What the console's buttons do, in the console of a secondary datacenter. All tests share one world."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from datetime import datetime, timedelta

@@ -1,7 +1,5 @@
 """How fast the console is. `make test-all` prints the figures, which need a quiet machine."""
 
-from __future__ import annotations
-
 import json
 import time
 from collections.abc import Iterator

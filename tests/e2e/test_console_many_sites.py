@@ -1,7 +1,5 @@
 """The console in Chromium, with 200 datacenters."""
 
-from __future__ import annotations
-
 import pytest
 from playwright.sync_api import expect
 

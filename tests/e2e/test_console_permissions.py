@@ -1,7 +1,5 @@
 """The console's menu, its page of machines, and what it offers to each token, on an enrolled client agent."""
 
-from __future__ import annotations
-
 import uuid
 from collections.abc import Iterator
 from contextlib import AbstractContextManager, closing

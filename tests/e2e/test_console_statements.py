@@ -3,8 +3,6 @@
 web calls api over HTTP and db over TCP, through real Envoys. All tests share one world.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 

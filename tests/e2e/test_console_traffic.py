@@ -3,8 +3,6 @@
 web in dc1 calls api, which runs only in dc2. There is no Prometheus. All tests share one world.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from functools import partial
 

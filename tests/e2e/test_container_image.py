@@ -1,7 +1,5 @@
 """The image's entry point follows the conventions of Consul's image."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

@@ -1,7 +1,5 @@
 """The packages of `make dist` under real dpkg and systemd, in a fresh Debian without a network."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The demo in a size that CI has no time for."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 import sys

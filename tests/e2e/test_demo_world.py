@@ -1,7 +1,5 @@
 """The packet counters of `make demo`. `test_dev_command.py` runs its proofs."""
 
-from __future__ import annotations
-
 import pytest
 
 from proconsul.dev import netns, netns_network, netns_rules

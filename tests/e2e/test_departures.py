@@ -1,8 +1,6 @@
 """Three datacenters, a secondary with three gateways: they come and go, and a whole datacenter leaves
 for good, gracefully or because it was given up; everything about it goes, and returns with it."""
 
-from __future__ import annotations
-
 import json
 import re
 import time

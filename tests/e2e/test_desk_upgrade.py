@@ -1,7 +1,5 @@
 """Real sites that are too old get a finding, and keep working until they are upgraded."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

@@ -5,8 +5,6 @@ ACLs deny by default, all timers have their defaults, and the firewalls admit on
 See docs/design/tunnels.md.
 """
 
-from __future__ import annotations
-
 import signal
 from collections.abc import Iterator
 from contextlib import ExitStack

@@ -1,7 +1,5 @@
 """Devices in a branch share one Envoy, from the packages under real systemd, after an upgrade from 0.4.0."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from pathlib import Path

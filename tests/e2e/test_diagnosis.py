@@ -1,7 +1,5 @@
 """Behind the documented firewall, the common faults are named, and their remedies work."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator
 

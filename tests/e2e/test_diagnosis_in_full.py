@@ -1,7 +1,5 @@
 """The whole table of faults in one world, and faults that need other datacenters or services."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

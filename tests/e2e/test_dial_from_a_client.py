@@ -3,8 +3,6 @@
 See docs/design/tunnels.md, docs/design/calls.md.
 """
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """A federation over a WAN with a round-trip time of 160 ms. `bench.wan` measures the same beside Consul."""
 
-from __future__ import annotations
-
 import time
 
 import pytest

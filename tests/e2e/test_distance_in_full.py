@@ -1,7 +1,5 @@
 """A WAN with distance over minutes: no false alarms, the recovery of gossip, and Consul as the sender."""
 
-from __future__ import annotations
-
 import signal
 import time
 from concurrent.futures import ThreadPoolExecutor

@@ -1,7 +1,5 @@
 """The commands of compose.yaml in network namespaces, and the installation from the wheel and from git."""
 
-from __future__ import annotations
-
 import re
 import shlex
 import sys

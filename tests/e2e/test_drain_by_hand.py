@@ -1,7 +1,5 @@
 """`services drain` with Envoys that were started by hand: what counts as a call, and what it reports."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """The deployments of how-to/services.md under real systemd and continuous calls, from both datacenters."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """A real Envoy accepts every mutation of a route, and every type of key, that passes our validation."""
 
-from __future__ import annotations
-
 import ssl
 from collections.abc import Iterator
 from functools import partial

@@ -1,7 +1,5 @@
 """Pebble issues and renews one certificate for the real gateways of two datacenters."""
 
-from __future__ import annotations
-
 import ssl
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing

@@ -1,7 +1,5 @@
 """An API gateway reaches a service in another datacenter through mesh gateways."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

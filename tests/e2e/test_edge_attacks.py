@@ -1,7 +1,5 @@
 """Clients and the owners of backends try to get past the rules of an API gateway (docs/design/calls.md)."""
 
-from __future__ import annotations
-
 import select
 import socket
 from collections.abc import Iterator

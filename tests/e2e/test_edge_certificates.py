@@ -1,7 +1,5 @@
 """Which certificates the real Envoy of an API gateway shows, while entries and files change."""
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Iterator
 from contextlib import closing

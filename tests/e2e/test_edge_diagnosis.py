@@ -1,7 +1,5 @@
 """With a read-only token, the diagnosis agrees with what clients get from a real API gateway."""
 
-from __future__ import annotations
-
 import json
 import socket
 import ssl

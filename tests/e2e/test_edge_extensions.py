@@ -1,7 +1,5 @@
 """Envoy extensions in a real API gateway, with ACLs."""
 
-from __future__ import annotations
-
 from contextlib import ExitStack, closing
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Thirteen faults of Consul 1.16's API gateway, each tried through our agent and a real Envoy."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from pathlib import Path

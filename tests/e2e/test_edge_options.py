@@ -3,8 +3,6 @@
 See docs/design/calls.md.
 """
 
-from __future__ import annotations
-
 import json
 import socket
 import ssl

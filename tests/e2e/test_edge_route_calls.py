@@ -1,7 +1,5 @@
 """The behaviour of HTTP routes that needs a real agent and the sidecars of backends."""
 
-from __future__ import annotations
-
 import socket
 import time
 from collections.abc import Iterator

@@ -5,8 +5,6 @@ Each spelling is also sent directly, which shows that the generator finds some t
 See docs/design/calls.md.
 """
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Iterator, Mapping
 from contextlib import ExitStack, suppress

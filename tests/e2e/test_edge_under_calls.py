@@ -5,8 +5,6 @@ Clients speak HTTP/1, HTTP/2, gRPC, WebSockets and TCP over TLS, and never retry
 See docs/design/envoy.md, docs/design/calls.md.
 """
 
-from __future__ import annotations
-
 import asyncio
 import ssl
 import sys

@@ -1,7 +1,5 @@
 """The mesh loses no call when an operator changes `primary_datacenter` in the configuration files."""
 
-from __future__ import annotations
-
 import json
 import shutil
 

@@ -1,7 +1,5 @@
 """A sample of `test_events_under_calls_in_full.py`, on all paths, and a control of its counters."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator
 

@@ -5,8 +5,6 @@ itself fails. `PROCONSUL_CALLS_EVERYWHERE` runs each event in all layouts. Each 
 `make test-all` runs the layouts concurrently.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 

@@ -4,8 +4,6 @@ Each task takes at most two commands on each side. All of them still work after 
 their removal restores the earlier state. A network namespace behind a bridge stands in for a container.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The profile with all optional features, on real agents and Envoys behind the documented firewall."""
 
-from __future__ import annotations
-
 import re
 import shlex
 import time

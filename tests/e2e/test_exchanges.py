@@ -1,7 +1,5 @@
 """A sample of `test_exchanges_in_full.py`, with a control of the comparison."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

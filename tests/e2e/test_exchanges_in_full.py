@@ -3,8 +3,6 @@
 `PROCONSUL_EXCHANGES_SEED` chooses other cases that cover the same pairs.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 

@@ -1,7 +1,5 @@
 """Ordinary calls whose fate depends on more than one exchange: on reused connections, and other instances."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from collections.abc import Iterator

@@ -3,8 +3,6 @@
 Assertions are repeated until they hold, because any probe may time out on a busy machine.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from typing import Any

@@ -5,8 +5,6 @@ Each datacenter has a single server, so that ours is started beside it, and it l
 Requests succeed throughout, except while a datacenter's only gateway is replaced.
 """
 
-from __future__ import annotations
-
 import threading
 import time
 from collections import Counter

@@ -1,7 +1,5 @@
 """A forced promotion through gateways, with ACLs, and the return of the former primary."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """Gateways and servers of a secondary come and go, settings are reloaded: noticed everywhere."""
 
-from __future__ import annotations
-
 import json
 import signal
 import statistics

@@ -1,8 +1,6 @@
 """Two datacenters of ours federate through gateways; a third one, of real Consul, has none, but its
 servers are routed. Consul itself cannot do that: with gateways it reaches nobody who has none."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from functools import partial
 

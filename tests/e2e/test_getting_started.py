@@ -1,7 +1,5 @@
 """The two pages that build two datacenters on one machine, word for word."""
 
-from __future__ import annotations
-
 import re
 import shutil
 from pathlib import Path

@@ -6,8 +6,6 @@ WAN address on the balancers' own machine, which stands for a public one. All ha
 See docs/design/branches.md.
 """
 
-from __future__ import annotations
-
 import json
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The parts of the guides that CI has no time for, word for word."""
 
-from __future__ import annotations
-
 import re
 import time
 from pathlib import Path

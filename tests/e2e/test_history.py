@@ -1,7 +1,5 @@
 """Causes and history in three real datacenters, for faults that `test_diagnosis_in_full` lacks."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator
 from typing import Any

@@ -1,7 +1,5 @@
 """One client cannot hold up the others: the short form of `make bench NAME=hold`, with a small state."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A hub and three spokes, built by invitations. Firewalls drop and count all packets between spokes."""
 
-from __future__ import annotations
-
 import itertools
 import json
 import re

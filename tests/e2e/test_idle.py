@@ -8,8 +8,6 @@ Once a minute, beginning at a random time, each server also opens a connection f
 These are counted apart from the rest.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator
 

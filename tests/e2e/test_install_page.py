@@ -1,8 +1,6 @@
 """The guides, word for word: three datacenters by invitation; and three servers with their own CA, an
 upgrade, and back."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

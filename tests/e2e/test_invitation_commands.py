@@ -1,7 +1,5 @@
 """Invitations that are redeemed through a real Envoy, across a rotation of the CA and a promotion."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Attacks with the tokens of a service and of a gateway, on machines that `setup` has made."""
 
-from __future__ import annotations
-
 import json
 import re
 import shlex

@@ -1,7 +1,5 @@
 """The README's application, from the package and under real systemd, while its machines change."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from itertools import pairwise

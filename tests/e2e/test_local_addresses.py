@@ -1,7 +1,5 @@
 """The kernel says which addresses are those of this machine."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 

@@ -1,7 +1,5 @@
 """Names, callers without a port and containers, with a real agent, Envoys, resolver and bridge."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

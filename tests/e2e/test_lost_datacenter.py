@@ -1,7 +1,5 @@
 """A primary is set up from a snapshot beside its survivors, with real processes and Envoys."""
 
-from __future__ import annotations
-
 import json
 import time
 from pathlib import Path

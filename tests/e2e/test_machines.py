@@ -1,7 +1,5 @@
 """docs/how-to/machines.md, word for word, on installed machines with real Envoys."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

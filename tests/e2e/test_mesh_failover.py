@@ -3,8 +3,6 @@
 `test_mesh_failover_in_full.py` measures how long this takes, and has the variants that last longer.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable, Iterator
 

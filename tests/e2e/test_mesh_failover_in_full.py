@@ -4,8 +4,6 @@ Checks have their usual interval of 10 s, so the catalog cannot help. The spare 
 datacenter, behind gateways, too.
 """
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import threading

@@ -6,8 +6,6 @@ Every proxy also has faulty upstreams or services, which must not disturb the ot
     FUZZ_SEED      the first seed, to repeat a failure
 """
 
-from __future__ import annotations
-
 import os
 import random
 import secrets

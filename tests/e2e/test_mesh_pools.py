@@ -1,7 +1,5 @@
 """When real Envoys keep and renew their HTTP connections between datacenters (docs/design/calls.md)."""
 
-from __future__ import annotations
-
 import signal
 import time
 from collections.abc import Iterator

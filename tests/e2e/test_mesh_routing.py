@@ -1,7 +1,5 @@
 """The later settings of routers, splitters, resolvers, ingress gateways and intentions, in real Envoys."""
 
-from __future__ import annotations
-
 import json
 import ssl
 import time

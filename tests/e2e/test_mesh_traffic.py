@@ -1,7 +1,5 @@
 """`mesh top`, `mesh why` and Prometheus agree with what the callers of real Envoys have counted."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import signal

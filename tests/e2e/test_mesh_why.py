@@ -1,7 +1,5 @@
 """The verdict of `mesh why` agrees with real calls through sidecars and gateways."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

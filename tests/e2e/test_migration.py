@@ -4,8 +4,6 @@ Beside it, as the yardstick, the same is done to another one in which real Consu
 applications must see no error of ours that Consul does not give there.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections import Counter

@@ -5,8 +5,6 @@ any errors that it does not log.
 PROCONSUL_HEALTHY_S says for how many seconds the logs are compared (120 unless set).
 """
 
-from __future__ import annotations
-
 import base64
 import contextlib
 import json

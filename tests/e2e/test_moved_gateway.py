@@ -1,7 +1,5 @@
 """The primary's only gateway moves, and neither a file nor DNS tells the secondary."""
 
-from __future__ import annotations
-
 import pytest
 
 from proconsul.dev import proof

@@ -3,8 +3,6 @@
 ACLs deny by default. The callers are in `dc2`, `dc1` is far away, and the near `dc3` joins later.
 """
 
-from __future__ import annotations
-
 import pytest
 
 from proconsul.dev.waiting import equals, until

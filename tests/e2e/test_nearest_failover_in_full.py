@@ -1,7 +1,5 @@
 """Failover to the nearest datacenter with three servers, cached DNS, long distances and continuous calls."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections import Counter

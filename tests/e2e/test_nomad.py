@@ -3,8 +3,6 @@
 `test_nomad_in_full.py` has the gateways.
 """
 
-from __future__ import annotations
-
 import pytest
 
 from proconsul.testing.worlds import AclSpec, DatacenterSpec, Worlds, WorldSpec

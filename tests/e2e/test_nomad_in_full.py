@@ -3,8 +3,6 @@
 The datacenters have TLS, ACLs that deny by default, and the documented firewall.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterator
 

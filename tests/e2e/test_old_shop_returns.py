@@ -5,8 +5,6 @@ Nobody rotates anything, and at the shop the test only switches the power.
 See docs/design/certificates.md.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import time

@@ -4,8 +4,6 @@ The world is that of tutorials/shops.md. The boxes have the real packages of tha
 Python. The test types only at the hub.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """What a login user without a token reaches on a machine: in a container with systemd, and in a namespace."""
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 

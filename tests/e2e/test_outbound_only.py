@@ -1,7 +1,5 @@
 """Branches behind real NAT that forwards nothing, with real agents and Envoys (docs/design/tunnels.md)."""
 
-from __future__ import annotations
-
 import re
 import time
 from collections.abc import Callable

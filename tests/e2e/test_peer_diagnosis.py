@@ -1,7 +1,5 @@
 """Status and `mesh why` agree with real Envoys, on both sides of a peering through gateways."""
 
-from __future__ import annotations
-
 from functools import partial
 
 import pytest

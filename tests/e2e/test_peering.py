@@ -3,8 +3,6 @@
 The tests share two clusters and run in order, so each event also meets the effects of the earlier ones.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from functools import partial
 

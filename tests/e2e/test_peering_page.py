@@ -1,7 +1,5 @@
 """docs/how-to/peering.md, word for word, on two machines that `proconsul setup` has made."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Real Envoys end a contractor's session into a shop when his token expires, whatever his client does."""
 
-from __future__ import annotations
-
 import time
 from pathlib import Path
 

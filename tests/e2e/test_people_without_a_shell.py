@@ -3,8 +3,6 @@
 The hub has its own users and its own sshd, in a mount namespace. That sshd allows everything to other users.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import time

@@ -1,7 +1,5 @@
 """The packages on Debian 13, after an upgrade, on arm64, and under RPM."""
 
-from __future__ import annotations
-
 import shutil
 import sys
 from pathlib import Path

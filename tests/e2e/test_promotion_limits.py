@@ -1,7 +1,5 @@
 """Promotions beside real Consul, and a former primary of which only a majority returns."""
 
-from __future__ import annotations
-
 import pytest
 
 from proconsul.dev import proof

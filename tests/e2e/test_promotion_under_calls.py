@@ -1,7 +1,5 @@
 """A planned promotion loses no call. `test_promotion_under_calls_in_full` also kills leaders."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Promotions under continuous calls, with three servers, default timing and managed certificates."""
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import time

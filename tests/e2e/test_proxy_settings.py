@@ -3,8 +3,6 @@
 `web` calls `api` by HTTP, and `db` by TCP with a Unix socket at both ends. All run on a client agent.
 """
 
-from __future__ import annotations
-
 import json
 import socket
 import sys

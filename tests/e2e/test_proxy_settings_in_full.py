@@ -1,7 +1,5 @@
 """Central settings of proxies across a restart of their agent, and with servers that lack them."""
 
-from __future__ import annotations
-
 import pytest
 
 from proconsul.dev.mesh import Mesh, upstream

@@ -1,7 +1,5 @@
 """What visitors reach through a real edge after `services publish` (docs/design/calls.md)."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """how-to/publish.md under real systemd, with Pebble as the CA and continuous visitors."""
 
-from __future__ import annotations
-
 import base64
 import json
 import re

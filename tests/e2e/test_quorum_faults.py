@@ -2,8 +2,6 @@
 are accepted again. In `make test-all` real Consul suffers the same beside it, and must not be faster.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

@@ -1,7 +1,5 @@
 """A datacenter of ours and one of real Consul, federated through Envoys, each in either role."""
 
-from __future__ import annotations
-
 import functools
 import threading
 import time

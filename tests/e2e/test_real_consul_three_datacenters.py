@@ -1,7 +1,5 @@
 """A real primary, with a secondary of ours and a real one, which federate through it."""
 
-from __future__ import annotations
-
 import pytest
 
 from proconsul.dev import proof

@@ -3,8 +3,6 @@
 Each also makes its calls directly, as a control. Nothing is repeated once a path has carried its first call.
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """What does not work says which hop fails and why: datacenter, gateway, server."""
 
-from __future__ import annotations
-
 import signal
 from collections.abc import Iterator
 

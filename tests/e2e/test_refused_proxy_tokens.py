@@ -1,7 +1,5 @@
 """A denial reaches a real sidecar whose token was deleted."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Iterator
 

@@ -1,7 +1,5 @@
 """The workflows, the compose file and the packages' scripts pass the checks of their own tools."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.e2e.bare_machines import IN_ROOT, ROOT, run

@@ -1,7 +1,5 @@
 """`federation remove` of a running datacenter, while another one is cut off."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import socket

@@ -1,7 +1,5 @@
 """`federation remove` with three servers and a managed CA, while the primary's leader dies."""
 
-from __future__ import annotations
-
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest

@@ -1,8 +1,6 @@
 """All gateways of the primary are replaced by new addresses at the same time; the DNS name that secondaries
 know them by answers with the new ones then."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

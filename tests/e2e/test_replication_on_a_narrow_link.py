@@ -1,7 +1,5 @@
 """Nothing holds up the deletion of a token on its way to a branch: real agents and gateways at 1 Mbit/s."""
 
-from __future__ import annotations
-
 import re
 import secrets
 import threading

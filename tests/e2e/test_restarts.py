@@ -1,7 +1,5 @@
 """Every process in turn is killed for 5 s. The federation heals, in `make test-all` within 30 s."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator
 

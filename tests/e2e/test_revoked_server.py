@@ -1,7 +1,5 @@
 """A server is revoked while it runs, and its thief uses its key and its signer."""
 
-from __future__ import annotations
-
 import io
 from dataclasses import replace
 from datetime import UTC, datetime

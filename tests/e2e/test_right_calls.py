@@ -1,7 +1,5 @@
 """Calls through real gateways reach the selected instance, and their responses arrive whole."""
 
-from __future__ import annotations
-
 import http.client
 import json
 import socket

@@ -1,7 +1,5 @@
 """Routing settings whose proof needs Envoy's default idle timeout of 300 s to pass, or a federation."""
 
-from __future__ import annotations
-
 import json
 import time
 from base64 import b64encode

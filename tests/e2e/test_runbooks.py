@@ -1,7 +1,5 @@
 """Causes the failure of each runbook, types its commands word for word, and verifies again after a reboot."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterator

@@ -3,8 +3,6 @@
 `web` and an ingress gateway call `api`. Its instances `v1` and `v2` are threads of the test.
 """
 
-from __future__ import annotations
-
 import json
 import select
 import socket

@@ -1,7 +1,5 @@
 """What a hub says about a shop behind NAT, compared with what real calls do."""
 
-from __future__ import annotations
-
 import json
 import re
 from pathlib import Path

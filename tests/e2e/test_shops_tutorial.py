@@ -3,8 +3,6 @@
 The test never types at a shop. A box gets its script before it boots, and a unit stands in for cloud-init.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """A factory joins through Squid with the commands of how-to/add-a-site.md, real packages and OpenSSH."""
 
-from __future__ import annotations
-
 import base64
 import re
 import time

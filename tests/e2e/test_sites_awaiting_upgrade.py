@@ -1,7 +1,5 @@
 """Real sites of the previous release, under a hub that has one more capability."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """docs/how-to/snapshots.md, word for word: a schedule, a restore, and the loss of all but a snapshot."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

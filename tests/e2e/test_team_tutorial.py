@@ -3,8 +3,6 @@
 The machines share this host's files, but have their own accounts and home directories.
 """
 
-from __future__ import annotations
-
 import re
 import shlex
 import time

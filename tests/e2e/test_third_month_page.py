@@ -1,7 +1,5 @@
 """tutorials/third-month.md, from the packages and under real systemd, after the README's commands."""
 
-from __future__ import annotations
-
 import re
 import shlex
 from pathlib import Path

@@ -1,8 +1,6 @@
 """Three datacenters on the same private subnet, with the same node names, the primary with three
 gateways: every row of what federation has to do."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

@@ -4,8 +4,6 @@ The figures come first from the agents alone, and then from a Prometheus in each
 takes the pictures of that screen, for `make screenshots`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

@@ -1,7 +1,5 @@
 """An unmodified program calls a service by name. `test_transparent_proxy_in_full.py` tries each setting."""
 
-from __future__ import annotations
-
 import pytest
 
 from proconsul.dev.waiting import equals, until

@@ -1,7 +1,5 @@
 """Each setting of transparent proxies, as curl notices it."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

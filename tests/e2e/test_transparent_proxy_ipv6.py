@@ -1,7 +1,5 @@
 """`connect redirect-traffic` refuses IPv6, between two real network namespaces."""
 
-from __future__ import annotations
-
 import re
 import shutil
 import subprocess

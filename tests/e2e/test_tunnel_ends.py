@@ -1,7 +1,5 @@
 """What applications see at the end of a TCP call to an outbound-only site (docs/design/tunnels.md)."""
 
-from __future__ import annotations
-
 import socket
 import time
 from pathlib import Path

@@ -3,8 +3,6 @@
 See docs/design/calls.md, docs/design/tunnels.md.
 """
 
-from __future__ import annotations
-
 import pytest
 
 from proconsul.testing.worlds import Worlds

@@ -1,7 +1,5 @@
 """A federation from the `setup` of the previous build is upgraded under calls, and its snapshots restore."""
 
-from __future__ import annotations
-
 import json
 import re
 import time

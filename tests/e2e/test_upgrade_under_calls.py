@@ -1,7 +1,5 @@
 """With one gateway in each datacenter, an upgrade loses calls only when an Envoy restarts."""
 
-from __future__ import annotations
-
 import json
 import time
 from pathlib import Path

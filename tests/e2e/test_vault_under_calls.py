@@ -1,7 +1,5 @@
 """A federation moves its CA to real Vaults, changes its primary, and moves back, under continuous calls."""
 
-from __future__ import annotations
-
 from contextlib import ExitStack
 from functools import partial
 from pathlib import Path

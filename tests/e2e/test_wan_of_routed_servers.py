@@ -1,8 +1,6 @@
 """WAN federation without gateways: servers of real Consul's and ours that are routed to each other,
 ACLs in default deny, either as the primary."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from functools import partial
 

@@ -5,8 +5,6 @@ After each fault, the tests only switch a machine off and on. They repair nothin
 See docs/design/gossip.md, and the docstring of `config.last_good`.
 """
 
-from __future__ import annotations
-
 import re
 import time
 from pathlib import Path

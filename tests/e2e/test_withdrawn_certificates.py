@@ -1,7 +1,5 @@
 """`machines withdraw` with real agents and Envoys in two datacenters (docs/design/envoy.md)."""
 
-from __future__ import annotations
-
 import re
 import time
 from pathlib import Path

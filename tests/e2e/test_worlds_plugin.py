@@ -1,7 +1,5 @@
 """The pytest plugin for others, as docs/how-to/python.md#test-your-program describes it."""
 
-from __future__ import annotations
-
 import inspect
 
 import pytest

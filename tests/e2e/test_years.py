@@ -1,7 +1,5 @@
 """Real agents and Envoys run for eleven years, and no operator touches them (docs/design/certificates.md)."""
 
-from __future__ import annotations
-
 import json
 import re
 import time

@@ -3,8 +3,6 @@
 Agents and Envoys run as root, which is excluded from the redirection. curl runs as `nobody`.
 """
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

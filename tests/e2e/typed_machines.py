@@ -1,7 +1,5 @@
 """Machines (namespaces) into whose shells a test types the commands of a page, word for word."""
 
-from __future__ import annotations
-
 import os
 import re
 import select

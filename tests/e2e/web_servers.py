@@ -4,8 +4,6 @@ A response names its handler in `x-handler`, and repeats the request's target in
 `purge` takes `/do?job=purge`.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

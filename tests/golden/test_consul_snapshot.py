@@ -4,8 +4,6 @@ The snapshot (without the CA's private key record) is restored here, and our res
 for byte those that Consul gave, with the same X-Consul-Index.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Iterable
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Bytes that real peers sent: all must decode, and encode to the same bytes again."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 from pathlib import Path

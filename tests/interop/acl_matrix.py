@@ -1,7 +1,5 @@
 """Policies, tokens, and the requests that `test_acl_enforcement.py` sends with every one of them."""
 
-from __future__ import annotations
-
 from typing import Any
 
 MASTER = "5ec2e700-0000-4000-8000-00000000aaaa"

@@ -1,7 +1,5 @@
 """Agents whose ACLs deny by default, asked with tokens; and what differs from agent to agent removed."""
 
-from __future__ import annotations
-
 import contextlib
 import http.client
 import io

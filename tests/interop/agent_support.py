@@ -4,8 +4,6 @@ A `dev.World` runs them. They use the standard ports, on addresses of 127.40.0.0
 process has.
 """
 
-from __future__ import annotations
-
 import http.client
 import json
 import os

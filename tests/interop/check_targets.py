@@ -3,8 +3,6 @@
 The generator leaves out timeouts, proxies, certificates, host names other than localhost, and Referer.
 """
 
-from __future__ import annotations
-
 import gzip
 import http.client
 import re

@@ -1,7 +1,5 @@
 """Derives hostile requests from the structs: every field in turn gets null, a wrong type, and odd values."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterator, Sequence
 from typing import Annotated, Any, NamedTuple, get_args, get_origin

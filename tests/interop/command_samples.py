@@ -3,8 +3,6 @@
 They name the same few rows, so that mutated commands collide with the state and with each other.
 """
 
-from __future__ import annotations
-
 from typing import Any, NamedTuple
 
 from proconsul.domain.acl.builtin import CURRENT_RULES

@@ -1,7 +1,5 @@
 """An agent with proxies that the `connect` commands run, and applications behind them."""
 
-from __future__ import annotations
-
 import contextlib
 import socket
 import socketserver

@@ -1,7 +1,5 @@
 """One real Consul server for tests that speak its RPC protocol themselves."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path

@@ -3,8 +3,6 @@
 Messages are written and read by field numbers, so that the transcript checks our schemas.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from contextlib import closing, contextmanager

@@ -1,7 +1,5 @@
 """A catalog, and the questions over DNS that are asked about it."""
 
-from __future__ import annotations
-
 import itertools
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Questions over DNS to agents, answers in a form that can be compared, and a recursor to forward to."""
 
-from __future__ import annotations
-
 import socket
 import socketserver
 import struct

@@ -1,7 +1,5 @@
 """A server and a client with TLS and default deny, and the objects that the references' examples name."""
 
-from __future__ import annotations
-
 import http.client
 import json
 import re

@@ -3,8 +3,6 @@
 It has no agent and no sidecars, so that a test can try many configurations in a second.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

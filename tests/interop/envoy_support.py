@@ -1,7 +1,5 @@
 """Real Envoys, a control plane with snapshots set by hand, and TLS servers behind them."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import datetime

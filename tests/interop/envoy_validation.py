@@ -1,7 +1,5 @@
 """What Envoy itself says about the resources of a proxy (`--mode validate`)."""
 
-from __future__ import annotations
-
 import subprocess
 from pathlib import Path
 

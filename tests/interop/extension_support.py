@@ -1,7 +1,5 @@
 """The programs that Envoy's extensions run or call: a Wasm module, authorizers and an OTLP receiver."""
 
-from __future__ import annotations
-
 import importlib
 import threading
 from concurrent.futures import ThreadPoolExecutor

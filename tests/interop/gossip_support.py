@@ -1,7 +1,5 @@
 """Real gossip peers as processes, and pools of ours, for the interoperability tests."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

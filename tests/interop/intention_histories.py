@@ -1,7 +1,5 @@
 """Random writes of intentions, many of them invalid, for comparisons with Consul 1.9 and later."""
 
-from __future__ import annotations
-
 import random
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A server and a client agent with TLS and default deny, and the commands for logins."""
 
-from __future__ import annotations
-
 import json
 import shlex
 from collections.abc import Iterator

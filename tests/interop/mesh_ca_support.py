@@ -1,7 +1,5 @@
 """Keys for the mesh's CA, and verification of its certificates with OpenSSL."""
 
-from __future__ import annotations
-
 import ssl
 import tempfile
 from pathlib import Path

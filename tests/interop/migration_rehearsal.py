@@ -1,7 +1,5 @@
 """Runs `migrate check` beside a client of Consul with risky services, and then replaces that client."""
 
-from __future__ import annotations
-
 import json
 import re
 import signal

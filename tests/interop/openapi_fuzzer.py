@@ -4,8 +4,6 @@ Only test_openapi_fuzzer.py may start it, in a network namespace: agents dial th
 process of its own because Schemathesis patches Hypothesis, which would change the examples of other tests.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import random

@@ -4,8 +4,6 @@
 A step is (method, target, body, save): `save` names the fields of the response that later steps use in braces.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from typing import Any, NamedTuple

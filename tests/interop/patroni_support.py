@@ -1,7 +1,5 @@
 """PostgreSQL under Patroni, with an agent as the store in which Patroni's members find their leader."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

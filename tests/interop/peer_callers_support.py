@@ -4,8 +4,6 @@ The servers are scripted, so they can return what only a leader of Consul would 
 `evil` get the TCP service `db` and the HTTP service `api`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import datetime
 import ssl

@@ -1,7 +1,5 @@
 """Reads `federation status` on one side of a peering, and runs the commands that it gives."""
 
-from __future__ import annotations
-
 import shutil
 from typing import Any
 

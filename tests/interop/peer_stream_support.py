@@ -1,7 +1,5 @@
 """Peered datacenters of either program, without Envoy. They have default deny and mutual TLS."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from tests.interop.acl_support import acl_ready, acls, call_json

@@ -4,8 +4,6 @@ The server denies by default, so that each program needs the permissions that it
 `PROCONSUL_PROGRAMS_ON=consul` puts real Consul in its place: what tests expect has to hold there too.
 """
 
-from __future__ import annotations
-
 import http.client
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """Prepared queries to create, good and bad ones, and what is asked about them."""
 
-from __future__ import annotations
-
 from typing import Any
 
 TEMPLATE = {"Type": "name_prefix_match"}

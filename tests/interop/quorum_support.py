@@ -1,7 +1,5 @@
 """Clusters of servers, ours and real Consul's mixed, for the tests of quorums."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from tests.interop.agent_support import (

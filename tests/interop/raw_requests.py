@@ -4,8 +4,6 @@ Each part of a request has a usual form and a list of others. The generator leav
 1 MiB, tokens, and all endpoints except those of keys, transactions and services.
 """
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import gzip

@@ -1,7 +1,5 @@
 """Compares replicas by their snapshots, and feeds a real Consul server a log of the test's choice."""
 
-from __future__ import annotations
-
 import io
 import re
 import socket

@@ -1,7 +1,5 @@
 """Looks at the scheduled snapshots of running agents."""
 
-from __future__ import annotations
-
 import json
 import time
 from typing import Any

@@ -1,7 +1,5 @@
 """Real Terraform, which talks to a client agent by mutual TLS. Its files are in `terraform/`."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import subprocess

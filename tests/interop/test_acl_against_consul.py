@@ -4,8 +4,6 @@
 Costs one agent of each kind, about 8 s.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterator

@@ -3,8 +3,6 @@
 Costs two agents of each kind, about 10 s.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

@@ -4,8 +4,6 @@ Both have the same policies and tokens, made over HTTP, and deny by default. Eve
 every token: status and body must be equal, which makes sure of what is refused and of what is left out.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterator

@@ -3,8 +3,6 @@
 Costs two agents of each kind, about 10 s.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from pathlib import Path

@@ -3,8 +3,6 @@
 Plain WAN federation on the loopback. Costs two agents of each kind, about 12 s.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from typing import Any

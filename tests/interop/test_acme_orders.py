@@ -1,7 +1,5 @@
 """The ACME client against Pebble: what an operator reads when an order fails."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

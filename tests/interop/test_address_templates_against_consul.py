@@ -1,7 +1,5 @@
 """Address templates give on this machine what they give Consul."""
 
-from __future__ import annotations
-
 import json
 import re
 import subprocess

@@ -1,7 +1,5 @@
 """`?cached` beside a real agent's: bodies, X-Cache, Age, and what Cache-Control changes."""
 
-from __future__ import annotations
-
 import http.client
 import threading
 import time

@@ -3,8 +3,6 @@
 Both directions, each without and with TLS and gossip encryption.
 """
 
-from __future__ import annotations
-
 import base64
 import json
 import os

@@ -1,7 +1,5 @@
 """Consul's corrections to its HTTP API since 1.8, and what the tests of its Go client (`TestAPI_`) expect."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from contextlib import closing

@@ -1,7 +1,5 @@
 """The audit logs of whole agents, with TLS and default deny."""
 
-from __future__ import annotations
-
 import base64
 import http.client
 import json

@@ -3,8 +3,6 @@
 With `CONSUL=path`, the client is that Consul. Otherwise it is ours.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

@@ -1,7 +1,5 @@
 """A client joins a secure datacenter with nothing but a JWT, and gets further tokens at run time."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import socket

@@ -3,8 +3,6 @@
 The servers demand certificates of everybody, and their own are verified by name.
 """
 
-from __future__ import annotations
-
 import signal
 import socket
 import ssl

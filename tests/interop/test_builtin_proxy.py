@@ -1,7 +1,5 @@
 """`connect proxy` with real agents, beside Envoy and Consul's own built-in proxy."""
 
-from __future__ import annotations
-
 import json
 import os
 import socket

@@ -1,7 +1,5 @@
 """Agents serve cached responses, leaf certificates and their keys only to valid tokens."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

@@ -3,8 +3,6 @@
 Costs two agents of Consul's and one of ours, about 5 s.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from pathlib import Path
 from typing import Any

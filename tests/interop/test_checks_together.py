@@ -1,7 +1,5 @@
 """All kinds of checks, run by a real agent and by ours: the same statuses, outputs and refusals."""
 
-from __future__ import annotations
-
 import http.server
 import json
 import sys

@@ -1,7 +1,5 @@
 """The command line against a real Consul agent: same output, same status as Consul's own."""
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

@@ -1,7 +1,5 @@
 """The views of a whole client agent, with TLS and default deny: a hung server, other datacenters, Consul."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor

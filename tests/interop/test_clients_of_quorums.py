@@ -4,8 +4,6 @@ What they register looks alike in the catalog, what they answer is what servers 
 servers die and come back ours fails no call that Consul's would not fail.
 """
 
-from __future__ import annotations
-
 import http.client
 import json
 import signal

@@ -8,8 +8,6 @@ leader of a mixed quorum, and straight into the log, which also reaches the comm
     FUZZ_SEED      the first seed, to repeat a failure
 """
 
-from __future__ import annotations
-
 import base64
 import http.client
 import itertools

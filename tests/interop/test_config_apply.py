@@ -1,7 +1,5 @@
 """A directory of config entries through a client agent, with TLS and a token that may do no more."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

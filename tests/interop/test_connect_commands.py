@@ -1,7 +1,5 @@
 """`connect envoy`, `connect expose` and exposed checks, with a real agent and real Envoys."""
 
-from __future__ import annotations
-
 import http.client
 import json
 import re

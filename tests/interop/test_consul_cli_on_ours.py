@@ -1,7 +1,5 @@
 """Consul's own command line asks our agent, and gets what it gets from a real one."""
 
-from __future__ import annotations
-
 import gzip
 import json
 import re

@@ -1,7 +1,5 @@
 """Real Consul agents, server and client, see our pool as a LAN member, and we see them."""
 
-from __future__ import annotations
-
 import contextlib
 from base64 import b64encode
 from collections.abc import AsyncIterator

@@ -1,7 +1,5 @@
 """A follower's disk is copied, and the copy starts at another address (docs/design/gossip.md)."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

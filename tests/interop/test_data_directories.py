@@ -1,7 +1,5 @@
 """Agents take over each other's data directory: services, checks, maintenance, what TTL checks said."""
 
-from __future__ import annotations
-
 import signal
 from functools import partial
 from pathlib import Path

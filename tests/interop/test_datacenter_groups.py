@@ -3,8 +3,6 @@
 See docs/design/branches.md.
 """
 
-from __future__ import annotations
-
 from contextlib import closing
 from pathlib import Path
 from typing import Any

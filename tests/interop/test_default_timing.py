@@ -3,8 +3,6 @@
 Nearly all other tests are in a hurry and set `raft_multiplier` to 3 or less.
 """
 
-from __future__ import annotations
-
 import time
 from pathlib import Path
 

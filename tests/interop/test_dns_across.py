@@ -3,8 +3,6 @@
 Two datacenters, joined over the WAN: one of ours with a real client, one real with a client of ours.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

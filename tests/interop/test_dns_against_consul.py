@@ -1,7 +1,5 @@
 """The same questions over DNS to a real agent and to ours, both with the same catalog."""
 
-from __future__ import annotations
-
 import itertools
 import json
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """A resolver that minimises its questions (RFC 9156) and believes every NXDOMAIN finds all names of ours."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 from collections.abc import Iterator

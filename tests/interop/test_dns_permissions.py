@@ -1,7 +1,5 @@
 """DNS and prepared queries where everything is denied that no token allows, beside a real agent."""
 
-from __future__ import annotations
-
 import itertools
 import json
 from collections.abc import Iterator

@@ -3,8 +3,6 @@
 The cases are generated from the descriptions. Requests go through a client agent, and ACLs deny by default.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import time

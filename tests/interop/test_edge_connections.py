@@ -1,7 +1,5 @@
 """The limits for the number and the age of a gateway's connections, made small, in a real Envoy."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from contextlib import ExitStack, closing

@@ -1,7 +1,5 @@
 """A real Envoy demands the JWTs of an API gateway's routes and listeners."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from pathlib import Path

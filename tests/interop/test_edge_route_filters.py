@@ -1,7 +1,5 @@
 """Weights, headers, retries, timeouts, CORS and rate limits of `http-route`s, in a real Envoy."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import AsyncIterator
 from pathlib import Path

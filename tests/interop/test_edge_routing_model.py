@@ -8,8 +8,6 @@ parameters, rewrites of other matches than prefixes, and the `PathRegex`es that 
 with a route.
 """
 
-from __future__ import annotations
-
 import os
 import time
 from collections import Counter

@@ -1,7 +1,5 @@
 """A real Envoy with every type of resource: sent, changed and removed without a failed request."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

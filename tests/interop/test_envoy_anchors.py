@@ -1,7 +1,5 @@
 """Constrained trust anchors and cutoffs in a real Envoy (docs/design/envoy.md)."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import ssl

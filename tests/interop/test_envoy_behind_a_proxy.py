@@ -1,7 +1,5 @@
 """Real gateways, of which the outbound-only ones reach their relay only through an HTTP proxy."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 

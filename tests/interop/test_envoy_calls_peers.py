@@ -3,8 +3,6 @@
 See docs/design/peering.md.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 import ssl

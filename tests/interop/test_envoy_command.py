@@ -1,7 +1,5 @@
 """`connect envoy` becomes a real Envoy that gets its listener from the control plane."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """All five extensions in real sidecars at a real agent. `web` calls `db`."""
 
-from __future__ import annotations
-
 import hashlib
 import socket
 from collections.abc import Iterator

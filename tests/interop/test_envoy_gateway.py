@@ -3,8 +3,6 @@
 Everything on loopback: dc1 is 127.0.21.0/24, dc2 127.0.22.0/24.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import dataclasses

@@ -1,7 +1,5 @@
 """Envoy loads every root that the importer stores, however a peer has damaged it."""
 
-from __future__ import annotations
-
 import ssl
 import warnings
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """What a hostile peer can do to real Envoys that serve exported services (docs/design/peering.md)."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from functools import partial

@@ -1,7 +1,5 @@
 """Real gateways of three datacenters, each with its own opinion about the relays (docs/design/tunnels.md)."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import math

@@ -1,7 +1,5 @@
 """Retired filter chains in a real Envoy (docs/design/envoy.md)."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import random

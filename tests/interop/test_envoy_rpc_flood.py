@@ -1,7 +1,5 @@
 """Strangers flood the server port through a real gateway (docs/design/tunnels.md)."""
 
-from __future__ import annotations
-
 from contextlib import AsyncExitStack
 from pathlib import Path
 

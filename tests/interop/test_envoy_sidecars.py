@@ -1,7 +1,5 @@
 """Real sidecars at a real agent: intentions, certificates, escape hatches and prepared queries."""
 
-from __future__ import annotations
-
 import http.client
 import json
 import socket

@@ -1,7 +1,5 @@
 """Tunnels between real Envoys and splicers: hostile ends and broken transfers (docs/design/tunnels.md)."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 import re

@@ -1,7 +1,5 @@
 """A real Envoy gets its configuration by TLS from an agent that has it, with nothing said of it."""
 
-from __future__ import annotations
-
 import json
 import os
 import socket

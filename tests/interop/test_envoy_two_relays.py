@@ -1,7 +1,5 @@
 """Real gateways of the spokes a and z, and of their relays p and q (docs/design/tunnels.md)."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 import re

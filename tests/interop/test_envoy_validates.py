@@ -1,7 +1,5 @@
 """Envoy itself checks the resources of each kind of proxy (`--mode validate`)."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -4,8 +4,6 @@ The files in `configurations/` are of our own making, with the shapes that real 
 which version they were written for; paths in them lead to the test's directory.
 """
 
-from __future__ import annotations
-
 import shutil
 import signal
 import socket

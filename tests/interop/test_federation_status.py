@@ -1,7 +1,5 @@
 """Real Consul 1.8.7 servers seen through a gateway: reachable, without `-node` name, not ours."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from collections.abc import AsyncIterator, Iterator

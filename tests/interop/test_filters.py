@@ -1,7 +1,5 @@
 """`?filter=` beside a real agent's: the same rows, and the same messages about what is no filter."""
 
-from __future__ import annotations
-
 import json
 import urllib.parse
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Whole servers of ours on a disk that is really full (a small tmpfs), and crashes around it."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import subprocess

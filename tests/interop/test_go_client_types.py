@@ -4,8 +4,6 @@ To follow a later Consul, run `go get -u github.com/hashicorp/consul/api` and `g
 Then implement each new gap, or give it a verdict in `tests/support/go_gaps.toml`.
 """
 
-from __future__ import annotations
-
 import json
 import subprocess
 from pathlib import Path

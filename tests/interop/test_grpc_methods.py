@@ -1,7 +1,5 @@
 """The gRPC methods of a whole server, with TLS and default deny."""
 
-from __future__ import annotations
-
 import asyncio
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """The API by HTTP/2, through a client agent with default deny."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 

@@ -5,8 +5,6 @@ answer from one state, and bodies must be equal byte for byte), and a whole agen
 `PROCONSUL_HTTP_OURS` as a base URL.
 """
 
-from __future__ import annotations
-
 import difflib
 import http.client
 import json

@@ -6,8 +6,6 @@
     FUZZ_SEED      the first seed, to repeat a failure
 """
 
-from __future__ import annotations
-
 import base64
 import json
 import os

@@ -1,7 +1,5 @@
 """Go's strings are bytes, so Consul stores keys and names that are not UTF-8."""
 
-from __future__ import annotations
-
 import subprocess
 from contextlib import closing
 from pathlib import Path

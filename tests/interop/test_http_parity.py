@@ -5,8 +5,6 @@ and what is made of them are replaced. What differs on purpose is in `DIVERGENCE
 must go on differing.
 """
 
-from __future__ import annotations
-
 import http.client
 import json
 import re

@@ -1,7 +1,5 @@
 """People sign in at a real Keycloak over HTTPS, with the settings of docs/how-to/people.md."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -1,7 +1,5 @@
 """Gossip keys rotated through pools of real Consul and ours, LAN and WAN, begun from either side."""
 
-from __future__ import annotations
-
 import base64
 import json
 import re

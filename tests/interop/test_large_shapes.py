@@ -3,8 +3,6 @@
 The requests go through client agents, so that the limits of both HTTP and RPC apply.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from typing import Any

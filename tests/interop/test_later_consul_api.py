@@ -1,7 +1,5 @@
 """The features of Consul 1.21 to 2.1, through a client agent and with tokens of least privilege."""
 
-from __future__ import annotations
-
 import json
 import uuid
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Logins and the later ACL commands through a client agent, with our command line and with Consul's."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from functools import partial

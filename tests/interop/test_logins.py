@@ -1,7 +1,5 @@
 """Logins with real Vault as the OIDC issuer, with a real kube-apiserver, and in a quorum with Consul 1.8."""
 
-from __future__ import annotations
-
 import http.client
 import json
 import ssl

@@ -1,7 +1,5 @@
 """One server of a secondary datacenter that has never reached its primary."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from contextlib import closing

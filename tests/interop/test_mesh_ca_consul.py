@@ -3,8 +3,6 @@
 Two datacenters in plain WAN federation, the primary of one kind, the secondary of the other.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path

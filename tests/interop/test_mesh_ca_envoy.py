@@ -5,8 +5,6 @@ that demands one, shows the server's leaf, and leads to an echo. Leaves and root
 of ours; they are replaced in the worst order that agents may see.
 """
 
-from __future__ import annotations
-
 import http.client
 import json
 import os

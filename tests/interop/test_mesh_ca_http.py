@@ -1,7 +1,5 @@
 """The CA's settings, leaves and authorization over HTTP and the command line: ours as Consul's."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterator

@@ -4,8 +4,6 @@ Each request goes to both; status and body must be equal, after ids, times, hash
 count what else happens on a server) are put aside. Costs two agents of each kind, about 12 s.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterator

@@ -3,8 +3,6 @@
 Plain WAN federation on the loopback. Costs two agents of each kind, about 12 s.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

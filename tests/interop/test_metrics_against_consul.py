@@ -1,7 +1,5 @@
 """Metrics have the names that Consul gives them, whatever `telemetry` says about names."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from pathlib import Path

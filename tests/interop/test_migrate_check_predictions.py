@@ -1,7 +1,5 @@
 """What `migrate check` predicts for a client of Consul is compared with what then happens."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """This build in one quorum with the previous one, and with a next one that follows the recipe."""
 
-from __future__ import annotations
-
 import re
 import signal
 from collections.abc import Iterator

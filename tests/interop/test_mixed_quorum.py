@@ -4,8 +4,6 @@ Gossip is encrypted and RPC is TLS that demands certificates and checks names: e
 snapshots too, takes that way here. `test_quorum` does the same in the open.
 """
 
-from __future__ import annotations
-
 import base64
 import gzip
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A client that lost its data directory returns under its name, at another address."""
 
-from __future__ import annotations
-
 import sys
 from contextlib import closing
 from pathlib import Path

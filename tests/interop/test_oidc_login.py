@@ -1,7 +1,5 @@
 """A person signs in at a real Vault: in the console, and by `login` with and without a local browser."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

@@ -4,8 +4,6 @@ FUZZ_SECONDS   starts longer rounds with random seeds for this long; without it,
 FUZZ_SEED      the first seed, to repeat a failure
 """
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

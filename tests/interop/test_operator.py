@@ -1,7 +1,5 @@
 """`operator` beside real Consul: its command line on ours, ours on its, the same HTTP responses."""
 
-from __future__ import annotations
-
 import http.client
 import re
 from collections.abc import Iterator

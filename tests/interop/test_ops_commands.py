@@ -1,7 +1,5 @@
 """Operators' commands: ours and Consul's, against our agent and a real one, say the same."""
 
-from __future__ import annotations
-
 import base64
 import json
 import re

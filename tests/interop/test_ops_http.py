@@ -1,7 +1,5 @@
 """Transactions, events, keys, `?near` and overviews: our agent responds as a real one does."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterator

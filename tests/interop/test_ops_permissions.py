@@ -1,7 +1,5 @@
 """Permissions on operators' endpoints: with each token our agent responds as a real one does."""
 
-from __future__ import annotations
-
 import base64
 import json
 import re

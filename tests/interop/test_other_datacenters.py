@@ -1,7 +1,5 @@
 """Calls into other datacenters, with three whole agents of ours: locks, and failover past a hung one."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterator
 

@@ -1,7 +1,5 @@
 """A client agent with default deny serves real Envoys and DNS while its only server is dead."""
 
-from __future__ import annotations
-
 import subprocess
 import threading
 import urllib.request

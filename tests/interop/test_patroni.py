@@ -1,7 +1,5 @@
 """PostgreSQL stays available while members of its cluster and servers of ours die."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

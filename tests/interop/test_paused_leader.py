@@ -1,7 +1,5 @@
 """A leader is paused while forwarded writes are on their way to it."""
 
-from __future__ import annotations
-
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from pathlib import Path

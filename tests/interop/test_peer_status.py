@@ -1,7 +1,5 @@
 """Whole servers name the cause of a broken peering, and the commands that they print repair it."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import closing
 from typing import NamedTuple

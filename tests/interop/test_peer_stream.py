@@ -1,7 +1,5 @@
 """Two whole servers peer with each other on their default ports. tests/unit/peering has the details."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from pathlib import Path
 

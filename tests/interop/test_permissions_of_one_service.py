@@ -1,7 +1,5 @@
 """With `service:write` for `web` alone, nothing of `db` changes, whatever a request calls it."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Requests that once stopped servers or split their replicas, and the recovery from such accidents."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator
 from contextlib import closing

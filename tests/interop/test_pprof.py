@@ -1,7 +1,5 @@
 """Go's own `pprof` fetches and reads the profiles of an agent."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Pre-votes in quorums with real Consul 1.8 servers, which do not know them."""
 
-from __future__ import annotations
-
 import time
 from pathlib import Path
 

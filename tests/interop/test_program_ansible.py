@@ -1,7 +1,5 @@
 """A playbook over Ansible's Consul modules, on a server of ours."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 from pathlib import Path

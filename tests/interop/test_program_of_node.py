@@ -1,7 +1,5 @@
 """A program written in Node.js, with npm's `consul`, on an agent of ours."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 from pathlib import Path

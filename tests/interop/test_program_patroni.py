@@ -3,8 +3,6 @@
 `test_patroni.py` has what takes longer: replicas, and failures.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Prometheus finds its targets in our catalog (`consul_sd_configs`)."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 from collections.abc import Callable, Iterator

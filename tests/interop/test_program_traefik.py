@@ -1,7 +1,5 @@
 """Traefik routes by our catalog (tags of services), by our KV store, and through our service mesh."""
 
-from __future__ import annotations
-
 import ssl
 import threading
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """`py-consul`, a client library that others wrote, on an agent of ours."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Iterator
 

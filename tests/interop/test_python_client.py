@@ -3,8 +3,6 @@
 Set PROCONSUL_CONSUL_BIN to run them against another version of Consul.
 """
 
-from __future__ import annotations
-
 import io
 import subprocess
 import sys

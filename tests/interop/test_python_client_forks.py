@@ -1,7 +1,5 @@
 """The Python client in processes that fork, and under real gunicorn."""
 
-from __future__ import annotations
-
 import re
 import signal
 import subprocess

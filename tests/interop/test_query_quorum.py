@@ -1,7 +1,5 @@
 """Prepared queries in one quorum of both programs: every log entry has the same effect on both."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any

@@ -3,8 +3,6 @@
 Each test is one life of a cluster, since elections are what costs time.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from functools import partial
 from pathlib import Path

@@ -4,8 +4,6 @@ Membership comes from Consul's own recovery file (`raft/peers.json`), so that ne
 rest of a server is needed: raft connections on Consul's port 8300 start with type byte 1.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

@@ -1,7 +1,5 @@
 """What a program may rely on once an agent answers HTTP or a registration, and if the agent crashes."""
 
-from __future__ import annotations
-
 import signal
 import socket
 from contextlib import closing

@@ -1,7 +1,5 @@
 """Whole servers come back: by peers.json, at another address, from a snapshot in a mixed quorum."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from pathlib import Path

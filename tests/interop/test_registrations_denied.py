@@ -4,8 +4,6 @@ The server is a real one, and denies by default. The agent's token speaks for th
 one for what is registered without a token, a registration's own for itself.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from functools import partial

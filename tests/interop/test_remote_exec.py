@@ -1,7 +1,5 @@
 """Remote execution across real Consul and ours: either command, agents of both kinds."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 

@@ -1,7 +1,5 @@
 """After a reload every port and dialler of an agent shows the renewed certificate, and the log says so."""
 
-from __future__ import annotations
-
 import shutil
 import socket
 import ssl

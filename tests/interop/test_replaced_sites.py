@@ -3,8 +3,6 @@
 The other site runs this build throughout, so each program is also its primary and its secondary.
 """
 
-from __future__ import annotations
-
 import http.client
 import json
 import re

@@ -1,7 +1,5 @@
 """A secondary of two servers keeps its data through a weak token and a wiped primary, of either program."""
 
-from __future__ import annotations
-
 import json
 import shutil
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """After a restore, everything that a client agent watches or caches is current within seconds."""
 
-from __future__ import annotations
-
 import http.client
 import json
 import shutil

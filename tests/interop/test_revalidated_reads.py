@@ -1,7 +1,5 @@
 """A repeated read shows every earlier write, through a client and across datacenters, also beside Consul."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor

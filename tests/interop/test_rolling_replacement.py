@@ -4,8 +4,6 @@ Nothing that was acknowledged may be lost, and rows that nobody touched must com
 Consul's snapshot of before is compared with its snapshot of after, by way of our snapshots.
 """
 
-from __future__ import annotations
-
 import base64
 import http.client
 import io

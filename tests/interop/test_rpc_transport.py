@@ -1,7 +1,5 @@
 """Our RPC transport towards a real Consul 1.8.7 server: type bytes, yamux, TLS, native TLS."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import shutil

@@ -1,7 +1,5 @@
 """Scheduled snapshots in a real S3 server, with TLS, credentials and default deny."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from pathlib import Path
 

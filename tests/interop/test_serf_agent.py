@@ -1,7 +1,5 @@
 """Ours and Debian's `serf agent` in one cluster."""
 
-from __future__ import annotations
-
 from base64 import b64encode
 from pathlib import Path
 

@@ -3,8 +3,6 @@
 The values are generated from the declarations, so a new field is tested without a change here.
 """
 
-from __future__ import annotations
-
 import json
 import signal
 import sys

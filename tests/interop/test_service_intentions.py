@@ -1,7 +1,5 @@
 """`service-intentions` in running agents, and beside clients, servers and datacenters of real Consul 1.8."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Sessions beside real Consul: the same responses, and one quorum of both in which they live on."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The documentation site builds without a warning, and works in Chromium from its files alone."""
 
-from __future__ import annotations
-
 import re
 import tomllib
 from pathlib import Path

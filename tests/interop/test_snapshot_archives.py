@@ -1,7 +1,5 @@
 """Snapshots beside real Consul: each program's command line on either, each other's archives."""
 
-from __future__ import annotations
-
 import gzip
 import re
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Snapshots of another datacenter: native TLS through a gateway, half-closed, either program there."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from pathlib import Path

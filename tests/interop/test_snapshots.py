@@ -1,7 +1,5 @@
 """Scheduled snapshots through elections, restarts, restores, a frozen store and full disks."""
 
-from __future__ import annotations
-
 import os
 import re
 import signal

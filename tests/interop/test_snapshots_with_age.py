@@ -1,7 +1,5 @@
 """Encrypted snapshots of a real agent, with the keys and files of the `age` command."""
 
-from __future__ import annotations
-
 import gzip
 import shutil
 import subprocess

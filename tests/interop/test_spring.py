@@ -1,7 +1,5 @@
 """A Spring Boot 4 application with Spring Cloud Consul 5. Java's client offers `Upgrade: h2c` in requests."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 from functools import partial

@@ -1,7 +1,5 @@
 """Real servers compare their states, also beside Consul and an older release (docs/design/consensus.md)."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterator
 from contextlib import closing

@@ -1,7 +1,5 @@
 """Terraform manages the mesh's configuration. All other resources are in `test_terraform_in_full.py`."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

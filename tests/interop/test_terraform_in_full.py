@@ -1,7 +1,5 @@
 """Every resource and data source of Terraform's provider, except those of features that we refuse."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterator

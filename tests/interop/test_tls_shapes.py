@@ -8,8 +8,6 @@ Consul lacks, are in `tests/unit/net/test_trust.py`.
     FUZZ_SEED      the first seed, to repeat a failure
 """
 
-from __future__ import annotations
-
 import itertools
 import json
 import os

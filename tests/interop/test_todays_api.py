@@ -1,7 +1,5 @@
 """The routes, commands, fields and DNS names that Consul gained after 1.8, on a client agent."""
 
-from __future__ import annotations
-
 import json
 import re
 import time

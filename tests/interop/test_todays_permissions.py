@@ -1,7 +1,5 @@
 """The routes and commands that Consul gained after 1.8, on a client agent whose ACLs deny by default."""
 
-from __future__ import annotations
-
 import json
 import uuid
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The log, the data directory and the snapshots of release 0.2.0 stay readable."""
 
-from __future__ import annotations
-
 import signal
 from contextlib import closing
 from pathlib import Path

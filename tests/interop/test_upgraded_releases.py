@@ -1,7 +1,5 @@
 """A real server starts from the directories that earlier code has written, and restores its snapshots."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from contextlib import closing

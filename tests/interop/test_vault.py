@@ -1,7 +1,5 @@
 """Real Vault: the life of the CA's keys and tokens, and Vault with us as storage and secrets engine."""
 
-from __future__ import annotations
-
 import contextlib
 import re
 import time

@@ -1,7 +1,5 @@
 """Real Vault as the mesh's CA, through a client agent with TLS and default deny."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

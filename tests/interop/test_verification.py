@@ -1,7 +1,5 @@
 """Our servers verify a real Consul server (docs/design/gossip.md) without leaving errors in its log."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Iterator

@@ -3,8 +3,6 @@
 Requests go through a client agent. The bodies of the two endless streams are not read; they must be denied.
 """
 
-from __future__ import annotations
-
 import gzip
 import json
 from base64 import b64decode, b64encode

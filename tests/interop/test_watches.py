@@ -1,7 +1,5 @@
 """The watches of an agent's configuration: ours tells handlers what a real agent tells them."""
 
-from __future__ import annotations
-
 import http.server
 import json
 import re

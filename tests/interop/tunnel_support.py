@@ -1,7 +1,5 @@
 """Real gateways of relays and outbound-only branches, with our resources and a tap on each relay's port."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 import os

@@ -4,8 +4,6 @@ Each call resolves the name, opens a new connection, and is not retried. It prin
 address and result, as JSON. It runs in pods, so it imports only the standard library.
 """
 
-from __future__ import annotations
-
 import http.client
 import json
 import sys

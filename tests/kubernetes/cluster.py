@@ -8,8 +8,6 @@ in `.venv`. The tested consul-k8s and consul-dataplane were built from their tag
 lacks the cloud providers of go-discover, and takes its fork of the Gateway API from the same tag.
 """
 
-from __future__ import annotations
-
 import base64
 import json
 import os

@@ -1,7 +1,5 @@
 """The images of the pods. Ours is the last stage of the Containerfile, with freshly built packages."""
 
-from __future__ import annotations
-
 import shutil
 
 import pytest

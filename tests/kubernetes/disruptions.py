@@ -1,7 +1,5 @@
 """Observes calls and xDS streams while the servers of a cluster are killed or replaced."""
 
-from __future__ import annotations
-
 import json
 import math
 import subprocess

@@ -4,8 +4,6 @@ The first machine (dc1) runs `billing`. The second is the cluster (dc2), with `w
 `legacy` outside. The third is spare. The tests of a file share them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

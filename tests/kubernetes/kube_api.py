@@ -1,7 +1,5 @@
 """A small client of Kubernetes' API server, which is much cheaper to poll than kubectl."""
 
-from __future__ import annotations
-
 import http.client
 import json
 import ssl

@@ -3,8 +3,6 @@
 The machine's shell has the function `consul`, which runs either proconsul or Consul.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import shlex

@@ -3,8 +3,6 @@
 cluster.py starts it in the network namespace of the only node, with its configuration as JSON.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import socket

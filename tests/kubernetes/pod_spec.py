@@ -3,8 +3,6 @@
 It covers what the chart and the injector use. Resource limits and seccomp profiles are ignored.
 """
 
-from __future__ import annotations
-
 import base64
 import re
 import tempfile

@@ -4,8 +4,6 @@ Each container has its own root and process namespace. Readiness probes run; liv
 do not, because a busy test machine would fail them.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

@@ -1,7 +1,5 @@
 """An installation of HashiCorp's chart, and the applications in its cluster."""
 
-from __future__ import annotations
-
 import json
 import re
 import socket

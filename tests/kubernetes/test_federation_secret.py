@@ -1,7 +1,5 @@
 """Federations by the chart's own secret: the cluster in either role, with machines, Consul or a cluster."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

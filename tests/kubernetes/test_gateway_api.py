@@ -1,7 +1,5 @@
 """Objects of the Kubernetes Gateway API carry calls from another machine, with the unchanged chart."""
 
-from __future__ import annotations
-
 import json
 import sys
 import time

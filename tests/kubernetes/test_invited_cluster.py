@@ -1,7 +1,5 @@
 """The mesh in an invited cluster. Each test can run alone, but the last one removes the cluster."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

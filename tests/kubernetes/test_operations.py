@@ -1,7 +1,5 @@
 """What an invited cluster needs after a rotation, a lost volume or a promotion."""
 
-from __future__ import annotations
-
 import shutil
 
 import pytest

@@ -1,7 +1,5 @@
 """The optional steps that `federation invite -kubernetes` prints, in a cluster with one server."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 

@@ -3,8 +3,6 @@
 The real caller still gets the handler's result, so that a scenario continues and can check the effect.
 """
 
-from __future__ import annotations
-
 import asyncio
 import copy
 import types

@@ -4,8 +4,6 @@ Each input is a valid beginning, followed by one element of its protocol that is
 or announced and never sent. A protocol's function yields them by name.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Callable, Iterator
 from functools import partial

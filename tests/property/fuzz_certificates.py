@@ -1,7 +1,5 @@
 """What the mesh's CA reads from outside: requests, certificates, keys, ids, settings."""
 
-from __future__ import annotations
-
 import base64
 import json
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """The part of the fuzz table that decodes on connections: Raft, HTTP, WAN packets, and xDS."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import Awaitable, Callable

@@ -1,7 +1,5 @@
 """DNS from both sides, and prepared queries' templates, for `fuzz_targets`."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from types import SimpleNamespace

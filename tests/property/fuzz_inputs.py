@@ -3,8 +3,6 @@
 Everything follows from a seed, so that a failure can be repeated.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass

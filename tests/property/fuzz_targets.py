@@ -4,8 +4,6 @@ A new decoder belongs into `targets`. `errors` is the whole contract: anything e
 a bug, and so are a long time or much memory for a small input.
 """
 
-from __future__ import annotations
-
 import importlib
 import json
 import pkgutil

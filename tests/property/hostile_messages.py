@@ -3,8 +3,6 @@
 The names come from small pools, so that they collide with each other and with those of the victim.
 """
 
-from __future__ import annotations
-
 import random
 from typing import Any
 

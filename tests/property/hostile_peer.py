@@ -1,7 +1,5 @@
 """One history of a hostile peer on real stream sessions, with the invariants that it must not break."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import random

@@ -1,7 +1,5 @@
 """A simulated server that is configured by hand, and offers what a server of `setup` does not."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

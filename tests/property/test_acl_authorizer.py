@@ -1,7 +1,5 @@
 """Authorizers against the plainest reading of their rules: look at all of them for every check."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

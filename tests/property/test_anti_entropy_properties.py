@@ -1,7 +1,5 @@
 """The catalog ends up equal to the agent, after any order of registrations and refusals."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import random

@@ -3,8 +3,6 @@
 Users write while the leader evaluates and commits, and some of the leader's writes are lost.
 """
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

@@ -1,7 +1,5 @@
 """A refused command changes nothing, and a scan does not see the commands that follow its first step."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -4,8 +4,6 @@ Each step is repeated until the callers of its writes have been cancelled at all
 fails the test until a step makes it succeed.
 """
 
-from __future__ import annotations
-
 import base64
 import json
 from collections.abc import Iterator

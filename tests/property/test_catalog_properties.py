@@ -1,7 +1,5 @@
 """What is quick for many rows does the same as what is done for each."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import Any

@@ -5,8 +5,6 @@
 The docstring of `gitops` has the design.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from pathlib import Path

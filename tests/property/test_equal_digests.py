@@ -1,7 +1,5 @@
 """Replicas that reach an index in different ways have equal digests. A false alarm would stop a server."""
 
-from __future__ import annotations
-
 import os
 import random
 import subprocess

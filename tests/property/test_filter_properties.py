@@ -1,7 +1,5 @@
 """Filters choose the rows that they would choose if each were looked at alone, comparison by comparison."""
 
-from __future__ import annotations
-
 import re
 from typing import Any
 

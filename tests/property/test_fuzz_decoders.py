@@ -7,8 +7,6 @@ every time; `make explore NAME=decoders SECONDS=60` goes on with random seeds, w
     FUZZ_SEED      the first seed, to repeat a failure
 """
 
-from __future__ import annotations
-
 import contextlib
 import gc
 import logging

@@ -7,8 +7,6 @@ It leaves out TLS, HTTP/2, the authentication of a stream, and elections. `tests
 leader's commands on real Consul.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 
 import pytest

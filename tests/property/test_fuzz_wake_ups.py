@@ -6,8 +6,6 @@ If a result changes, its watch fires, its index rises, and the caches return wha
     FUZZ_SEED      the first seed, to repeat a failure
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os

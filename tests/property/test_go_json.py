@@ -1,7 +1,5 @@
 """JSON is parsed with Go's tolerance for trailing data and lone surrogates."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 

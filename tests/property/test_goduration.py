@@ -1,7 +1,5 @@
 """Go durations: what is written is read back; nothing but ValueError escapes."""
 
-from __future__ import annotations
-
 import contextlib
 
 import pytest

@@ -1,7 +1,5 @@
 """The JSON parser for rules and configuration files, against the standard library."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

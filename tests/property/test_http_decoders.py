@@ -1,7 +1,5 @@
 """Any bytes from a client get a response or a closed connection, and never an unhandled error."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st

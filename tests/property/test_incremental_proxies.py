@@ -3,8 +3,6 @@
 See docs/design/envoy.md.
 """
 
-from __future__ import annotations
-
 from itertools import product
 
 import pytest

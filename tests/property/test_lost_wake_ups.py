@@ -1,7 +1,5 @@
 """Known changes that once left a blocking query asleep, under the checks of `test_fuzz_wake_ups`."""
 
-from __future__ import annotations
-
 from contextlib import aclosing
 
 import pytest

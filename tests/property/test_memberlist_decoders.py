@@ -1,7 +1,5 @@
 """No bytes crash a memberlist decoder: the only way out is `WireError`."""
 
-from __future__ import annotations
-
 import contextlib
 
 import pytest

@@ -1,7 +1,5 @@
 """Pruning keeps the laws of the merge, and changes no decision of a record that is never pruned."""
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 from functools import reduce

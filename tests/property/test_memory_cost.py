@@ -5,8 +5,6 @@ demands neither a gossip key nor certificates, so that the inputs reach every de
 see the memory of OpenSSL and protobuf. The stranger reads all responses: unread ones have tests of their own.
 """
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import logging

@@ -1,7 +1,5 @@
 """net/rpc framing: what is written is read, however it is cut; noise is an error, no crash."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 import msgpack

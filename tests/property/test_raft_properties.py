@@ -1,7 +1,5 @@
 """Raft's decoders meet arbitrary input; what is encoded comes back."""
 
-from __future__ import annotations
-
 import contextlib
 
 import pytest

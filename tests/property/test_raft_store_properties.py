@@ -1,7 +1,5 @@
 """What a disk does to Raft's log and snapshots: they read as written, or are refused. Never otherwise."""
 
-from __future__ import annotations
-
 import shutil
 import tempfile
 from pathlib import Path

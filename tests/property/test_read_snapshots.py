@@ -1,7 +1,5 @@
 """A view of a table is what the table was, whatever happens to it while it is read."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from itertools import islice
 from typing import Any

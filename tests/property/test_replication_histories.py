@@ -7,8 +7,6 @@ Each history runs with a primary that sends changes, with one that sends lists, 
     FUZZ_SEED      repeats one history
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os

@@ -1,7 +1,5 @@
 """`SortedRows` behaves like a sorted `dict`, and a part of it never changes."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 

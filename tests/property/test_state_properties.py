@@ -1,7 +1,5 @@
 """Model-based checks of the KV store and its watches, and fuzzing of what peers may send."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

@@ -1,7 +1,5 @@
 """yamux: any interleaving of operations and any cutting of the bytes keeps every stream whole."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 
 import pytest

@@ -1,7 +1,5 @@
 """Strategies for Raft commands of all kinds. They use few names, so that the commands meet each other."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from hypothesis import strategies as st

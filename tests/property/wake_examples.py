@@ -1,7 +1,5 @@
 """Hand-written commands: a state with rows for every query, and the changes that once woke nobody."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from proconsul.domain.acl import requests as r

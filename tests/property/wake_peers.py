@@ -1,7 +1,5 @@
 """The commands of cluster peering for the tests of wake-ups. A peer's rows have the same names as ours."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from hypothesis import strategies as st

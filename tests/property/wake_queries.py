@@ -1,7 +1,5 @@
 """Requests for every blocking query in the method table, about the rows that `wake_commands` writes."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from proconsul.domain.enrolment.token_claims import HeldToken

@@ -1,7 +1,5 @@
 """Subscribes to every topic of the publisher, and compares the sum of the events with ordinary reads."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import closing, suppress
 from typing import Any

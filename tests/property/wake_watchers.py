@@ -1,7 +1,5 @@
 """Keeps every blocking query open on a server in memory, and checks each one after every change."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Awaitable, Callable

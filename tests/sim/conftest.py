@@ -1,7 +1,5 @@
 """What all simulations share."""
 
-from __future__ import annotations
-
 import gc
 from collections.abc import Iterator
 

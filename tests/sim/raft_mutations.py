@@ -4,9 +4,6 @@ Each replaces a fragment of one function's source. The fragment must be there ex
 cannot silently become none when the core changes.
 """
 
-from __future__ import annotations
-import __future__
-
 import inspect
 import textwrap
 from collections.abc import Callable
@@ -174,12 +171,7 @@ def plant(mutation: Mutation, patch: pytest.MonkeyPatch) -> None:
     original: Callable[..., Any] = getattr(mutation.owner, mutation.function)
     source = textwrap.dedent(inspect.getsource(original))
     assert source.count(mutation.old) == 1, f"{mutation.name}: {mutation.old!r} is not there once"
-    code = compile(
-        source.replace(mutation.old, mutation.new),
-        f"<{mutation.name}>",
-        "exec",
-        flags=__future__.annotations.compiler_flag,
-    )
+    code = compile(source.replace(mutation.old, mutation.new), f"<{mutation.name}>", "exec")
     names: dict[str, Any] = {}
     exec(code, original.__globals__, names)
     patch.setattr(mutation.owner, mutation.function, names[mutation.function])

@@ -4,8 +4,6 @@ Between the reads, rows, tokens, policies, leadership, limits and the agent's ow
 The reads have random headers and addresses.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections import Counter

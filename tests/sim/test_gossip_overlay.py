@@ -1,7 +1,5 @@
 """Spokes gossip with a few lasting neighbours, also beside members that choose peers at random."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

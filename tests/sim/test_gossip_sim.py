@@ -3,8 +3,6 @@
 `make test-all` simulates 200 members and `make explore NAME=gossip` 500, which takes six times as long.
 """
 
-from __future__ import annotations
-
 import gc
 import logging
 import os

@@ -4,8 +4,6 @@ A mutation that is not caught any more says that the simulation has become blind
 the core does not need what was taken out.
 """
 
-from __future__ import annotations
-
 import pytest
 
 from proconsul.raft.core import replication

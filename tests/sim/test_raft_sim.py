@@ -3,8 +3,6 @@
 `make explore NAME=raft RUNS=n` makes more runs than CI does, from a random seed on; `SEED=n` repeats one.
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -3,8 +3,6 @@
 See docs/design/consensus.md.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from itertools import permutations
 

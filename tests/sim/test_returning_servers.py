@@ -1,7 +1,5 @@
 """A server that was cut off or suspended does not depose the leader, with Consul's default timings."""
 
-from __future__ import annotations
-
 from statistics import mean
 
 import pytest

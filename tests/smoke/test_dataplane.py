@@ -1,7 +1,5 @@
 """Proxies without agents: the public gRPC methods, and xDS from the catalog for real Envoys."""
 
-from __future__ import annotations
-
 import json
 import queue
 import subprocess

@@ -3,8 +3,6 @@
 It is never skipped, because Envoy is a locked dependency and loopback addresses need no root.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import subprocess

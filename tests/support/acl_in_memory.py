@@ -1,7 +1,5 @@
 """The ACLs of one server, on a state in memory."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from pathlib import Path

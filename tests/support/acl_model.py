@@ -1,7 +1,5 @@
 """The documented meaning of ACL rules, as an oracle that shares no logic with the authorizer."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import cached_property

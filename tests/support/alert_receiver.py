@@ -1,7 +1,5 @@
 """A web server on loopback that records the alerts and heartbeats that it gets."""
 
-from __future__ import annotations
-
 import json
 import threading
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Reads audit logs."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """A datacenter's CA on a state of its own, and OpenSSL's verification of what it signs."""
 
-from __future__ import annotations
-
 import os
 import ssl
 import tempfile

@@ -3,8 +3,6 @@
 It is not for the body of a test. A test that awaits anything is an `async def` itself.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextvars
 from collections.abc import Coroutine

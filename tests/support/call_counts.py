@@ -1,7 +1,5 @@
 """Measures the loop iterations in calls of functions, which is the same on every machine."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Certificate authorities and agents' certificates for tests. Each is created once and written to files."""
 
-from __future__ import annotations
-
 import base64
 import ssl
 from collections.abc import Sequence

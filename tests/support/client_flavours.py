@@ -1,7 +1,5 @@
 """Lets one synchronous test drive both `Client` and `AsyncClient`."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import AbstractContextManager, contextmanager
 from functools import partial

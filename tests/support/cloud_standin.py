@@ -1,7 +1,5 @@
 """Stand-ins of clouds' HTTP APIs: requests recorded, responses computed; real sockets."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import threading

@@ -1,7 +1,5 @@
 """Configurations for parts of an agent that run without files and flags."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

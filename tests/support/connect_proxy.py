@@ -1,7 +1,5 @@
 """A small HTTP proxy on loopback, for the quick tests. `tests/support/squid.py` has a real one."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, closing, suppress

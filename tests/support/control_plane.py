@@ -1,7 +1,5 @@
 """An xDS server with listeners of its own."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from proconsul.mesh.xds.server import XdsConfig, XdsServer

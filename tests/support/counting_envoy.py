@@ -1,7 +1,5 @@
 """Stands for the `EnvoyReader` of a proxy under a steady load."""
 
-from __future__ import annotations
-
 import asyncio
 
 import msgspec

@@ -1,7 +1,5 @@
 """Generates intentions that name the called site, and decides calls by the documented precedence."""
 
-from __future__ import annotations
-
 from itertools import product
 from random import Random
 from typing import Any, NamedTuple

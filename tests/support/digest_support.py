@@ -1,7 +1,5 @@
 """Digests of state machines, and ways to damage a state."""
 
-from __future__ import annotations
-
 import json
 import zlib
 from itertools import chain

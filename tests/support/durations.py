@@ -5,8 +5,6 @@ away while its clock continues. So a limit has to hold in only one of several at
 the time that a known piece of work takes at that moment.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 

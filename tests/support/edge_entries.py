@@ -1,7 +1,5 @@
 """Config entries of API gateways in their JSON form, and a state machine that takes them unchecked."""
 
-from __future__ import annotations
-
 from itertools import count
 from pathlib import Path
 from typing import Any

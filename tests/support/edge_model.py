@@ -4,8 +4,6 @@ It imports nothing of the product. It builds no table: for each request, it scor
 route. It then changes the request, and lets the backend's router look at the result.
 """
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass, replace
 from fnmatch import fnmatchcase

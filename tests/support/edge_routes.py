@@ -1,7 +1,5 @@
 """Config entries of an API gateway as users write them, and what the route builder gets for them."""
 
-from __future__ import annotations
-
 import json
 from base64 import b64encode
 from collections.abc import Sequence

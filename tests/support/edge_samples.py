@@ -1,7 +1,5 @@
 """Entries of API gateways in JSON that use every field, and mutations of them."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from datetime import UTC, datetime
 from typing import Any

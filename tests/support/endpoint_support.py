@@ -1,7 +1,5 @@
 """Endpoints on a real state without Raft, for the tests of each."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Callable

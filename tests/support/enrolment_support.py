@@ -1,7 +1,5 @@
 """In-process servers with a managed CA and default deny, and machines that enrol with them over TLS."""
 
-from __future__ import annotations
-
 import base64
 import uuid
 from collections.abc import AsyncIterator

@@ -1,7 +1,5 @@
 """Evaluates Envoy's routes and RBAC permissions for one request, which is a dict of its headers."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from typing import Any
 

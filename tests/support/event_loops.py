@@ -4,8 +4,6 @@ AnyIO's plugin runs the tests, each on a new loop. That is uvloop, as in product
 the mark `virtual_time` or `asyncio_loop`, or the decorator `on_both_loops`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import warnings

@@ -1,7 +1,5 @@
 """Envoy extensions as users write them."""
 
-from __future__ import annotations
-
 from typing import Any
 
 Extension = dict[str, Any]

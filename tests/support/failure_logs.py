@@ -4,8 +4,6 @@ These are its `tmp_path`, and the directories that its fixtures of a wider scope
 pytest remove them. `proconsul.testing.plugin` does the same for worlds that have a directory of their own.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Generator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A pytest plugin that selects tests by the features in `tests/features.toml`."""
 
-from __future__ import annotations
-
 import tomllib
 from pathlib import Path
 

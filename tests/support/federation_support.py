@@ -1,7 +1,5 @@
 """Worlds for tests of the federation: gateways by SNI, servers with real TLS, and records."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager

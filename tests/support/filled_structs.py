@@ -1,7 +1,5 @@
 """Builds a value of any wire type in which every text is set, to see which texts pass a filter."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from typing import Any

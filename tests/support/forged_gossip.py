@@ -1,7 +1,5 @@
 """What a machine with the gossip key can tell servers. It runs on real and on simulated machines."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import os

@@ -1,7 +1,5 @@
 """Certificates of a branch or a peer that have further identities beside a permitted one."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import product
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """A program that forks within each recipe of the Python client. It fails if a child harms its parent."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import os

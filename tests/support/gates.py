@@ -1,7 +1,5 @@
 """Gates for tests that have no whole server."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from proconsul.net.stream import PeerInfo

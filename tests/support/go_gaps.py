@@ -4,8 +4,6 @@
 Only names are compared: not the types or values of fields, and not the parameters of routes.
 """
 
-from __future__ import annotations
-
 import re
 import tomllib
 from collections.abc import Iterable, Iterator

@@ -1,7 +1,5 @@
 """A `GossipTransport` without sockets, for tests. Its network is a dictionary."""
 
-from __future__ import annotations
-
 import asyncio
 
 from proconsul.gossip.transport import GossipBindError, OnPacket, OnStream

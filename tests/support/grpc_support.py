@@ -1,7 +1,5 @@
 """A gRPC client for the server port that reads only when asked to, and a decoder of events."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import defaultdict
 from collections.abc import AsyncIterator

@@ -1,7 +1,5 @@
 """An HTTP/2 client that sends whatever it is told to, and reads only when asked to."""
 
-from __future__ import annotations
-
 import asyncio
 import ssl
 from collections import defaultdict

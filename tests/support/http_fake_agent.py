@@ -1,7 +1,5 @@
 """An agent in memory: enough behind the HTTP interface to test it."""
 
-from __future__ import annotations
-
 import asyncio
 from types import SimpleNamespace
 from typing import Any

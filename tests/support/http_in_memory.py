@@ -1,7 +1,5 @@
 """The HTTP interface of a server on a state in memory. Leadership is set by hand."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import random

@@ -1,7 +1,5 @@
 """Requests of the HTTP interface, on an agent in memory."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

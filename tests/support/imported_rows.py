@@ -1,7 +1,5 @@
 """A server and its client in memory, whose own catalog and those of two peers use the same names."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator
 from contextlib import asynccontextmanager
 from typing import Any

@@ -1,7 +1,5 @@
 """Scripted servers of a cluster that calls its peers. They can return whatever a leader of Consul stores."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

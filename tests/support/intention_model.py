@@ -1,7 +1,5 @@
 """Generates intentions that name datacenters, and decides calls as docs/how-to/branches.md describes."""
 
-from __future__ import annotations
-
 from itertools import product
 from random import Random
 from typing import Any

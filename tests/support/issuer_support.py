@@ -1,7 +1,5 @@
 """An issuer of JWTs on loopback, whose keys and manners a test can change."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import time

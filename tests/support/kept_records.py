@@ -1,7 +1,5 @@
 """Compares our snapshots with those of a current Consul, record by record."""
 
-from __future__ import annotations
-
 import io
 import json
 import tarfile

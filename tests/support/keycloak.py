@@ -1,7 +1,5 @@
 """Runs Keycloak on loopback with HTTPS, and signs people in at its login page."""
 
-from __future__ import annotations
-
 import html
 import json
 import os

@@ -1,7 +1,5 @@
 """Measures how much work runs in one loop iteration, in lines of Python instead of time."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from collections.abc import Awaitable

@@ -15,8 +15,6 @@ The recorder must distinguish three outcomes:
 - The operation certainly did not happen (it was refused before it was proposed): leave it out.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Hashable, Iterable, Sequence
 from dataclasses import dataclass, replace

@@ -1,7 +1,5 @@
 """The leader of dc1 with a managed CA and a given membership record, without Raft or a network."""
 
-from __future__ import annotations
-
 from typing import Any
 from unittest import mock
 

@@ -3,8 +3,6 @@
 The listener's certificate is a secret, and its routes are a resource of their own.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from envoy.config.core.v3 import config_source_pb2

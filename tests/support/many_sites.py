@@ -3,8 +3,6 @@
 Only the single probes are replaced. Each takes three round trips, and one that cannot arrive times out.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Iterator

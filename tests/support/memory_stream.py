@@ -1,7 +1,5 @@
 """Streams in memory. They pass the same conformance tests as TCP, TLS and yamux."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from proconsul.net.buffer import ReceiveBuffer, StreamError, WaiterSet

@@ -1,7 +1,5 @@
 """A server in memory with default deny, which computes proxies from its catalog. Only leaves are made up."""
 
-from __future__ import annotations
-
 import asyncio
 import uuid
 from contextlib import nullcontext

@@ -1,7 +1,5 @@
 """Roots and intermediates of the mesh that sign whatever a test asks for, as their thief would."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime, timedelta
 

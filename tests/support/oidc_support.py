@@ -3,8 +3,6 @@
 Its refusals of a client are those of ory/fosite (`client_authentication.go`), which Hydra and Authelia use.
 """
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import json

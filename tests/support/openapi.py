@@ -1,7 +1,5 @@
 """Checks JSON against the OpenAPI description, more strictly than a client may."""
 
-from __future__ import annotations
-
 from copy import deepcopy
 from functools import cache
 from typing import Any

@@ -3,8 +3,6 @@
 Pebble really validates the challenges. It forgets its accounts and creates a new root at each start.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

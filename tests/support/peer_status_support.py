@@ -1,7 +1,5 @@
 """A leader in memory with the peer `acme`, whose stream, bundle and imports a test sets by hand."""
 
-from __future__ import annotations
-
 from typing import Any
 from uuid import uuid4
 

@@ -1,7 +1,5 @@
 """A leader without Raft and sockets, and the resources that a peer sends to it. Use it in virtual time."""
 
-from __future__ import annotations
-
 import asyncio
 import uuid
 from datetime import UTC, datetime

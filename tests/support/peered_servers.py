@@ -1,7 +1,5 @@
 """Real servers in this process that accept peers, and a peer that speaks the protocol by hand."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import ssl

@@ -4,8 +4,6 @@ It fails if `PROCONSUL_REQUIRE_PEERS` is set. `.ci/run` sets it unless the regis
 unreachable, so that a green run means that nothing was left out.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 from pathlib import Path

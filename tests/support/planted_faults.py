@@ -1,7 +1,5 @@
 """Plants faults in the product, to show that the checks of the demo and of histories can fail."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Runs pytest as in the project of a user who has installed proconsul's wheel."""
 
-from __future__ import annotations
-
 import os
 import re
 import sys

@@ -4,8 +4,6 @@ Left out: other cases of letters, namespaces, JWT, metadata, renaming a source b
 entry, and a peer's service with the name of a local one.
 """
 
-from __future__ import annotations
-
 import http.client
 import io
 import json

@@ -1,7 +1,5 @@
 """The source of the release from which upgrades are tested, and of a possible next one."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 from pathlib import Path

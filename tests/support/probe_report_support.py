@@ -1,7 +1,5 @@
 """Servers whose responses to `diagnostics/overview` a test can set."""
 
-from __future__ import annotations
-
 import asyncio
 from functools import partial
 from typing import Any

@@ -1,7 +1,5 @@
 """A federation of real servers in this process, with ACLs in default deny and data directories."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path

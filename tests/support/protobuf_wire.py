@@ -1,7 +1,5 @@
 """Protobuf by field numbers, so that tests check our schemas instead of relying on them."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from proconsul.util.errors import WireError

@@ -1,7 +1,5 @@
 """Servers that answer the queries of proxies with what a test has set, and an agent in front of them."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager

@@ -1,7 +1,5 @@
 """Two datacenters in memory, in which a gateway of dc1 publishes `web` as https://shop.test."""
 
-from __future__ import annotations
-
 import time
 from pathlib import Path
 from typing import Any

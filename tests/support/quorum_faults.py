@@ -9,8 +9,6 @@ Every server keeps its data on disk. Its HTTP API is on its own loopback interfa
 host still reach it while its network is cut.
 """
 
-from __future__ import annotations
-
 import signal
 from enum import Enum
 

@@ -1,7 +1,5 @@
 """The snapshots of mesh gateways in a federation with relays, without any agent."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from proconsul.domain.federation.gateway_banner import Banner

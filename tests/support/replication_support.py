@@ -3,8 +3,6 @@
 Raft and the network are replaced by short random delays, so run this in virtual time.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 import time

@@ -5,8 +5,6 @@ both, the former only if the registry of the peers is reachable. A test may stil
 that only the user can provide.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 

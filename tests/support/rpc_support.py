@@ -1,7 +1,5 @@
 """A server port with small handlers, and dialers, for tests of the RPC transport."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager

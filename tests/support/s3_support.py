@@ -1,7 +1,5 @@
 """Runs SeaweedFS as an S3 server that requires credentials, with TLS on a second port."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Makes the scheduler of the running loop independent of the machine's speed."""
 
-from __future__ import annotations
-
 import itertools
 import math
 from collections.abc import Callable

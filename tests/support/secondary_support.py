@@ -1,7 +1,5 @@
 """A secondary's leader, whose replication runs against a made-up primary."""
 
-from __future__ import annotations
-
 import logging
 from dataclasses import dataclass, field
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """Servers and clients on loopback with timings that are fast, but outlast the pauses of a busy machine."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path

@@ -1,7 +1,5 @@
 """What tests of an agent's services share: a catalog in memory, a clock that stands still, tokens, checks."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Finds out what a setting does, by changing it and comparing the configurations."""
 
-from __future__ import annotations
-
 import json
 from functools import cache, reduce
 from typing import Any

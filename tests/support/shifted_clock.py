@@ -1,7 +1,5 @@
 """Advances the clocks of real processes, through the library in `shifted_clock.c`."""
 
-from __future__ import annotations
-
 import shutil
 import struct
 import subprocess

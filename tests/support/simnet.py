@@ -4,8 +4,6 @@ It works with all machines that have the inputs of `Memberlist`, such as `Serf`.
 not handle are passed to the host's `on_output`. The seed determines everything, so tests should print it.
 """
 
-from __future__ import annotations
-
 import heapq
 import random
 from collections.abc import Callable, Iterable, Sequence

@@ -1,7 +1,5 @@
 """One real server with ACLs in default deny, for tests that go through the whole table of RPC methods."""
 
-from __future__ import annotations
-
 import uuid
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

@@ -1,7 +1,5 @@
 """A mesh gateway without Envoy: it forwards TLS connections by their server name."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import ssl

@@ -1,7 +1,5 @@
 """Generates spellings of paths, queries and hosts. It knows how servers decode them, but not our patterns."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from random import Random
 

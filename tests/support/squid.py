@@ -1,7 +1,5 @@
 """Real Squid as a company runs it: a password, only for port 443, and an idle timeout of a minute."""
 
-from __future__ import annotations
-
 import hashlib
 import shutil
 import subprocess

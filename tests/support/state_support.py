@@ -1,7 +1,5 @@
 """A state that commands are applied to, written as a peer of another version might write them."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from proconsul.domain.log.messages import MessageType, encode_command

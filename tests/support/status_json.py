@@ -1,7 +1,5 @@
 """Selects from the JSON of `federation status` what concerns one datacenter."""
 
-from __future__ import annotations
-
 from typing import Any
 
 _LISTS = {"server": "Servers", "gateway": "Gateways", "remote-gateway": "RemoteGateways"}

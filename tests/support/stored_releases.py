@@ -1,7 +1,5 @@
 """The files that earlier code has written, as `scripts/release_fixture.py` has packed them."""
 
-from __future__ import annotations
-
 import json
 import tarfile
 from collections.abc import Iterator

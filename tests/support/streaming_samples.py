@@ -3,8 +3,6 @@
 To rewrite the recording, run tests/current/test_current_streaming.py with `PROCONSUL_RECORD=1`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections import Counter

@@ -5,8 +5,6 @@ token may write one node and one service. An attempt has succeeded if the victim
 whatever the response says. Each attempt gets new rows, so that the order does not matter.
 """
 
-from __future__ import annotations
-
 import json
 import uuid
 from collections.abc import Callable, Iterator

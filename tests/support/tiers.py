@@ -12,8 +12,6 @@ because the test would otherwise be skipped or never be selected.
 PYTEST_DONT_REWRITE, because other plugins import this module before pytest loads it.
 """
 
-from __future__ import annotations
-
 import os
 
 import pytest

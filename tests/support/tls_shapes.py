@@ -1,7 +1,5 @@
 """Generates the certificates and files of a company's PKI in many shapes, both valid and invalid."""
 
-from __future__ import annotations
-
 import functools
 import random
 import re

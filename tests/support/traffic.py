@@ -3,8 +3,6 @@
 Unlike the rest of this package it is asynchronous, so that a slow response does not delay the next request.
 """
 
-from __future__ import annotations
-
 import asyncio
 import io
 import socket

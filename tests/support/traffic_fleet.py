@@ -1,7 +1,5 @@
 """The real reporters of two agents and the endpoints of their leader, in virtual time."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

@@ -1,7 +1,5 @@
 """Shows where two decoded messages differ, for tests that compare with a real peer."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Values for the rules of trust: dc1 is the primary, dc2 decides, and dc3 is another secondary."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """A real Vault with TLS, and the policy of docs/how-to/integrations.md for the mesh's CA."""
 
-from __future__ import annotations
-
 import http.client
 import json
 import re

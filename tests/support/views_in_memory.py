@@ -1,7 +1,5 @@
 """The views, cache and HTTP interface of a client agent, connected to a server in memory by encoded calls."""
 
-from __future__ import annotations
-
 import asyncio
 import copy
 import random

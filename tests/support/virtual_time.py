@@ -5,8 +5,6 @@ work, however busy the machine is. It is not for tests with sockets or processes
 time.
 """
 
-from __future__ import annotations
-
 import asyncio
 import selectors
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """The asynchronous twin of `proconsul.dev.waiting.until`, for tests whose subject shares their event loop."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Two datacenters in memory, whose real endpoints answer the requests of `mesh why`."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The tests follow their conventions: the plugin runs their coroutines, and they use standard terms."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 from functools import cache

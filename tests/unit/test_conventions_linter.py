@@ -1,7 +1,5 @@
 """Each rule of scripts/conventions.py finds what it forbids, and accepts the proper form."""
 
-from __future__ import annotations
-
 import pytest
 
 from scripts.conventions import find_violations

@@ -1,7 +1,5 @@
 """Small inputs that would make one call take seconds are refused, or are cheap."""
 
-from __future__ import annotations
-
 import asyncio
 import ssl
 from typing import Any

@@ -3,8 +3,6 @@
 import-linter checks the layers. It cannot skip imports for type checking in only one of its contracts.
 """
 
-from __future__ import annotations
-
 from graphlib import TopologicalSorter
 
 import grimp

@@ -1,7 +1,5 @@
 """Long log lines and errors are cut, and long bodies reach the handlers of watches complete."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from contextlib import closing

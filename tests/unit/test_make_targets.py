@@ -1,7 +1,5 @@
 """Every test belongs to a tier and to a feature, and CI runs none twice."""
 
-from __future__ import annotations
-
 import itertools
 import os
 import re

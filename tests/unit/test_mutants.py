@@ -1,7 +1,5 @@
 """The switches of `scripts.mutants` plant the bugs that they describe, and change nothing else."""
 
-from __future__ import annotations
-
 from itertools import product
 from pathlib import Path
 from typing import Any

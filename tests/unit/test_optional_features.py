@@ -1,7 +1,5 @@
 """Each switch of the product is in the profile with everything on, or is left out for a reason."""
 
-from __future__ import annotations
-
 import tomllib
 from collections.abc import Iterator
 from pathlib import Path

@@ -3,8 +3,6 @@
 See scripts/tiers/__init__.py.
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """What a token may see of the catalog (the filters of agent/consul/acl.go)."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterable
 from typing import TypeVar
 

@@ -6,8 +6,6 @@ the same response share one call. If no server responds, `down_policy` decides w
 count. This is the part of `ACLResolver` in agent/consul/acl.go that makes calls.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

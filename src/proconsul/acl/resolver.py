@@ -5,8 +5,6 @@ servers. What follows from this server's own state is cached until that state ch
 equal rules get the same authorizer, so that their reads are shared.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Hashable

@@ -5,8 +5,6 @@ known here, and `remote_rows` asks for the others. As in Consul, the rows may
 come from different versions of the state, but none is older than the beginning of the lookup.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Awaitable, Callable
 from typing import Protocol, TypeVar

@@ -4,8 +4,6 @@ The servers check the permissions again before they write to the catalog. This m
 service from changing another service on the same machine.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import NamedTuple
 

@@ -3,8 +3,6 @@
 `Agent` connects the parts and starts and stops them. HTTP, DNS and xDS use the parts directly.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import random

@@ -1,7 +1,5 @@
 """Limits the calls that an agent makes to servers (`limits.rpc_rate`)."""
 
-from __future__ import annotations
-
 import asyncio
 
 from proconsul.domain.errors import RateExceededError

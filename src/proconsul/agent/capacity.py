@@ -4,8 +4,6 @@ Consul has no such limit. Everything that is registered counts, but only request
 an agent always starts with what its configuration and its data directory contain.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable
 from typing import Literal, NamedTuple

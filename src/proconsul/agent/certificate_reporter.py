@@ -1,7 +1,5 @@
 """Answers the query by which a server asks all agents for the certificates that they have loaded."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 

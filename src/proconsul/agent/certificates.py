@@ -5,8 +5,6 @@ Metrics have the names of Consul 1.11 and later. The module looks at the certifi
 files, because a renewed file has no effect before a reload.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import time

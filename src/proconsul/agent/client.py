@@ -1,7 +1,5 @@
 """The core of a client agent: a member of the LAN pool that sends its calls to one of the servers."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import random

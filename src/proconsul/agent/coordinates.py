@@ -1,7 +1,5 @@
 """Shows the agent's network coordinate, and sends it to the servers (`sendCoordinate`, agent/agent.go)."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from typing import Any

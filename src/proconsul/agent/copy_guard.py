@@ -10,8 +10,6 @@ address in Raft and in the router while it responds there.
 See docs/design/gossip.md.
 """
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import logging

@@ -5,8 +5,6 @@ has a server in this process, and `client.ClientCore` asks the servers of the da
 an agent works with either of them and does not ask which one it has.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from typing import TYPE_CHECKING, Protocol
 

@@ -4,8 +4,6 @@ An event travels in gossip as msgpack under the name `consul:event:<name>`. Each
 the event's filters whether it is meant.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections import deque

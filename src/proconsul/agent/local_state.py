@@ -5,8 +5,6 @@ line (Consul's `agent/local/state.go`). Everything that changes an agent's regis
 here. Subscribers are notified of every change, synchronously.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterable, Iterator
 

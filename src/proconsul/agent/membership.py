@@ -1,7 +1,5 @@
 """Members of the gossip pools, as HTTP clients see and change them."""
 
-from __future__ import annotations
-
 import logging
 
 from proconsul.agent.access import AgentAccess, Visible

@@ -6,8 +6,6 @@ together with it. This is off by default, because anybody who may write events a
 the agent's permissions.
 """
 
-from __future__ import annotations
-
 import json
 import logging
 import os

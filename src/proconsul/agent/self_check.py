@@ -1,7 +1,5 @@
 """Tries this agent's certificate and tokens when its leader asks (`domain.federation.self_check`)."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """What an agent reports about itself at `/v1/agent/self` (`AgentSelf` in agent/agent_endpoint.go)."""
 
-from __future__ import annotations
-
 import os
 import platform
 from collections.abc import Mapping

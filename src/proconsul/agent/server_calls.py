@@ -4,8 +4,6 @@ The router chooses the server. A server that fails goes to the end of the router
 (agent/consul/client.go, agent/router/manager.go). `cluster.server_backoff` decides when to dial it again.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import random

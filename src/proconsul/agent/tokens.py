@@ -5,8 +5,6 @@ is set, the latter survive a restart in `acl-tokens.json`. Callers must read a t
 a copy.
 """
 
-from __future__ import annotations
-
 import asyncio
 import hmac
 import json

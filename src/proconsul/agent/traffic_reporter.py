@@ -3,8 +3,6 @@
 See docs/design/envoy.md.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable, Iterable, Iterator

@@ -8,8 +8,6 @@ Without systemd, or if the machine has had that address before, as with a virtua
 See docs/design/tunnels.md.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable, Collection

@@ -4,8 +4,6 @@ Builds the core, the agent around it, and its interfaces; then runs until a sign
 SIGHUP reloads. `app.shutdown` handles the other signals.
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import faulthandler

@@ -1,7 +1,5 @@
 """Sets up the renewal of an agent's certificate by the managed CA."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial

@@ -1,7 +1,5 @@
 """Connects the audit log to an agent. Only agents with `audit.enabled` load this module."""
 
-from __future__ import annotations
-
 import time
 from functools import partial
 from typing import TYPE_CHECKING, cast

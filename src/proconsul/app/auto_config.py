@@ -8,8 +8,6 @@ Servers of Consul must also set `auto_encrypt.allow_tls`, and are asked only at 
 leads a mixed quorum, `server_addresses` must contain one of its servers.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import logging

@@ -1,7 +1,5 @@
 """Sets up AutoEncrypt, by which a client gets its certificate from the servers."""
 
-from __future__ import annotations
-
 import logging
 import random
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Reads the configuration again when its files or certificates change (`auto_reload_config`)."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable

@@ -1,7 +1,5 @@
 """Prepares what the parts of an agent need besides their settings."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from msgspec.structs import asdict, replace

@@ -3,8 +3,6 @@
 The docstring of `config.last_good` has the design.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import AsyncIterator, Sequence

@@ -1,7 +1,5 @@
 """Starts and reloads the DNS interface of an agent."""
 
-from __future__ import annotations
-
 import asyncio
 import dataclasses
 import ipaddress

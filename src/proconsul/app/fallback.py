@@ -20,8 +20,6 @@ setting that needs a restart.
 The docstring of `config.last_good` has the design.
 """
 
-from __future__ import annotations
-
 import errno
 import hashlib
 import json

@@ -14,8 +14,6 @@ reboot. The copy then exits with status 75, and the next process checks again. T
 forged departure cannot make both run while they reach each other or a server.
 """
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import logging

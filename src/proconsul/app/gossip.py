@@ -1,7 +1,5 @@
 """The settings of the gossip pools."""
 
-from __future__ import annotations
-
 import ipaddress
 from collections.abc import Callable, Iterable
 from pathlib import Path

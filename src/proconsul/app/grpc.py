@@ -4,8 +4,6 @@ HTTP/2 and protobuf are loaded for the first connection. Envoy's types take tens
 only for the first proxy.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from contextlib import aclosing

@@ -1,7 +1,5 @@
 """Opens the HTTP ports of an agent, and runs the watches of its configuration."""
 
-from __future__ import annotations
-
 import os
 import ssl
 from collections.abc import Callable, Sequence

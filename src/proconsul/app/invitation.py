@@ -5,8 +5,6 @@ The Helm chart's Secret has this invitation. A certificate there would need new 
 See docs/design/envoy.md.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import logging

@@ -1,7 +1,5 @@
 """Joins the pools, and finds the gateways that the configuration names."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from proconsul.agent.core import AgentCore

@@ -7,8 +7,6 @@ With the managed CA, listed keys and generations keep a replaced server out, so 
 setting counts.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import time

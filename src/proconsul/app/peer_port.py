@@ -5,8 +5,6 @@ Until then, it opens no port, requests no certificate and loads no protobuf.
 See docs/design/peering.md.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import aclosing

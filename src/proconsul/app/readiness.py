@@ -9,8 +9,6 @@ up to 2 s for the catalog. Unlike Consul, it does not wait for `retry_join` to s
 not hold up the boot. A client whose token may not read its own node does not wait for `serfHealth`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable

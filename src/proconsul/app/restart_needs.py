@@ -5,8 +5,6 @@ It restarts nothing. `machines list` shows the tag.
 See docs/design/diagnosis.md.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections.abc import Callable, Collection

@@ -3,8 +3,6 @@
 Ports between agents have contexts of their own (`net.tls_config`).
 """
 
-from __future__ import annotations
-
 import logging
 import ssl
 from functools import partial

@@ -4,8 +4,6 @@
 calls and run the routines of the leader. They get a `ServerContext`.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Coroutine
 from functools import partial

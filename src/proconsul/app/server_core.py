@@ -3,8 +3,6 @@
 Clients do not load this module, since it brings most of the program.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
 from typing import Any

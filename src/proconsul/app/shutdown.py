@@ -3,8 +3,6 @@
 SIGINT and SIGTERM stop it, gracefully where so configured. A second signal stops it immediately.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import signal

@@ -3,8 +3,6 @@
 The docstring of `host.sockets` has the design.
 """
 
-from __future__ import annotations
-
 import os
 import stat
 from pathlib import Path

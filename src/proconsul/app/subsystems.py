@@ -3,8 +3,6 @@
 Each subsystem gets the context, and the parts that only it needs.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from functools import partial
 

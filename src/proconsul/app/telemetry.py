@@ -1,7 +1,5 @@
 """The names of metrics, and the receivers to which they are sent (`telemetry`)."""
 
-from __future__ import annotations
-
 import socket
 from typing import TYPE_CHECKING
 

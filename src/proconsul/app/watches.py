@@ -3,8 +3,6 @@
 Each asks this agent's HTTP API, within the process, and hands what changed to a command or a URL.
 """
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import logging

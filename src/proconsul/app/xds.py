@@ -1,7 +1,5 @@
 """Composes the control plane of an agent. Importing this module loads Envoy's types."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator, Coroutine
 from contextlib import suppress
 from functools import partial

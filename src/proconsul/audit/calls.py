@@ -4,8 +4,6 @@ Every server on a request's route records it: only the first sees the sender's a
 cannot be bypassed. Calls that a server makes by itself, such as those of replication, do not pass here.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import AsyncIterator
 from contextlib import suppress

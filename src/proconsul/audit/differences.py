@@ -8,8 +8,6 @@ Any other field appears only by its name. The lines are not redacted yet. There 
     ~ meta changed, and is not shown
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from typing import Any
 

@@ -3,8 +3,6 @@
 Snapshots, the keyring and all writes are recorded anyway, and are not listed here.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from typing import Any
 

@@ -22,8 +22,6 @@ Unsuccessful requests without a valid token may write 64 MiB, and then 4 KiB per
 only counted, so a flood through a gateway adds less than 400 MiB per day.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import logging

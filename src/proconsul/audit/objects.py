@@ -5,8 +5,6 @@ that of a legacy token are secrets. An accessor in a request may be a secret tha
 accessors are taken only from responses and from the state.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from functools import cache
 from typing import TYPE_CHECKING, Any

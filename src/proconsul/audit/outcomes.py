@@ -1,7 +1,5 @@
 """Classifies how a request ended. Errors may quote secrets, so only fixed phrases are taken from them."""
 
-from __future__ import annotations
-
 from typing import Any, NamedTuple
 
 from proconsul.domain import errors

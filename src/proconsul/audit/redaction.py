@@ -10,8 +10,6 @@ A legacy token may have any name as its secret. So in a request that may have ta
 secret is hidden in names only if it is a UUID, or appears in the agent's configuration.
 """
 
-from __future__ import annotations
-
 import hashlib
 import re
 from collections.abc import Callable

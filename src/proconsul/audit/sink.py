@@ -7,8 +7,6 @@ Denied and failed requests get only half of the queue. An agent starts with a fu
 that it may not write to. After a crash, a `start` follows without a `stop`, and events may be missing.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import select

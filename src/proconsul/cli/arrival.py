@@ -4,8 +4,6 @@ Our own commands always print the report, and wait up to `DEFAULT_WAIT_S` for it
 keep their standard output, exit status and speed, so they request it only with the flag.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterable
 from contextlib import suppress

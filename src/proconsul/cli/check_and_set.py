@@ -1,7 +1,5 @@
 """Changes an ACL object or an intention without undoing a concurrent write."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 

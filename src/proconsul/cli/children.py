@@ -3,8 +3,6 @@
 It follows Consul's `agent/exec` and `ForwardSignals`.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

@@ -4,8 +4,6 @@ Every command loads this module. It imports neither `dataclasses` nor `msgspec`,
 than most commands take to run.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 import textwrap

@@ -1,7 +1,5 @@
 """`proconsul dev`: runs federated datacenters on this machine, and checks that they work."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal

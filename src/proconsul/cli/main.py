@@ -4,8 +4,6 @@ The statuses are Consul's: 0 for success or help, 1 for a failure, 127 for an un
 program's name (`proconsul`, or `consul` through a link) makes no difference.
 """
 
-from __future__ import annotations
-
 import atexit
 import gc
 import io

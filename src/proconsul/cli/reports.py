@@ -1,7 +1,5 @@
 """Arguments and formats that the reports about the mesh and the federation have in common."""
 
-from __future__ import annotations
-
 import textwrap
 from collections.abc import Iterable, Iterator, Sequence
 from typing import TYPE_CHECKING

@@ -5,8 +5,6 @@ The name includes the machine because several machines may share a home director
 different agent on each of them.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 import time

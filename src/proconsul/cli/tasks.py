@@ -4,8 +4,6 @@ The everyday ones come first, and a subcommand inherits the task of its group. T
 thing: one command for each job, and `-format json` for JSON, because Consul's commands spell it so.
 """
 
-from __future__ import annotations
-
 TASKS: dict[str, tuple[str, ...]] = {
     "Every day": (
         "status",

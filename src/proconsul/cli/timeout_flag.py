@@ -1,7 +1,5 @@
 """The flag `-timeout` of `services add` and `services publish`."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 from proconsul.config.goflags import Parsed, string_flag

@@ -1,7 +1,5 @@
 """Finds the token of a sign-in, or root's on a machine that `setup` has made, and notices a missing token."""
 
-from __future__ import annotations
-
 import os
 
 from proconsul.cli.saved_tokens import saved_token

@@ -1,7 +1,5 @@
 """The commands of features that proconsul lacks. Their lists are empty, and all others name the feature."""
 
-from __future__ import annotations
-
 from proconsul.cli.command import err, out
 from proconsul.util.unsupported import (
     FEATURE_GATES,

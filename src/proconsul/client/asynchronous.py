@@ -1,7 +1,5 @@
 """The client for asyncio. It has the methods of `Client`, and all of them can be cancelled."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncGenerator, Mapping
 from contextlib import AbstractAsyncContextManager, aclosing, suppress

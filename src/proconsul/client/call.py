@@ -1,7 +1,5 @@
 """A call of the API as a value, and the decorator that makes methods of both clients from one definition."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Coroutine, Mapping
 from functools import wraps

@@ -1,7 +1,5 @@
 """The key-value store. It is not generated, because one route has a different result for each parameter."""
 
-from __future__ import annotations
-
 import builtins
 from typing import TYPE_CHECKING, Any
 

@@ -4,12 +4,10 @@ They are neither dataclasses nor structs for two reasons: importing those takes 
 and an object that is read, changed and written back must keep the fields of a newer agent.
 """
 
-from __future__ import annotations
-
 import base64
 import re
 from collections.abc import Callable, Mapping
-from functools import cache
+from functools import cache, cached_property
 from importlib import import_module
 from typing import TYPE_CHECKING, Any, Self, dataclass_transform
 
@@ -65,7 +63,14 @@ class _Field:
         self.json_name = json_name
 
     def __set_name__(self, owner: type, name: str) -> None:
-        self.annotation: str = owner.__annotations__[name]
+        self._owner = owner
+        self._name = name
+
+    @cached_property
+    def annotation(self) -> str:
+        """The type as `from_json` takes it. It is evaluated late, since it can name a later class."""
+        type_ = self._owner.__annotations__[self._name]
+        return type_.__name__ if isinstance(type_, type) else re.sub(r"\w+\.", "", repr(type_))
 
     def __get__(self, model: Model | None, _owner: type) -> Any:
         return self if model is None else model._read(self)  # noqa: SLF001 - a part of Model

@@ -1,7 +1,5 @@
 """How to reach an agent. The environment variables are those of Consul's `api` package."""
 
-from __future__ import annotations
-
 import os
 import socket
 from typing import NamedTuple, TypedDict, Unpack, override

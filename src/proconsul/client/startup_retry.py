@@ -4,8 +4,6 @@ This is for commands that run as services and start together with their agent. A
 refuses tokens until it has copied them from the primary. Commands that people type fail immediately instead.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from typing import TypeVar

@@ -1,7 +1,5 @@
 """The synchronous client. Commands use it, so it imports everything that is optional on first use."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Generator
 from contextlib import AbstractContextManager, closing, suppress

@@ -1,7 +1,5 @@
 """The part of the membership record by which client agents recognise their servers."""
 
-from __future__ import annotations
-
 import hashlib
 
 from msgspec import json

@@ -1,7 +1,5 @@
 """The names that identify an agent in its cluster."""
 
-from __future__ import annotations
-
 from msgspec import Struct
 
 from proconsul import WIRE_VERSION

@@ -4,8 +4,6 @@ A client has only the rows about its servers. A server appends its changes to a 
 line state their version beside the rows, so no signature or digest covers it. All functions block.
 """
 
-from __future__ import annotations
-
 import logging
 from pathlib import Path
 

@@ -11,8 +11,6 @@ With another CA, the record lists no machines, and only the removal of whole dat
 An agent that has lost its copy of the record accepts any valid certificate until it has another.
 """
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass
 from urllib.parse import unquote

@@ -4,8 +4,6 @@ In a federation through gateways, nobody configures WAN addresses. Flood join br
 pool into the WAN pool instead (`agent/router/serf_flooder.go`).
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from functools import partial

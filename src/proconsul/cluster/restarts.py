@@ -4,8 +4,6 @@ A signal does not say whether the agent will return. So the agent sets a Serf ta
 leader waits for it (`server.leadership.restart_grace`). The next process does not have the tag.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Iterable

@@ -4,8 +4,6 @@ The configured entries are addresses, host names (with one or several records) a
 A `Resolver` turns them into addresses (`cluster.discovery`).
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Sequence

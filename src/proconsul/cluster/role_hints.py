@@ -6,8 +6,6 @@ trusted because we dialled the server and verified its certificate.
 See docs/design/membership-record.md.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable

@@ -7,8 +7,6 @@ shuffled, so that clients are spread over all servers. The interval grows with t
 Read replicas come after the voters in that order. Stale reads use a separate ranking of them.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

@@ -6,8 +6,6 @@ handled here, since they concern one request. gRPC's channels have such a backof
 (doc/connection-backoff.md in grpc/grpc).
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Callable

@@ -4,8 +4,6 @@ Without gossip encryption, anybody can invent thousands of servers. The cost of 
 a packet must not depend on their number. This module does not choose the server for a call; `router` does.
 """
 
-from __future__ import annotations
-
 from collections.abc import Hashable, Iterable
 from itertools import islice
 

@@ -1,7 +1,5 @@
 """Finds the servers among the members of a gossip pool."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from proconsul.cluster.server_meta import ServerMeta, parse_server

@@ -1,7 +1,5 @@
 """Reads the Serf tags of a server. Follows Consul's `agent/metadata/server.go`."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Mapping
 

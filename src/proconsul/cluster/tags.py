@@ -3,8 +3,6 @@
 Other agents, including Consul's, recognise a server by them (agent/consul/server_serf.go, merge.go).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 
 from proconsul import VERSION

@@ -8,8 +8,6 @@
 All functions block and may raise `OSError`. Each file is replaced atomically and durably.
 """
 
-from __future__ import annotations
-
 import uuid
 from datetime import UTC, datetime
 from pathlib import Path

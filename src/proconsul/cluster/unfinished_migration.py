@@ -10,8 +10,6 @@ We still write the revocation of `unlisted` and the row `only-listed-keys`, so t
 same. In migrated data, rows without a signature stay valid.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from pathlib import Path
 

@@ -15,8 +15,6 @@ Clients of 2.1 watch the feature gates, which our servers do not serve.
 See docs/design/compatibility.md.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from proconsul.cluster.server_meta import ServerMeta

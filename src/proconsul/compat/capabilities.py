@@ -14,8 +14,6 @@ never carry our newer fields of gateways. A new field of a `Record` is refused b
 no guard, since they store records without decoding them.
 """
 
-from __future__ import annotations
-
 import re
 from enum import Flag
 

@@ -6,8 +6,6 @@ with the fields of the tested one before them.
 See docs/design/compatibility.md.
 """
 
-from __future__ import annotations
-
 import re
 from enum import StrEnum
 from typing import NamedTuple

@@ -29,8 +29,6 @@ these known differences:
   Here they do not.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 

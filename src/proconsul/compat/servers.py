@@ -1,7 +1,5 @@
 """Finds the server that lacks a capability, and builds the error that names it."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from functools import reduce
 from operator import and_

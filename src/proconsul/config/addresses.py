@@ -1,7 +1,5 @@
 """Converts the settings for bind, client and advertise addresses to `Addresses` (`builder.go`)."""
 
-from __future__ import annotations
-
 import ipaddress
 from collections.abc import Callable
 

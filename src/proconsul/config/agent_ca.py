@@ -1,7 +1,5 @@
 """`agent_ca`: the servers sign the certificates of agents, which keep them in their data directories."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 

@@ -1,8 +1,6 @@
 """The flags of `agent`, and the configuration key that each of them sets (`agent/config/flags.go`)."""
 
 # ruff: noqa: E501 (the usage texts)
-from __future__ import annotations
-
 from typing import Any, NamedTuple
 
 from proconsul.config.decode import Tree

@@ -1,7 +1,5 @@
 """`audit`: where the audit log is written. The settings are those of Consul Enterprise."""
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Mapping

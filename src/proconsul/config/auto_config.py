@@ -4,8 +4,6 @@ The client keeps them in its data directory. If it has only Consul's `auto-confi
 and the token from there, so a migration needs no new JWT.
 """
 
-from __future__ import annotations
-
 import json
 import os
 from collections.abc import Callable

@@ -3,8 +3,6 @@
 Follows `agent/config/builder.go`.
 """
 
-from __future__ import annotations
-
 import ipaddress
 from collections.abc import Callable
 

@@ -3,8 +3,6 @@
 A setting that stands alone needs no code here. `validate` finds contradictions.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from msgspec.structs import replace

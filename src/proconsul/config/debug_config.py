@@ -4,8 +4,6 @@ Programs and test kits read addresses and ports there. Secrets are "hidden", dur
 of Consul that do not exist here have the value with which Consul would behave as this agent does.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from typing import Any
 

@@ -4,8 +4,6 @@ As in Consul's decoder, upper and lower case in keys are equal. The result has t
 but durations become seconds (float).
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from typing import Any
 

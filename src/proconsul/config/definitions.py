@@ -5,8 +5,6 @@ without them. Others stop the agent from starting, because the service would not
 reached by clients that should not reach it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Any
 

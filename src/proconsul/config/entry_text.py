@@ -1,7 +1,5 @@
 """Parses the text of a file with one config entry, for `config write` and for directories of entries."""
 
-from __future__ import annotations
-
 import json
 import re
 from typing import Any

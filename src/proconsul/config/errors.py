@@ -1,7 +1,5 @@
 """Errors in the configuration. Each names the key, where it was set, and what to do."""
 
-from __future__ import annotations
-
 from proconsul.util.errors import ConfigError
 
 

@@ -5,8 +5,6 @@ Parsing stops at the first argument that is not a flag, and after `--`. The modu
 commands must start quickly.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any, NamedTuple
 

@@ -1,7 +1,5 @@
 """Loads the configuration: turns the command line and files into a validated `AgentConfig`."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Callable, Sequence
 from typing import NamedTuple

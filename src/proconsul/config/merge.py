@@ -4,8 +4,6 @@ Follows `agent/config/merge.go`. It also records which source set each key, so t
 file.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from typing import Any
 

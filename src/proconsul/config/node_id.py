@@ -1,7 +1,5 @@
 """Keeps the node's ID across restarts: a random UUID in data_dir/node-id (setupNodeID)."""
 
-from __future__ import annotations
-
 import uuid
 from contextlib import suppress
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Checks entries like `provider=...`. An entry that can never be resolved stops the agent from starting."""
 
-from __future__ import annotations
-
 from proconsul.config.merge import Merged
 from proconsul.settings.agent import AgentConfig
 

@@ -1,7 +1,5 @@
 """Sorts changed settings: a reload (SIGHUP, /v1/agent/reload) applies some, and others need a restart."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """The configuration as the parts of a running agent get it."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from proconsul import CONSUL_VERSION

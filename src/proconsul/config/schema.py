@@ -4,8 +4,6 @@ It follows from the declarations in `settings`, the structs of services and chec
 effect in `config.unused`.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from datetime import timedelta

@@ -1,7 +1,5 @@
 """`snapshot_agent`: the settings of Consul's snapshot agent, whose work the servers do here."""
 
-from __future__ import annotations
-
 import os
 import re
 from pathlib import Path

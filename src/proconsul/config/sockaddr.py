@@ -3,8 +3,6 @@
 `sockaddr_functions` and `sockaddr_template` implement templates that choose addresses.
 """
 
-from __future__ import annotations
-
 import ctypes
 import ipaddress
 import socket

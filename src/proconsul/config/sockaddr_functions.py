@@ -4,8 +4,6 @@
 interfaces and returns text. Each item in a list is one address.
 """
 
-from __future__ import annotations
-
 import ipaddress
 import re
 import socket

@@ -3,8 +3,6 @@
 It knows nothing about addresses; the functions are passed in. Raises `ValueError` for errors in a template.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Callable, Iterator, Mapping

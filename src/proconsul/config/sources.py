@@ -5,8 +5,6 @@ In a directory, the *.hcl and *.json files are read in the order of their names,
 extension, since a file that a directory has always skipped must not take effect at an upgrade.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Callable, Iterable

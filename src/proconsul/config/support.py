@@ -4,8 +4,6 @@ Some settings stop the agent from starting, because it cannot do what they ask f
 warning that names the consequence. Old spellings are accepted, with a hint at the new ones.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

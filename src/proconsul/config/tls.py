@@ -4,8 +4,6 @@ The section of a port overrides `tls.defaults`, which overrides the old keys. Fo
 (check) and, for the sections, `agent/config/deprecated.go` of Consul 1.12.
 """
 
-from __future__ import annotations
-
 import os
 import ssl
 from collections.abc import Callable, Sequence

@@ -1,7 +1,5 @@
 """`ui_config.metrics_provider` and `ui_config.metrics_proxy`: where the console gets its metrics."""
 
-from __future__ import annotations
-
 import re
 from urllib.parse import urlsplit
 

@@ -1,7 +1,5 @@
 """Consul's keys that have no function here, with their types. `config.support` reports their use."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 from typing import Any
 

@@ -5,8 +5,6 @@ The rules and messages are those of `agent/config/builder.go` (Validate) and `tl
 Federation through mesh gateways has additional rules.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import resource

@@ -1,7 +1,5 @@
 """The configuration file of each agent of a world, with TLS and gossip encryption."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping, Sequence
 from pathlib import Path

@@ -4,8 +4,6 @@ It sends the calls of `proconsul.client`, but has a transport of its own: it dia
 opens a new connection for each request, and passes any target and header on. All failures are OSErrors.
 """
 
-from __future__ import annotations
-
 import http.client
 import json
 import socket

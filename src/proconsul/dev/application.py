@@ -6,8 +6,6 @@ a setting says otherwise. It imports only the standard library, so that it start
 `x-respond-header` for a header.
 """
 
-from __future__ import annotations
-
 import contextlib
 import http.client
 import json

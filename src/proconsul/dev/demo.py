@@ -1,7 +1,5 @@
 """The demonstration of `proconsul dev`: it starts a world, checks it step by step, and removes it."""
 
-from __future__ import annotations
-
 import contextlib
 import shlex
 import subprocess

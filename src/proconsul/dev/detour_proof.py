@@ -1,7 +1,5 @@
 """The demo's checks of relays: two datacenters lose their link, and reach each other through a third."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from proconsul.client import calls

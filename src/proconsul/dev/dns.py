@@ -3,8 +3,6 @@
 Tests use it for a DNS name that stands for the primary's gateways, whose addresses change.
 """
 
-from __future__ import annotations
-
 import contextlib
 import select
 import socket

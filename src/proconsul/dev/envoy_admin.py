@@ -1,7 +1,5 @@
 """Reads what an Envoy of a world knows and has counted. All methods raise OSError if it does not answer."""
 
-from __future__ import annotations
-
 from collections import Counter
 from typing import Any
 

@@ -3,8 +3,6 @@
 Only logs are copied. Keys, tokens in configuration files and the agents' data are not.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

@@ -1,7 +1,5 @@
 """Steady calls between the services of a world, so that the console and `mesh top` have traffic to show."""
 
-from __future__ import annotations
-
 import contextlib
 import threading
 import time

@@ -4,8 +4,6 @@ Nothing isolates the servers. So they advertise to other datacenters an address 
 127.D.H.2, and direct attempts fail. The gateways listen on theirs. An observer records those attempts.
 """
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Sequence
 

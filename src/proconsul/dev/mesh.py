@@ -10,8 +10,6 @@ Nothing here waits for a program to be ready, so that several can start concurre
 With ACLs, each service gets a token with only its service identity.
 """
 
-from __future__ import annotations
-
 import itertools
 import json
 import sys

@@ -1,7 +1,5 @@
 """The demo's checks of the service mesh: a call across datacenters, an intention, and a failover."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from proconsul.dev.envoy_admin import EnvoyAdmin

@@ -4,8 +4,6 @@ Namespaces of a world begin with `pc<pid>-`. If this process no longer exists, t
 the next world removes its namespaces.
 """
 
-from __future__ import annotations
-
 import contextlib
 import ctypes
 import os

@@ -4,8 +4,6 @@ All datacenters have the same private subnet. The ports of the WAN bridge are is
 all traffic between datacenters passes the WAN's own rules (`netns_rules`).
 """
 
-from __future__ import annotations
-
 import itertools
 import os
 import socket

@@ -6,8 +6,6 @@ all others. It accepts no new connections to servers. The WAN forwards packets f
 of a gateway, and drops and counts the rest. Servers that are `routed` are exempt from both rules.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Sequence
 

@@ -1,7 +1,5 @@
 """The interface between a world and its network. Namespaces and loopback addresses implement it."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Sequence
 from dataclasses import dataclass

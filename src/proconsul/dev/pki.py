@@ -4,8 +4,6 @@ Key files have mode 0600. Tokens are created in the primary datacenter, for worl
 default.
 """
 
-from __future__ import annotations
-
 import base64
 import os
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Finds free ports for programs that cannot choose one themselves and report it."""
 
-from __future__ import annotations
-
 import itertools
 import os
 import socket

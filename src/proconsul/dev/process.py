@@ -1,7 +1,5 @@
 """One program of a world. It has its own log, and is ended by its process id."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import signal

@@ -1,7 +1,5 @@
 """The programs of a world, and the command lines of agents and gateways."""
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """Checks of a federation, step by step. Each step waits, and returns a description of what it saw."""
 
-from __future__ import annotations
-
 import itertools
 import uuid
 from collections.abc import Callable, Iterator

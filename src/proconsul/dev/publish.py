@@ -1,7 +1,5 @@
 """Ports of this machine that lead to agents in namespaces."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import socket

@@ -7,8 +7,6 @@ the servers' TCP sockets (proc_net(5)), which misses datagrams and very short co
 A sampled connection is seen only if it lasts about 100 ms.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import selectors

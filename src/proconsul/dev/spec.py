@@ -4,8 +4,6 @@ Names are `<datacenter>-s<n>` for servers, `<datacenter>-g<n>` for gateway hosts
 for other clients. If a test needs the same node names in every datacenter, they are `s<n>` and so on.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from enum import Enum

@@ -4,8 +4,6 @@ Consul 1.8.7 uses xDS v2, which no current Envoy understands, so the datacenters
 gateways. They have the same routes as those with a control plane: by SNI, without terminating TLS.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping, Sequence
 from pathlib import Path

@@ -4,8 +4,6 @@ Wait only for something that must happen. A check that something never happens i
 retry would hide the violation.
 """
 
-from __future__ import annotations
-
 import linecache
 import time
 from collections.abc import Callable

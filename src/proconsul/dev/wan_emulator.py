@@ -4,8 +4,6 @@ Many kernels lack netem. The WAN therefore routes all packets into a TUN device,
 back later. It is a process of its own, so that a busy test does not delay the packets.
 """
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import heapq

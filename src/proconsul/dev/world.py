@@ -8,8 +8,6 @@ At the end, programs and namespaces are removed, and also the directory unless `
 fails, a copy of the logs is kept, and a note on the exception says where.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import tempfile

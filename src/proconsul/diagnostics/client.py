@@ -5,8 +5,6 @@ collects the failures of one report as gaps. It is not for the calls between ser
 `SiteWatch`, which carry no token and choose their connection.
 """
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import dataclass
 from typing import TypeVar

@@ -4,8 +4,6 @@ Calls reach a service that runs only in another datacenter by the same mechanism
 of calls and `mesh why` both use this rule, and the console colours by their results.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from enum import StrEnum
 

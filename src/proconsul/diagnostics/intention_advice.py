@@ -1,7 +1,5 @@
 """Looks up what commands and the console need to know before they write or propose an intention."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
 from contextlib import suppress
 

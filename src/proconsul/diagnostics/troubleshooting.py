@@ -1,7 +1,5 @@
 """Examines one Envoy through its admin interface, or the ports of one host. It needs no agent."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor

@@ -11,8 +11,6 @@ way through `msgpack` with surrogate escapes, so that such keys are not lost. So
 field that is not optional here, because Go reads nil as the zero value of any type.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from datetime import datetime

@@ -1,7 +1,5 @@
 """Gives Consul no API gateway that it would serve without a protection which the entries demand."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from proconsul.compat.releases import CONSUL_1_16

@@ -6,8 +6,6 @@ that a key named "No cluster leader" changes how it handles an error. Here, quot
 the detail of a known error. An unquoted value that is a link of an unknown error can still pass for a cause.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from functools import lru_cache

@@ -4,8 +4,6 @@ RPC and HTTP carry only an error's message, from which `error_decoder` recovers 
 clients compare these messages too, so they must never change.
 """
 
-from __future__ import annotations
-
 from proconsul.util.defaults import TOKEN_ANONYMOUS_ID
 from proconsul.util.errors import ProconsulError
 from proconsul.util.goquote import go_quote

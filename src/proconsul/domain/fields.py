@@ -11,8 +11,6 @@ Names carry meaning too. `x_ns` is a duration. `raw_value` and `raw_hash` are by
 a time. `create_index` and `modify_index` are never compared, filtered or configured.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from enum import Flag, auto
 from functools import cache, reduce

@@ -4,8 +4,6 @@ Go embeds them in its structs, and its codec puts their fields into the same map
 classes.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from msgspec import UNSET, UnsetType, field

@@ -3,8 +3,6 @@
 A field counts only if its value asks for something, so that older servers can store all other writes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from functools import cache, reduce
 from operator import or_

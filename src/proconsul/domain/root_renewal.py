@@ -30,8 +30,6 @@ site can contradict it. That costs no call, because every root is valid from 197
 See docs/design/certificates.md.
 """
 
-from __future__ import annotations
-
 import zlib
 from collections.abc import Collection
 from enum import Enum, auto

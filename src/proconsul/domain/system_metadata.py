@@ -5,8 +5,6 @@ shows it. Consul has had it since 1.9 and restores keys that it does not know. R
 for the portable ones (`state.records`).
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 import msgspec

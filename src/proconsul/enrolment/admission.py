@@ -16,8 +16,6 @@ incarnation, to which its old machines do not belong. Before these rules, `check
 flags wherever a typo could make a full member by accident.
 """
 
-from __future__ import annotations
-
 from difflib import get_close_matches
 
 from proconsul.domain.enrolment.invitations import InviteRequest

@@ -9,8 +9,6 @@ also need `auto_encrypt.allow_tls`. A JWT alone never gets a token to which perm
 Consul's clients do not receive `default_intention_policy`, so they are refused if only that denies calls.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import uuid

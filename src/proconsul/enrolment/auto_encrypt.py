@@ -5,8 +5,6 @@ later ones like any other leaf certificate, over connections that the present on
 has expired, the agent starts again from the beginning.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import time

@@ -3,8 +3,6 @@
 A machine's grant only lets it run a service. This one lets calls and DNS fail over to the branch.
 """
 
-from __future__ import annotations
-
 import logging
 
 from msgspec import json

@@ -7,8 +7,6 @@ The errors of an unverified peer are neither shown nor final, since it may be an
 private address.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Sequence

@@ -11,8 +11,6 @@ elsewhere.
 See docs/design/calls.md.
 """
 
-from __future__ import annotations
-
 from proconsul.compat.capabilities import Capability
 from proconsul.domain.enrolment.machines import EDGE_SERVICE
 from proconsul.domain.federation.membership import Membership

@@ -1,7 +1,5 @@
 """`Invitation.*`, `Enrolment.*` and two calls for `auto_config`, which Consul does not have."""
 
-from __future__ import annotations
-
 import asyncio
 from functools import partial
 from typing import TYPE_CHECKING

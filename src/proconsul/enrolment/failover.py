@@ -14,8 +14,6 @@ datacenter without a choice.
 See docs/design/calls.md.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Iterator, Set

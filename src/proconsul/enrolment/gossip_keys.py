@@ -3,8 +3,6 @@
 See docs/design/consensus.md.
 """
 
-from __future__ import annotations
-
 import asyncio
 from base64 import b64encode
 from functools import partial

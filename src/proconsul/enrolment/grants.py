@@ -1,7 +1,5 @@
 """Grants service names to machines, and withdraws them (docs/design/certificates.md)."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Collection

@@ -17,8 +17,6 @@ when that machine is revoked or pruned. A machine that has lost the response may
 See docs/design/certificates.md.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
 from typing import NamedTuple
 

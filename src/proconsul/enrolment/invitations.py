@@ -1,7 +1,5 @@
 """Creates and stores invitations, and applies `invitation_rules` to them (docs/design/certificates.md)."""
 
-from __future__ import annotations
-
 import asyncio
 import hmac
 import logging

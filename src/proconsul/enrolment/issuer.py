@@ -9,8 +9,6 @@ there, so that a hostile or lost branch can neither forge nor block them.
 See docs/design/branches.md.
 """
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from proconsul.domain.base import GoStruct

@@ -8,8 +8,6 @@ Accepting the chart's token at enrolment instead would make a leaked Secret usab
 See docs/design/envoy.md.
 """
 
-from __future__ import annotations
-
 import logging
 from contextlib import suppress
 

@@ -19,8 +19,6 @@ its predecessor is pruned meanwhile, because the withdrawals are forgotten, too.
 See docs/design/membership-record.md.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from proconsul.domain.enrolment.declarations import ServiceDeclaration

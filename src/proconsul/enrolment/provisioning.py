@@ -4,8 +4,6 @@ This module does not decide whether a machine may join. Its caller has done that
 `plan` before it calls `provision`. The caller also runs one enrolment at a time.
 """
 
-from __future__ import annotations
-
 import uuid
 from collections.abc import Collection, Sequence
 

@@ -15,8 +15,6 @@ A client's certificate has none of the addresses that it claims. Every machine g
 token that reads the catalog.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections import defaultdict

@@ -5,8 +5,6 @@ and only the server that refuses knows better. Only the leader's memory has this
 restore, the box's next attempt brings it back.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 from typing import NamedTuple

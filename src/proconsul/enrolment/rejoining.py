@@ -9,8 +9,6 @@ the loss of a datacenter, they return to the snapshot's keys.
 See docs/design/consensus.md.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import random

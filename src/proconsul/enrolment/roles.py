@@ -9,8 +9,6 @@ revocation closes all invitations of the machine. A former server sets its state
 it knew are not revoked.
 """
 
-from __future__ import annotations
-
 import asyncio
 
 from proconsul.domain.enrolment.invitations import RedeemRequest

@@ -7,8 +7,6 @@ A branch makes no choice, and keeps the protocol to itself (docs/design/branches
 See docs/design/calls.md.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable, Set
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Finds out what enrolment needs to know about a datacenter, which may be new or unreachable."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import TYPE_CHECKING
 

@@ -17,8 +17,6 @@ A revocation makes each leader pass over its machines and ACL tokens once. Any c
 server's cache of resolved tokens.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import uuid

@@ -1,7 +1,5 @@
 """Asks the primary's history who has changed config entries, so that a conflict can name the author."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from contextlib import suppress
 

@@ -13,8 +13,6 @@ saw it:
     exists               is another directory's     a conflict
 """
 
-from __future__ import annotations
-
 import json
 from dataclasses import dataclass, field
 from difflib import unified_diff

@@ -1,7 +1,5 @@
 """The files of a directory of config entries. All functions raise `CommandError`."""
 
-from __future__ import annotations
-
 import json
 import os
 from collections.abc import Iterator

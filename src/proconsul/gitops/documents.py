@@ -4,8 +4,6 @@ It has no defaults, indexes, statuses or notes of our commands. It follows the d
 a new kind needs nothing here.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Makes the files of a directory equal to the primary's entries. It writes nothing to the servers."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from hashlib import sha256
 from pathlib import Path

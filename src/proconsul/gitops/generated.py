@@ -1,7 +1,5 @@
 """Recognises what proconsul's own commands write, which belongs to no directory unless a file has it."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from proconsul.domain.enrolment.grants import MANAGED_BY

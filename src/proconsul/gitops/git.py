@@ -1,7 +1,5 @@
 """Asks git about the checkout that a directory is in. It never writes there, and never uses the network."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 from collections.abc import Iterator

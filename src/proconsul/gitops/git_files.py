@@ -4,8 +4,6 @@ It follows gitrepository-layout(5) and gitformat-pack(5), as far as HEAD needs t
 `gitops.git` has the history.
 """
 
-from __future__ import annotations
-
 import mmap
 import os
 import re

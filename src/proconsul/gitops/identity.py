@@ -14,8 +14,6 @@ In a checkout with the remote `origin`, the ID follows from the remote and the p
 had that path. `-prune` asks before it deletes an entry from another origin.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import uuid

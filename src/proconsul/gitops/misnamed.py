@@ -4,8 +4,6 @@ Notepad saves `web.hcl` as `web.hcl.txt`. Such a file is never applied, but `-pr
 for a deleted one.
 """
 
-from __future__ import annotations
-
 import re
 from contextlib import suppress
 from pathlib import Path

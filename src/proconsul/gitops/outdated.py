@@ -27,8 +27,6 @@ checkout could replace that commit by a harmless change, and then prune. While a
 the capability `CHECKOUTS`, `apply` records no checkouts, and says so.
 """
 
-from __future__ import annotations
-
 import os
 import socket
 import time

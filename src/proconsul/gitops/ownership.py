@@ -16,8 +16,6 @@ An `apply` from a checkout that lacks the export does not end its claims, which 
 go into git.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, replace
 from functools import cached_property

@@ -3,8 +3,6 @@
 `config diff` checks them with the rules of Consul 1.8, and only if its token reads all entries.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from typing import Any, TypeAlias
 

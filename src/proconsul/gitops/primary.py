@@ -1,7 +1,5 @@
 """Reads and writes the primary's config entries through the HTTP API. All methods raise `CommandError`."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 
 import msgspec

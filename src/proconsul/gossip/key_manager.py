@@ -4,8 +4,6 @@ Each operation is a query to all members, including this node. `gossip.core.serf
 this module counts the responses.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections import Counter

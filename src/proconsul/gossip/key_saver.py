@@ -1,7 +1,5 @@
 """Saves the gossip keys on a thread, because the loop of gossip and Raft must not wait for a disk."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable

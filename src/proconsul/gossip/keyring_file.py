@@ -9,8 +9,6 @@ keys. Without a digest, as with Consul's files, `encrypt` counts as old, since a
 others.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 import logging

@@ -5,8 +5,6 @@ that no request delays the response to a probe. Calls are passed to that loop, a
 is polled: the machine runs when a packet, bytes of a stream or a request arrive, or when its timer is due.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os

@@ -4,8 +4,6 @@ Nothing is polled: the machine runs when a packet, bytes of a stream or a reques
 due.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable

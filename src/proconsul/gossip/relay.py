@@ -4,8 +4,6 @@ Peers decide how many events there are, so the queue is limited. User events and
 a limit. Events about members are never dropped, but a later one may replace an earlier one.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import threading

@@ -3,8 +3,6 @@
 The request is a user message in a stream, of a type that Serf does not know. Consul drops it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 

@@ -8,8 +8,6 @@ To spare idle disks, our queries that only read are not noted. Such a query can 
 agent, which responds again.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """One gossip stream of the machine. It carries bytes in both directions until the machine closes it."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Parses and resolves the nodes to join, as operators write them. Explains why a join failed."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from collections.abc import Sequence

@@ -5,8 +5,6 @@ transport of the WAN pool wraps it, and sends packets for other datacenters thro
 is one in memory (`gossip_in_memory`). The same tests run with both.
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import logging

@@ -1,7 +1,5 @@
 """The key and the tokens of this machine."""
 
-from __future__ import annotations
-
 import re
 import uuid
 from collections.abc import Callable, Mapping, Sequence

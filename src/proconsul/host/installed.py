@@ -1,7 +1,5 @@
 """What root can read on a machine that is set up, and clients for its agent with the machine's tokens."""
 
-from __future__ import annotations
-
 import os
 from dataclasses import dataclass
 from pathlib import Path

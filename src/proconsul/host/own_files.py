@@ -3,8 +3,6 @@
 The docstring of `config.last_good` has the design.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from fnmatch import fnmatchcase
 from pathlib import Path

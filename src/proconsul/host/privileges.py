@@ -4,8 +4,6 @@ Root enters the data directory as the agent's user, and reads only regular files
 configuration directory or a file of settings that another user can change.
 """
 
-from __future__ import annotations
-
 import os
 import stat
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The roles for which `setup` runs an Envoy beside the agent."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """Inspects the Raft directory of this machine's server. Call these functions as its owner."""
 
-from __future__ import annotations
-
 import fcntl
 import shutil
 import tempfile

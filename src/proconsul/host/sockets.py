@@ -16,8 +16,6 @@ Only the agent can write to that directory, and only the group `proconsul-envoy`
 own Envoy's user.
 """
 
-from __future__ import annotations
-
 import json
 import shutil
 from collections.abc import Sequence

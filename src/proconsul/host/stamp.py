@@ -3,8 +3,6 @@
 The second line has the version of all files that `setup` writes into the configuration directory.
 """
 
-from __future__ import annotations
-
 import errno
 import re
 from dataclasses import dataclass

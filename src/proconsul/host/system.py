@@ -1,7 +1,5 @@
 """What `setup` needs from the operating system: name, address, directories, the user and systemd."""
 
-from __future__ import annotations
-
 import fcntl
 import os
 import pwd

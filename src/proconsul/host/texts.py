@@ -6,8 +6,6 @@ changes nothing. The agent's unit is ready when the agent serves requests, wheth
 Envoy's units do not depend on it.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 import os

@@ -3,8 +3,6 @@
 uv and pipx install into a home directory by default, which the sandbox of the units hides.
 """
 
-from __future__ import annotations
-
 import os
 import pwd
 import shutil

@@ -1,7 +1,5 @@
 """Starts, stops and queries systemd units. Each function may raise `CommandError` and `OSError`."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from proconsul.host import system as host

@@ -8,8 +8,6 @@ Only the ports 19000 to 19999 are asked, and those that the agent's Envoys repor
 listener that already leads to the admin port of a new Envoy therefore stays open until that Envoy connects.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Mapping
 

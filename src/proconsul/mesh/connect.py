@@ -4,8 +4,6 @@ The latter follows `agent/connect_auth.go`: intentions decide, then ACLs. Like t
 client's trust domain to TLS, unless the datacenter has cluster peers, whose services must not pass for ours.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 
 from proconsul.cluster.identity import Identity

@@ -5,8 +5,6 @@ The functions block, and raise `ConfigError`.
 See docs/design/certificates.md.
 """
 
-from __future__ import annotations
-
 import functools
 import ssl
 from pathlib import Path

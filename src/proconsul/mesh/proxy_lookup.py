@@ -3,8 +3,6 @@
 Another program may register the proxy after the command has started, so the functions wait for it.
 """
 
-from __future__ import annotations
-
 from proconsul.client import ApiError, Client, calls
 from proconsul.client.call import required
 from proconsul.client.models import AgentService

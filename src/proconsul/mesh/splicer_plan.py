@@ -5,8 +5,6 @@ The agent may be of a later release than the splicer. So fields are only ever ad
 See docs/design/tunnels.md.
 """
 
-from __future__ import annotations
-
 import json
 from typing import NamedTuple
 

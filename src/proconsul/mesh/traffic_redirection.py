@@ -4,8 +4,6 @@ The chains have Consul's names. Unlike there, the rules are installed in one tra
 replaces them. The sidecar intercepts only IPv4, so TCP over IPv6 is refused unless it is excluded.
 """
 
-from __future__ import annotations
-
 import re
 import subprocess
 import sys

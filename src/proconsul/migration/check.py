@@ -1,7 +1,5 @@
 """Runs all parts of `migrate check`, on a running datacenter or on its snapshot."""
 
-from __future__ import annotations
-
 import asyncio
 
 from proconsul.client import Client

@@ -1,7 +1,5 @@
 """Finds the objects of a cluster that a deliberate difference affects. `differences` has the table."""
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator

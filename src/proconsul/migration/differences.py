@@ -3,8 +3,6 @@
 A test fails if a line of that page has neither a detector here, nor a reason why it needs none.
 """
 
-from __future__ import annotations
-
 from operator import attrgetter
 
 from proconsul.config.tls import has_open_server_port

@@ -1,7 +1,5 @@
 """Finds the gateways and routes that would notice a migration, in either direction (docs/design/calls.md)."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from typing import cast
 

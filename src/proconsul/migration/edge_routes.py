@@ -4,8 +4,6 @@ The functions err on the side of reporting, because they cannot know which reque
 rules are those of `agent/consul/discoverychain/gateway.go`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import combinations
 

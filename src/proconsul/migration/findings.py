@@ -1,7 +1,5 @@
 """What `migrate check` concludes from versions, a snapshot and configuration files."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import BinaryIO

@@ -3,8 +3,6 @@
 OpenSSL refuses some certificates that Go accepts, and only a handshake shows which.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import ssl

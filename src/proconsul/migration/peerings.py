@@ -3,8 +3,6 @@
 See docs/design/peering.md.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from ipaddress import ip_address
 

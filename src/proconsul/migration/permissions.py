@@ -3,8 +3,6 @@
 The results name no value of a header except the host, since it may be a credential.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from proconsul.domain.mesh.config_entries.intention_permissions import (

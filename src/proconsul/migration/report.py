@@ -1,7 +1,5 @@
 """The report of `migrate check`, with the steps of docs/how-to/migrating.md in short."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from msgspec import Struct

@@ -4,8 +4,6 @@ The state comes from a snapshot, because ACLs either deny that or allow all of i
 silently.
 """
 
-from __future__ import annotations
-
 import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager

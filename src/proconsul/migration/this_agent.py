@@ -4,8 +4,6 @@ It reads the configuration and the data directory with the agent's own code, run
 Consul about the tokens. It writes nothing, and runs no scripts.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Callable, Mapping

@@ -1,7 +1,5 @@
 """Opens sessions of botocore for S3 and EC2. Import it on demand, because botocore is large. Calls block."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import botocore.session

@@ -4,8 +4,6 @@ A peer decides what its bytes cost. One read may hold 11,000 TLS records, and th
 readable at the same time. Bytes are therefore handled in chunks, and each host is a flow of the scheduler.
 """
 
-from __future__ import annotations
-
 import asyncio
 import mmap
 from typing import Protocol, runtime_checkable

@@ -4,8 +4,6 @@ A layer adds bytes synchronously, and one reader takes them out. Chunks stay as 
 usual message, a single chunk that is read whole, is never copied.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Callable

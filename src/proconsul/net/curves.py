@@ -1,7 +1,5 @@
 """Limits the key exchange of an `SSLContext` to some curves (`tls_ecdh_curves`)."""
 
-from __future__ import annotations
-
 import ssl
 from collections.abc import Sequence
 from functools import cache

@@ -3,8 +3,6 @@
 Messages pass through unparsed, as the forwarding to recursors requires. `dns_resolver` looks up records.
 """
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from typing import override

@@ -4,8 +4,6 @@ It is for SRV records and for a particular name server. For plain host names, `d
 `getaddrinfo`, which also reads /etc/hosts.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any

@@ -5,8 +5,6 @@ loop. If the socket is bound to all addresses, an answer is sent from the addres
 (`IP_PKTINFO`), since resolvers ignore others. The limits for TCP are those of miekg/dns.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import socket

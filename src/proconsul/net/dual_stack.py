@@ -4,8 +4,6 @@ Unlike in Go, each family has a socket of its own. So an IPv4 peer never appears
 allowlists, limits and logs would all have to translate.
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import os

@@ -1,7 +1,5 @@
 """Decides whether a server's connection to a gateway passes the site's HTTP proxy."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass, field
 

@@ -1,7 +1,5 @@
 """Asks a mesh gateway about itself, with the reserved server names of `gateway_banner`."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from contextlib import suppress

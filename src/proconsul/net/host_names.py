@@ -4,8 +4,6 @@ OpenSSL still verifies the chain. Its own matching is too strict for the names o
 matches no label with an underscore, and needs at least two labels after it, none with an underscore.
 """
 
-from __future__ import annotations
-
 import ssl
 from collections.abc import Sequence
 from ipaddress import ip_address

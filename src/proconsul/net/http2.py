@@ -3,8 +3,6 @@
 `h2` implements the protocol. This module adds the I/O, backpressure, and limits for hostile peers.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import struct

@@ -1,7 +1,5 @@
 """Sends one HTTP/2 request on a new connection, to a server that may be hostile."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncGenerator, Sequence
 

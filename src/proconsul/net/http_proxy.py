@@ -4,8 +4,6 @@ The proxy resolves the target's name. No error contains the proxy's user or pass
 imports this module, so it may use only the standard library.
 """
 
-from __future__ import annotations
-
 import asyncio
 import re
 import socket

@@ -1,7 +1,5 @@
 """Tells which IP addresses lead to this machine, or mean something else on every machine."""
 
-from __future__ import annotations
-
 import errno
 import socket
 from contextlib import suppress

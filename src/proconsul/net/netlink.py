@@ -3,8 +3,6 @@
 All functions raise `OSError` if the system does not offer this.
 """
 
-from __future__ import annotations
-
 import os
 import socket
 import struct

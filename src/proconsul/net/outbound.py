@@ -5,8 +5,6 @@ rest of the agent uses. A target can also make a TLS handshake cost 300 ms (`net
 connections with TLS have an event loop of their own.
 """
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import logging

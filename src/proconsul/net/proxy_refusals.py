@@ -1,7 +1,5 @@
 """Keeps a process from repeating a password that its HTTP proxy has refused, which could lock the account."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 from contextlib import contextmanager

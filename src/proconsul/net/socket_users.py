@@ -1,7 +1,5 @@
 """Finds the user whose program has opened a TCP connection from this machine."""
 
-from __future__ import annotations
-
 import subprocess
 from ipaddress import ip_address
 

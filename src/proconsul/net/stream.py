@@ -4,8 +4,6 @@ All code above `net` reads and writes `Stream`s.
 The same tests run with every implementation (`tests/unit/net/test_stream_conformance.py`).
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 from typing import Protocol, TypeAlias, runtime_checkable

@@ -1,7 +1,5 @@
 """Plain TCP streams on the event loop's transports. The listening side is in `net.tcp_server`."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import socket

@@ -1,7 +1,5 @@
 """A listening TCP socket with connection limits. The streams themselves are in `net.tcp`."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os

@@ -6,8 +6,6 @@ time. OpenSSL verifies the certificate chain, and `client_handshake` the peer's 
 data.
 """
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import ssl

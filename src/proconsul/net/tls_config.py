@@ -5,8 +5,6 @@ compares the names after the handshake. There is one context for each (role, ver
 `reload`.
 """
 
-from __future__ import annotations
-
 import ssl
 import threading
 from collections.abc import Callable

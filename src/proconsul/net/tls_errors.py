@@ -1,7 +1,5 @@
 """The reasons why a TLS handshake can fail, as types. `federation status` explains each of them."""
 
-from __future__ import annotations
-
 import ssl
 from collections.abc import Sequence
 

@@ -8,8 +8,6 @@ share it fairly. This module serves only `net.tls`, not health checks or the gRP
 Peers behind one gateway share its address, so one of them can make the handshakes of the others time out.
 """
 
-from __future__ import annotations
-
 import asyncio
 import ssl
 from collections.abc import AsyncIterator

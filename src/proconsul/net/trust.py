@@ -10,8 +10,6 @@ Operators made their files for Go, so this follows `encoding/pem`, `x509.CertPoo
 The functions block, and raise `ConfigError`. `net.tls_config` decides what is verified between agents.
 """
 
-from __future__ import annotations
-
 import base64
 import functools
 import os

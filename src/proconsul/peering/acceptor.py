@@ -4,8 +4,6 @@ Callers are anonymous until they show a secret. Their errors therefore name noth
 leader's address, which Consul adds and its dialers ignore. Importing this loads protobuf.
 """
 
-from __future__ import annotations
-
 import asyncio
 import hmac
 import re

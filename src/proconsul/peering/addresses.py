@@ -3,8 +3,6 @@
 A token has them as they were when it was generated. The stream then keeps the dialer's copy current.
 """
 
-from __future__ import annotations
-
 from proconsul.domain.catalog.types import CONSUL_SERVICE
 from proconsul.domain.mesh.config_entries.mesh import MESH, MeshConfigEntry
 from proconsul.state.store import Store

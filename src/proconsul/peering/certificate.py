@@ -3,8 +3,6 @@
 It is requested only once the datacenter has generated a peering token, and then kept until the agent stops.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import ssl

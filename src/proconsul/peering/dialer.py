@@ -4,8 +4,6 @@ A follower of the acceptor names its leader's address. Like Consul we ignore it,
 and a hostile peer could name any host. We try the known addresses in turn. Importing this loads protobuf.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import ssl

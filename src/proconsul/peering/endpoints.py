@@ -1,7 +1,5 @@
 """The subsystem of cluster peering."""
 
-from __future__ import annotations
-
 from proconsul.peering.listing import PeeringReads
 from proconsul.peering.management import Management
 from proconsul.peering.reads import ProxyReads

@@ -7,8 +7,6 @@ A peer gets the health of a service as one check, and our gateways in place of i
 are never exported again.
 """
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import logging

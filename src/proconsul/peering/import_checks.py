@@ -5,8 +5,6 @@ All functions raise `DomainError`, whose text goes back to the peer. So it never
 See docs/design/peering.md.
 """
 
-from __future__ import annotations
-
 import ipaddress
 import re
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Writes the rows of one peer to the log: at a limited rate, and only while its peering is unchanged."""
 
-from __future__ import annotations
-
 import asyncio
 import uuid
 from collections.abc import Callable, Iterable, Iterator

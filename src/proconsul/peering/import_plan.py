@@ -3,8 +3,6 @@
 The peer can end its stream after any operation, so the limits must hold after each, and not just at the end.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 

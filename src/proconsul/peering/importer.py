@@ -4,8 +4,6 @@ No exporter repeats a resource after a NACK. So the valid part of a resource is 
 refused. Otherwise one invalid instance would block all updates of its service.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager, suppress

@@ -4,8 +4,6 @@ The status is in the leader's memory, so Consul's blocking queries miss its chan
 a Raft barrier when a state or a list of services has changed, and these reads report its index.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import NoReturn, TypeVar

@@ -3,8 +3,6 @@
 Unlike in Consul, a request that fails leaves the peering as it was, and a terminated peering starts anew.
 """
 
-from __future__ import annotations
-
 import asyncio
 import uuid
 from contextlib import suppress

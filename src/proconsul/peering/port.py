@@ -6,8 +6,6 @@ dataplanes do not share. Importing this loads protobuf.
 See docs/design/peering.md.
 """
 
-from __future__ import annotations
-
 import asyncio
 import ssl
 from collections.abc import Awaitable, Callable, Iterator

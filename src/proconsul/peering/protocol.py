@@ -3,8 +3,6 @@
 It follows `agent/grpc-external/services/peerstream`. Importing this loads protobuf.
 """
 
-from __future__ import annotations
-
 from typing import Protocol
 
 from google.protobuf.message import DecodeError, Message

@@ -1,7 +1,5 @@
 """The reads with which proxies learn about peers (`agent/rpc/peering/service.go`, `internal_endpoint.go`)."""
 
-from __future__ import annotations
-
 from functools import partial
 
 from proconsul.acl.filtering import AclFilter

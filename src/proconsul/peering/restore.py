@@ -12,8 +12,6 @@ a new token, and a later deletion must be repeated.
 See docs/design/peering.md.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass
 from functools import partial

@@ -4,8 +4,6 @@ Each side subscribes to the other's resources, and acknowledges or refuses each 
 Receiving never waits for sending, so two busy peers cannot deadlock.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import time

@@ -4,8 +4,6 @@ Consul has these lists since 1.17 and 1.22, and we follow its API documentation.
 the config entry `exported-services`.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 
 from proconsul.acl.filtering import AclFilter

@@ -9,8 +9,6 @@ Consul, a peering cannot be created, changed or deleted, but 1.14 and 1.15 have 
 (docs/design/compatibility.md).
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import uuid

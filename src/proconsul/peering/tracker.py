@@ -3,8 +3,6 @@
 Times are nanoseconds since 1970, and 0 means never. Strings from a peer are made printable and short here.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Collection
 from dataclasses import dataclass, field

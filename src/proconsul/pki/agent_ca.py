@@ -3,8 +3,6 @@
 Keys are EC P-256. Only the public key of a signing request is used, never its names. `now` is in UTC.
 """
 
-from __future__ import annotations
-
 import ipaddress
 import re
 from datetime import datetime, timedelta

@@ -12,8 +12,6 @@ is restored from a snapshot that knows only the signer A, which has since been r
     both, but our record says that A is revoked        nothing
 """
 
-from __future__ import annotations
-
 from collections.abc import Container
 
 from cryptography.exceptions import InvalidSignature

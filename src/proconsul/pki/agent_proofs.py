@@ -5,8 +5,6 @@ cannot do it: requests are forwarded to the leader, and the certificate may have
 is useless to others, since it yields a certificate for the same key.
 """
 
-from __future__ import annotations
-
 from datetime import datetime
 from itertools import pairwise
 from urllib.parse import unquote

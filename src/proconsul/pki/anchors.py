@@ -16,8 +16,6 @@ Envoy resumes no TLS session after its anchors have changed, so an excluded call
 again.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import suppress
 from functools import lru_cache

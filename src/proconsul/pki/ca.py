@@ -4,8 +4,6 @@ The layout follows Consul's `agent/connect/ca/provider_consul.go`. Keys, serial 
 passed in. This module does not decide who may have a certificate.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
 from ipaddress import IPv4Address, IPv6Address

@@ -4,8 +4,6 @@ The ID of a key is the SHA-256 of the public key's DER form. The ID of a certifi
 Both are shown as hex with colons.
 """
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import re

@@ -4,8 +4,6 @@ Keys are EC P-256. As in Consul, a subject key ID is the SHA-256 of the public k
 which signs for services, is in `pki.ca`.
 """
 
-from __future__ import annotations
-
 import ipaddress
 import os
 import secrets

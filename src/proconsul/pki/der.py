@@ -4,8 +4,6 @@ It validates nothing. Malformed input gives an arbitrary result here, and `crypt
 afterwards.
 """
 
-from __future__ import annotations
-
 _CONSTRUCTED = 0x20
 _OCTETS = 0x04
 

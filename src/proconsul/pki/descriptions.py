@@ -1,7 +1,5 @@
 """Describes certificates for the list of everything that expires. It verifies no signatures."""
 
-from __future__ import annotations
-
 import re
 from contextlib import suppress
 

@@ -1,7 +1,5 @@
 """Creates private keys for the mesh's certificates (`agent/connect/generate.go`)."""
 
-from __future__ import annotations
-
 import secrets
 
 from cryptography.hazmat.primitives.asymmetric import ec, rsa

@@ -5,8 +5,6 @@ for them to expire, since an autoscaling group always has one. An operator's rot
 voids them, so `tls ca rotate` never merely follows a renewal.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Iterator
 from contextlib import suppress
 

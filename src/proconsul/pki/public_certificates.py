@@ -1,7 +1,5 @@
 """Reads what a web client sees of a server's certificate. It verifies no signature."""
 
-from __future__ import annotations
-
 from cryptography import x509
 
 from proconsul.domain.diagnosis.edge_summary import PublicCertificate

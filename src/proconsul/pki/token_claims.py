@@ -1,7 +1,5 @@
 """Signs a machine's claim for its tokens. Repeating a claim gains nothing, since it contains the secrets."""
 
-from __future__ import annotations
-
 from cryptography.exceptions import InvalidSignature
 from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec

@@ -8,8 +8,6 @@ follows that of `grpcio-tools`. Stored messages are encoded deterministically an
 so every server writes the same bytes.
 """
 
-from __future__ import annotations
-
 import importlib
 from types import ModuleType
 from typing import TYPE_CHECKING

@@ -8,8 +8,6 @@ namesake that is later added in the edge's own datacenter. A new protocol needs 
 other callers.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator
 from typing import NamedTuple
 

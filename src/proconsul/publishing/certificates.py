@@ -4,8 +4,6 @@ A certificate is deleted only after its successor is issued. A listener never lo
 turn TLS off.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Collection, Iterator, Sequence
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """The primary's entries as a plan reads them, and the writes that it returns."""
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Iterator, Sequence
 from copy import copy

@@ -4,8 +4,6 @@ The gateway applies only the rule that takes a request, as the Gateway API deman
 both settings, and notes in the route's metadata which of them are inherited or were turned off.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import replace
 

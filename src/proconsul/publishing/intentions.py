@@ -7,8 +7,6 @@ The intention names no hosts. A branch gets no condition on a header's value, an
 permissions, which only Envoy enforces.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """The `api-gateway` entry of the edge. Operators may edit it: only listeners and certificates are added."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 
 from msgspec.structs import replace

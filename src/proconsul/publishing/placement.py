@@ -3,8 +3,6 @@
 See docs/design/branches.md.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Sequence, Set
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress

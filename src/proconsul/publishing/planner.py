@@ -9,8 +9,6 @@ a route fail, opens a path that has a JWT, or lists a further service behind a b
 An interrupted `unpublish` needs `-host` when it is repeated. All edges serve all web sites.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterable, Sequence
 from dataclasses import dataclass, field
 

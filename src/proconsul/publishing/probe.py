@@ -3,8 +3,6 @@
 The response must have the route's own header. Otherwise the route for `/` would pass the check for `/api`.
 """
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Collection
 from http import HTTPStatus

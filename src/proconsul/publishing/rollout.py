@@ -1,7 +1,5 @@
 """Applies the stages of a plan, and waits until visitors get the site."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterable
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """The `http-route` and the `route-policy` of one published host and path."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from typing import NamedTuple

@@ -5,8 +5,6 @@ may be busy and belong to another thread. Entries that it has not applied yet st
 limited part.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections import deque

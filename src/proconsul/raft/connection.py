@@ -5,8 +5,6 @@ handled synchronously, without waking the task that reads all other messages. Id
 bytes again and again, so a message that equals the last one is not even decoded.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import AsyncIterator, Callable

@@ -3,8 +3,6 @@
 A worker thread makes changes durable, with one transaction and one sync for everything that is waiting.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable, Coroutine, Sequence

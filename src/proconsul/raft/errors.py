@@ -3,8 +3,6 @@
 They are in a module of their own, because clients recognise their messages, but do not run Raft.
 """
 
-from __future__ import annotations
-
 from proconsul.raft.core.types import RaftError
 from proconsul.util.errors import NewerDataError
 

@@ -4,8 +4,6 @@ A heartbeat proves only that there is a leader. The state is as new as the leade
 index that has been applied here. hashicorp/raft has no counterpart.
 """
 
-from __future__ import annotations
-
 from math import inf
 from typing import NamedTuple
 

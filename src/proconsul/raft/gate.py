@@ -3,8 +3,6 @@
 A request names its sender's lineage. Consul ignores that field and does not send it.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 

@@ -8,8 +8,6 @@ A single writer never waits. The rule for siblings resembles PostgreSQL's `commi
 While more writes keep coming, they wait for each other: up to 10 ms between agents, and 30 ms at the leader.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager

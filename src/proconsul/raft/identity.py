@@ -5,8 +5,6 @@ requests for both, and its votes and acknowledgements would count twice. Respons
 hashicorp/raft's `RPCHeader`. That library sends it since version 1.3.7, but does not check it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from msgspec import Struct

@@ -18,8 +18,6 @@ from the leader again, and a sole server has lost them.
 segments would have to replace what LMDB does well: truncation, reading old entries, and recovery.
 """
 
-from __future__ import annotations
-
 import errno
 import math
 import os

@@ -20,8 +20,6 @@ If the leader dies meanwhile, and no third server has an entry of its term, ther
 leader returns or the repairing server restarts.
 """
 
-from __future__ import annotations
-
 import logging
 
 from proconsul.raft.core.log import Log, LogStore

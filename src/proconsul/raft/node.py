@@ -6,8 +6,6 @@ on Raft's own loop: `engine.Engine` drives the machine, `snapshotter.Snapshotter
 `state_machine.StateMachine` applies them.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import AsyncIterator, Callable, Coroutine, Sequence

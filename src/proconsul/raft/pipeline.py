@@ -1,7 +1,5 @@
 """AppendEntries requests to one server that follow each other without waiting for responses."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections import deque

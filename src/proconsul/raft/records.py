@@ -3,8 +3,6 @@
 A value begins with the CRC-32 of key and value: 4 bytes, big-endian.
 """
 
-from __future__ import annotations
-
 import os
 import resource
 import struct

@@ -4,8 +4,6 @@ Follows `RecoverCluster` of hashicorp/raft. The whole log counts as committed an
 new members. Call it on a worker thread before a `RaftNode` is started, because it blocks.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Iterable
 from typing import TYPE_CHECKING

@@ -3,8 +3,6 @@
 Callers may be on another loop. They pass in their futures, which get the result or the error.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 from collections.abc import Sequence

@@ -5,8 +5,6 @@ module reads and writes the tar block by block, because Python's `tarfile` adds 
 and accepts damaged archives.
 """
 
-from __future__ import annotations
-
 import base64
 import gzip
 import hashlib

@@ -6,8 +6,6 @@ directory without that suffix is therefore complete, and a CRC detects later dam
 names are ignored. All calls block, so use worker threads.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import json

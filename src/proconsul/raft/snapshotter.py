@@ -1,7 +1,5 @@
 """Takes, sends and receives snapshots."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import AsyncIterator, Callable

@@ -8,8 +8,6 @@ the GIL. Splitting a long command into several entries would lose atomicity, and
 do it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections import deque

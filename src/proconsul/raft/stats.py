@@ -1,7 +1,5 @@
 """The `Stats()` of hashicorp/raft, which Consul shows under `raft` in `info` and `/agent/self`."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from proconsul.raft.core.membership import voters

@@ -9,8 +9,6 @@ Entries are encoded as on the wire. The file does not shrink, but its free pages
 library for Consul's BoltDB, so a server that replaces Consul fetches the state from the leader.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import fcntl

@@ -4,8 +4,6 @@ A connection carries one request at a time. Only in a pipeline do AppendEntries 
 responses come back in order. Each snapshot has its own connection.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import AsyncIterator, Awaitable, Callable

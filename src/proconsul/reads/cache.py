@@ -5,8 +5,6 @@ Eviction is LRU, and admission follows the doorkeeper of TinyLFU (Einziger et al
 This is not the cache of `?cached`, which may return outdated data (`reads.agent_cache`).
 """
 
-from __future__ import annotations
-
 import mmap
 import time
 from collections import OrderedDict

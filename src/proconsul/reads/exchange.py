@@ -4,8 +4,6 @@ The cache knows only requests and responses. Through an `Exchange` it learns whe
 the entity tag of its result. It also passes in a changed result that a revalidation has fetched already.
 """
 
-from __future__ import annotations
-
 from contextvars import ContextVar
 from typing import TypeAlias
 

@@ -12,8 +12,6 @@ spread over all servers. A follower may then wake a watch with default consisten
 index.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Callable

@@ -8,8 +8,6 @@ and ACLs remove rows between evaluation and encoding. The two gain nothing under
 bound the cost of many watchers. Waking 1,000 equal queries at one agent takes about 120 ms.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Generator
 from functools import partial
 from typing import Any, TypeAlias

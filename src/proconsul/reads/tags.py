@@ -8,8 +8,6 @@ Responses above 512 KiB get no tag. A stored read takes about 2 KiB on the agent
 to 48 and 32 MiB.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Awaitable, Callable
 from functools import partial

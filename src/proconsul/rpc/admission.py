@@ -4,8 +4,6 @@ A megabyte of msgpack can become sixteen megabytes of objects, and a blocking qu
 Small messages are not counted. They need less memory than their streams, which are limited.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Hashable, Iterator
 from contextlib import contextmanager
 from typing import Any, TypeAlias, TypeVar, cast

@@ -1,7 +1,5 @@
 """The token buckets behind `limits.rpc_rate` and `limits.request_limits`."""
 
-from __future__ import annotations
-
 from proconsul.util.throttle import TokenBucket
 
 

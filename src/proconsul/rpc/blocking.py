@@ -8,8 +8,6 @@ Unlike Consul, a query does not wait long for an index that is ahead of its resu
 before a restore, and the caller would miss all changes until the new state reaches it.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Protocol, TypeVar

@@ -1,7 +1,5 @@
 """Attaches the rules for branches to the forwarder (docs/design/branches.md)."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 
 from proconsul.rpc.from_branch import rules

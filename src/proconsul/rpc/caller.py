@@ -1,7 +1,5 @@
 """The interface through which all code above RPC makes calls, on servers and clients alike."""
 
-from __future__ import annotations
-
 from typing import Any, Protocol, cast
 
 from msgspec.structs import replace

@@ -12,8 +12,6 @@ still computes each list for each secondary.
 See docs/design/gossip.md.
 """
 
-from __future__ import annotations
-
 import asyncio
 import re
 from array import array

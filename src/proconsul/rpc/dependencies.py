@@ -10,8 +10,6 @@ enough, since watches call back a few at a time. Responses in the order of `?nea
 not computed anew, end with any commit. The lists of the catalog end with each write to their tables.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar

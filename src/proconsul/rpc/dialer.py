@@ -5,8 +5,6 @@
 `agent/pool` (type bytes) and `pool.ALPN_*` (native TLS).
 """
 
-from __future__ import annotations
-
 from enum import Enum
 from typing import Protocol
 

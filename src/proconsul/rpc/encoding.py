@@ -1,7 +1,5 @@
 """Encodes RPC responses. Lists and maps at their top level are encoded in batches."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator
 from functools import cache, partial
 from typing import Any

@@ -1,7 +1,5 @@
 """Errors of calls to other servers that got no response. An error in a response is a `RemoteError`."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable
 

@@ -5,8 +5,6 @@ means that the server would have sent the same bytes. No index is trusted, so th
 a change of permissions, or an election.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Protocol, Self, TypeAlias

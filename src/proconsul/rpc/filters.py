@@ -1,7 +1,5 @@
 """Compiles the filter expressions of requests, for RPC and HTTP. `domain.filters` has the language."""
 
-from __future__ import annotations
-
 from functools import partial
 
 from msgspec import Struct

@@ -1,7 +1,5 @@
 """The caller's side of blocking queries: repeats one with the index of its last response."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator, Awaitable, Callable
 from typing import Protocol
 

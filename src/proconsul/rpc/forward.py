@@ -9,8 +9,6 @@ what may be repeated, and `rpc.policy` what is served at all. Features attach th
 A write that still waits for a leader is dropped with its caller, because it could overwrite newer ones.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from collections.abc import Awaitable, Callable, Coroutine, Hashable, Sequence

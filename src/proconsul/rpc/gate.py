@@ -1,7 +1,5 @@
 """Applies `rpc.policy` on a running server. It collects the facts and waits, but has no rules itself."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

@@ -8,8 +8,6 @@ A heartbeat is a yamux window update of 0 bytes. Those from other datacenters do
 long as the server answers pings would be simpler, but a client cannot know which calls cross a WAN.
 """
 
-from __future__ import annotations
-
 import math
 from contextvars import ContextVar
 

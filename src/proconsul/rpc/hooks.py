@@ -1,7 +1,5 @@
 """The points at which a feature takes part in the routing of calls. Its `Subsystem` supplies them."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Any, TypeAlias
 

@@ -9,8 +9,6 @@ changes are free. No limit for requests applies to the leader's log or snapshots
 able to follow a Consul leader.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable, Collection

@@ -4,8 +4,6 @@ Our agents do so themselves, which works with all servers. Our servers do it for
 (agent/consul/internal_endpoint.go). A blocking query waits for the first read.
 """
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Iterable
 from typing import Any, NamedTuple

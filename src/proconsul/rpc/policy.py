@@ -32,8 +32,6 @@ memory are checked elsewhere.
 See docs/design/consensus.md, docs/design/branches.md.
 """
 
-from __future__ import annotations
-
 from enum import Enum, auto
 from typing import TypeAlias
 

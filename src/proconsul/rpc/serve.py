@@ -3,8 +3,6 @@
 Once the handler of a write has begun, cancelling its caller cannot leave it half done.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Coroutine
 from dataclasses import dataclass

@@ -4,8 +4,6 @@ Follows agent/consul/snapshot_endpoint.go. A half-close ends the bytes of the re
 end with the connection.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AsyncExitStack, aclosing, suppress

@@ -4,8 +4,6 @@ Servers and clients both know every `Method`. On a server, an `Endpoint` connect
 handler itself asks the caller's authorizer for the permissions that a request needs.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Iterable, Iterator
 from enum import Enum, auto
 from typing import Any, Generic, Protocol, TypeForm, TypeVar, override

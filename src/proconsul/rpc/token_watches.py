@@ -4,8 +4,6 @@ Their results change with the permissions, but their watches only cover the rows
 each affected token is resolved once, however many queries use it. Consul has no counterpart.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager, suppress

@@ -4,8 +4,6 @@ The wait ends when another datacenter is reached, which takes a gateway. `rpc.me
 They grant no access: a caller that makes its request look urgent only risks the loss of that request.
 """
 
-from __future__ import annotations
-
 from proconsul.domain.acl.requests import ACLLoginRequest
 from proconsul.domain.catalog.types import MESH_GATEWAY, DeregisterRequest, RegisterRequest
 from proconsul.domain.enrolment.invitations import InviteRequest, RedeemRequest

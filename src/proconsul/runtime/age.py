@@ -4,8 +4,6 @@ Keys are those of `age-keygen`, or SSH keys. Passphrases and plugins are not sup
 load the library. No error quotes a key, since a private one may have been given by mistake.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import IO, Any
 

@@ -1,7 +1,5 @@
 """Replaces small files atomically and durably. All functions block and may raise `OSError`."""
 
-from __future__ import annotations
-
 import os
 import tempfile
 import time

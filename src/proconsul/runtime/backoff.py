@@ -4,8 +4,6 @@ Only Raft's pure core has a backoff of its own. The synchronous client uses this
 neither asyncio nor dataclasses.
 """
 
-from __future__ import annotations
-
 import random
 from typing import TYPE_CHECKING
 

@@ -6,8 +6,6 @@ system calls, thread switches and syncs of its own. Senders therefore hold resul
 open.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 QUIET_ITERATIONS = 3

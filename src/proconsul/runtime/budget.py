@@ -7,8 +7,6 @@ Permissions are checked before more than 64 KiB of a request is decoded. Limits 
 amplification, and not to the number of items, because we must accept what Consul accepts.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Hashable, Iterator
 from contextvars import ContextVar

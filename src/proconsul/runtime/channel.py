@@ -1,7 +1,5 @@
 """A queue between tasks with a fixed limit, and a rule for what happens when it is full."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from enum import Enum, auto

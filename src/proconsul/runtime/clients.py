@@ -1,7 +1,5 @@
 """Identifies the client of the current request, so that time and memory can be shared fairly."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Hashable, Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """The system's clock. Implements `util.clock.Clock`."""
 
-from __future__ import annotations
-
 import time
 
 

@@ -1,7 +1,5 @@
 """Limits how much is written to a disk, so that data from others never fill it."""
 
-from __future__ import annotations
-
 import errno
 import os
 

@@ -4,8 +4,6 @@ HTTP and RPC each have an `Encoder`, and supply the format as an iterator of byt
 are not counted here, because the listeners have budgets for them.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections import OrderedDict

@@ -11,8 +11,6 @@ changes nothing, since `status` and `setup -dry-run` read the files of a running
 Files in Consul's formats do not use this module, and Raft's log has a version of its own.
 """
 
-from __future__ import annotations
-
 import errno
 import logging
 from collections.abc import Callable

@@ -5,8 +5,6 @@ into the file's value. Merging must be idempotent: a crash between replacing the
 journal leaves lines that the file already contains. All methods block, and may raise `OSError`.
 """
 
-from __future__ import annotations
-
 import logging
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Finds the TCP sockets that listen on this machine, from /proc/net (proc_net(5))."""
 
-from __future__ import annotations
-
 import ipaddress
 import pwd
 import socket

@@ -14,8 +14,6 @@ Anybody who reaches the server port can flood the second loop. Both loops theref
 (`net.backlog`), and compute TLS handshakes on a further thread, since one step can take 300 ms.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import sys

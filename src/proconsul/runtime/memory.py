@@ -8,8 +8,6 @@ A full garbage collection stops all threads, for about 0.2 s with 500,000 keys. 
 after the start and after a restore.
 """
 
-from __future__ import annotations
-
 import asyncio
 import ctypes
 import gc

@@ -4,8 +4,6 @@ The usual soft limit of 1,024 is lower than the limits of our ports. Connections
 server from accepting any other connection, and from opening its own files.
 """
 
-from __future__ import annotations
-
 import contextlib
 import resource
 

@@ -20,8 +20,6 @@ Every command loads this module, so slow imports are inside the functions.
     metrics and profiles           lack used memory, CPU time and uptime
 """
 
-from __future__ import annotations
-
 import errno
 import fcntl
 import os

@@ -1,7 +1,5 @@
 """Reads small files that a less trusted user may have replaced, as root does in the data directory."""
 
-from __future__ import annotations
-
 import errno
 import os
 import stat

@@ -9,8 +9,6 @@ The listeners apply the scheduler (`has_time`, `defer`, `throttle`). Endpoints n
 scans. Nothing here interrupts a plain function; a slow one belongs in `runtime.workers`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import time

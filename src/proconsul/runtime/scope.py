@@ -4,8 +4,6 @@ A `TaskScope` owns the tasks of one connection, one request or one agent. When i
 ended. A supervised loop has a name, and is restarted after an increasing delay when it raises.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections import Counter

@@ -4,8 +4,6 @@ A write often has steps after its commit, such as starting the timer of a sessio
 connection must not be able to skip them. The dispatchers use this module, so handlers need no shields.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Hashable

@@ -10,8 +10,6 @@ Without this heartbeat, a killed agent would have to resume the statuses of its 
 publish one that nobody has observed for hours.
 """
 
-from __future__ import annotations
-
 import hashlib
 import os
 from contextlib import suppress

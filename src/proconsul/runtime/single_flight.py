@@ -4,8 +4,6 @@ A caller may get the result of work that began before its call. That is too old 
 earlier writes.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Callable, Coroutine, Generator

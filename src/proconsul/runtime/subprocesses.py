@@ -1,7 +1,5 @@
 """Runs commands for operators, with or without a shell, and passes on their output as it comes."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

@@ -17,8 +17,6 @@ number. `tests/sim/federation/test_idle_memory.py` shows that the objects level 
 resident memory.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Reports the state of the service to systemd, for units with `Type=notify` like Consul's (sd_notify(3))."""
 
-from __future__ import annotations
-
 import os
 import socket
 from typing import TextIO

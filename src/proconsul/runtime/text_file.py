@@ -4,8 +4,6 @@ No encoding is guessed, because a wrong guess changes names silently, and a rule
 then deny nothing. This is not for values of keys, which are bytes, nor for formats that only we write.
 """
 
-from __future__ import annotations
-
 import codecs
 import errno
 import os

@@ -4,8 +4,6 @@
 message. Use that function wherever this cost does not matter.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Wakes the tasks that wait for a change. Unlike `asyncio.Event`, a `Signal` does not stay set."""
 
-from __future__ import annotations
-
 import asyncio
 
 from proconsul.runtime.time_limit import wait_for_event

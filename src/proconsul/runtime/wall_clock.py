@@ -1,7 +1,5 @@
 """Notices jumps of the wall clock, as after a correction or a suspend. Timers ignore them."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import AsyncIterator, Callable

@@ -7,8 +7,6 @@ At most two threads compute concurrently, since each system call of an event loo
 the GIL.
 """
 
-from __future__ import annotations
-
 import asyncio
 import importlib
 import math

@@ -1,7 +1,5 @@
 """The configuration of a running server."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from proconsul.cluster.pools import GossipSettings

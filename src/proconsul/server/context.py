@@ -4,8 +4,6 @@ Endpoints, timers, replication and the leader routines get a `ServerContext`, ne
 If only one subsystem needs something, such as the gossip pools, it gets that as a further argument.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 import time

@@ -1,7 +1,5 @@
 """Connects the committed entries of Raft with the state machine."""
 
-from __future__ import annotations
-
 import gc
 import os
 import time

@@ -9,8 +9,6 @@ and the restore, after which it waits for the other copies of the record like an
 See docs/design/consensus.md.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import uuid

@@ -1,7 +1,5 @@
 """How a server finds and reaches other servers: by gossip, directly or through a tunnel."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import Protocol

@@ -1,7 +1,5 @@
 """What a server does with the connections that its RPC port accepts."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial

@@ -1,7 +1,5 @@
 """How endpoints serve reads: `read` for a few rows, a `Scanner` for many. Both can block."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Collection, Coroutine
 from functools import partial
 from typing import Any, TypeVar

@@ -1,7 +1,5 @@
 """Where calls go from a server: to itself, to the leader, or to the servers of another datacenter."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from proconsul.acl.resolver import TokenResolver

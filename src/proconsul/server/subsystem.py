@@ -1,7 +1,5 @@
 """What one subsystem, such as sessions or the key-value store, contributes to a server."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from typing import TypeAlias, override
 

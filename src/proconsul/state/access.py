@@ -5,8 +5,6 @@ and the tokens in prepared queries. The rows keep their indexes, so a check-and-
 restore still succeeds. `server.operator.access_differences` compares the same rows.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -5,8 +5,6 @@ would differ. Unlike Consul, we do not rewrite rules in the syntax of before 0.8
 `acl_queries` reads the tables.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, TypeVar
 

@@ -3,8 +3,6 @@
 Links in the results show the present names of what they lead to. Links that lead nowhere are left out.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Callable, Iterable
 from operator import itemgetter

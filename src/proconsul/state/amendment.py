@@ -1,7 +1,5 @@
 """Applies commands to a snapshot's state in a file, before that state is restored."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from functools import partial
 from itertools import chain

@@ -1,7 +1,5 @@
 """Applies the commands of a batch in one transaction, so that readers see all of them or none."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Any
 

@@ -4,8 +4,6 @@ All catalogs share the store's registry, so that one query can wait for several.
 in their topic. Its writes therefore wake neither our readers nor those of another peer.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Hashable
 
 from proconsul.state.watch import Watch, WatchRegistry

@@ -5,8 +5,6 @@ All chunks of an operation are from one term. When a new term begins, incomplete
 The parts of a large replicated change are collected here too, and so survive in snapshots.
 """
 
-from __future__ import annotations
-
 from msgspec import Raw
 
 from proconsul import proto

@@ -4,8 +4,6 @@
 the table of the services behind them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from itertools import chain
 from typing import TypeAlias, TypeVar, cast

@@ -5,8 +5,6 @@ chain that it concerns could not be compiled any more, or if an ingress gateway 
 protocol than its listener's (`validateProposedConfigEntryInGraph` in `agent/consul/state/config_entry.go`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import cache, partial
 

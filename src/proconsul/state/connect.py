@@ -1,7 +1,5 @@
 """The certificate authority's state (`agent/consul/state/connect_ca.go`)."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """Network coordinates of nodes (`agent/consul/state/coordinate.go`)."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 from itertools import chain

@@ -7,8 +7,6 @@ real record follows.
 See docs/design/consensus.md.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping
 
 from msgspec.structs import replace

@@ -18,8 +18,6 @@ replicas may disagree about:
 See docs/design/consensus.md.
 """
 
-from __future__ import annotations
-
 import hmac
 from array import array
 from collections.abc import Iterable, Iterator, Mapping

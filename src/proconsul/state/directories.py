@@ -6,8 +6,6 @@ the owner of each entry, and on the record's revision.
 The docstring of `gitops` has the design.
 """
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from proconsul.domain.mesh.config_entries import kinds as c

@@ -1,7 +1,5 @@
 """Errors of the state store. The FSM returns them as results; endpoints raise them again."""
 
-from __future__ import annotations
-
 from proconsul.domain.errors import BootstrapClosedError, DomainError
 from proconsul.util.errors import ProconsulError
 

@@ -12,8 +12,6 @@ are recognised by the `Hash` that Consul has since 1.16.4. If an earlier Consul 
 such a build then accepted an unsafe chain, a replay of its log refuses that write.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from msgspec import UNSET

@@ -1,7 +1,5 @@
 """Computes what the entry `exported-services` shows to each peer (`agent/consul/state/peering.go`)."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterable, Iterator
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """WAN federation states (`agent/consul/state/federation_state.go`)."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from msgspec.structs import replace

@@ -7,8 +7,6 @@ splitter can go from the subsets v1 and v2 to v2 and v3, although either write a
 Each chain is compiled once, however many of the changes concern it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping
 from typing import NamedTuple, TypeAlias
 

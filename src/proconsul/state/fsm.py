@@ -6,8 +6,6 @@ cannot be applied at all (unknown type, undecodable) raises `FsmError`: the serv
 rather than diverge. Only types with `IGNORE_UNKNOWN_TYPE_FLAG` may be skipped.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any
 

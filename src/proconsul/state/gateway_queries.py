@@ -1,7 +1,5 @@
 """Reads of the table of services behind gateways (`gateway-services` in agent/consul/state/catalog.go)."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from proconsul.domain.catalog.types import CheckServiceNode

@@ -5,8 +5,6 @@ the rules of Consul 1.16, an ingress wildcard means the services in the mesh, an
 are not native. By those of 1.8, both mean all services, and `effective_links` corrects that for readers.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from itertools import chain
 from operator import attrgetter

@@ -4,8 +4,6 @@ The state machine of Consul 1.9 and later checks this, so ours does once it foll
 that only the leader does, because Consul 1.8 may still replay the log without these entries.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

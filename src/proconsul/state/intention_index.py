@@ -5,8 +5,6 @@ Each change of a row or of an entry must be noted here. The index is derived, so
 See docs/design/envoy.md.
 """
 
-from __future__ import annotations
-
 from collections.abc import Hashable
 from operator import attrgetter
 

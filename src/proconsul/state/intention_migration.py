@@ -22,8 +22,6 @@ writing that entry is refused. If Consul migrates a snapshot by itself, it turns
 `default`, which can change the precedence.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from msgspec import Raw

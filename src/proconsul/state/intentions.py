@@ -3,8 +3,6 @@
 See docs/design/envoy.md.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Hashable, Iterable
 from typing import NamedTuple, TypeVar, cast
 

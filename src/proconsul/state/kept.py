@@ -7,8 +7,6 @@ The census and the feature gates have no public format, so their commands change
 See docs/design/compatibility.md.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Hashable, Iterator
 from typing import TYPE_CHECKING
 

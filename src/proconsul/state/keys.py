@@ -4,8 +4,6 @@ A server beside Consul must treat the same keys as equal, and refuse the same on
 Names are keyed by `util.gocase.go_lower`.
 """
 
-from __future__ import annotations
-
 from proconsul.domain.kv.session import id_problem
 from proconsul.state.errors import StateError
 from proconsul.state.tables import Tables

@@ -4,8 +4,6 @@ A deletion leaves a tombstone, so that the index of a prefix never goes backward
 reaped by a command of the leader.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Sequence
 from functools import partial
 from itertools import chain, islice

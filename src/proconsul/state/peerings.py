@@ -3,8 +3,6 @@
 The imported catalogs are in `Tables.imported`, and `state.exports` computes what peers may see.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Hashable, Iterator
 from typing import Any, TypeVar
 

@@ -15,8 +15,6 @@ These data of Consul are stored, but have no effect or a reduced one:
 See docs/design/compatibility.md.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from itertools import chain, islice, takewhile
 from typing import Any, NamedTuple

@@ -1,7 +1,5 @@
 """The table of prepared queries, and how a name leads to one (`agent/consul/state/prepared_query.go`)."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable
 from typing import NamedTuple, TypeVar

@@ -5,8 +5,6 @@ hands each old row over only once, however many queries are in flight. The catal
 whose services and checks are changed in place.
 """
 
-from __future__ import annotations
-
 import weakref
 from collections.abc import Callable
 from typing import TypeVar

@@ -4,8 +4,6 @@ Consul 1.8 stops at a snapshot with system metadata, but passes on the states of
 them. Portable records therefore travel in that message. Subsystems see only a `Record`.
 """
 
-from __future__ import annotations
-
 from proconsul.domain.mesh.ca import types as ca
 from proconsul.domain.operator.scheduled_snapshots import (
     PROTECTION_RECORD,

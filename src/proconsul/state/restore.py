@@ -4,8 +4,6 @@ A worker thread fills new tables, while the server continues to serve the old on
 no more than a second or two, so keys have a faster path than other rows.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from itertools import islice

@@ -4,8 +4,6 @@ The lock delay after an invalidation is each server's own memory, not replicated
 to `Store.on_lock_delay`, and the leader's KV endpoint asks for it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 
 from msgspec.structs import replace

@@ -5,8 +5,6 @@ No key of a copy is locked, so the end of a session never changes one.
 See docs/design/replication.md.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 
 from msgspec.structs import replace

@@ -6,8 +6,6 @@ rows are kept as they change (`read_snapshots`, `sorted_rows`). Of the other tab
 rows are copied immediately.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from itertools import accumulate, chain
 from operator import itemgetter

@@ -6,8 +6,6 @@ A `part` of the table shares its chunks, and a shared chunk is copied before it 
 a reader gets a read snapshot cheaply, and may scan it while the table changes.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right, insort
 from collections.abc import Callable, Iterator
 from itertools import chain

@@ -4,8 +4,6 @@ Reads are grouped by subsystem (`store.catalog`, `store.kv`, ...); each returns 
 value and watch. Everything runs on one thread, so a result is consistent in itself.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection
 from typing import TypeVar
 

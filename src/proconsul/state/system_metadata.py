@@ -1,7 +1,5 @@
 """The command and the queries for records in the table of system metadata."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import TypeVar
 

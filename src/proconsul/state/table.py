@@ -12,8 +12,6 @@ lacks are kept in `Tables.unknown` under the row's key. Readers never see them. 
 To keep another type of rows, add a `Table` here and its type to `Row`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from typing import Any, Generic, TypeVar
 

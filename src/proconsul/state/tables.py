@@ -4,8 +4,6 @@ Rows are immutable. Node names, service and check IDs and service names are keye
 case, as Consul's memdb indexes are.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from ipaddress import IPv4Network
 from operator import attrgetter

@@ -3,8 +3,6 @@
 Every change goes through `Transaction`, which keeps an undo log and collects the keys of the watches to fire.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Hashable
 from typing import Any, TypeVar, cast
 

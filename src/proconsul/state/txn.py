@@ -5,8 +5,6 @@ exception: once the index of a `cas` on a node or check fits, Consul ignores a f
 commits the rest. Every replica has to do the same, so our leader adds an operation that fails in that case.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import NamedTuple, TypeAlias
 

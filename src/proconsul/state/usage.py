@@ -1,7 +1,5 @@
 """How much there is in the catalog, as Consul counts it."""
 
-from __future__ import annotations
-
 from proconsul.domain.catalog.types import (
     API_GATEWAY,
     CONNECT_PROXY,

@@ -11,8 +11,6 @@ servers with different files would differ. The leader therefore stores the range
 one command moves all addresses.
 """
 
-from __future__ import annotations
-
 from ipaddress import IPv4Network, ip_address
 
 from msgspec.structs import replace

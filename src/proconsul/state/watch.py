@@ -5,8 +5,6 @@ transaction collects the keys that it touches. After its commit, every callback 
 them is called once. This happens in steps, because thousands may wait for the same key.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
 from collections.abc import Set as AbstractSet
 from itertools import takewhile

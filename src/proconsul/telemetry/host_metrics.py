@@ -3,8 +3,6 @@
 The figures come from proc(5) and statvfs(3). `runtime_metrics` measures the agent's own process.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os

@@ -1,7 +1,5 @@
 """Log outputs besides the terminal: rotated files with Consul's names, the journal, and syslog."""
 
-from __future__ import annotations
-
 import logging
 import os
 import re

@@ -4,8 +4,6 @@ Loggers are named `proconsul.<subsystem>` and shown as `agent.<subsystem>`, like
 line. Control characters are escaped, so that a peer cannot forge lines.
 """
 
-from __future__ import annotations
-
 import json
 import logging
 import math

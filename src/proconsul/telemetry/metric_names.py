@@ -5,8 +5,6 @@ names of gauges get the host's name after the prefix. Otherwise receivers like s
 all agents.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from msgspec import Struct

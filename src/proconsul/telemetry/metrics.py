@@ -6,8 +6,6 @@ value) pairs. An instance is passed to all code that counts. Several threads may
 to the same value at the same moment, an addition may be lost, but each interval is ended only once.
 """
 
-from __future__ import annotations
-
 import math
 import operator
 import re

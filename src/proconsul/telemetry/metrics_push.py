@@ -4,8 +4,6 @@ Every ten seconds, the metrics of the last interval are sent: counters as sums, 
 values. If the receiver cannot be reached, this is logged, and the metrics of that interval are lost.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import socket

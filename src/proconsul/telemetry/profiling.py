@@ -1,7 +1,5 @@
 """Measures where this process spends its time and memory, and what its tasks wait for."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import sys

@@ -1,7 +1,5 @@
 """Records the metrics of a request, so that they can be replayed when its response comes from a cache."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar

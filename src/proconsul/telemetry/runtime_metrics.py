@@ -6,8 +6,6 @@ Python's allocator, and a pause is one run of the cyclic garbage collector. Ther
 expensive.
 """
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import sys

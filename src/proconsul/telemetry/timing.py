@@ -1,7 +1,5 @@
 """Measures durations on the event loop in milliseconds, and how busy its thread is, as metrics."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import time

@@ -3,8 +3,6 @@
 docs/how-to/python.md#test-your-program is its manual. The names in `__all__` are public.
 """
 
-from __future__ import annotations
-
 import sys
 import uuid
 from collections.abc import Iterable, Iterator, Mapping

@@ -3,8 +3,6 @@
 It fails instead if `PROCONSUL_REQUIRE_PEERS` is set.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 from pathlib import Path

@@ -4,8 +4,6 @@ pytest loads it in every run where proconsul is installed. So it imports nothing
 a fixture. PYTEST_DONT_REWRITE: `worlds.py` may import it before pytest does, which would cause a warning.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Generator, Iterator, Mapping
 from typing import TYPE_CHECKING, Any

@@ -1,7 +1,5 @@
 """Runs a world during a test, and reports its logs. Users import its public names from `worlds.py`."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import re

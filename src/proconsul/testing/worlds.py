@@ -10,8 +10,6 @@ docs/how-to/python.md#test-your-program is its manual. The names in `__all__` ar
 their parameters.
 """
 
-from __future__ import annotations
-
 from proconsul.dev.api import Api, HttpStatusError
 from proconsul.dev.loopback import LoopbackNetwork
 from proconsul.dev.netns_network import NetnsNetwork

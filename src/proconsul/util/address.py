@@ -1,7 +1,5 @@
 """Addresses of hosts and ports, and their text form."""
 
-from __future__ import annotations
-
 import errno
 import ipaddress
 import re

@@ -1,7 +1,5 @@
 """Interfaces for time and randomness, which are passed in so that pure code stays deterministic."""
 
-from __future__ import annotations
-
 from collections.abc import MutableSequence, Sequence
 from datetime import UTC, datetime
 from typing import Any, Protocol, TypeVar

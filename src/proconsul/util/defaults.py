@@ -1,7 +1,5 @@
 """Well-known names, ports and times that agents and commands share. Settings are in `proconsul.settings`."""
 
-from __future__ import annotations
-
 PROMETHEUS_PATH = "/v1/agent/metrics?format=prometheus"
 DATACENTER = "dc1"
 DOMAIN = "consul"

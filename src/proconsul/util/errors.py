@@ -4,8 +4,6 @@ An error names what is wrong and what to do. Each folder derives its errors from
 RPC and the command line translate them for their clients.
 """
 
-from __future__ import annotations
-
 
 class ProconsulError(Exception):
     """Base of all expected errors. Their messages are written for operators."""

@@ -1,7 +1,5 @@
 """Go's `base64.StdEncoding`. It is strict, ignores line breaks, and has Go's error messages."""
 
-from __future__ import annotations
-
 import re
 from base64 import b64decode
 from binascii import Error

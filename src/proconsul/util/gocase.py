@@ -4,8 +4,6 @@
 and follows the Unicode version of the interpreter, so servers would disagree about which names are equal.
 """
 
-from __future__ import annotations
-
 import re
 import string
 from functools import cache, lru_cache

@@ -1,7 +1,5 @@
 """Go's text form of durations ("1h2m3.5s", "300ms"), as in `time.ParseDuration` and `String`."""
 
-from __future__ import annotations
-
 import re
 from decimal import Decimal
 

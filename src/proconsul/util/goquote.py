@@ -1,7 +1,5 @@
 """Quotes text like Go's `%q`, which many of Consul's messages use, and removes Go's quotes."""
 
-from __future__ import annotations
-
 QUOTED_CHARS_MAX = 1024
 """Longer strings are cut, because quoted strings go into messages, and clients often choose them."""
 _ESCAPES = {"a": 7, "b": 8, "f": 12, "n": 10, "r": 13, "t": 9, "v": 11, "\\": 92, '"': 34}

@@ -1,7 +1,5 @@
 """The URLs of outgoing HTTP requests, and their proxies, with the rules of Go's `net/url` and `httpproxy`."""
 
-from __future__ import annotations
-
 import base64
 import ipaddress
 import re

@@ -1,7 +1,5 @@
 """Finds the characters that a paste adds to a name, and that a reader cannot see."""
 
-from __future__ import annotations
-
 import re
 from unicodedata import category
 

@@ -1,7 +1,5 @@
 """Parses JSON that a person has written, with errors that name the cause. HTTP bodies follow Go instead."""
 
-from __future__ import annotations
-
 import json
 from collections import Counter
 from collections.abc import Callable

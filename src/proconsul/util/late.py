@@ -1,7 +1,5 @@
 """A reference to an object that is created after its users, because it needs them too."""
 
-from __future__ import annotations
-
 
 class Late[T]:
     """Is bound exactly once, before its first use. Anything else is a bug, and raises `RuntimeError`."""

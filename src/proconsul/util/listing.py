@@ -1,7 +1,5 @@
 """Keeps lists of names short enough to read in a terminal."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 NAMES_MAX = 8

@@ -4,8 +4,6 @@ Every struct for the network has Python's names and passes `rename=go_name` to m
 then follow from a rule, with exceptions only where Go's own names are irregular.
 """
 
-from __future__ import annotations
-
 from functools import cache
 
 _INITIALISMS = frozenset(

@@ -1,7 +1,5 @@
 """Measures lists and maps that are nested in each other, without recursion."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 MAP_VALUES_MIN = 16

@@ -1,7 +1,5 @@
 """Makes strings from other machines safe to show in terminals and logs."""
 
-from __future__ import annotations
-
 import re
 
 NAME_CHARS_MAX = 128

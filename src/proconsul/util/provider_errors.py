@@ -1,7 +1,5 @@
 """Passes on what an outside service says about a failure: as one printable line without our secrets."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterable, Iterator

@@ -12,8 +12,6 @@ character:
 Unlike `printable.plain_name`, they keep the name recognisable, and a command still refers to it.
 """
 
-from __future__ import annotations
-
 import re
 import shlex
 

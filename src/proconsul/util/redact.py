@@ -1,7 +1,5 @@
 """Hides text that may be a secret, before it is logged."""
 
-from __future__ import annotations
-
 import re
 
 HIDDEN = "<hidden>"

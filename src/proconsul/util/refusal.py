@@ -6,8 +6,6 @@ raises an error instead.
 
 # mypy: disable-error-code="explicit-override"
 
-from __future__ import annotations
-
 
 class Refusal:
     """Why something is invalid or not allowed. It is always true, even if the reason is empty."""

@@ -1,7 +1,5 @@
 """The base of settings, which keeps secrets out of logs and error messages."""
 
-from __future__ import annotations
-
 from typing import ClassVar, override
 
 from msgspec import Struct

@@ -1,7 +1,5 @@
 """The names of the Unix sockets of an agent and of its Envoys (see `host.sockets`)."""
 
-from __future__ import annotations
-
 import os
 import re
 

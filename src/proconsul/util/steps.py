@@ -5,8 +5,6 @@ it. The state may change between two steps, so a scan uses rows that it has coll
 Only loops that grow with the state are written in this way. Everything else is a plain function.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from itertools import islice
 from typing import TypeAlias, TypeVar

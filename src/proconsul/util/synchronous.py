@@ -1,7 +1,5 @@
 """Runs a coroutine without a task if it does not have to wait, which makes frequent reads cheaper."""
 
-from __future__ import annotations
-
 from collections.abc import Coroutine
 from enum import Enum, auto
 from typing import Any, Final

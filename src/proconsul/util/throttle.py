@@ -1,7 +1,5 @@
 """Limits how often something happens: requests, and log lines that peers cause or loops repeat."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Hashable
 from typing import NamedTuple

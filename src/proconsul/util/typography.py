@@ -1,7 +1,5 @@
 """Explains the characters that word processors, e-mail programs and web pages put into copied text."""
 
-from __future__ import annotations
-
 import re
 
 _REMEDIES = {

@@ -4,8 +4,6 @@ Decoders, routes and commands take their errors from here. docs/reference/diverg
 each feature.
 """
 
-from __future__ import annotations
-
 
 def enterprise(features: str) -> str:
     """Returns the error for a feature of Consul Enterprise, whose name is a plural."""

@@ -4,8 +4,6 @@ A certificate that was signed by a wrong clock is expired or not yet valid once 
 same rule repairs it. Times are Unix seconds.
 """
 
-from __future__ import annotations
-
 import math
 from datetime import timedelta
 from typing import NamedTuple

@@ -5,8 +5,6 @@ Consul ignores the unknown field, and responds with an empty struct. After that,
 four bytes (big-endian) and a msgpack list of calls or replies. Replies come in any order.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Annotated
 

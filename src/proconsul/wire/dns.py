@@ -8,8 +8,6 @@ dnslib compresses differently, converts names by IDNA, refuses those that are no
 as long for an answer. Answers of recursors are passed on whole, so unknown types arrive unchanged.
 """
 
-from __future__ import annotations
-
 import re
 import struct
 from collections.abc import Iterable, Sequence

@@ -6,8 +6,6 @@ with the nanoseconds since the Unix epoch, and Go's zero time is `ZERO_TIME_NS`.
 nanoseconds; `util.goduration` has their text.
 """
 
-from __future__ import annotations
-
 import struct
 from datetime import UTC, datetime, timedelta
 

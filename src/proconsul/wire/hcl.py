@@ -11,8 +11,6 @@ Escaped bytes in a string are read as UTF-8. A byte that is no part of UTF-8 bec
 number, whereas Consul keeps the byte.
 """
 
-from __future__ import annotations
-
 import json
 from functools import partial
 from typing import Any, TypeAlias

@@ -1,7 +1,5 @@
 """The tokens of HCL version 1, with the positions in Go's error texts."""
 
-from __future__ import annotations
-
 import re
 from enum import Enum
 

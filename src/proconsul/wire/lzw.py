@@ -5,8 +5,6 @@ the table before it would assign code 4,095. It writes the same bytes as Consul 
 of Go begin with a clear code, which only costs 9 bits.
 """
 
-from __future__ import annotations
-
 from proconsul.util.errors import WireError
 from proconsul.util.steps import Steps, run_to_completion
 

@@ -4,8 +4,6 @@ A message is one type byte and a msgpack map in Go's form. `wire.memberlist_pack
 messages, `wire.memberlist_stream` the streams, and `wire.memberlist_crypto` the encryption.
 """
 
-from __future__ import annotations
-
 from enum import Enum, IntEnum
 from functools import lru_cache
 from typing import Any

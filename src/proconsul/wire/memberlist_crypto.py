@@ -4,8 +4,6 @@ The layout is: version byte, 12-byte nonce, and ciphertext with a 16-byte tag. V
 pads the plaintext with PKCS#7, version 1 does not. For streams, the 5-byte header is authenticated, too.
 """
 
-from __future__ import annotations
-
 import hashlib
 import hmac
 from collections.abc import Sequence

@@ -3,8 +3,6 @@
 Encryption is the outermost layer (`wire.memberlist_crypto`).
 """
 
-from __future__ import annotations
-
 import struct
 import zlib
 

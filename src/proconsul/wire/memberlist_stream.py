@@ -5,8 +5,6 @@ sealed bytes), and inside that compressed. It consists of a type byte and msgpac
 messages also have a blob, whose length is in the header.
 """
 
-from __future__ import annotations
-
 import io
 from collections.abc import Sequence
 

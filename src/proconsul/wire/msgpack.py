@@ -13,8 +13,6 @@ large message is therefore first read over without building anything. Streams ca
 have low limits on the number of items, as gossip has.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from types import NoneType
 from typing import Any

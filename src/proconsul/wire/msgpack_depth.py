@@ -4,8 +4,6 @@ Consul accepts free-form settings of any depth, and a follower must apply whatev
 decoders and encoders fail at about 1,000 levels. Our own leaders accept only a few dozen.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import suppress
 

@@ -1,7 +1,5 @@
 """Decodes msgpack values in byte streams, which arrive in chunks of any size."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial

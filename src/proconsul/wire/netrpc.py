@@ -5,8 +5,6 @@ body. Messages have no length, so we find the end of a body by skipping one msgp
 bytes, and the layer that knows the method decodes them.
 """
 
-from __future__ import annotations
-
 import io
 import struct
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Encodes profiles for `go tool pprof`: gzipped protobuf, `profile.proto` of google/pprof."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from typing import NamedTuple, TypeVar
 

@@ -4,8 +4,6 @@ A field takes the key that equals its JSON name with a capital first letter. An 
 case, a `Duration` nanoseconds, and a `Timestamp` Go's binary form or RFC 3339.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from contextlib import suppress
 from functools import cache

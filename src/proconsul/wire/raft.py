@@ -11,8 +11,6 @@ hashicorp/raft 1.5 still reads the address fields of 1.1, and needs `AppendedAt`
 not send that. Checkpoints of its log verifier stay in the log, and are not applied.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from enum import IntEnum
 from functools import cache, lru_cache, partial
@@ -452,11 +450,11 @@ _LOG_TYPES: Final[dict[int, LogType]] = {int(kind): kind for kind in LogType}
 
 _BITS: Final = {"ProtocolVersion": 31, "SnapshotVersion": 31, "Size": 63}
 """The size of numbers that have fewer than 64 bits."""
-_DECODERS: Final[dict[str, Callable[[Any], Any]]] = {
-    "int": as_uint,
-    "bool": _flag,
-    "bytes": short_bytes,
-    "bytes | None": lambda value: None if value is None else short_bytes(value),
-    "tuple[Entry, ...] | None": _entries,
+_DECODERS: Final[dict[object, Callable[[Any], Any]]] = {
+    int: as_uint,
+    bool: _flag,
+    bytes: short_bytes,
+    bytes | None: lambda value: None if value is None else short_bytes(value),
+    tuple[Entry, ...] | None: _entries,
 }
 """The decoders by the annotations of the fields."""

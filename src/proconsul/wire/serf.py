@@ -5,8 +5,6 @@ codec, the encoders write strings and byte slices as the old raw type, a nil sli
 alphabetical order. Their output can therefore be compared with recorded bytes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from enum import IntEnum
 from ipaddress import ip_address

@@ -5,8 +5,6 @@ can therefore work together. For all other errors, the decoders raise `WireError
 type byte. `wire.serf_state` decodes the state in a push/pull.
 """
 
-from __future__ import annotations
-
 from ipaddress import IPv6Address, ip_address
 from typing import Any
 

@@ -4,8 +4,6 @@ The state has a name for every member, and a peer may send megabytes of anything
 batches of values. As in Go, unknown keys are ignored, and missing ones have zero values.
 """
 
-from __future__ import annotations
-
 from typing import Any, Literal
 
 import msgpack

@@ -4,8 +4,6 @@ The header is version(1) | type(1) | flags(2) | stream id(4) | length(4), big-en
 additional window in `WINDOW_UPDATE`, an arbitrary value in `PING`, and a reason in `GO_AWAY`.
 """
 
-from __future__ import annotations
-
 import struct
 
 from msgspec import Struct

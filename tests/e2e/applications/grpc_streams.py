@@ -1,7 +1,5 @@
 """Both ends of gRPC streams, with grpcio's defaults: `serve PORT`, or `call PORT [CA_FILE]`."""
 
-from __future__ import annotations
-
 import os
 import sys
 import time

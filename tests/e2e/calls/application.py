@@ -5,8 +5,6 @@ A request is `NUMBER DELAY_S KIND`, and its response is `NUMBER INSTANCE`. The l
 until SIGUSR2.
 """
 
-from __future__ import annotations
-
 import asyncio
 import signal
 import sys

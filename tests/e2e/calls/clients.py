@@ -3,8 +3,6 @@
 All methods raise one of `wire.BROKEN` if the call fails.
 """
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine

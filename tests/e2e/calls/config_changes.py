@@ -5,8 +5,6 @@ the calls of the test. `$NAME` stands for the entry's name, `$TWIN` for its twin
 of certificates.
 """
 
-from __future__ import annotations
-
 import base64
 import json
 from collections.abc import Collection

@@ -14,8 +14,6 @@ Each datacenter has one server. Agents use TLS, ACLs deny by default, each proxy
 its service, and the checks of proxies have their default timing.
 """
 
-from __future__ import annotations
-
 import itertools
 import json
 import sys

@@ -1,7 +1,5 @@
 """Changes of the entries of an API gateway that must cost no call. Together they set every field."""
 
-from __future__ import annotations
-
 from tests.e2e.calls.clients import HOST, URL_PREFIX
 from tests.e2e.calls.config_changes import LATER_LIMITS, Change
 from tests.e2e.calls.entries import Fields

@@ -1,7 +1,5 @@
 """The config entries that are in force before each event."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from tests.e2e.calls.clients import HOST

@@ -1,7 +1,5 @@
 """All events. Those that are not generated from processes or from config entries are defined here."""
 
-from __future__ import annotations
-
 import base64
 import json
 import secrets

@@ -1,7 +1,5 @@
 """The events in which each kind of process and machine is stopped, killed or silenced."""
 
-from __future__ import annotations
-
 import signal
 import time
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence

@@ -7,8 +7,6 @@ The seconds run from an accident to the start of the last lost call. For planned
 lost call to the last. Bold marks a broken promise, and a dagger a result that is worse than Consul's.
 """
 
-from __future__ import annotations
-
 import json
 import statistics
 import sys

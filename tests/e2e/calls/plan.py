@@ -5,8 +5,6 @@ a relay changes every gateway's configuration. Each event therefore runs with a 
 on the other.
 """
 
-from __future__ import annotations
-
 import math
 import zlib
 from dataclasses import dataclass

@@ -3,8 +3,6 @@
 Requests start at a steady rate whether or not earlier ones have ended, so a hanging call hides nothing.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import random

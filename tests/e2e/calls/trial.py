@@ -3,8 +3,6 @@
 An event is a function that prepares the deployment, and then acts within `with trial.calls():`.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import statistics

@@ -4,8 +4,6 @@ An event states only facts, such as when a process stopped. No event has a toler
 All times are seconds of the monotonic clock.
 """
 
-from __future__ import annotations
-
 import math
 from collections import defaultdict
 from collections.abc import Collection, Iterator, Sequence

@@ -4,8 +4,6 @@ HTTP/2 (RFC 9113) is framed here because the library h2 refuses all frames after
 a graceful drain into lost calls. Client libraries also retry, which would hide real losses.
 """
 
-from __future__ import annotations
-
 import asyncio
 import struct
 from collections.abc import Callable, Mapping

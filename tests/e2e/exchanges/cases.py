@@ -1,7 +1,5 @@
 """Generates exchanges in which every possible pair of values occurs (a covering array)."""
 
-from __future__ import annotations
-
 import itertools
 import random
 from collections.abc import Mapping, Sequence

@@ -1,7 +1,5 @@
 """Runs cases directly and through their paths, and reports the differences that the documentation lacks."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 from collections.abc import Iterator, Sequence

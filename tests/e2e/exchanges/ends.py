@@ -1,7 +1,5 @@
 """The caller and the application of an exchange. Both run in the test, and record what they see."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import socket

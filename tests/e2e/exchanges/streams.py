@@ -5,8 +5,6 @@ a list of fields, in which `:method`, `:path`, `:status` and `:version` stand fo
 raises `BROKEN` if a message ends before its framing says so.
 """
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import struct

@@ -14,8 +14,6 @@
 All programs run on the gateways' hosts. The last two sites exist only if a path needs them.
 """
 
-from __future__ import annotations
-
 import json
 import socket
 from collections.abc import Iterator, Sequence

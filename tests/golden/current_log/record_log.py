@@ -3,8 +3,6 @@
 PROCONSUL_CURRENT_CONSUL_BIN=/usr/bin/consul pytest tests/golden/current_log/record_log.py
 """
 
-from __future__ import annotations
-
 import lzma
 import random
 import re

@@ -1,7 +1,5 @@
 """A log of Consul 1.16.4 from its first entry, and Consul's snapshot of the result (`record_log.py`)."""
 
-from __future__ import annotations
-
 import lzma
 from pathlib import Path
 

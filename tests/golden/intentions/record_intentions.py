@@ -3,8 +3,6 @@
 Run it with `python -m`, and the path of the binary as the only argument.
 """
 
-from __future__ import annotations
-
 import json
 import lzma
 import random

@@ -1,7 +1,5 @@
 """Our state machine accepts and refuses the same changes of intentions as that of Consul 1.16.4."""
 
-from __future__ import annotations
-
 import json
 import lzma
 from pathlib import Path

@@ -3,8 +3,6 @@
 tests/current/test_current_kept_state.py records them.
 """
 
-from __future__ import annotations
-
 import lzma
 from pathlib import Path
 

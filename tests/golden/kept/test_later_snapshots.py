@@ -1,7 +1,5 @@
 """Snapshots of later versions of Consul, made from a recorded one of 1.16.4."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from itertools import chain, islice

@@ -1,7 +1,5 @@
 """`migrate check`, `snapshot inspect` and a restore, with a recorded state of Consul 1.16.4."""
 
-from __future__ import annotations
-
 import io
 import json
 import lzma

@@ -7,8 +7,6 @@ blotted out, in the log and in the snapshot alike. Writes `exchanges.json`, `log
 `states.json` beside itself; see README.md there.
 """
 
-from __future__ import annotations
-
 import base64
 import io
 import json

@@ -1,7 +1,5 @@
 """What `capture.py` asks of a real leader, so that it writes every kind of command."""
 
-from __future__ import annotations
-
 import base64
 import json
 import time

@@ -4,8 +4,6 @@ Our state must then have the records of Consul's own snapshot, field by field, a
 refused must be refused with its messages.
 """
 
-from __future__ import annotations
-
 import base64
 import json
 import zlib

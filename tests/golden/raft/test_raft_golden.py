@@ -1,7 +1,5 @@
 """Messages of real Consul 1.8.7 servers decode, and encode to the same bytes."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """A name that the last release has documented vanishes only if the changelog says so."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection
 from pathlib import Path

@@ -1,7 +1,5 @@
 """What earlier code has stored opens whole. No result depends on the date, so certificates may expire."""
 
-from __future__ import annotations
-
 import json
 import re
 from contextlib import closing

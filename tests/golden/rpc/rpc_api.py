@@ -1,7 +1,5 @@
 """The HTTP API of a real agent, as `rpc_capture.py` drives it."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

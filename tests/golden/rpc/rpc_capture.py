@@ -10,8 +10,6 @@ APIs and commands, driven by `rpc_drive`.
 writes `vectors.jsonl` beside itself: one call a line, `method`, `request` and `response` in hex, or `error`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import json

@@ -3,8 +3,6 @@
 PROCONSUL_CURRENT_CONSUL_BIN=/path/to/consul .venv/bin/python -m tests.golden.rpc.rpc_capture_current
 """
 
-from __future__ import annotations
-
 import asyncio
 import gzip
 import json

@@ -1,7 +1,5 @@
 """What `rpc_capture.py` asks of real agents, so that they make every RPC of Consul 1.8."""
 
-from __future__ import annotations
-
 import base64
 import socket
 import uuid

@@ -1,7 +1,5 @@
 """ACLs, for `rpc_drive.py`."""
 
-from __future__ import annotations
-
 import base64
 import json
 import re

@@ -1,7 +1,5 @@
 """Config entries, intentions and the CA, for `rpc_drive.py`."""
 
-from __future__ import annotations
-
 import uuid
 
 from cryptography.hazmat.primitives import serialization

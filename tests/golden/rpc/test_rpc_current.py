@@ -1,7 +1,5 @@
 """The recorded RPCs of Consul 1.16.4: we read all of them, and give its proxies the same responses."""
 
-from __future__ import annotations
-
 import gzip
 import json
 from pathlib import Path

@@ -5,8 +5,6 @@ comparison. Text of 32 to 255 bytes has a `str8` head here and a `raw16` head in
 both read.
 """
 
-from __future__ import annotations
-
 import base64
 import json
 import zlib

@@ -1,7 +1,5 @@
 """Our protobuf events against a recording of Consul 1.16.4, which `streaming_samples` makes."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from typing import Any, get_args, get_origin

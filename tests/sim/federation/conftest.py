@@ -1,7 +1,5 @@
 """The fixture `federation`. A test with `@starts_from(layout)` runs in a fork of a shared federation."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Generator, Iterator
 from contextlib import ExitStack, closing
 from functools import cache

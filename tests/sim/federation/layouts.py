@@ -1,7 +1,5 @@
 """The federations from which the scenarios of several files start. Each is built once per process."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.support.simulation.federation import Federation

@@ -1,7 +1,5 @@
 """A site that restarts without one of its servers still commits changes whole."""
 
-from __future__ import annotations
-
 from tests.support.simulation.federation import Federation
 from tests.support.simulation.replicas import server_of
 

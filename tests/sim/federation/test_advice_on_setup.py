@@ -1,7 +1,5 @@
 """Findings about a configuration that works today: unknown datacenters in intentions, and one gateway."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

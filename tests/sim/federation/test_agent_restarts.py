@@ -1,7 +1,5 @@
 """An agent restarts while its Envoys and applications keep running (docs/design/calls.md)."""
 
-from __future__ import annotations
-
 import signal
 
 import pytest

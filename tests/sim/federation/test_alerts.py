@@ -1,7 +1,5 @@
 """Alerts from the primary's leader, by the real Apprise, to a receiver on loopback."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor

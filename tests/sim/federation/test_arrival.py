@@ -1,7 +1,5 @@
 """Commands say which sites have their change, and claim nothing that was not confirmed."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """The audit log of a primary: it records replicated secrets, and does not hinder a restore."""
 
-from __future__ import annotations
-
 import re
 
 from tests.sim.federation.layouts import starts_from, two_datacenters

@@ -1,7 +1,5 @@
 """What operators see and do when the server with the latest writes is missing."""
 
-from __future__ import annotations
-
 import json
 import re
 from unittest.mock import patch

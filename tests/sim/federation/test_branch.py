@@ -1,7 +1,5 @@
 """The ordinary operation of a branch (docs/design/branches.md)."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.sim.federation.layouts import hub_and_branch, starts_from

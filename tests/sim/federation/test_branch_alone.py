@@ -1,7 +1,5 @@
 """A branch issues its own tokens, and works without the centre (docs/design/branches.md)."""
 
-from __future__ import annotations
-
 from unittest import mock
 
 import pytest

@@ -1,7 +1,5 @@
 """Calls from and to a branch are explicit (docs/design/branches.md)."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

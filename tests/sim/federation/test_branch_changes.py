@@ -1,7 +1,5 @@
 """A branch learns only its own view from any request to `Replication.Changes` (docs/design/branches.md)."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 from unittest import mock

@@ -1,7 +1,5 @@
 """Operators learn which config entries do not apply in a branch, and the centre's entries always win."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

@@ -1,7 +1,5 @@
 """How many calls `federation confine` costs."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import defaultdict
 from itertools import product

@@ -4,8 +4,6 @@ A whole day costs minutes of CPU time, so all clocks jump ahead between the busy
 `make endurance NAME=branch-day` simulates every second.
 """
 
-from __future__ import annotations
-
 import base64
 import gzip
 import json

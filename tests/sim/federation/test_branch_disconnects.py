@@ -1,7 +1,5 @@
 """Commands that close open connections also reach those into and out of branches (docs/design/envoy.md)."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress

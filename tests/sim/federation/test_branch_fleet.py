@@ -1,7 +1,5 @@
 """A branch pays little for the branches that it does not call (docs/design/tunnels.md)."""
 
-from __future__ import annotations
-
 from collections import Counter
 from typing import Any
 from unittest import mock

@@ -1,7 +1,5 @@
 """Histories with branches, and the proof that their checks can fail: a full member's attacks succeed."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.sim.federation.layouts import hub_and_branch, starts_from, two_datacenters

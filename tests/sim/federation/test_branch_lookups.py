@@ -1,7 +1,5 @@
 """What the users of a branch get from other datacenters (docs/design/branches.md)."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 from unittest import mock

@@ -6,8 +6,6 @@ membership protocol have tests of their own.
 See docs/design/branches.md.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from functools import partial

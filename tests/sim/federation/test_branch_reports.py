@@ -1,7 +1,5 @@
 """The reports on a federation with a branch, which may lie (docs/design/branches.md)."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import random

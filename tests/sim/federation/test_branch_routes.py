@@ -1,7 +1,5 @@
 """A branch is reached without WAN gossip, and has its own gossip key (docs/design/branches.md)."""
 
-from __future__ import annotations
-
 from base64 import b64decode
 from collections import Counter
 from typing import Any

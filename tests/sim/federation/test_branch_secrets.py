@@ -1,7 +1,5 @@
 """What goes to a branch, and what the centre makes of its responses (docs/design/branches.md)."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 

@@ -3,8 +3,6 @@
 See docs/design/branches.md.
 """
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """No token takes over the catalog entries of others. tests/current makes the same attempts beside Consul."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Who did what: the history of changes in whole federations (docs/design/diagnosis.md)."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

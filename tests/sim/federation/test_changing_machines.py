@@ -1,7 +1,5 @@
 """Machines change their roles, addresses and secrets, and are replaced (docs/design/certificates.md)."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import re

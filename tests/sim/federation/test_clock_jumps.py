@@ -1,7 +1,5 @@
 """Certificates that were made by a wrong clock are replaced once it is corrected, without an operator."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.sim.federation.layouts import client_in_secondary, starts_from

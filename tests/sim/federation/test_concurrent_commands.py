@@ -1,7 +1,5 @@
 """A command that reads, changes and writes never undoes what another one does in between."""
 
-from __future__ import annotations
-
 import json
 import shlex
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Of two running copies of a machine, the later one is fenced (docs/design/gossip.md)."""
 
-from __future__ import annotations
-
 import signal
 
 import pytest

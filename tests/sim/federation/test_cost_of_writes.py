@@ -1,7 +1,5 @@
 """The work for a write does not grow with the rows beside it, including the work that follows it later."""
 
-from __future__ import annotations
-
 import asyncio
 import cProfile
 from collections import Counter

@@ -1,7 +1,5 @@
 """A sidecar whose token is deleted still gets denials, and `mesh why` and `federation status` report it."""
 
-from __future__ import annotations
-
 import json
 import shutil
 from typing import Any

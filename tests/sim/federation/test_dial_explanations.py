@@ -1,7 +1,5 @@
 """`mesh why` agrees with the dialer of `connect dial`."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

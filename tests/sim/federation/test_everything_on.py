@@ -1,7 +1,5 @@
 """With all optional features on, allowed calls work, and each way to take access away holds."""
 
-from __future__ import annotations
-
 import asyncio
 import shlex
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """`services add -external` on a client of a secondary datacenter (docs/design/certificates.md)."""
 
-from __future__ import annotations
-
 import json
 import re
 from pathlib import Path

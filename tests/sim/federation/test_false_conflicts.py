@@ -1,7 +1,5 @@
 """Only a datacenter that has had data can have conflicts with a new primary."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.sim.federation.layouts import starts_from, two_datacenters

@@ -3,8 +3,6 @@
 See docs/design/diagnosis.md.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 from typing import Any

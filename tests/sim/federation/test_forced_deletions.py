@@ -1,7 +1,5 @@
 """What a lost primary has deleted stays deleted when it returns, or else fails the status until a review."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

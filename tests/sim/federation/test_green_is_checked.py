@@ -1,7 +1,5 @@
 """`federation status` is green only if credentials, progress and agreement were checked."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from typing import Any

@@ -1,7 +1,5 @@
 """What the commands tell an operator about groups of datacenters (docs/design/branches.md)."""
 
-from __future__ import annotations
-
 import json
 from functools import partial
 from typing import Any

@@ -6,8 +6,6 @@ what the members tell the same reader, with the last known rows of those that it
 See docs/design/branches.md.
 """
 
-from __future__ import annotations
-
 import random
 from dataclasses import dataclass, field
 from itertools import pairwise

@@ -3,8 +3,6 @@
 See docs/design/branches.md.
 """
 
-from __future__ import annotations
-
 import json
 from typing import Any
 from unittest import mock

@@ -1,7 +1,5 @@
 """What hostile callers and members of a group can take from the others (docs/design/branches.md)."""
 
-from __future__ import annotations
-
 import asyncio
 from itertools import count
 from typing import Any

@@ -1,7 +1,5 @@
 """No view of the findings names a service, a proxy or a route that its reader may not read."""
 
-from __future__ import annotations
-
 import json
 
 from tests.sim.federation.layouts import starts_from

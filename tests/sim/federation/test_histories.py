@@ -1,7 +1,5 @@
 """Random histories of whole federations (docs/testing.md#the-simulation). `make explore` plays more."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.support.histories.budgets import OUTAGES_S

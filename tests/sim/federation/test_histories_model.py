@@ -1,7 +1,5 @@
 """The checks of the histories fail when they should, and excuse only what they name."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from itertools import count
 from pathlib import Path

@@ -1,7 +1,5 @@
 """No report shows a part of a registered name as a command (docs/design/diagnosis.md)."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.sim.federation.layouts import hub_and_branch, starts_from

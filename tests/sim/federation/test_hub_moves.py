@@ -1,7 +1,5 @@
 """Outbound-only sites follow a hub that has a DNS name, and an invitation warns if it has none."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.sim.federation.layouts import only_primary, starts_from, two_datacenters

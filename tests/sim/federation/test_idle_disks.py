@@ -1,7 +1,5 @@
 """An idle machine writes next to nothing (docs/design/consensus.md). `bench.disk_wear` measures the bytes."""
 
-from __future__ import annotations
-
 import json
 import logging.handlers
 import signal

@@ -1,7 +1,5 @@
 """Equal rounds of churn leave equal counts of objects (docs/design/consensus.md)."""
 
-from __future__ import annotations
-
 import gc
 from collections import Counter
 from collections.abc import Callable

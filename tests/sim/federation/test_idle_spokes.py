@@ -1,7 +1,5 @@
 """An idle spoke costs the same however many other spokes there are (docs/design/gossip.md)."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.support.simulation.federation import Federation

@@ -1,7 +1,5 @@
 """Innocent events need no operator."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.sim.federation.layouts import one_server, only_primary, server_and_client, starts_from

@@ -1,7 +1,5 @@
 """A command that succeeds has taken effect, and the histories that check this find the faults of 0.3.0."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import AbstractContextManager
 from typing import NamedTuple

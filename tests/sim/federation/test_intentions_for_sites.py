@@ -1,7 +1,5 @@
 """Intentions that name the called site, in a federation of two full members and two branches."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import partial
 from itertools import product

@@ -1,7 +1,5 @@
 """What an intruder plants in the membership record, or replays to it, and what a revocation then does."""
 
-from __future__ import annotations
-
 import json
 from contextlib import suppress
 from datetime import UTC, datetime

@@ -1,7 +1,5 @@
 """With `-format json`, each of our own commands prints one JSON document, and nothing else on that stream."""
 
-from __future__ import annotations
-
 import json
 import re
 import shutil

@@ -3,8 +3,6 @@
 A machine is their gateway here. `tests/kubernetes` runs the chart itself.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import signal

@@ -1,7 +1,5 @@
 """A gateway admits a machine without a sidecar only while that holds a leaf (docs/design/tunnels.md)."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

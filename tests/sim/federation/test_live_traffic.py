@@ -1,7 +1,5 @@
 """`mesh top` on machines of `setup`, with their tokens and behind the documented firewall."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

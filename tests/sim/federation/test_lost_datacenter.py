@@ -1,7 +1,5 @@
 """docs/how-to/runbooks/lost-datacenter.md: one procedure, whatever was lost and whatever survives."""
 
-from __future__ import annotations
-
 import re
 import shutil
 from collections.abc import Callable

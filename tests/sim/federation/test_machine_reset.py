@@ -1,7 +1,5 @@
 """`reset` takes a machine out, keeps its data, and refuses if others need the machine."""
 
-from __future__ import annotations
-
 import json
 import re
 

@@ -1,7 +1,5 @@
 """Machines regain lost tokens by their keys, and deleted ones stay invalid."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import re

@@ -1,7 +1,5 @@
 """`machines list` and `machines revoke`."""
 
-from __future__ import annotations
-
 import json
 import re
 

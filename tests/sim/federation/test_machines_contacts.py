@@ -1,7 +1,5 @@
 """The address, version and last contact in `machines list`."""
 
-from __future__ import annotations
-
 from datetime import datetime
 from typing import Any
 

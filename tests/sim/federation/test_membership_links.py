@@ -1,7 +1,5 @@
 """The record travels as changes over connections that stay, and these keep no permission."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 import pytest

@@ -1,7 +1,5 @@
 """The record follows the living machines, and a pruned key never returns."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 

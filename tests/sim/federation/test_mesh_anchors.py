@@ -1,7 +1,5 @@
 """Removal, confinement and revocation end the calls of the culprit, and no others (docs/design/envoy.md)."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 from contextlib import contextmanager

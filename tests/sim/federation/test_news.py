@@ -1,7 +1,5 @@
 """News of gateways, promotions and removals travels on whichever route still works."""
 
-from __future__ import annotations
-
 from functools import partial
 from io import BytesIO
 

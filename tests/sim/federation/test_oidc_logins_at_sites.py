@@ -3,8 +3,6 @@
 See docs/design/certificates.md.
 """
 
-from __future__ import annotations
-
 import pytest
 
 from proconsul.net.http import json_client

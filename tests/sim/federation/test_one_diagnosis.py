@@ -3,8 +3,6 @@
 The tests type the recommended commands without a token, as root would on that machine.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from typing import Any

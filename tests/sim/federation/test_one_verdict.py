@@ -1,7 +1,5 @@
 """What a hub says about shops that are new, replaced or healthy. `test_truth.py` has the table of faults."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

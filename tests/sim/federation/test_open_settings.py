@@ -1,7 +1,5 @@
 """Settings that admit more than their ACLs suggest are refused if they are new, and reported otherwise."""
 
-from __future__ import annotations
-
 import json
 import re
 from typing import Any

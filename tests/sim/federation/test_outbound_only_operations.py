@@ -1,7 +1,5 @@
 """Joining, moving relays and recovering, where nobody can dial a site (docs/design/tunnels.md)."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

@@ -1,7 +1,5 @@
 """The commands for peers in a federation, with the tokens that `setup` makes."""
 
-from __future__ import annotations
-
 import asyncio
 from unittest import mock
 

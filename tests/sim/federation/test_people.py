@@ -3,8 +3,6 @@
 See docs/design/certificates.md.
 """
 
-from __future__ import annotations
-
 import asyncio
 import re
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """A prediction of `federation what-if` equals what happens when that part is really stopped."""
 
-from __future__ import annotations
-
 import json
 from itertools import permutations
 from typing import Any

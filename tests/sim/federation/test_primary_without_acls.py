@@ -3,8 +3,6 @@
 It cannot switch off the mesh, which federation through gateways needs.
 """
 
-from __future__ import annotations
-
 import pytest
 
 from tests.sim.federation.layouts import hub_and_branch, starts_from

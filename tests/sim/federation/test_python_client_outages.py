@@ -5,8 +5,6 @@ All of them wait at their step, so that one fault of the real agent meets them a
 routines as `AsyncClient`, but its threads cannot be simulated.
 """
 
-from __future__ import annotations
-
 import asyncio
 import tempfile
 from collections.abc import Awaitable, Callable

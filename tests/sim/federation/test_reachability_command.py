@@ -1,7 +1,5 @@
 """Who may declare a datacenter outbound-only or often offline, and how mistakes are explained."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

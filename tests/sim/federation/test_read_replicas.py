@@ -3,8 +3,6 @@
 See docs/design/reads.md.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The membership record carries each datacenter's generation to those that its servers cannot reach."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 

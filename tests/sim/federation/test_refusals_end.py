@@ -1,7 +1,5 @@
 """Innocent events that resemble a wrong disk or a copy need no operator."""
 
-from __future__ import annotations
-
 import json
 import shutil
 

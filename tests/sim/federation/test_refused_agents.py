@@ -1,7 +1,5 @@
 """What an agent that keeps running after its revocation costs the servers."""
 
-from __future__ import annotations
-
 from unittest import mock
 
 import pytest

@@ -1,7 +1,5 @@
 """What the status, the matrix, `mesh why` and what-if say about spokes and detours."""
 
-from __future__ import annotations
-
 import json
 import re
 from typing import Any

@@ -1,7 +1,5 @@
 """Relays and spokes (docs/design/tunnels.md) across the accidents and procedures of a federation."""
 
-from __future__ import annotations
-
 import re
 from itertools import permutations
 

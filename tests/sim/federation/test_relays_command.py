@@ -1,7 +1,5 @@
 """What `federation relays` and `federation site` accept, and how they explain the rest."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

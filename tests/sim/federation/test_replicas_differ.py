@@ -1,7 +1,5 @@
 """A server whose state differs is reported, stops serving, and keeps its data (docs/design/consensus.md)."""
 
-from __future__ import annotations
-
 import json
 import shutil
 from pathlib import Path

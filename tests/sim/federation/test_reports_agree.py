@@ -1,7 +1,5 @@
 """After real faults, `federation status` and the matrix name the same root causes."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

@@ -1,7 +1,5 @@
 """A restore gives back access only if the operator says so, in the primary and in all other sites."""
 
-from __future__ import annotations
-
 import json
 import shutil
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A primary's only server returns, and cannot see on its disk that it was replaced."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Only enrolment creates an identity, and a revocation ends it without a rotation."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime
 from typing import Any
 

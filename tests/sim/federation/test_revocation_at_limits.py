@@ -1,7 +1,5 @@
 """An application that uses up the rate limits does not keep a denial from arriving."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from itertools import product

@@ -1,7 +1,5 @@
 """What commands say and refuse about intentions that name the called site."""
 
-from __future__ import annotations
-
 import json
 import re
 import uuid

@@ -1,7 +1,5 @@
 """A client whose servers refuse connections: all of its callers share one backoff for each server."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import Iterator

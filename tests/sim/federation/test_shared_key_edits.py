@@ -3,8 +3,6 @@
 See docs/design/replication.md.
 """
 
-from __future__ import annotations
-
 import json
 from functools import partial
 from itertools import count

@@ -1,7 +1,5 @@
 """Keys that the primary shares with other datacenters (docs/design/replication.md)."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 from functools import partial

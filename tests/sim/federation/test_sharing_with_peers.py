@@ -1,7 +1,5 @@
 """A service is shared with a peer and withdrawn again by flags, in any datacenter of a federation."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

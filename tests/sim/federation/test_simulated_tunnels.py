@@ -1,7 +1,5 @@
 """The simulation's NAT and reverse tunnels, with the real resources of the gateways."""
 
-from __future__ import annotations
-
 from itertools import permutations
 from unittest import mock
 

@@ -1,7 +1,5 @@
 """The simulation itself: ordinary procedures work in it, and its faults have their real effects."""
 
-from __future__ import annotations
-
 import signal
 from collections.abc import Callable
 from unittest import mock

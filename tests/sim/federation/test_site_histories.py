@@ -1,7 +1,5 @@
 """Histories with sites behind NAT, absences and read replicas, and the proof that their checks can fail."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.sim.federation.layouts import outbound_sites, starts_from

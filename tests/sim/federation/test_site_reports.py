@@ -1,7 +1,5 @@
 """What the reports of whole agents say about outbound-only and often-offline sites."""
 
-from __future__ import annotations
-
 import json
 import re
 

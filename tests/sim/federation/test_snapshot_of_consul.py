@@ -1,7 +1,5 @@
 """Restores a recorded snapshot of Consul 1.16.4, with the records that later versions might add."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

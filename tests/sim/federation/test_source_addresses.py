@@ -3,8 +3,6 @@
 See docs/design/tunnels.md.
 """
 
-from __future__ import annotations
-
 import pytest
 
 from tests.sim.federation.layouts import only_primary, starts_from

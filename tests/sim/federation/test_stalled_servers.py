@@ -1,7 +1,5 @@
 """A server whose state does not advance says so, stops relying on that state, and recovers."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager
 from unittest import mock

@@ -1,7 +1,5 @@
 """The command that `status` advises after a deliberate denial makes the call work."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.sim.federation.layouts import hub_and_branch, starts_from

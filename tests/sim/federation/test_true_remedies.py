@@ -1,7 +1,5 @@
 """On a hub with two shops, each view names the real cause, and its remedy ends the finding."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

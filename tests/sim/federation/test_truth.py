@@ -1,7 +1,5 @@
 """Every view at the hub names the fault that was injected, and none stays red after its end."""
 
-from __future__ import annotations
-
 import random
 import re
 from collections.abc import Iterable, Iterator, Sequence

@@ -1,7 +1,5 @@
 """Only data whose migration to 0.2.0 is unfinished are refused, and they stay as they are."""
 
-from __future__ import annotations
-
 from contextlib import nullcontext
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Each state of a unit at a site is its view of a state that a primary had, and the checks can fail."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

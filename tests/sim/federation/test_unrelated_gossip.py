@@ -3,8 +3,6 @@
 See docs/design/gossip.md.
 """
 
-from __future__ import annotations
-
 import shutil
 
 import pytest

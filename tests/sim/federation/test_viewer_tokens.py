@@ -1,7 +1,5 @@
 """`acl viewer` on a client of a secondary. tests/interop/test_viewer_token.py looks for leaks."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

@@ -3,8 +3,6 @@
 The oracle is a new read, after every agent has forgotten all tokens.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 import re

@@ -1,7 +1,5 @@
 """The certificate of a service ends with its grant, and no other one does (docs/design/envoy.md)."""
 
-from __future__ import annotations
-
 import pytest
 
 from proconsul.domain.mesh.ca.types import IssuedCert

@@ -3,8 +3,6 @@
 See docs/design/consensus.md.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterable
 

@@ -4,8 +4,6 @@
 `left_out.toml`.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field

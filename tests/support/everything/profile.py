@@ -4,8 +4,6 @@ dc1 is the primary, and relays together with dc2. The branch dc3 and the full me
 dc9 is a peer of dc1. In each of them, `web` calls `api` in all datacenters that it can reach.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Callable, Iterable, Sequence

@@ -4,8 +4,6 @@ Each check first sees the access work. It then waits for the time that the secur
 tries once. All other access must still work at that moment.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from functools import partial

@@ -1,7 +1,5 @@
 """The real commands on the real HTTP handlers, endpoints and state, without sockets and Raft."""
 
-from __future__ import annotations
-
 import json
 import re
 import shutil

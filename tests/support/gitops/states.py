@@ -1,7 +1,5 @@
 """Generates config entries of all kinds. The servers decide which of them fit together."""
 
-from __future__ import annotations
-
 import json
 from base64 import b64encode
 from collections.abc import Callable

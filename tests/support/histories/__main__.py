@@ -1,7 +1,5 @@
 """Plays random histories in simulated federations. The exit status is 1 if one fails."""
 
-from __future__ import annotations
-
 import argparse
 import io
 import re

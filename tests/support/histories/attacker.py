@@ -3,8 +3,6 @@
 Each attack raises `SafetyViolation` if it succeeds. The datacenter's own programs keep running.
 """
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 from collections.abc import Collection, Iterator

@@ -12,8 +12,6 @@ that no gateway hides a fault. These checks get no second attempt:
   A confined datacenter may keep those from before.
 """
 
-from __future__ import annotations
-
 import random
 import re
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """How long calls between services may fail after each kind of step."""
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from math import inf
 

@@ -1,7 +1,5 @@
 """Applications that use keys, locks and the mesh during a whole history. They never retry."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import json

@@ -7,8 +7,6 @@ Two servers have met once they could reach each other for 15 s. After an excused
 once to an earlier value.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from enum import StrEnum
 from typing import Any

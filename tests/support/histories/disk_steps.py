@@ -1,7 +1,5 @@
 """The steps that give a machine the wrong past or the wrong neighbours, and the recoveries."""
 
-from __future__ import annotations
-
 import re
 from collections import defaultdict
 from typing import NamedTuple

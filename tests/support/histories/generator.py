@@ -6,8 +6,6 @@ dc2 are b1, b2, ... A target is a machine, a datacenter or "all". The generator 
 will succeed, so later ones may be refused or have no effect.
 """
 
-from __future__ import annotations
-
 import random
 from dataclasses import dataclass, replace
 

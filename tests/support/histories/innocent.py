@@ -10,8 +10,6 @@ A step waits for a `calm` if it would give a second server of a datacenter a new
 address by which machines or datacenters can find each other.
 """
 
-from __future__ import annotations
-
 import logging
 from collections import Counter
 from contextlib import suppress

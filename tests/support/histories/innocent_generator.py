@@ -1,7 +1,5 @@
 """Draws the layouts and the steps of histories that have only innocent events (`innocent.py`)."""
 
-from __future__ import annotations
-
 import random
 
 INNOCENT_SEEDS = range(400_000, 500_000)

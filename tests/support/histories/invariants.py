@@ -25,8 +25,6 @@ unexpected exception in an agent. A write that a consistent read lacks, a late d
 expelled key get no second attempt.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from itertools import product

@@ -1,7 +1,5 @@
 """What the federation has promised its operator during a history. The invariants compare it with reality."""
 
-from __future__ import annotations
-
 import gzip
 from collections import defaultdict
 from collections.abc import Callable

@@ -4,8 +4,6 @@ The operator knows which machines lost their disks and which commands failed. An
 has to heal by itself, or to appear in the status.
 """
 
-from __future__ import annotations
-
 import re
 import shlex
 from collections.abc import Callable, Iterator

@@ -4,8 +4,6 @@ Calls from the peer and the gateway must follow the intentions in the end, but h
 no accidents, and the operator establishes a disconnected peering again without asking why it failed.
 """
 
-from __future__ import annotations
-
 import re
 import shlex
 

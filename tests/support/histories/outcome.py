@@ -1,7 +1,5 @@
 """The result of a history."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 
 from tests.support.histories.generator import History

@@ -1,7 +1,5 @@
 """Lets a step say that it cannot be attempted, which is neither a failure nor a refusal."""
 
-from __future__ import annotations
-
 
 class Impossible(Exception):
     """A step cannot be attempted, as when its machine is gone. The product was not asked."""

@@ -1,7 +1,5 @@
 """Restores and recoveries of a quorum, with what each means for the acknowledged writes."""
 
-from __future__ import annotations
-
 import json
 import logging
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """The refusals that the model expects. Any other refusal fails the history."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection
 from math import inf

@@ -4,8 +4,6 @@ Values are unique and name their key, as in "<x:17>". A lock is a key whose valu
 acquiring and releasing it are compare-and-set operations. A restore is a write to every key.
 """
 
-from __future__ import annotations
-
 import gzip
 import re
 from collections.abc import Callable, Iterator, Mapping

@@ -3,8 +3,6 @@
 The changes have names of their own, so that they affect no call between the history's services.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Iterator

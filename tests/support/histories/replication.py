@@ -5,8 +5,6 @@
 - `Federation.Arrival` counts a site only if it has the primary's state at the call, or a later one.
 """
 
-from __future__ import annotations
-
 import re
 from collections import Counter, defaultdict
 from collections.abc import Iterator

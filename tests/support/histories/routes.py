@@ -9,8 +9,6 @@ The rules are those of docs/how-to/add-a-site.md. They do not use the product's 
 - Within a minute after the last link is repaired, new calls and pooled RPCs take the direct link.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from itertools import permutations

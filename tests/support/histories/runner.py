@@ -1,7 +1,5 @@
 """Plays a history, ends its faults, and checks the invariants."""
 
-from __future__ import annotations
-
 import logging
 import re
 import traceback

@@ -1,7 +1,5 @@
 """Writes shared keys during a history, and checks all their copies (docs/design/replication.md)."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import re

@@ -8,8 +8,6 @@
 - A pruned machine is not listed again, and its key and tokens stay out like all revoked ones.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """The steps of a history. A refusal raises `AssertionError`, and an unmet precondition `Impossible`."""
 
-from __future__ import annotations
-
 from contextlib import nullcontext, suppress
 
 from proconsul.pki.agent_ca import new_key

@@ -4,8 +4,6 @@ It reads the tables, and narrows them for a branch with the functions that serve
 `federation.sync`, and compares decoded rows, so it shares no encoding, hash or cache with what it checks.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from enum import StrEnum
 from typing import Any

@@ -1,7 +1,5 @@
 """Clients of the simulated servers. Their operations and results are the history to be checked."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import TYPE_CHECKING
 

@@ -1,7 +1,5 @@
 """Virtual time: a queue of events, each of which belongs to a run of a process."""
 
-from __future__ import annotations
-
 import heapq
 from collections.abc import Callable
 

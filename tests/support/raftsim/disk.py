@@ -1,7 +1,5 @@
 """A server's disk: the data that survives a crash, and failures of writes."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 

@@ -4,8 +4,6 @@ Few kinds at a time find more errors than all together ("swarm testing", Groce e
 comes from FoundationDB: servers are cut off one by one, and reconnected in another order.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from functools import partial
 from typing import TYPE_CHECKING

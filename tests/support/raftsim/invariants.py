@@ -5,8 +5,6 @@ record, which includes each entry's predecessor. By induction, two logs that sha
 before it. So the newest committed entry shows whether a leader has all of them.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, NamedTuple

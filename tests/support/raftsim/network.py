@@ -1,7 +1,5 @@
 """The network between simulated servers: delay, loss, duplication, reordering, cuts."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from functools import partial
 from typing import TYPE_CHECKING

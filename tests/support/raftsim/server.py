@@ -4,8 +4,6 @@ It does the same as `raft`: it executes outputs in their order, writes the pendi
 committed entries, and answers clients.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import TYPE_CHECKING

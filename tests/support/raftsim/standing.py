@@ -6,8 +6,6 @@ and the setting aside of data are left to the simulated federation.
 See docs/design/consensus.md.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING

@@ -1,7 +1,5 @@
 """Servers, clients, network and faults for one seed, from the first boot to the last check."""
 
-from __future__ import annotations
-
 import random
 from collections import deque
 from collections.abc import Sequence

@@ -4,8 +4,6 @@ It leaves out what no server can survive or detect: the loss of a whole quorum's
 looks intact because it was reverted block by block.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from proconsul.domain.operator.standing import EMPTY, INTACT

@@ -1,7 +1,5 @@
 """What the administrator of a simulated site does and sees."""
 
-from __future__ import annotations
-
 import re
 from types import SimpleNamespace
 from typing import Any

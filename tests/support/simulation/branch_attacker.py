@@ -3,8 +3,6 @@
 It dials the server port itself, and so reaches more than any gateway routes.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Iterable

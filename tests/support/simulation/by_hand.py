@@ -1,7 +1,5 @@
 """Simulated agents with a hand-written configuration, and without the managed CA."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Counts the objects that running agents keep alive."""
 
-from __future__ import annotations
-
 import gc
 from collections import Counter, deque
 from collections.abc import Iterable, Iterator

@@ -4,8 +4,6 @@ Commands are blocking code. Each runs in a greenlet, which lets the simulation c
 command sleeps or waits for a socket.
 """
 
-from __future__ import annotations
-
 import asyncio
 import io
 import os

@@ -4,8 +4,6 @@ A block-level copy, such as the snapshot of a virtual machine, keeps the numbers
 directory can be copied like that, so `seams.py` shows the numbers of the original to simulated processes.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 from dataclasses import dataclass

@@ -5,8 +5,6 @@ takes resources from the function behind the xDS server, with its token, instead
 Envoy, it keeps them while the agent is away or refuses it. It fails on a filter that it does not know.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import logging

@@ -1,7 +1,5 @@
 """Envoy's active TCP health checks, with the intervals and thresholds of a cluster's resource."""
 
-from __future__ import annotations
-
 import logging
 import re
 from collections.abc import Callable

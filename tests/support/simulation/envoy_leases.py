@@ -1,7 +1,5 @@
 """Closes the connections of services whose filter chain has lost a lease (docs/design/envoy.md)."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

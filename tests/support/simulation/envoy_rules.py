@@ -1,7 +1,5 @@
 """How the model of Envoy reads its resources: addresses, endpoints, filter chains and RBAC."""
 
-from __future__ import annotations
-
 import re
 import zlib
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """The mutual TLS of the model of Envoy."""
 
-from __future__ import annotations
-
 import ssl
 from collections.abc import Mapping
 from functools import lru_cache

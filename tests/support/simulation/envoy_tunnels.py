@@ -3,8 +3,6 @@
 Only the sockets and the copying are replaced.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import closing, contextmanager, suppress

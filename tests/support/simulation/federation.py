@@ -9,8 +9,6 @@
 docs/testing.md#the-simulation says what is real, and what is left out.
 """
 
-from __future__ import annotations
-
 import gc
 import logging
 import os

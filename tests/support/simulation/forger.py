@@ -1,7 +1,5 @@
 """An attacker with mesh certificates, who has reached the network of the called service."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from datetime import UTC, datetime

@@ -1,7 +1,5 @@
 """What an attacker fabricates with the keys and the state of a server. Invented names contain `MARK`."""
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta

@@ -1,7 +1,5 @@
 """Defines groups of datacenters in a simulated federation, and reads them as clients do."""
 
-from __future__ import annotations
-
 import http.client
 from collections.abc import Iterable
 from typing import Any

@@ -1,7 +1,5 @@
 """Generates a request for any RPC from its type, and aims it at real objects by the names of its fields."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Mapping, Sequence
 from contextlib import suppress

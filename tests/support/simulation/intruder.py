@@ -1,7 +1,5 @@
 """Sends forgeries to servers and sidecars. It reaches their ports directly, so no gateway hides a fault."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import ssl

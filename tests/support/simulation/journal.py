@@ -3,8 +3,6 @@
 With `PROCONSUL_SIM_LOG=FILE`, the whole log of the last simulation is written to that file.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import re

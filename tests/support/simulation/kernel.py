@@ -4,8 +4,6 @@ Each process has its own loop object. The running loop therefore identifies the 
 and address apply, and a crash simply drops the callbacks of one loop: no `finally` block runs.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from asyncio.sslproto import SSLProtocol

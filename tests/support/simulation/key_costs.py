@@ -1,7 +1,5 @@
 """Measures what shared keys cost the spokes of a simulated hub. Each result is that of the worst spoke."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager

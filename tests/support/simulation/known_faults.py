@@ -13,8 +13,6 @@ and the predictions of `what-if` (`test_predictions.py`). Expiring roots, restor
 `test_true_remedies.py`, because they cannot be undone.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, replace

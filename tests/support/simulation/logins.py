@@ -1,7 +1,5 @@
 """Logins of workloads, with an auth method whose key the test holds."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import jwt

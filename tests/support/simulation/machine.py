@@ -3,8 +3,6 @@
 The methods are plain functions. Those that wait let the whole federation run in the meantime.
 """
 
-from __future__ import annotations
-
 import asyncio
 import http.client
 import json

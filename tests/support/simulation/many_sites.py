@@ -1,7 +1,5 @@
 """A hub with many spokes, which is built without the checks of all pairs that `Federation` makes."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Collection, Iterable, Mapping
 from functools import partial

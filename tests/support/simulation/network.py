@@ -4,8 +4,6 @@ Buffers have no limit. As on a real network, a peer that lost power or is behind
 reset: connections to it stall, and then time out.
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import os

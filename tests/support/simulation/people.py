@@ -1,7 +1,5 @@
 """What people do in the simulated federation (docs/design/certificates.md)."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from proconsul.domain.mesh.ca.types import IssuedCert

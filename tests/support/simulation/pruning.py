@@ -1,7 +1,5 @@
 """Makes a leader prune the membership record now, instead of within days."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from unittest import mock
 

@@ -1,7 +1,5 @@
 """Fills the membership record of a simulated federation, and measures what its changes cost."""
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import time

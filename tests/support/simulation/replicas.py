@@ -1,7 +1,5 @@
 """Makes the servers of a simulated federation compare their states now, instead of within five minutes."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from tests.support.simulation.federation import Federation

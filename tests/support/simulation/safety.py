@@ -1,7 +1,5 @@
 """The failure that nothing may retry. An `AssertionError` only means "not yet" to a loop that waits."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 

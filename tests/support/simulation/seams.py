@@ -4,8 +4,6 @@ This is the complete list of differences between a simulated agent and a real on
 hooks for it.
 """
 
-from __future__ import annotations
-
 import _ssl
 import asyncio
 import ctypes

@@ -1,7 +1,5 @@
 """Plants secrets in a datacenter, and collects those that its machines create. Each has a label."""
 
-from __future__ import annotations
-
 import base64
 import json
 import re

@@ -1,7 +1,5 @@
 """Services with sidecars on simulated machines, set up by hand or by `services add`."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 import shlex

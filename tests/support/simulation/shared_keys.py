@@ -1,7 +1,5 @@
 """Shares keys in a simulated federation, and reads the copies and their findings."""
 
-from __future__ import annotations
-
 import base64
 from collections.abc import Mapping
 from typing import Any

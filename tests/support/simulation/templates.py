@@ -4,8 +4,6 @@
 child restores them from a backup. The children of one template therefore run one after another.
 """
 
-from __future__ import annotations
-
 import fcntl
 import os
 import random

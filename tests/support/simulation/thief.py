@@ -1,7 +1,5 @@
 """An attacker with a copy of a machine's disk, who reaches the server port of every server."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Reads the verdict of each view that an operator has, in one form in which they can be compared."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Sequence

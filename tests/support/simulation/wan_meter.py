@@ -4,8 +4,6 @@ The payload is real, with its TLS. Packets are estimated on the high side: each 
 acknowledgement of its own, and both ends send TCP keepalives. The model of Envoy sends no health checks.
 """
 
-from __future__ import annotations
-
 import math
 import re
 from collections import Counter

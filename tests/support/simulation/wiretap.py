@@ -4,8 +4,6 @@ It uses none of the product's decoders. It does not decrypt gossip, and misses a
 frame has split.
 """
 
-from __future__ import annotations
-
 import base64
 import re
 import uuid

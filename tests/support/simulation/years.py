@@ -1,7 +1,5 @@
 """Lets years pass in a simulated federation, and reads the authorities that its sites use."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """What `AclFilter` shows of a result, and what it reports as hidden."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec import UNSET
 

@@ -1,7 +1,5 @@
 """Tokens to authorizers: from a server's state, and by asking others (agent/consul/acl_test.go)."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 from unittest import mock

@@ -1,7 +1,5 @@
 """Permissions on an agent (agent/acl_test.go): its services, checks, members, and its master token."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Awaitable, Callable

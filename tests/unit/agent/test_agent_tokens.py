@@ -1,7 +1,5 @@
 """The agent's own tokens: which one counts, who hears of changes, what stays."""
 
-from __future__ import annotations
-
 import json
 import logging
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The services and checks of an agent are limited together, but only requests over HTTP are refused."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

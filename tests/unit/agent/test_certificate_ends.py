@@ -1,7 +1,5 @@
 """Certificates in use are named in the log, measured, and warned of before they end."""
 
-from __future__ import annotations
-
 import logging
 import time
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A client that has just started knows no server: calls wait for one instead of failing immediately."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 from unittest.mock import Mock

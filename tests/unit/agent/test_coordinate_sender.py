@@ -1,7 +1,5 @@
 """Coordinates that cannot be sent are complained of, as in Consul, but not at every attempt."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import random

@@ -1,7 +1,5 @@
 """Commands of operators, run on a store of keys in memory."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import json

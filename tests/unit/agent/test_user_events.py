@@ -1,7 +1,5 @@
 """User events: whom they are meant for, how they travel, what an agent remembers."""
 
-from __future__ import annotations
-
 import itertools
 from typing import NamedTuple
 

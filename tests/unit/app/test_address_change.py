@@ -3,8 +3,6 @@
 See docs/design/tunnels.md.
 """
 
-from __future__ import annotations
-
 from ipaddress import ip_address
 from types import SimpleNamespace
 from typing import Any

@@ -1,7 +1,5 @@
 """`auto_reload_config`: changed files are read once, when they are whole."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 

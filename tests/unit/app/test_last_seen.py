@@ -1,7 +1,5 @@
 """`server_rejoin_age_max`."""
 
-from __future__ import annotations
-
 import time
 from pathlib import Path
 

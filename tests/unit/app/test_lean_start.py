@@ -1,7 +1,5 @@
 """An agent runs on every machine, so it loads large libraries only when it needs them."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 

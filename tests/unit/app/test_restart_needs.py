@@ -1,7 +1,5 @@
 """How an agent notices that another release is installed."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from proconsul.app.restart_needs import installed_release

@@ -1,7 +1,5 @@
 """What HTTPS and gRPC present and trust after a reload."""
 
-from __future__ import annotations
-
 import shutil
 import ssl
 from contextlib import suppress

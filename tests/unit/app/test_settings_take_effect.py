@@ -1,7 +1,5 @@
 """What an operator sets arrives where it works. A setting that is read and then forgotten promises safety."""
 
-from __future__ import annotations
-
 import ipaddress
 import re
 import ssl

@@ -1,7 +1,5 @@
 """Metrics arrive at statsd, DogStatsD and statsite as these understand them."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The watches of an agent's configuration: which handlers there are, and what is refused."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import json

@@ -1,7 +1,5 @@
 """The audit log records a list of tokens that travels as a delta, and never fails the call."""
 
-from __future__ import annotations
-
 from typing import Any
 from unittest.mock import Mock
 

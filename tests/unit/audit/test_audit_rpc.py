@@ -1,7 +1,5 @@
 """A server records every write that reaches its port, whatever the sender, and no secret in it."""
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import json

@@ -1,7 +1,5 @@
 """The `audit` block is read as Consul Enterprise documents it."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

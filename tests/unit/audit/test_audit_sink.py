@@ -1,7 +1,5 @@
 """A sink writes every line once or counts it as lost, and never blocks its caller."""
 
-from __future__ import annotations
-
 import os
 import socket
 import time

@@ -1,7 +1,5 @@
 """A tiny HTTP server in an agent's place, for commands."""
 
-from __future__ import annotations
-
 import json
 import threading
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The table of all commands that read a text file, each with a small sample."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import NamedTuple

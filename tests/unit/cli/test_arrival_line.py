@@ -1,7 +1,5 @@
 """The line that says where a change is."""
 
-from __future__ import annotations
-
 from unittest import mock
 
 import pytest

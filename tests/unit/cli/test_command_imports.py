@@ -3,8 +3,6 @@
 The imports are read from the source, because one process for each command would take a minute.
 """
 
-from __future__ import annotations
-
 import ast
 from collections.abc import Iterable, Iterator
 from functools import cache

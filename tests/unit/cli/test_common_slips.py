@@ -1,7 +1,5 @@
 """A command that is nearly right gets the spelling that was meant."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Completion by the protocol of bash's `complete -C`."""
 
-from __future__ import annotations
-
 import pytest
 
 from proconsul.cli.main import main

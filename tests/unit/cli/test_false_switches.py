@@ -1,7 +1,5 @@
 """A flag that forces something or widens a deletion is off with `=false`."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

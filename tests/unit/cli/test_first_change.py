@@ -1,7 +1,5 @@
 """The exercise of CONTRIBUTING.md, as its reader does it: a command with its test."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """Help explains by examples that work, and a wrong command line is answered in few lines."""
 
-from __future__ import annotations
-
 import io
 import re
 import shlex

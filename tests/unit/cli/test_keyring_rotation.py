@@ -1,7 +1,5 @@
 """`keyring -rotate` outlasts a query that gossip did not bring to every member."""
 
-from __future__ import annotations
-
 from unittest import mock
 
 import pytest

@@ -1,7 +1,5 @@
 """`lock` never leaves its job running without the lock."""
 
-from __future__ import annotations
-
 import os
 import pty
 import signal

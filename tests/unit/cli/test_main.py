@@ -1,7 +1,5 @@
 """Commands against a tiny HTTP server: requests, output, status, and what gets imported."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Our own commands give JSON in one way, and the help lists each by its task."""
 
-from __future__ import annotations
-
 import inspect
 import json
 import re

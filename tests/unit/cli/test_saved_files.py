@@ -1,7 +1,5 @@
 """Every command reads a file as people save it, or refuses it with the cause."""
 
-from __future__ import annotations
-
 import codecs
 import json
 import re

@@ -1,7 +1,5 @@
 """What single commands do with unusual files. `test_saved_files.py` has the rules that all share."""
 
-from __future__ import annotations
-
 import io
 import json
 import os

@@ -1,7 +1,5 @@
 """The token of a sign-in goes only to the agent that has issued it, and only its owner uses it."""
 
-from __future__ import annotations
-
 import os
 import time
 from pathlib import Path

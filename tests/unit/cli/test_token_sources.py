@@ -1,7 +1,5 @@
 """Where commands take their token from."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

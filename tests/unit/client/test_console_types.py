@@ -1,7 +1,5 @@
 """The TypeScript types that are generated for the console."""
 
-from __future__ import annotations
-
 import pytest
 
 from scripts.client.typescript import API_TYPES, generate_types

@@ -1,7 +1,5 @@
 """The generated methods and models: they are current, light and typed, and they lose no field."""
 
-from __future__ import annotations
-
 import copy
 import inspect
 import json

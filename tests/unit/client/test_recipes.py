@@ -1,7 +1,5 @@
 """The decisions of watches, locks and registrations, in virtual time."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

@@ -1,7 +1,5 @@
 """Both transports against a server that follows a script."""
 
-from __future__ import annotations
-
 import asyncio
 import io
 import os

@@ -1,7 +1,5 @@
 """Which of several processes with one identity yields, and whose claims count (docs/design/gossip.md)."""
 
-from __future__ import annotations
-
 import random
 from itertools import permutations
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A certificate counts only with the key, the names and the role of a listed machine."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 

@@ -1,7 +1,5 @@
 """Server lists: who is asked, in which order, and what the tags mean."""
 
-from __future__ import annotations
-
 from random import Random
 from typing import override
 

@@ -1,7 +1,5 @@
 """The servers of a pool are found without looking at all members."""
 
-from __future__ import annotations
-
 from proconsul.cluster.server_index import NAMESAKES_MAX, ServerIndex
 from proconsul.cluster.server_meta import SERVERS_MAX, ServerMeta
 from proconsul.gossip.core.serf import MemberEventKind as Kind

@@ -4,8 +4,6 @@
 existing file, because released servers announce that capability already.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from importlib import import_module

@@ -1,7 +1,5 @@
 """What a real leader refuses, and what it logs, beside a server that lacks a capability."""
 
-from __future__ import annotations
-
 import uuid
 from collections.abc import Iterator
 from typing import Any

@@ -1,7 +1,5 @@
 """Our files state their version, and one that cannot be read is never overwritten."""
 
-from __future__ import annotations
-
 import errno
 import json
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Guards in the log and in snapshots, and the form of portable records there."""
 
-from __future__ import annotations
-
 import pytest
 
 from proconsul.compat.capabilities import Capability

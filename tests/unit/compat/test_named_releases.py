@@ -1,7 +1,5 @@
 """The source names a release of ours only where it reads stored data, or reports a site as too old."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """A stored field, kind or command cannot be added without a new capability (docs/design/compatibility.md)."""
 
-from __future__ import annotations
-
 import pytest
 
 from proconsul.compat.capabilities import Capability

@@ -1,7 +1,5 @@
 """Address settings may be templates that choose among the machine's addresses, as go-sockaddr has them."""
 
-from __future__ import annotations
-
 import ipaddress
 from typing import Any
 

@@ -1,7 +1,5 @@
 """`agent_ca.enabled` refuses settings that would weaken it or be ignored."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

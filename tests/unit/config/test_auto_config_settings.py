@@ -1,7 +1,5 @@
 """The examples of the guides load, and unsafe settings of `auto_config` are refused."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

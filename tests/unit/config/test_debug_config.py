@@ -1,7 +1,5 @@
 """`DebugConfig`, in which programs look for addresses, ports and settings."""
 
-from __future__ import annotations
-
 import ipaddress
 import json
 from typing import Any

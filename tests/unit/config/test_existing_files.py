@@ -3,8 +3,6 @@
 Each test is one kind of setting that stands in many real files.
 """
 
-from __future__ import annotations
-
 import ipaddress
 import json
 from pathlib import Path

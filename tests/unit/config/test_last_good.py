@@ -1,7 +1,5 @@
 """What the copy of an operator's files supplies, and what it never brings back (see `config.last_good`)."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

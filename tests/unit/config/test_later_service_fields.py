@@ -1,7 +1,5 @@
 """What Consul 1.9 to 1.22 added to services and checks is known in configuration files."""
 
-from __future__ import annotations
-
 import ipaddress
 
 import pytest

@@ -1,7 +1,5 @@
 """What the agent makes of files and flags: defaults, merging, conversion, node id, reload."""
 
-from __future__ import annotations
-
 import base64
 import ipaddress
 from pathlib import Path

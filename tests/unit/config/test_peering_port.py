@@ -1,7 +1,5 @@
 """Where a server listens for cluster peers."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

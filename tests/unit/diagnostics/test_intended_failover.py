@@ -1,7 +1,5 @@
 """The list of calls, the list of services and `mesh why` agree on what differs from the intended state."""
 
-from __future__ import annotations
-
 from itertools import product
 
 import pytest

@@ -1,7 +1,5 @@
 """Values in the code, for tests that compare pages with them."""
 
-from __future__ import annotations
-
 from importlib import import_module
 from operator import attrgetter
 

@@ -1,7 +1,5 @@
 """The README is short, and each of its sentences and table rows names its evidence in claims.toml."""
 
-from __future__ import annotations
-
 import re
 import tomllib
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Numbers in docs/reference/divergence.md are those of the code: tests of behaviour use smaller ones."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

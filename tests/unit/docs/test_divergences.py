@@ -4,8 +4,6 @@ An entry is a list item; its key is the beginning of its text. The tests named m
 divergence is no more, or is another one.
 """
 
-from __future__ import annotations
-
 import ast
 import re
 import tomllib

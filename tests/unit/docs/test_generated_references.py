@@ -1,7 +1,5 @@
 """The pages in docs/reference are complete and current. test_documented_api.py tries them on agents."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterable

@@ -1,7 +1,5 @@
 """The pages name files, folders and headings that exist."""
 
-from __future__ import annotations
-
 import re
 import tomllib
 from functools import cache

@@ -1,7 +1,5 @@
 """The lists of docs/reference/ports-files-limits.md are those of the code."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Mapping
 from pathlib import Path

@@ -4,8 +4,6 @@ A claim is a sentence with "cannot" or "never", or any sentence in a column whos
 link stands before the sentence's full stop.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 

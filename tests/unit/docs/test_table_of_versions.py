@@ -1,7 +1,5 @@
 """The table of versions in docs/how-to/migrating.md, and the README, agree with compat/releases.py."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from proconsul import CONSUL_VERSION, WIRE_VERSION

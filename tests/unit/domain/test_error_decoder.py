@@ -1,7 +1,5 @@
 """An error keeps its class across RPC, and no other module searches messages."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The rule that decides when a root is replaced (docs/design/certificates.md)."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

@@ -1,7 +1,5 @@
 """A client's certificate: got from any server that issues one, shown immediately, renewed, and got anew."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import time

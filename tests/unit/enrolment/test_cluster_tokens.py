@@ -1,7 +1,5 @@
 """The token that a server has chosen at its enrolment is revoked with it (docs/design/envoy.md)."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -3,8 +3,6 @@
 See docs/design/membership-record.md.
 """
 
-from __future__ import annotations
-
 import json
 import shlex
 from dataclasses import replace as changed

@@ -3,8 +3,6 @@
 See docs/design/calls.md.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The two ends of an enrolment connection, each against a hostile peer."""
 
-from __future__ import annotations
-
 import asyncio
 import ssl
 from contextlib import ExitStack, suppress

@@ -1,7 +1,5 @@
 """What an invitation gives, to whom, and how often."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from contextvars import ContextVar

@@ -1,7 +1,5 @@
 """Which tokens a leader creates for machines, and which it deletes or lists."""
 
-from __future__ import annotations
-
 from contextlib import nullcontext
 from typing import Any
 

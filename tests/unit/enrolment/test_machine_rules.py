@@ -1,7 +1,5 @@
 """Which keys, roles, service names and tokens a machine may have."""
 
-from __future__ import annotations
-
 from contextlib import nullcontext
 from typing import Any
 from unittest import mock

@@ -1,7 +1,5 @@
 """The tokens of an enrolled client or gateway write nothing that belongs to another machine."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Machines and datacenters that come back after they were admitted, revoked, lost or removed."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 

@@ -1,7 +1,5 @@
 """What a machine's key can claim, and what becomes of the tokens of older builds."""
 
-from __future__ import annotations
-
 import asyncio
 import uuid
 from unittest import mock

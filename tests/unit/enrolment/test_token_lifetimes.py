@@ -1,7 +1,5 @@
 """Which tokens of machines a leader creates, lists and deletes."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 from unittest import mock

@@ -1,7 +1,5 @@
 """A branch gets only what it can read, and a restriction that it cannot read is a denial."""
 
-from __future__ import annotations
-
 from typing import Annotated, Any
 
 import pytest

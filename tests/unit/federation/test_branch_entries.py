@@ -1,7 +1,5 @@
 """Which config entries a branch gets, and which of their fields."""
 
-from __future__ import annotations
-
 import base64
 import re
 from itertools import product

@@ -1,7 +1,5 @@
 """What counts of a branch's gateways, reports and figures (docs/design/branches.md)."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """How a read of a group blocks, and what it returns while members fail (docs/design/branches.md)."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import AsyncIterator

@@ -1,7 +1,5 @@
 """When `OverwriteLocalKeys` lets the primary's keys replace those of a site (docs/design/replication.md)."""
 
-from __future__ import annotations
-
 from unittest import mock
 
 import pytest

@@ -1,7 +1,5 @@
 """The declarations of outbound-only and often offline datacenters converge, and cut nobody off."""
 
-from __future__ import annotations
-
 from functools import reduce
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """`.directory` is read like all text files. Other encodings are refused, and never garbled."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

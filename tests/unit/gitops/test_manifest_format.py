@@ -1,7 +1,5 @@
 """The versions of the file `.directory`."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """A checkout that lacks an applied change cannot undo it, and one that has it needs no flag."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

@@ -3,8 +3,6 @@
 The docstring of `gitops` has the design.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

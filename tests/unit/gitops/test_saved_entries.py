@@ -1,7 +1,5 @@
 """Entries as people save them, with the real handlers and state."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

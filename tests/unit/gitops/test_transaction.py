@@ -3,8 +3,6 @@
 The docstring of `gitops` has the design.
 """
 
-from __future__ import annotations
-
 from itertools import chain
 from pathlib import Path
 from typing import Any

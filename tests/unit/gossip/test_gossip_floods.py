@@ -1,7 +1,5 @@
 """Floods of datagrams and events: the queues are limited, and other work goes on."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import random

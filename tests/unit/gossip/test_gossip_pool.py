@@ -1,7 +1,5 @@
 """Pools on a network in memory, in virtual time: membership, refusals, limits, conflicts, rejoin."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

@@ -1,7 +1,5 @@
 """One conformance suite for sockets and their in-memory twin."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import socket

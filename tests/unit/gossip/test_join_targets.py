@@ -1,7 +1,5 @@
 """What may be written as a node to join."""
 
-from __future__ import annotations
-
 import pytest
 
 from proconsul.gossip.targets import JoinTarget, TargetError, parse_target, resolve

@@ -1,7 +1,5 @@
 """Key operations on pools in memory: what is counted, what is refused, what is kept."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from base64 import b64encode

@@ -1,7 +1,5 @@
 """The file of gossip keys: made, read, replaced, refused."""
 
-from __future__ import annotations
-
 import json
 from base64 import b64encode
 from pathlib import Path

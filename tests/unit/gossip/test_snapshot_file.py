@@ -1,7 +1,5 @@
 """The snapshot file: appends, compaction, torn lines, unwritable places."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The SSH accounts of people, on a machine whose users, sshd and agent are stand-ins."""
 
-from __future__ import annotations
-
 import json
 import os
 import pwd

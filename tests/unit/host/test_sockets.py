@@ -1,7 +1,5 @@
 """The Unix sockets between the agent of `setup` and its Envoys."""
 
-from __future__ import annotations
-
 import socket
 from pathlib import Path
 

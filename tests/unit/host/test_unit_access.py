@@ -1,7 +1,5 @@
 """`setup` refuses an installation that its units could not run, such as the default one of uv or pipx."""
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 

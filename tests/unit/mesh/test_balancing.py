@@ -1,7 +1,5 @@
 """Which streams a server sends to other servers."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import ExitStack
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """What `connect dial` and a person's proxy report for the history."""
 
-from __future__ import annotations
-
 import asyncio
 from urllib.parse import parse_qs
 

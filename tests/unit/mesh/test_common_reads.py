@@ -1,7 +1,5 @@
 """Pods with local tokens share their queries for other datacenters, with the token that those would see."""
 
-from __future__ import annotations
-
 import asyncio
 from types import SimpleNamespace
 from typing import Any

@@ -1,7 +1,5 @@
 """A proxy with a person's token serves only her own user."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import socket

@@ -1,7 +1,5 @@
 """When `connect dial` and `connect proxy` end by themselves, and when a token does. The time is virtual."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import nullcontext

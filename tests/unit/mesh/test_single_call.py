@@ -1,7 +1,5 @@
 """`connect dial` and the built-in proxy's upstreams: whom they dial, whom they believe, and what they say."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

@@ -1,7 +1,5 @@
 """A condition of a later Consul never allows a call, wherever intentions are evaluated."""
 
-from __future__ import annotations
-
 import json
 from types import SimpleNamespace
 from typing import Any

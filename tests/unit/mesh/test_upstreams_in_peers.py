@@ -1,7 +1,5 @@
 """Registrations and config entries that name a peer, and dataplanes that call one through a real state."""
 
-from __future__ import annotations
-
 import uuid
 from typing import Any
 

@@ -1,7 +1,5 @@
 """`migrate check` names exactly the routes that our API gateway and Consul's treat differently."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The handshakes and the detectors of `migrate check`."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import ssl

@@ -1,7 +1,5 @@
 """Received bytes are handled in chunks, within a time slice, and hosts are served round-robin."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import ssl

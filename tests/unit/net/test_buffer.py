@@ -1,7 +1,5 @@
 """The receiving half of streams: what a broken one leaves behind."""
 
-from __future__ import annotations
-
 import weakref
 
 import pytest

@@ -1,7 +1,5 @@
 """DNS listeners: datagrams and streams, their limits, and the address that answers leave from."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import sys

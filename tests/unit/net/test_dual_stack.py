@@ -1,7 +1,5 @@
 """Either wildcard address accepts IPv4 and IPv6, and peers keep their plain addresses."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import socket

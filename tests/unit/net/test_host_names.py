@@ -1,7 +1,5 @@
 """All clients match names as Go does, with sockets and with event loops."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import ssl

@@ -1,7 +1,5 @@
 """What a peer of HTTP/2 can make either side keep."""
 
-from __future__ import annotations
-
 import asyncio
 import struct
 from contextlib import ExitStack

@@ -1,7 +1,5 @@
 """The keepalive of HTTP/2 measures the peer's silence, and not how busy we are."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

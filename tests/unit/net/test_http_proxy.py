@@ -1,7 +1,5 @@
 """Tunnels through an HTTP proxy, and the names of its faults."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import suppress

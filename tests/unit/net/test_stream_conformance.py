@@ -1,7 +1,5 @@
 """What every `Stream` promises: memory, TCP, TLS and yamux are held to the same."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager

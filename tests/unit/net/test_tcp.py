@@ -1,7 +1,5 @@
 """What is particular to TCP: bounds of the server, kinds of failure, peeking."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import threading

@@ -1,7 +1,5 @@
 """Every way a handshake fails has its type and says what to do."""
 
-from __future__ import annotations
-
 import asyncio
 import ssl
 from collections.abc import Awaitable

@@ -1,7 +1,5 @@
 """`tls_ecdh_curves` decides the handshakes of each port."""
 
-from __future__ import annotations
-
 import ssl
 from collections.abc import Iterator
 from contextlib import suppress

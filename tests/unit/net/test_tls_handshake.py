@@ -1,7 +1,5 @@
 """A peer may make a handshake expensive. The event loop continues, and other hosts are still served."""
 
-from __future__ import annotations
-
 import asyncio
 import ssl
 import threading

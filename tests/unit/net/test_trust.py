@@ -1,7 +1,5 @@
 """Files are read as Go reads them, also for clients whose TLS belongs to a library."""
 
-from __future__ import annotations
-
 import re
 import socket
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """What strangers and hostile dialers can do at the port for peers."""
 
-from __future__ import annotations
-
 import asyncio
 import ssl
 from collections.abc import AsyncIterator

@@ -1,7 +1,5 @@
 """What an acceptor answers for each state of a peering, and what a follower forwards, without a network."""
 
-from __future__ import annotations
-
 from typing import Any
 from unittest.mock import AsyncMock, Mock
 

@@ -1,7 +1,5 @@
 """What a peer learns from the exporter, and when."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import AsyncIterator

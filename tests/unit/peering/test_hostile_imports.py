@@ -1,7 +1,5 @@
 """What a peer cannot do with the resources that it sends (docs/design/peering.md)."""
 
-from __future__ import annotations
-
 import asyncio
 import tracemalloc
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """The services of peers in DNS and in prepared queries, on a server in memory."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import AsyncIterator
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """Reads of imported catalogs, on a server and its client in memory. tests/property has the wake-ups."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import AsyncIterator

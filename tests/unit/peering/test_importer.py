@@ -1,7 +1,5 @@
 """What the importer stores of a peer's resources, and what it removes."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

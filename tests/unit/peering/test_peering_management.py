@@ -1,7 +1,5 @@
 """The leader creates, renews, shows and deletes peerings. A stand-in exchanges the secret."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from typing import Any

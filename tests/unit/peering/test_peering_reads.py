@@ -1,7 +1,5 @@
 """What proxies and operators read about peers: trust bundles, and exported and imported services."""
 
-from __future__ import annotations
-
 from typing import Any
 from uuid import uuid4
 

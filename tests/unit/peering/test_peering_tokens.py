@@ -1,7 +1,5 @@
 """A token comes from the other cluster, so every value in it is checked."""
 
-from __future__ import annotations
-
 import json
 from base64 import b64decode, b64encode
 from typing import Any

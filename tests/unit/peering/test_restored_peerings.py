@@ -1,7 +1,5 @@
 """A restore rewinds neither the secrets of a peering nor its deletion."""
 
-from __future__ import annotations
-
 import io
 from typing import Any
 from uuid import uuid4

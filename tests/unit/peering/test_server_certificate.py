@@ -1,7 +1,5 @@
 """Who gets the certificate that peers trust, and how it follows the CA."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import aclosing
 from pathlib import Path

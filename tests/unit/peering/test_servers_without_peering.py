@@ -1,7 +1,5 @@
 """An agent sends requests about peerings in the form that its server knows, and explains if it knows none."""
 
-from __future__ import annotations
-
 from random import Random
 from unittest.mock import AsyncMock
 

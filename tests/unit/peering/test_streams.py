@@ -1,7 +1,5 @@
 """The life of a stream between real servers, and the causes that the dialer reports."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import aclosing
 from pathlib import Path

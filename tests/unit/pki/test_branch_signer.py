@@ -1,7 +1,5 @@
 """A branch's signer of the agents' CA, as a client sees it that checks only the chain and the name."""
 
-from __future__ import annotations
-
 import ssl
 from contextlib import suppress
 from datetime import UTC, datetime

@@ -1,7 +1,5 @@
 """Certificates as `tls` makes them: names, usages, signatures, file modes."""
 
-from __future__ import annotations
-
 import resource
 import signal
 import stat

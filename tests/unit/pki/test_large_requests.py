@@ -1,7 +1,5 @@
 """Requests, certificates and keys that would take long to load are refused before that."""
 
-from __future__ import annotations
-
 import time
 
 import pytest

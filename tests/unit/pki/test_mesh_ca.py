@@ -1,7 +1,5 @@
 """What the mesh CA signs for other datacenters, and what it refuses to."""
 
-from __future__ import annotations
-
 import base64
 from datetime import UTC, datetime, timedelta
 

@@ -1,7 +1,5 @@
 """Certificates, keys and names that the CAs of the mesh and of the agents refuse."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, timedelta
 from ipaddress import ip_network
 from typing import Any

@@ -1,7 +1,5 @@
 """The hosts that a web client finds in a certificate."""
 
-from __future__ import annotations
-
 from ipaddress import ip_address
 
 from cryptography import x509

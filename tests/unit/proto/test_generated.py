@@ -1,7 +1,5 @@
 """The generated classes and stubs are current, and malformed messages are refused."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

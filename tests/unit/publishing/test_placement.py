@@ -1,7 +1,5 @@
 """Which datacenters `services publish` believes."""
 
-from __future__ import annotations
-
 from unittest.mock import Mock
 
 import pytest

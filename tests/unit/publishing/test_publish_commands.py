@@ -1,7 +1,5 @@
 """`services publish` and `services unpublish` with a real agent, which has an edge but no Envoy."""
 
-from __future__ import annotations
-
 import io
 import json
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Real nodes on loopback TCP for the driver's tests."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterator
 from contextlib import suppress

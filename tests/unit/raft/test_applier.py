@@ -1,7 +1,5 @@
 """A caller that waits for an entry is notified about that entry, or that it is undecided."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterator
 from pathlib import Path

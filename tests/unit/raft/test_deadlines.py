@@ -1,7 +1,5 @@
 """Many futures, each with its own deadline, and one timer."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

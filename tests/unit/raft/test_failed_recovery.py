@@ -1,7 +1,5 @@
 """A recovery by `peers.json` that fails must leave the only copy of the data as it was."""
 
-from __future__ import annotations
-
 import errno
 import os
 from pathlib import Path

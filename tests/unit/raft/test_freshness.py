@@ -1,7 +1,5 @@
 """The age of a follower's state follows applied commit indexes, and not heartbeats."""
 
-from __future__ import annotations
-
 from proconsul.raft.freshness import ReplicaFreshness
 
 CURRENT = ReplicaFreshness(0.0).after_append(commit=5, applied=5, now=1.0)

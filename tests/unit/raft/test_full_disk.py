@@ -1,7 +1,5 @@
 """What a full disk, or a slow one, means for a `RaftNode`."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """Proposals wait for others only while that costs little, and never for long."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

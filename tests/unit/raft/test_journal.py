@@ -1,7 +1,5 @@
 """New entries are durable after one sync, in a journal in front of LMDB, whatever moment a crash picks."""
 
-from __future__ import annotations
-
 import os
 import shutil
 from pathlib import Path

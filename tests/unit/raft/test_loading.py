@@ -1,7 +1,5 @@
 """Snapshots on disk, and which of them goes with the log at the start."""
 
-from __future__ import annotations
-
 import shutil
 import time
 from pathlib import Path

@@ -1,7 +1,5 @@
 """`RaftNode` with real disks and sockets."""
 
-from __future__ import annotations
-
 import asyncio
 import io
 import shutil

@@ -1,7 +1,5 @@
 """A follower that returns as another program never gets an entry that would halt it."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """A pipeline passes on responses in order, however they arrive, and gives up on a silent follower."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """Snapshot archives: whole ones come back, all others are refused with Consul's messages."""
 
-from __future__ import annotations
-
 import gzip
 import io
 import json

@@ -1,7 +1,5 @@
 """Snapshots go on being taken, whatever one of them came to."""
 
-from __future__ import annotations
-
 import asyncio
 from types import SimpleNamespace
 from typing import Any

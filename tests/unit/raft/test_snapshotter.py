@@ -1,7 +1,5 @@
 """Snapshots that come from others: what is on disk after each way in which they may fail."""
 
-from __future__ import annotations
-
 import asyncio
 import io
 import threading

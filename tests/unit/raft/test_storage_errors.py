@@ -1,7 +1,5 @@
 """The log and the snapshots on a disk that fails: the error is reported, and earlier data stays."""
 
-from __future__ import annotations
-
 import errno
 import itertools
 import os

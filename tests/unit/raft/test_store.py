@@ -1,7 +1,5 @@
 """The log on disk."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """A server that has the former address of another member still counts only once."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Iterable
 from contextlib import AsyncExitStack

@@ -1,7 +1,5 @@
 """Raft's transport where the way to a server loses packets."""
 
-from __future__ import annotations
-
 import asyncio
 import tracemalloc
 from types import SimpleNamespace

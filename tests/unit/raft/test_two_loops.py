@@ -1,7 +1,5 @@
 """Raft on a thread of its own (that a busy server keeps its leader: `test_busy_server.py`)."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import AsyncIterator

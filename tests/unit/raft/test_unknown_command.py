@@ -1,7 +1,5 @@
 """A committed command that this server does not know stops it: skipping would split the state."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 

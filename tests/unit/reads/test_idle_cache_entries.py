@@ -1,7 +1,5 @@
 """The size of a cache follows the reads that still happen."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

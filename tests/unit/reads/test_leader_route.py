@@ -1,7 +1,5 @@
 """A busy client calls the leader directly, and leaves it when another server takes over."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import AsyncIterator

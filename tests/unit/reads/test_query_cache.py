@@ -1,7 +1,5 @@
 """Identical reads share one evaluation until the next commit."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

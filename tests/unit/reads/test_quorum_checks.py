@@ -3,8 +3,6 @@
 The server in these tests still believes that it leads, like one that has just been cut off.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AsyncExitStack, asynccontextmanager

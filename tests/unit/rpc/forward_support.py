@@ -1,7 +1,5 @@
 """A forwarder on a server whose leadership, routes and responses are set by the test."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Awaitable, Callable

@@ -1,7 +1,5 @@
 """How callers are identified, and how much memory their requests may use."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from typing import Any

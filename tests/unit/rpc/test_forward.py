@@ -1,7 +1,5 @@
 """Where a call is answered, and when it is repeated."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import random

@@ -1,7 +1,5 @@
 """A former leader does not pass on writes that their senders may have given up."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

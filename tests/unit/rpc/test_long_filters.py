@@ -1,7 +1,5 @@
 """A compiled filter needs a hundred times its size, so a long one needs permissions."""
 
-from __future__ import annotations
-
 from tests.support.single_server import error_of, leading_server, new_token
 
 LONG = " or ".join(["Node == a"] * 100)

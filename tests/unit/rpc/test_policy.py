@@ -1,7 +1,5 @@
 """The admission of every method, for every sender, in every state of a server."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import product
 from typing import Any

@@ -1,7 +1,5 @@
 """Limits on what a server responds in a second, as Consul has them since 1.14."""
 
-from __future__ import annotations
-
 import logging
 
 import pytest

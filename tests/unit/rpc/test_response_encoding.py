@@ -1,7 +1,5 @@
 """Long responses are the same bytes, whether they are encoded synchronously or in steps."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

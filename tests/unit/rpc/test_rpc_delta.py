@@ -1,7 +1,5 @@
 """Delta encoding restores the exact response, and its size follows the change."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

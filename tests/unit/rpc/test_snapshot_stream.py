@@ -1,7 +1,5 @@
 """The snapshot RPC over streams in memory: headers, bytes both ways, half-close, refusals."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import aclosing

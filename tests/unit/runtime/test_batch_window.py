@@ -1,7 +1,5 @@
 """A batch window stays open while events keep coming, but not for long."""
 
-from __future__ import annotations
-
 from proconsul.runtime.batch_window import QUIET_ITERATIONS, BatchWindow
 
 

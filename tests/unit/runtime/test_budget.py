@@ -1,7 +1,5 @@
 """Tests which requests the memory quota refuses, and when their memory is released."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Hashable
 

@@ -1,7 +1,5 @@
 """Commands: their output in chunks, their input, their end."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import os

@@ -1,7 +1,5 @@
 """Long bodies of many clients need bounded memory, and shorter ones do not wait for longer ones."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Hashable, Iterator

@@ -1,7 +1,5 @@
 """Slots that clients share. Time is virtual."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """Large modules are imported beside the event loop."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 import threading

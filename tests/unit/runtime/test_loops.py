@@ -1,7 +1,5 @@
 """Work on another thread's event loop."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import threading

@@ -1,7 +1,5 @@
 """Some builds of Python lack `os.memfd_create`."""
 
-from __future__ import annotations
-
 import os
 import ssl
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The fallbacks for other systems than Linux keep data durable and secrets private."""
 
-from __future__ import annotations
-
 import ctypes
 import errno
 import fcntl

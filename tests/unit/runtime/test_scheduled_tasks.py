@@ -1,7 +1,5 @@
 """Tasks that become ready together share the time of a loop iteration."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import weakref

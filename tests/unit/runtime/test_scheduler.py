@@ -1,7 +1,5 @@
 """Computations in batches share the event loop, on a clock that only their steps advance."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import weakref

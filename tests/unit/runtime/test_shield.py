@@ -1,7 +1,5 @@
 """A write outlives its caller, within limits."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import aclosing
 from functools import partial

@@ -1,7 +1,5 @@
 """A sign of life stays off the disk where it can, and other users cannot forge it."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """When shared work begins, is reused, and is cancelled."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

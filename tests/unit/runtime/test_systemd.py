@@ -1,7 +1,5 @@
 """A unit of `Type=notify` is notified when its agent is ready."""
 
-from __future__ import annotations
-
 import socket
 from pathlib import Path
 

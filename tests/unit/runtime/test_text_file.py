@@ -1,7 +1,5 @@
 """The one reader of text files."""
 
-from __future__ import annotations
-
 import codecs
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The tasks of small writes, DNS questions and cache entries are spread over loop iterations."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import socket

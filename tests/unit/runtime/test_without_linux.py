@@ -1,7 +1,5 @@
 """Real agents and commands in processes that lack Linux's calls. The macOS job runs this file too."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

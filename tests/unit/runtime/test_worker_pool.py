@@ -1,7 +1,5 @@
 """Threads for blocking calls: results, errors, and calls that nobody waits for any more."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 

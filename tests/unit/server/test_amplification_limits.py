@@ -1,7 +1,5 @@
 """Requests whose parts multiply with each other or with the state are refused."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """A request that holds the serving loop stops nobody's consensus or membership."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import time

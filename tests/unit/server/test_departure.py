@@ -1,7 +1,5 @@
 """Leaving: leadership that comes to a server on its way out is passed on."""
 
-from __future__ import annotations
-
 import asyncio
 from types import SimpleNamespace
 from typing import Any, cast

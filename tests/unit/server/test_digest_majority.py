@@ -1,7 +1,5 @@
 """Which digests may take a server out of service."""
 
-from __future__ import annotations
-
 import pytest
 
 from proconsul.rpc.methods.operator import StateDigest

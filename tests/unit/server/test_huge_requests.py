@@ -1,7 +1,5 @@
 """No field of any request crashes an endpoint or poisons the log, however large or odd it is."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Iterator
 from contextlib import suppress

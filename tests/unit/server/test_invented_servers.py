@@ -1,7 +1,5 @@
 """Thousands of members that claim to be servers cause no task and no connection each."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 from typing import Any
 

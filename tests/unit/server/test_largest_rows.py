@@ -1,7 +1,5 @@
 """Queries and permission checks on rows that are as large as the limits allow."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

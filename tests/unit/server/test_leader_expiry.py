@@ -1,7 +1,5 @@
 """A leader deletes what has expired, but not because its clock has jumped. The tests run its routines."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import AsyncIterator, Coroutine

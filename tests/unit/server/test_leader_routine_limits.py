@@ -1,7 +1,5 @@
 """Leader routines, replication and the CA bound the size of what they write."""
 
-from __future__ import annotations
-
 import asyncio
 import uuid
 from typing import Any

@@ -1,7 +1,5 @@
 """How a server takes up leadership, hands it over, and lets go of it."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

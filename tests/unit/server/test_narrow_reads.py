@@ -1,7 +1,5 @@
 """Reads that use an index return what a scan of all rows would, also after rows have changed."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from msgspec import UNSET

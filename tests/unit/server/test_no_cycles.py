@@ -4,8 +4,6 @@ The collector does not look again at objects that survived a slow run (`telemetr
 cycle would keep them for a day, and anybody can open connections.
 """
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import weakref

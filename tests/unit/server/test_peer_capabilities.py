@@ -1,7 +1,5 @@
 """What a server remembers of the other servers' capabilities after a restart."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """A service's token cannot give raw configuration to an Envoy, in which Lua would run shell commands."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Which servers count when a leader checks the capabilities for a command (docs/design/compatibility.md)."""
 
-from __future__ import annotations
-
 import random
 from types import SimpleNamespace
 from typing import Any

@@ -1,7 +1,5 @@
 """The metrics that a server reports regularly."""
 
-from __future__ import annotations
-
 import pytest
 
 from proconsul.app import server as module

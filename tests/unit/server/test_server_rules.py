@@ -1,7 +1,5 @@
 """The parts of a server that only decide: bootstrap, tags, who may join, restores."""
 
-from __future__ import annotations
-
 import io
 from collections.abc import Mapping
 from typing import Any

@@ -1,7 +1,5 @@
 """A server beside Consul's Raft log votes only once it has the leader's."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

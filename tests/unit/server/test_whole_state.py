@@ -1,7 +1,5 @@
 """A server that starts again responds from its whole state, or not yet: watchers take less for deletions."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 from types import SimpleNamespace

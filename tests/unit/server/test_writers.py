@@ -1,7 +1,5 @@
 """One client cannot fill the log with work that other writers have to wait for."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

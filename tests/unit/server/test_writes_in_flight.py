@@ -1,7 +1,5 @@
 """Permissions are evaluated by rows that no write in flight is about to change."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Hashable
 from typing import Any

@@ -1,7 +1,5 @@
 """A setting is declared once, and nothing copies it."""
 
-from __future__ import annotations
-
 import re
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """What the state refuses of ACLs, as Consul's does."""
 
-from __future__ import annotations
-
 import msgpack
 
 from proconsul.domain.acl.types import MANAGEMENT_RULES, ACLLink

@@ -1,7 +1,5 @@
 """Reads of tokens, policies, roles: what they find, in what order, and when they wake."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """A batch of replicated commands appears at once, also if it has several parts."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

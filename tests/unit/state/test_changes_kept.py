@@ -1,7 +1,5 @@
 """The registry of watches remembers recent changes, so that responses stay valid across other commits."""
 
-from __future__ import annotations
-
 import pytest
 
 from proconsul.state.sorted_rows import SortedRows

@@ -1,7 +1,5 @@
 """Which config entries the state refuses, as Consul's does, and how it keeps the others."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

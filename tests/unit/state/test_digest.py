@@ -1,7 +1,5 @@
 """The digest sees every row, and nothing of how a replica came by it."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from hashlib import sha256

@@ -1,7 +1,5 @@
 """What each peer may see, and which changes would break an exported chain."""
 
-from __future__ import annotations
-
 import uuid
 from typing import Any
 

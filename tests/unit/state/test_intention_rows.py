@@ -1,7 +1,5 @@
 """What the state refuses of intentions, as Consul's does."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from proconsul.domain.log.messages import MessageType

@@ -1,7 +1,5 @@
 """Only the command for copies changes the copies of shared keys (docs/design/replication.md)."""
 
-from __future__ import annotations
-
 from itertools import count, product
 
 import pytest

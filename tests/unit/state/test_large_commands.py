@@ -1,7 +1,5 @@
 """A small command that changes thousands of rows is atomic, and its cost is linear."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from itertools import chain
 from typing import Any

@@ -1,7 +1,5 @@
 """A snapshot restores every row that the state can hold, however large it is."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgpack

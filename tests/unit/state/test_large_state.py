@@ -1,7 +1,5 @@
 """Scans, config entries and restores in a large state."""
 
-from __future__ import annotations
-
 import sys
 import time
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The life of a peering in the state. tests/current/test_current_fuzzer.py compares it with Consul's."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

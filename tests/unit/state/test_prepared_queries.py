@@ -1,7 +1,5 @@
 """Which prepared query answers a name; what the log refuses."""
 
-from __future__ import annotations
-
 import re
 from typing import Any
 

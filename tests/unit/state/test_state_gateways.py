@@ -1,7 +1,5 @@
 """The table of services behind gateways: what writes to it, what reads it."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from proconsul.domain.base import encode

@@ -1,5 +1,3 @@
-from __future__ import annotations
-
 import pytest
 
 from proconsul.domain.catalog.types import CRITICAL, HealthCheck, RegisterRequest

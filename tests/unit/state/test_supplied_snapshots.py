@@ -1,7 +1,5 @@
 """A snapshot that a user supplies may not hide a huge or endless row."""
 
-from __future__ import annotations
-
 import io
 from collections.abc import Iterator
 from itertools import chain, repeat

@@ -1,7 +1,5 @@
 """Records in the table of system metadata."""
 
-from __future__ import annotations
-
 from proconsul.domain.log.messages import MessageType, encode_command
 from proconsul.domain.system_metadata import Record, SystemMetadataEntry
 from proconsul.state.fsm import Fsm

@@ -1,7 +1,5 @@
 """A write changes a row exactly if it does in Consul 1.16, whichever program has encoded it."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Every field, kind and value of a missing feature is reported."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any, get_args, get_origin
 

@@ -1,7 +1,5 @@
 """The machine's own figures."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from proconsul.telemetry.host_metrics import HostMetrics

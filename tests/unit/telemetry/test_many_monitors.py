@@ -1,7 +1,5 @@
 """A log line costs little more with many monitors than with one."""
 
-from __future__ import annotations
-
 import logging
 from contextlib import ExitStack, closing
 from unittest.mock import MagicMock, Mock

@@ -1,7 +1,5 @@
 """The metrics registry, against the shapes of go-metrics."""
 
-from __future__ import annotations
-
 import statistics
 
 import pytest

@@ -1,7 +1,5 @@
 """One registry for several threads."""
 
-from __future__ import annotations
-
 import gc
 import threading
 from typing import Any

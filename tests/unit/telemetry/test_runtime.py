@@ -1,7 +1,5 @@
 """What the process costs, in its metrics."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import os

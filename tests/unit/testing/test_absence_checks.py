@@ -1,7 +1,5 @@
 """Positive controls: each check for an absence detects a planted fault, and fails if it cannot observe."""
 
-from __future__ import annotations
-
 import os
 import socket
 import sys

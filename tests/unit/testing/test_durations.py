@@ -1,7 +1,5 @@
 """Limits of durations hold on busy machines, and still tell long work from short."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.support import durations

@@ -1,7 +1,5 @@
 """The logs of a failed test outlast its directories, and the report says where they are."""
 
-from __future__ import annotations
-
 import re
 import shutil
 import sys

@@ -1,7 +1,5 @@
 """The checker of histories is checked: known cases, and all orders by brute force."""
 
-from __future__ import annotations
-
 from collections.abc import Hashable
 from itertools import permutations
 

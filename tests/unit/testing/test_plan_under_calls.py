@@ -1,7 +1,5 @@
 """The plan and the verdict of the generated test in `tests/e2e/calls`."""
 
-from __future__ import annotations
-
 import itertools
 import re
 from collections.abc import Iterator

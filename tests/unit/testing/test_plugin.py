@@ -1,7 +1,5 @@
 """The pytest plugin and its fixture for one agent, in the projects of users."""
 
-from __future__ import annotations
-
 import socket
 from pathlib import Path
 

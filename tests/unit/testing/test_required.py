@@ -1,7 +1,5 @@
 """A skip that CI must not have is a failure there, and a skip elsewhere."""
 
-from __future__ import annotations
-
 import pytest
 
 _TESTS = """

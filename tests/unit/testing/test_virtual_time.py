@@ -1,7 +1,5 @@
 """Time in which nothing happens passes immediately, and only that."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 

@@ -1,7 +1,5 @@
 """`until` and its asynchronous twin repeat the same things, and report a timeout in the same words."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from functools import partial

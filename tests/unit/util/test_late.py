@@ -1,7 +1,5 @@
 """A late reference is bound once, before its first use."""
 
-from __future__ import annotations
-
 import pytest
 
 from proconsul.util.late import Late

@@ -1,7 +1,5 @@
 """Secrets in the wrong place do not reach the log."""
 
-from __future__ import annotations
-
 from unittest.mock import Mock
 from urllib.parse import quote
 

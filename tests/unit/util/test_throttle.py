@@ -1,7 +1,5 @@
 """The bounds on log lines."""
 
-from __future__ import annotations
-
 from proconsul.util.throttle import (
     LINES,
     MESSAGES_MAX,

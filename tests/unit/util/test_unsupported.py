@@ -1,7 +1,5 @@
 """The default namespace and partition are accepted everywhere. Missing features are refused by name."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

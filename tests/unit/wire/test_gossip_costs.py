@@ -1,7 +1,5 @@
 """Every gossip message has a cost class, and packets and streams enforce it."""
 
-from __future__ import annotations
-
 import pytest
 
 from proconsul.util.errors import WireError

@@ -1,7 +1,5 @@
 """HCL of version 1 as its own parser reads it: values, positions, and what it lets pass."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """LZW, encryption, packets and streams of memberlist."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -1,7 +1,5 @@
 """msgpack from peers: lists that are announced and never come cost nothing."""
 
-from __future__ import annotations
-
 import tracemalloc
 
 import pytest

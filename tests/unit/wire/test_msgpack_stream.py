@@ -1,7 +1,5 @@
 """Maps with one long list, whose items may have a long text."""
 
-from __future__ import annotations
-
 import tracemalloc
 
 import pytest

@@ -1,7 +1,5 @@
 """net/rpc framing, with bytes as a real Consul 1.8.7 wrote them."""
 
-from __future__ import annotations
-
 import tracemalloc
 
 import msgpack

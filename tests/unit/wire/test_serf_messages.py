@@ -1,7 +1,5 @@
 """Serf's messages: golden bytes of a real agent, round trips, and refusal of everything else."""
 
-from __future__ import annotations
-
 import contextlib
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """DNS messages: names and their escapes, compression, bounds; checked against dnslib."""
 
-from __future__ import annotations
-
 import dnslib
 import pytest
 

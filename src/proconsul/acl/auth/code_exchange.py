@@ -5,8 +5,6 @@ providers accept only the one for which the client was registered. So a refusal 
 the code unused, leads to the other method. No other request is repeated, unless it was throttled.
 """
 
-from __future__ import annotations
-
 import base64
 import logging
 import re

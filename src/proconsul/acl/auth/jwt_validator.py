@@ -4,8 +4,6 @@ Keys come only from the settings. The headers `jwk`, `jku`, `x5c` and `x5u` are 
 nothing from a JWT that is not verified.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import Any
 

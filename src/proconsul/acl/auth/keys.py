@@ -4,8 +4,6 @@ Fetched keys are used for five minutes. A JWT with an unknown key causes a new f
 so a rotation needs no action. To drop the keys immediately, write the auth method again.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

@@ -3,8 +3,6 @@
 The annotation `consul.hashicorp.com/service-name` of an account replaces its name for binding rules.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

@@ -6,8 +6,6 @@ The flow adds only two requests to the method `jwt`. Authlib would bring a secon
 to every server.
 """
 
-from __future__ import annotations
-
 import logging
 from collections import Counter
 from typing import Any, NoReturn

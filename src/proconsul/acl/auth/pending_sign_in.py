@@ -8,8 +8,6 @@ The origin includes the client's own nonce, which is in no URL, so a stolen stat
 This module does no I/O.
 """
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import hmac

@@ -1,7 +1,5 @@
 """Builds the validator for each type of auth method."""
 
-from __future__ import annotations
-
 from typing import TypeAlias
 
 from proconsul.acl.auth.jwt_validator import JwtValidator

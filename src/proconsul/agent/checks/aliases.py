@@ -3,8 +3,6 @@
 For this node they follow the local state, and for another node its checks in the catalog.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Iterable
 

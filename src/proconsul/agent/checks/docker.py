@@ -1,7 +1,5 @@
 """Runs a command in a Docker container through the engine's HTTP API (`agent/checks/docker.go`)."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import Mapping, Sequence

@@ -5,8 +5,6 @@ The service may then listen on the loopback of a network namespace that the agen
 in which services, checks and sidecars come and go does not matter.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import logging
 import time

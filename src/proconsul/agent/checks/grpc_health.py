@@ -1,7 +1,5 @@
 """Asks a gRPC service for its health (`grpc.health.v1`). Follows `agent/checks/grpc.go`."""
 
-from __future__ import annotations
-
 import asyncio
 import ssl
 from contextlib import aclosing

@@ -3,8 +3,6 @@
 Connections are not reused.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import socket

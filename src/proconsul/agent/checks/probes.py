@@ -1,7 +1,5 @@
 """Runs a check once. Statuses and outputs are those of Consul's `agent/checks`."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import ssl

@@ -6,8 +6,6 @@ for its first minute of failing, and then at least each minute. A gateway is thu
 listens, not ten seconds later, and a repaired device does not wait for its daily check.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable, Coroutine

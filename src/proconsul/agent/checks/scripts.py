@@ -1,7 +1,5 @@
 """Runs the scripts of health checks as child processes (`agent/checks`, `CheckMonitor`)."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from typing import NamedTuple

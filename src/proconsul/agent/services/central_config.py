@@ -4,8 +4,6 @@ Follows `agent/service_manager.go`. A blocking query for each of them asks what 
 `proxy-defaults` say. The local state, and so the catalog, has the completed registration.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable

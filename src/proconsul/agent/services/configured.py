@@ -1,7 +1,5 @@
 """Services and checks that the configuration files define."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 
 from msgspec.structs import replace

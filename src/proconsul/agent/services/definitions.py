@@ -1,7 +1,5 @@
 """What follows from the definition of a service or check: its rows in the catalog, and how its checks run."""
 
-from __future__ import annotations
-
 import ipaddress
 from typing import NamedTuple
 

@@ -4,8 +4,6 @@ The agent reads a target's files, and sends their content to the proxy. If a reg
 name them, any service's token could obtain the agent's own key.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from proconsul.agent.checks.probes import CheckSpec

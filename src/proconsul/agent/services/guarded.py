@@ -1,8 +1,6 @@
 """Registrations that HTTP clients ask for: the token's permissions are checked, and the catalog has the
 change before the request is answered."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """Maintenance mode of a service or of the whole node: a critical check that nothing runs."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from proconsul.agent.capacity import Claim, check_claim

@@ -7,8 +7,6 @@ can read them.
 `services/defaults` has each proxy's central defaults, so that they apply right after a restart.
 """
 
-from __future__ import annotations
-
 import hashlib
 import logging
 import os

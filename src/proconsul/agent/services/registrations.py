@@ -4,8 +4,6 @@ Registering turns a definition into local state, running checks and, if asked, a
 directory (agent/agent.go, `AddService`, `AddCheck`, `persistService`).
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence

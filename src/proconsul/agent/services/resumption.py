@@ -5,8 +5,6 @@ an agent with proxies keeps the statuses and ports in a file, which counts only 
 written only when they change. A heartbeat (`SignOfLife`) records until when they were still true.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Mapping

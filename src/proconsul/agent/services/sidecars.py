@@ -4,8 +4,6 @@ Follows `agent/sidecar_service.go`. The nested definition never reaches the cata
 its own, which is removed together with the service that it belongs to.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """What the files of registrations contain, in Consul's format (`persistedService` in agent/agent.go)."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

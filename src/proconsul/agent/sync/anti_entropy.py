@@ -5,8 +5,6 @@ A change is sent immediately, and the HTTP request that made it completes when t
 not registered here. Follows Consul's `agent/ae` and `agent/local`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

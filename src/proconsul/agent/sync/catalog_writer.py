@@ -4,8 +4,6 @@ What ACLs block counts as in sync until the next comparison, because trying agai
 A check's status is then sent with the agent's token, so that a dead service does not stay passing.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 

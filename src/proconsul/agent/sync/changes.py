@@ -1,7 +1,5 @@
 """Sends everything that differs from the catalog, several changes at a time."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Iterator

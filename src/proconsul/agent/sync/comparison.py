@@ -3,8 +3,6 @@
 Anti-entropy then sends the marked entries. Follows `updateSyncState` of Consul's `agent/local`.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 from proconsul.agent.local_state import LocalState

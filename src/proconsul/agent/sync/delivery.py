@@ -1,7 +1,5 @@
 """Lets requests that changed a registration wait until the servers have been sent the change."""
 
-from __future__ import annotations
-
 import asyncio
 
 WAIT_S_MAX = 2.0

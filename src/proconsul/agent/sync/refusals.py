@@ -1,7 +1,5 @@
 """Tells why the servers did not accept a change: because of ACLs, for another reason, or not yet."""
 
-from __future__ import annotations
-
 from proconsul.domain import errors
 from proconsul.util.errors import ProconsulError, RemoteError
 

@@ -1,7 +1,5 @@
 """The second stage of a server: gossip, the routes to other servers, and its place in the quorum."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import partial
 

@@ -1,7 +1,5 @@
 """The first stage of a server: its disk, its state, Raft, and the context that all other parts get."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Callable

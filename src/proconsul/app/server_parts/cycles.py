@@ -1,7 +1,5 @@
 """The four dependency cycles among the parts of a server."""
 
-from __future__ import annotations
-
 from collections.abc import Coroutine
 from typing import TYPE_CHECKING, Any
 

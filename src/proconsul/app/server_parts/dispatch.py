@@ -1,7 +1,5 @@
 """The fourth stage of a server: it routes calls from the server port to the subsystems' endpoints."""
 
-from __future__ import annotations
-
 from functools import partial
 
 from proconsul.app.server_parts.cluster import ClusterParts

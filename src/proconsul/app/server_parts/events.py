@@ -1,7 +1,5 @@
 """The last stage of a server: it passes the events of Raft, gossip and promotions on to the parts."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 

@@ -3,8 +3,6 @@
 `app.subsystems` creates the others.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 from functools import partial

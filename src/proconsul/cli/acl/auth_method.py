@@ -1,7 +1,5 @@
 """`acl auth-method create`, `read`, `update`, `delete` and `list`."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 from functools import cache

@@ -1,7 +1,5 @@
 """`acl binding-rule create`, `read`, `update`, `delete` and `list`."""
 
-from __future__ import annotations
-
 from proconsul.cli.acl import formats
 from proconsul.cli.acl import support as s
 from proconsul.cli.check_and_set import check_and_set

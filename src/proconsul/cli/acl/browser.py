@@ -4,8 +4,6 @@ A browser on this machine brings the code to a port on loopback. A browser elsew
 so she copies the URL from its address bar to the terminal. The code is useless without this command's nonce.
 """
 
-from __future__ import annotations
-
 import os
 import queue
 import re

@@ -1,7 +1,5 @@
 """Prints a token with the rules of everything that it is linked to, for `acl token read -expanded`."""
 
-from __future__ import annotations
-
 from textwrap import indent
 
 from proconsul.cli.acl.formats import template_name

@@ -1,7 +1,5 @@
 """Prints the objects of the ACL system as Consul's commands do."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator, Sequence
 from datetime import datetime

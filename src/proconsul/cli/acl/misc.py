@@ -1,7 +1,5 @@
 """`acl set-agent-token` and `translate-rules` (command/acl)."""
 
-from __future__ import annotations
-
 from proconsul.cli.acl import support as s
 from proconsul.cli.command import API_FLAGS, command, connect, err, load_text, out
 from proconsul.client import Client, calls

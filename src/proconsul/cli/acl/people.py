@@ -1,7 +1,5 @@
 """The `people` commands (docs/design/certificates.md)."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """`acl policy create`, `read`, `update`, `delete` and `list` (command/acl/policy)."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 from proconsul.cli import arrival

@@ -1,7 +1,5 @@
 """`acl role create`, `read`, `update`, `delete` and `list` (command/acl/role)."""
 
-from __future__ import annotations
-
 from proconsul.cli import arrival
 from proconsul.cli.acl import formats, templated_policy
 from proconsul.cli.acl import support as s

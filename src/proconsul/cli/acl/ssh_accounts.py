@@ -1,7 +1,5 @@
 """The part of `people add` and `people remove` that concerns an SSH account on this machine."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterator
 from contextlib import suppress

@@ -3,8 +3,6 @@
 Her request is untrusted. It is matched against three forms, and never reaches a shell or a parser of flags.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os

@@ -1,7 +1,5 @@
 """The flags that the `acl` commands share, and how they select and link tokens, policies and roles."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Sequence
 from contextlib import suppress

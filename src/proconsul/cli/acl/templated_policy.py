@@ -1,7 +1,5 @@
 """`acl templated-policy list`, `read` and `preview`, and the flags that give such policies."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from proconsul.cli.acl import formats

@@ -1,7 +1,5 @@
 """`acl token create`, `read`, `update`, `delete`, `list`, `clone`; `acl bootstrap` (command/acl)."""
 
-from __future__ import annotations
-
 from proconsul.cli import arrival
 from proconsul.cli.acl import formats, templated_policy
 from proconsul.cli.acl import support as s

@@ -1,7 +1,5 @@
 """`acl viewer`: an expiring, read-only token for a colleague."""
 
-from __future__ import annotations
-
 import re
 import time
 from contextlib import suppress

@@ -8,8 +8,6 @@ An agent under systemd may take the copy of the operator's files (see `config.la
     are valid, but the start has failed    after several attempts, since the fault may pass
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import signal

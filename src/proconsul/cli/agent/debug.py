@@ -3,8 +3,6 @@
 Agents provide profiles (`pprof`) only with `enable_debug` or ACLs.
 """
 
-from __future__ import annotations
-
 import json
 import math
 import shutil

@@ -1,7 +1,5 @@
 """`event`: fires a user event (`command/event`)."""
 
-from __future__ import annotations
-
 from proconsul.cli.command import CLIENT_FLAGS, command, connect, node_name, out
 from proconsul.config.goflags import Parsed, string_flag
 from proconsul.util.command_errors import CommandError, UsageError, error_prefix

@@ -1,7 +1,5 @@
 """`exec`: runs a command on many nodes (`command/exec`). `agent.remote_exec` is the agents' part."""
 
-from __future__ import annotations
-
 import base64
 import json
 import queue

@@ -1,7 +1,5 @@
 """`info`: the agent's statistics."""
 
-from __future__ import annotations
-
 from proconsul.cli.command import CLIENT_FLAGS, command, connect, out
 from proconsul.config.goflags import Parsed
 from proconsul.util.command_errors import CommandError, error_prefix

@@ -1,7 +1,5 @@
 """`maint`: the maintenance mode of the agent's node or of one of its services (`command/maint`)."""
 
-from __future__ import annotations
-
 from proconsul.cli.command import CLIENT_FLAGS, command, connect, node_name, out
 from proconsul.cli.machine.support import (
     DIR_FLAG,

@@ -1,7 +1,5 @@
 """`members`: the members of the gossip pool, as the agent sees them."""
 
-from __future__ import annotations
-
 import re
 
 from proconsul.cli.command import CLIENT_FLAGS, columnize, command, connect, err, out

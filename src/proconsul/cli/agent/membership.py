@@ -1,7 +1,5 @@
 """`join`, `leave`, `force-leave` and `reload`: commands that the agent executes itself."""
 
-from __future__ import annotations
-
 from proconsul.cli.command import CLIENT_FLAGS, command, connect, connect_to_own_agent, err, out
 from proconsul.config.goflags import Parsed, bool_flag
 from proconsul.util.command_errors import CommandError, UsageError, error_prefix

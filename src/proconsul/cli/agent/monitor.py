@@ -1,7 +1,5 @@
 """`monitor`: streams an agent's log (`command/monitor`)."""
 
-from __future__ import annotations
-
 from proconsul.cli.command import CLIENT_FLAGS, command, connect, out
 from proconsul.client import calls
 from proconsul.config.goflags import Parsed, bool_flag, string_flag

@@ -1,7 +1,5 @@
 """`agent` reads the configuration and starts an agent; `validate` checks whether one would start."""
 
-from __future__ import annotations
-
 import gc
 import sys
 import syslog

@@ -1,7 +1,5 @@
 """`version`: the version of this program, and that of the Consul that it follows."""
 
-from __future__ import annotations
-
 from proconsul import CONSUL_VERSION, VERSION
 from proconsul.cli.command import FORMAT_FLAG, command, out, wants_json
 from proconsul.config.goflags import Parsed

@@ -1,7 +1,5 @@
 """`watch`: waits for changes, and runs a command for each (`command/watch`)."""
 
-from __future__ import annotations
-
 import signal
 import subprocess
 import sys

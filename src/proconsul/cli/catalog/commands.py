@@ -1,7 +1,5 @@
 """`catalog datacenters`, `catalog nodes` and `catalog services`."""
 
-from __future__ import annotations
-
 from proconsul.cli.command import (
     API_FLAGS,
     NAMESPACED_FLAGS,

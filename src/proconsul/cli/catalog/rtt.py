@@ -1,7 +1,5 @@
 """`rtt`: estimates the round trip time between two nodes from coordinates (`command/rtt`)."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from proconsul.cli.command import CLIENT_FLAGS, command, connect, out

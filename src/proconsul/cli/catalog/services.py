@@ -1,7 +1,5 @@
 """`services register` and `services deregister`, from flags or from configuration files."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 

@@ -1,7 +1,5 @@
 """`tls ca status` and `tls ca rotate`, for the managed CA of the agents."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator, Sequence
 

@@ -1,7 +1,5 @@
 """`certificates`: everything that expires in all datacenters, soonest first."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta
 from itertools import compress

@@ -1,7 +1,5 @@
 """`federation invite`, `federation invitations` and `federation revoke`."""
 
-from __future__ import annotations
-
 import re
 
 from msgspec import to_builtins

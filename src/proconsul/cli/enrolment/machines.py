@@ -1,7 +1,5 @@
 """The `machines` commands."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterator
 from functools import partial

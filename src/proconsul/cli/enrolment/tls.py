@@ -1,7 +1,5 @@
 """`tls ca create` and `tls cert create`. Files have Consul's names, and keys have the mode 0600."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import TYPE_CHECKING
 

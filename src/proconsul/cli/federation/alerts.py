@@ -1,7 +1,5 @@
 """`federation test-alerts`: tries the receivers of alerts."""
 
-from __future__ import annotations
-
 from proconsul.cli.command import (
     CLIENT_FLAGS,
     DATACENTER_FLAG,

@@ -1,7 +1,5 @@
 """`federation confine`: makes a full member a branch, and lists the secrets that it has seen."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator
 from functools import partial

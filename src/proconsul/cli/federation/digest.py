@@ -1,7 +1,5 @@
 """Selects what `federation status` prints about many datacenters."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 
 from proconsul.cli.reports import table

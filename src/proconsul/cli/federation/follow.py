@@ -1,7 +1,5 @@
 """`federation follow-primary`: lets a secondary copy a primary datacenter that was built anew."""
 
-from __future__ import annotations
-
 from proconsul.cli.command import CLIENT_FLAGS, JSON_FLAG, command, connect, out_result
 from proconsul.config.goflags import Parsed
 from proconsul.util.command_errors import error_prefix

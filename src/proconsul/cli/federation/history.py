@@ -1,7 +1,5 @@
 """`federation history`: when the findings of the sites began and ended, and who did what."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 
 from proconsul.cli.command import CLIENT_FLAGS, JSON_FLAG, command, connect, out_result

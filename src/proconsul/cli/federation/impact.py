@@ -1,7 +1,5 @@
 """The services that a fault affects, for `federation status`."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 
 from proconsul.cli.command import connect

@@ -1,7 +1,5 @@
 """`federation status -matrix`: all routes between datacenters, as each of them reports its own."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from itertools import chain

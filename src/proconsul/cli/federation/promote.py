@@ -1,7 +1,5 @@
 """`federation promote` and `federation conflicts`: change the primary, and show what a forced change cost."""
 
-from __future__ import annotations
-
 import time
 from typing import TYPE_CHECKING
 

@@ -1,7 +1,5 @@
 """`federation relays`: the datacenters through which others may reach each other."""
 
-from __future__ import annotations
-
 from proconsul.cli.command import CLIENT_FLAGS, JSON_FLAG, command, connect, err, out, out_result
 from proconsul.cli.federation.site import FOLLOW_NOTE, datacenter_names
 from proconsul.client.models import RelayTopology

@@ -1,7 +1,5 @@
 """`federation remove`: forgets a datacenter everywhere, and revokes its access."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator
 from functools import partial

@@ -1,7 +1,5 @@
 """Formats what `federation status` has measured about one datacenter. It does not format findings."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from proconsul.cli.command import columnize

@@ -1,7 +1,5 @@
 """`federation site`: the trust, the route and the availability of each datacenter."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 
 from proconsul.cli.command import CLIENT_FLAGS, JSON_FLAG, command, connect, out, out_result

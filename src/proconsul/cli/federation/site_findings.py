@@ -1,7 +1,5 @@
 """Prints the findings of one site, for `status SITE` and `federation status SITE`."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from proconsul.cli.command import out_result

@@ -1,7 +1,5 @@
 """`federation status`: whether the agent's server reaches each datacenter, and why not."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """`federation what-if`: what would happen if datacenters, servers, gateways or links were gone."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from proconsul.cli.command import CLIENT_FLAGS, JSON_FLAG, command, connect, out_result

@@ -1,7 +1,5 @@
 """`kv get`, `kv put` and `kv delete`."""
 
-from __future__ import annotations
-
 import base64
 
 from proconsul.cli.command import NAMESPACED_FLAGS, command, connect, load_data, out, out_bytes

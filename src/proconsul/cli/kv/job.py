@@ -5,8 +5,6 @@ process, the guard, ends the job if `lock` itself is killed. The job cannot be s
 would lose its session, and the job would later go on without it.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

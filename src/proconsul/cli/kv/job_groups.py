@@ -6,8 +6,6 @@ is no descendant any more. Without `/proc`, only the job's own group is known.
 The guard of a killed `lock` runs this file as a script, so it imports only the standard library.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import sys

@@ -1,7 +1,5 @@
 """`lock`: runs a command while holding a lock (`command/lock`)."""
 
-from __future__ import annotations
-
 import signal
 import threading
 from contextlib import ExitStack, closing, suppress

@@ -1,7 +1,5 @@
 """`kv export` and `kv import`: keys with a prefix as JSON (`command/kv/exp`, `imp`, `impexp`)."""
 
-from __future__ import annotations
-
 import re
 from base64 import b64encode
 from typing import NamedTuple

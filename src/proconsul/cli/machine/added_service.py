@@ -1,7 +1,5 @@
 """What `services add` prints about an instance: the addresses to call, and warnings."""
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Iterator
 from ipaddress import ip_address

@@ -1,7 +1,5 @@
 """`services drain` and `services undrain`: maintenance, and a wait for its effect on calls."""
 
-from __future__ import annotations
-
 from proconsul.cli.command import CLIENT_FLAGS, JSON_FLAG, command, connect, out, out_result
 from proconsul.cli.machine.support import (
     DIR_FLAG,

@@ -1,7 +1,5 @@
 """The flags of `services add` for a service outside the mesh."""
 
-from __future__ import annotations
-
 import re
 
 from proconsul.config.goflags import Parsed, bool_flag, string_flag

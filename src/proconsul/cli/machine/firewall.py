@@ -1,7 +1,5 @@
 """`services firewall`: restores the rules for local users, and says who may call each service."""
 
-from __future__ import annotations
-
 from proconsul.cli.command import JSON_FLAG, command, out_result
 from proconsul.cli.machine.support import machine_errors
 from proconsul.config.goflags import Parsed

@@ -1,7 +1,5 @@
 """`acl recover`: gives root on a server a management token."""
 
-from __future__ import annotations
-
 from proconsul.cli.command import JSON_FLAG, command, out, out_result
 from proconsul.cli.machine.support import DIR_FLAG, directory_of, machine_errors
 from proconsul.config.goflags import Parsed

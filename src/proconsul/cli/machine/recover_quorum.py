@@ -3,8 +3,6 @@
 See docs/design/consensus.md.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from proconsul.cli.command import JSON_FLAG, columnize, command, out, out_result

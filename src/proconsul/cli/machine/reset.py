@@ -1,7 +1,5 @@
 """`reset`: takes this machine out of its datacenter, and keeps its data aside."""
 
-from __future__ import annotations
-
 from proconsul.cli.command import JSON_FLAG, command, confirms, err, out, out_result
 from proconsul.cli.machine.support import DIR_FLAG, directory_of, machine_errors
 from proconsul.config.goflags import Parsed, bool_flag

@@ -3,8 +3,6 @@
 See docs/design/membership-record.md.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager

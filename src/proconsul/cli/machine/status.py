@@ -1,7 +1,5 @@
 """`status`: one screen about this machine. A part that cannot be checked counts as a problem."""
 
-from __future__ import annotations
-
 import os
 import textwrap
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """The flag and the errors that these commands share."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from contextlib import contextmanager

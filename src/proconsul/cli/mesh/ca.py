@@ -1,7 +1,5 @@
 """`connect ca`: the settings of the mesh's CA, and the rotation of its root."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

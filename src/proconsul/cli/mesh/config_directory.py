@@ -3,8 +3,6 @@
 The docstring of `gitops` has the design.
 """
 
-from __future__ import annotations
-
 from proconsul.cli import arrival
 from proconsul.cli.command import (
     CLIENT_FLAGS,

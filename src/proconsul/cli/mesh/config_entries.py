@@ -1,7 +1,5 @@
 """`config write`, `config read`, `config list` and `config delete`: config entries."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterable
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """`connect dial`: standard input and output as one connection of the mesh, as for OpenSSH's ProxyCommand."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import sys

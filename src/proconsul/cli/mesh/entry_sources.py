@@ -3,8 +3,6 @@
 Consul's API for single intentions takes neither. `primary` is a client for the primary datacenter.
 """
 
-from __future__ import annotations
-
 import json
 
 from proconsul.cli.mesh.intention_names import destination_of, source_of

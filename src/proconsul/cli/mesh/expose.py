@@ -3,8 +3,6 @@
 It follows Consul's command/connect/expose. It has nothing to do with the `expose` block of a proxy.
 """
 
-from __future__ import annotations
-
 from proconsul.cli import arrival
 from proconsul.cli.command import API_FLAGS, command, connect, out
 from proconsul.cli.mesh.intention_mistakes import refuse_mistakes

@@ -1,7 +1,5 @@
 """The `intention` commands: which services may connect."""
 
-from __future__ import annotations
-
 import json
 from contextlib import suppress
 from datetime import UTC, datetime

@@ -3,8 +3,6 @@
 The API accepts that one, as Consul's does.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import TYPE_CHECKING
 

@@ -1,7 +1,5 @@
 """How the command line names the services of an intention, and finds an intention by those names."""
 
-from __future__ import annotations
-
 import json
 import re
 

@@ -1,7 +1,5 @@
 """Says in which datacenters intentions apply, since a group's name does not show that."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 from typing import TYPE_CHECKING

@@ -1,7 +1,5 @@
 """Finds the primary datacenter, whose indexes decide a check-and-set of a replicated config entry."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 from proconsul.client import ApiError, Client

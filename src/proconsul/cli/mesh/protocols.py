@@ -4,8 +4,6 @@ A proxy that takes SSH or PostgreSQL for HTTP fails all of its calls, and one li
 that in every site.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field

@@ -3,8 +3,6 @@
 The proxy itself is in `mesh/builtin_proxy`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """`services publish` and `services unpublish`: flags, prompt and output (docs/design/calls.md)."""
 
-from __future__ import annotations
-
 import json
 import re
 import shlex

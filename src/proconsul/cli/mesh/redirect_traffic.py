@@ -1,7 +1,5 @@
 """`connect redirect-traffic` sends the TCP connections of a network namespace through its sidecar."""
 
-from __future__ import annotations
-
 from proconsul.cli.command import API_FLAGS, command, connect, err, out
 from proconsul.config.goflags import Parsed, int_flag, string_flag, strings_flag
 from proconsul.domain.catalog.types import OUTBOUND_PORT

@@ -1,7 +1,5 @@
 """Reads the token of a running `connect dial` or `connect proxy` again, which a sign-in may have replaced."""
 
-from __future__ import annotations
-
 import os
 
 from proconsul.cli.command import connect

@@ -1,7 +1,5 @@
 """`mesh scrape-config`: the job with which Prometheus scrapes all proxies through one agent."""
 
-from __future__ import annotations
-
 import json
 import os
 from collections.abc import Iterator

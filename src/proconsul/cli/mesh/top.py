@@ -1,7 +1,5 @@
 """`mesh top`: the current calls between the services of all datacenters."""
 
-from __future__ import annotations
-
 import shutil
 import sys
 import time

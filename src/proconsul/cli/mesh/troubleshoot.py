@@ -3,8 +3,6 @@
 These commands need no agent. `mesh why` follows a whole call instead.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from urllib.parse import urlsplit
 

@@ -1,7 +1,5 @@
 """`mesh why`: how a call from one service to another would travel, and where it would fail."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterator
 

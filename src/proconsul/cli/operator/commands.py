@@ -1,7 +1,5 @@
 """`operator raft` and `operator autopilot`: manage the servers and their quorum."""
 
-from __future__ import annotations
-
 import json
 
 from proconsul.cli.command import API_FLAGS, columnize, command, connect, out

@@ -1,7 +1,5 @@
 """`keyring` manages the gossip keys of all pools (`command/keyring`), and `keygen` creates one."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial

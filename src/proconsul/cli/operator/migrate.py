@@ -1,7 +1,5 @@
 """`migrate check`: its flags, and the layout of its report."""
 
-from __future__ import annotations
-
 import msgspec
 
 from proconsul.cli.command import (

@@ -1,7 +1,5 @@
 """`operator autopilot state` and `operator usage instances`."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

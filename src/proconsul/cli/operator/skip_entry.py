@@ -1,7 +1,5 @@
 """`operator raft skip-entry`: shows an entry in a stopped server's log, and replaces it with a no-op."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """The `peering` commands (Consul's command/peering). Unlike Consul's, they take `-datacenter`."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterator

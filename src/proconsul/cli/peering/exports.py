@@ -1,7 +1,5 @@
 """Changes a datacenter's config entry `exported-services`, with check-and-set."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 
 from proconsul.client import Client

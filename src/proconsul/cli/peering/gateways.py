@@ -1,7 +1,5 @@
 """Turns `PeerThroughMeshGateways` on and off, and keeps the rest of the config entry `mesh`."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager

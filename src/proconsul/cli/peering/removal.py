@@ -5,8 +5,6 @@ intentions that name it. Other intentions and `PeerThroughMeshGateways` apply to
 stay while another datacenter needs them.
 """
 
-from __future__ import annotations
-
 import shlex
 from contextlib import suppress
 from http import HTTPStatus

@@ -1,7 +1,5 @@
 """The `services` commands that share services with peers (Consul's command/services/export)."""
 
-from __future__ import annotations
-
 import re
 from contextlib import suppress
 

@@ -1,7 +1,5 @@
 """The flags of `setup`, and the choice between its three modes."""
 
-from __future__ import annotations
-
 import re
 
 from proconsul.cli.command import JSON_FLAG, command, confirms, err, out

@@ -1,7 +1,5 @@
 """Reads the value of `setup -http-proxy`. No error quotes a password."""
 
-from __future__ import annotations
-
 import os
 
 from proconsul.host.setup.enrolment import environment_proxy

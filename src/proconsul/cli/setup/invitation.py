@@ -1,7 +1,5 @@
 """Reads the invitation of `setup -join` from the argument, a file, a pipe or the terminal."""
 
-from __future__ import annotations
-
 import os
 import select
 import sys

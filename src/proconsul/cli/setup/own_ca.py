@@ -1,7 +1,5 @@
 """Parses the machines of `setup -server`, and prints what to do with their files."""
 
-from __future__ import annotations
-
 import ipaddress
 import re
 from collections.abc import Sequence

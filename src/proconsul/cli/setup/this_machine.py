@@ -1,7 +1,5 @@
 """Turns the flags of `setup` into options for this machine, and prints what the operator does next."""
 
-from __future__ import annotations
-
 import shlex
 
 from proconsul.cli.command import out, out_result

@@ -1,7 +1,5 @@
 """`snapshot inspect` and `snapshot decode`: read a snapshot file without an agent."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """The flags that name the keys of encrypted snapshots."""
 
-from __future__ import annotations
-
 from proconsul.config.goflags import Parsed, string_flag, strings_flag
 from proconsul.runtime import text_file
 from proconsul.runtime.age import AgeError, AgeIdentities, AgeRecipients, is_private_key, key_lines

@@ -1,7 +1,5 @@
 """`snapshot save`."""
 
-from __future__ import annotations
-
 import io
 import tempfile
 from pathlib import Path

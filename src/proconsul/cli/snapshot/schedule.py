@@ -1,7 +1,5 @@
 """`snapshot status` and `snapshot list`: the state of scheduled snapshots, and their files."""
 
-from __future__ import annotations
-
 from msgspec import to_builtins
 
 from proconsul.cli.command import (

@@ -1,7 +1,5 @@
 """The flags and the argument that name a snapshot in a directory or in S3."""
 
-from __future__ import annotations
-
 from contextlib import AbstractContextManager
 from pathlib import Path
 from typing import BinaryIO

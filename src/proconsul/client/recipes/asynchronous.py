@@ -1,7 +1,5 @@
 """Runs routines for `AsyncClient`, in the caller's task and in background tasks."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import threading

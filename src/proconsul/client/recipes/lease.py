@@ -1,7 +1,5 @@
 """A session with a TTL, and the time until which the servers are certain to keep it."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 

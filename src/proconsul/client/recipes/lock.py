@@ -4,8 +4,6 @@ A holder that is cut off cannot learn that its session has expired. So it gives 
 it sent the last successful renewal, which is before the servers can give the lock to anybody else.
 """
 
-from __future__ import annotations
-
 import math
 import os
 import threading

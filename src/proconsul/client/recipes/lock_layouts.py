@@ -3,8 +3,6 @@
 `consul lock` and programs in Go may compete for the same keys, so the flags and values must not change.
 """
 
-from __future__ import annotations
-
 import base64
 import json
 from typing import TYPE_CHECKING

@@ -1,7 +1,5 @@
 """Registers a service with a TTL check, keeps the check alive, and deregisters the service."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import TypedDict
 

@@ -1,7 +1,5 @@
 """The type of a routine, and the rule for which errors a routine retries."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Generator
 from typing import Any, TypeVar
 

@@ -4,8 +4,6 @@ Each holds a shared lock on a file (flock(2)), which the kernel releases if the 
 one holds it exclusively while it deregisters, so that a new one registers only afterwards.
 """
 
-from __future__ import annotations
-
 import fcntl
 import hashlib
 import os

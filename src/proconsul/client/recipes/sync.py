@@ -3,8 +3,6 @@
 A forked child may unwind through its parent's blocks, as gunicorn's workers do. It then releases nothing.
 """
 
-from __future__ import annotations
-
 import os
 import threading
 import time

@@ -1,7 +1,5 @@
 """Repeats a blocking query, by the rules of "Blocking Queries" in Consul's API documentation."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from proconsul.client.call import WAIT_S, ApiCall, ApiResponse

@@ -1,7 +1,5 @@
 """Sends requests with httpcore on asyncio's streams. A cancelled request closes its connection."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections.abc import AsyncGenerator, AsyncIterator

@@ -1,7 +1,5 @@
 """Turns a call into an HTTP request, and a failure into an `ApiError`. Both transports use it."""
 
-from __future__ import annotations
-
 import base64
 import os
 import re

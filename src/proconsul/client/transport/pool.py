@@ -1,7 +1,5 @@
 """The open connections of one client. Threads, tasks and forked processes never share a connection."""
 
-from __future__ import annotations
-
 import os
 import select
 import time

@@ -1,7 +1,5 @@
 """Sends requests with `http.client`, which is the fastest to import."""
 
-from __future__ import annotations
-
 import http.client
 import socket
 from collections.abc import Generator

@@ -11,8 +11,6 @@ Without the managed CA, the HMAC of a claim is under a secret in `last-run.json`
 another server with its ID that it has dialled.
 """
 
-from __future__ import annotations
-
 import hmac
 import math
 import threading

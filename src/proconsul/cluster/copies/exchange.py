@@ -6,8 +6,6 @@ The request is a field of `Status.RaftStats`, and a user message at the gossip p
 other port.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """The two files that reveal a copied machine: the last run, and the fence. All functions block."""
 
-from __future__ import annotations
-
 import secrets
 from pathlib import Path
 

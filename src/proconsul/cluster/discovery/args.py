@@ -4,8 +4,6 @@ Keys and values with spaces, quotes, backslashes or equals signs are in double q
 Go's string literals (`strconv.Unquote`). The error texts are go-discover's.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Mapping
 from enum import Enum, auto

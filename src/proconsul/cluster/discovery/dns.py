@@ -1,7 +1,5 @@
 """Discovery by DNS, without a cloud: our own provider `dns`, and go-discover's `srv`."""
 
-from __future__ import annotations
-
 import ipaddress
 from collections.abc import Mapping
 

@@ -1,7 +1,5 @@
 """The plugin interface of discovery. A provider turns arguments into addresses."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Protocol
 

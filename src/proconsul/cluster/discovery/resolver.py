@@ -1,7 +1,5 @@
 """Turns configured entries into addresses. Implements the `Resolver` of `cluster.retry_join`."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Iterable, Mapping, Sequence

@@ -18,8 +18,6 @@ If a broken file has lost a key of scheduled snapshots, they are off, because th
 them unencrypted.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from typing import Any

@@ -1,7 +1,5 @@
 """Loads a configuration directory in which the copy takes the place of the operator's own files."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Sequence
 from contextlib import suppress

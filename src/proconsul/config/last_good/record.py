@@ -1,7 +1,5 @@
 """The file in the data directory that holds the copy. Only the agent's user can read it."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from pathlib import Path
 

@@ -12,8 +12,6 @@ of its end. A device that fails for two minutes in every five thus gives three m
 There is no queue. A receiver gets the difference between the open problems and those that it last accepted.
 """
 
-from __future__ import annotations
-
 import math
 from collections import Counter
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """The routine and the endpoint of alerts. Their code and Apprise are loaded only if there are receivers."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING

@@ -1,7 +1,5 @@
 """The failures of a receiver. Their messages never contain a part of its URL."""
 
-from __future__ import annotations
-
 from proconsul.util.errors import ProconsulError
 
 

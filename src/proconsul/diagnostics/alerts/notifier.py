@@ -1,7 +1,5 @@
 """Drives `decision`: looks at the sites, and keeps each receiver up to date. It decides nothing itself."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Awaitable, Callable, Iterator

@@ -4,8 +4,6 @@ A problem is a root cause that is critical, or the outage of a device. Its key s
 a dead shop is one problem, although its cause changes from a timeout to `site-silent`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple, TypeAlias
 

@@ -1,7 +1,5 @@
 """One receiver of alerts or of the heartbeat, with a thread of its own, so that it delays no other."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable

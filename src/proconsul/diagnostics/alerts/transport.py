@@ -4,8 +4,6 @@ The URLs are secrets, and the logs and exceptions of Apprise and Requests quote 
 nowhere, and an error consists of our own phrases and at most an HTTP status.
 """
 
-from __future__ import annotations
-
 import logging
 import re
 import smtplib

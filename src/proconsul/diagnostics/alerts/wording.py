@@ -5,8 +5,6 @@ Declaring a message as plain text is not enough. Apprise then escapes Markdown f
 Sites choose their names and reasons, so `inert` allows only known characters, for all receivers alike.
 """
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from collections.abc import Iterator

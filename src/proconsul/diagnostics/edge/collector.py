@@ -1,7 +1,5 @@
 """Combines the datacenters' summaries, and evaluates each backend as `mesh why` does, without measuring."""
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import Iterator, Mapping, Sequence
 from functools import partial

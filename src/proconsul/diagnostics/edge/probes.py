@@ -3,8 +3,6 @@
 No HTTP request is sent. Only registered addresses are dialled, and never those of the URL's host.
 """
 
-from __future__ import annotations
-
 import asyncio
 import ssl
 

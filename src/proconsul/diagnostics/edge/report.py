@@ -1,7 +1,5 @@
 """The report on API gateways. Its JSON is public, and has no key, path of a file, or value of a match."""
 
-from __future__ import annotations
-
 from proconsul.domain.base import GoStruct
 from proconsul.domain.diagnosis.edge_summary import GatewaySummary, PublicCertificate, RouteSummary
 from proconsul.domain.diagnosis.findings import FindingRow

@@ -3,8 +3,6 @@
 Branches are not searched, since they could claim any host. Servers of Consul have no summary.
 """
 
-from __future__ import annotations
-
 from proconsul.diagnostics.inventory.client import InventoryClient
 from proconsul.diagnostics.inventory.rows import is_absence
 from proconsul.domain.catalog.types import API_GATEWAY

@@ -1,7 +1,5 @@
 """`mesh why` for a URL: the gateway's decisions, and then the explanation of its call to each backend."""
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple

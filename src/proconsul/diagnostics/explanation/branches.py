@@ -3,8 +3,6 @@
 See docs/design/branches.md.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from proconsul.diagnostics.explanation.facts import Facts

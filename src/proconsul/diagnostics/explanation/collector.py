@@ -1,8 +1,6 @@
 """Asks the servers for the facts that `diagnose` needs, with the caller's token. An error or silence is a
 fact, too."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Callable

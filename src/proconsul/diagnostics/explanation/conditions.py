@@ -1,7 +1,5 @@
 """Describes the conditions of routes and permissions, with the names that config entries use."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from msgspec import Struct

@@ -7,8 +7,6 @@ The finding comes from the roll call of listed machines, so it needs the managed
 its own machines.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 

@@ -5,8 +5,6 @@ target accepts the connection and then refuses the call. A terminating gateway o
 used only if there is nothing else.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 

@@ -9,8 +9,6 @@ The rules are those of `mesh/builtin_proxy/routes.py`. Unlike a sidecar, the com
 See docs/design/calls.md.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from msgspec.structs import replace

@@ -4,8 +4,6 @@
 before it runs `diagnose` again. The requests are those that `mesh/proxycfg/fetch.py` makes for Envoy.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from datetime import datetime

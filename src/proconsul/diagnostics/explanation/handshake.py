@@ -3,8 +3,6 @@
 It shows no client certificate, so the proxy lets no data through to the application.
 """
 
-from __future__ import annotations
-
 import asyncio
 import ssl
 from enum import Enum, auto

@@ -1,8 +1,6 @@
 """Evaluates the instances on a call's route: mesh gateways, the destination's proxies, and external
 services."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """Evaluates whether the destination lets the source in, as the rules of `mesh/envoy/rbac.py` do."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from msgspec import UNSET

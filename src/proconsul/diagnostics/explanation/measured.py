@@ -7,8 +7,6 @@ An agent outside of the source's datacenter goes through its own gateways, and r
 source's servers for the call's route. It makes no handshake across datacenters for a call without gateways.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from itertools import combinations
 

@@ -4,8 +4,6 @@ Consul allows dots and colons in the name of a service. So a name stays whole if
 service, or if the source has such an upstream.
 """
 
-from __future__ import annotations
-
 import re
 
 from proconsul.diagnostics.explanation.facts import Facts, MeshCall

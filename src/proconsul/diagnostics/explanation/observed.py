@@ -4,8 +4,6 @@ Configuration and handshakes cannot show that an application responds with error
 verdict worse, but never better.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import defaultdict
 from collections.abc import Iterable

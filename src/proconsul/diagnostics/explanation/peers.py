@@ -4,8 +4,6 @@ The state of the peering comes from the diagnosis of `federation status`. Of the
 and a TLS handshake can be seen.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import msgspec

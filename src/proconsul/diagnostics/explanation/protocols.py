@@ -4,8 +4,6 @@ A sidecar with an HTTP protocol refuses all other traffic, such as SSH. No hands
 knows what the application sends. So a call `depends` wherever something suggests that it is not HTTP.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from proconsul.diagnostics.explanation.facts import Fact, Facts

@@ -3,8 +3,6 @@
 See docs/design/tunnels.md.
 """
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from proconsul.diagnostics.explanation.facts import Facts

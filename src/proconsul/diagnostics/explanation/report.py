@@ -1,7 +1,5 @@
 """The response of `mesh why`. Its JSON is public."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from enum import StrEnum
 from typing import Self, override

@@ -1,7 +1,5 @@
 """Finds where a call enters the mesh: at an upstream of a sidecar, a gateway, or `connect dial`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import NamedTuple
 

@@ -3,8 +3,6 @@
 Leaf certificates are not seen here, because only the agent of a proxy has them.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from datetime import datetime
 from typing import NamedTuple

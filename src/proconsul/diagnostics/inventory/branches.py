@@ -1,7 +1,5 @@
 """Limits the facts of a branch, so that it cannot use up the time for a report on all datacenters."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Sequence
 

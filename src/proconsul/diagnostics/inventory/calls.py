@@ -1,7 +1,5 @@
 """Lists who calls whom in all datacenters, and the intention that decides. There is no I/O here."""
 
-from __future__ import annotations
-
 from proconsul.diagnostics.failover import intended_vacancies
 from proconsul.diagnostics.inventory.facts import Inventory
 from proconsul.diagnostics.inventory.routes import CallRoute, Routes, source_of

@@ -4,8 +4,6 @@ A server of each datacenter asks its agents by gossip which certificates they ha
 names and dates, but no keys, because every member of the pool could ask the same.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from datetime import UTC, datetime
 from typing import NamedTuple

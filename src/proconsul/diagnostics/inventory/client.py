@@ -1,7 +1,5 @@
 """Collects one report from all datacenters through `SiteClient`, and notes what could not be found out."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Coroutine
 from contextlib import suppress

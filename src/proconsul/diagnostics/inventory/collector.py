@@ -1,7 +1,5 @@
 """Fetches the facts about all datacenters. Servers of Consul 1.8 get only calls that they know."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """Says what a loss means for quorums and for the federation, apart from services. There is no I/O here."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 
 from proconsul.diagnostics.inventory.facts import DatacenterFacts, Inventory

@@ -1,7 +1,5 @@
 """The facts from which calls and losses are evaluated, arranged for lookups. `collector` fetches them."""
 
-from __future__ import annotations
-
 import math
 import time
 from collections.abc import Iterator, Sequence

@@ -3,8 +3,6 @@
 Unlike `what_if`, it describes a failure that has happened, so some datacenters may not have answered.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator, Mapping, Sequence
 
 from proconsul.diagnostics.inventory.facts import DatacenterFacts, Inventory

@@ -1,7 +1,5 @@
 """Predicts which datacenters would reach each other on another route, or not at all. There is no I/O here."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import pairwise
 

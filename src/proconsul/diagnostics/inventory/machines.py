@@ -1,7 +1,5 @@
 """Adds to the list of machines what the gossip of each datacenter knows of them. Nothing is stored."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from msgspec.structs import replace

@@ -3,8 +3,6 @@
 Only each site knows them: a registration can set its own protocol, and so can `services add` in a branch.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from functools import partial
 

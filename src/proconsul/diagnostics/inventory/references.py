@@ -1,7 +1,5 @@
 """Finds the settings in all other datacenters that name a datacenter, for `federation remove`."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 
 from proconsul.diagnostics.inventory.client import InventoryClient

@@ -3,8 +3,6 @@
 A route says where calls may go. `situation` decides which of these places they reach. There is no I/O here.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from functools import cache, partial
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """A gap is a finding about something that a report on all datacenters lacks."""
 
-from __future__ import annotations
-
 from proconsul.domain.diagnosis.causes.routes import OFFLINE
 from proconsul.domain.diagnosis.findings import FindingRow
 

@@ -4,8 +4,6 @@ Each token has a list of its own, because only a datacenter's servers know what 
 The agent's cache is not used: it would keep whole catalogs, and fetch them again after every change.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from contextlib import suppress

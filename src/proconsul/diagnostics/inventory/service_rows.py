@@ -1,7 +1,5 @@
 """Condenses the catalogs of all datacenters to one row per service, without I/O."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 
 from msgspec import field

@@ -1,7 +1,5 @@
 """Decides where calls arrive, now or after a loss. There is no I/O here."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import NamedTuple
 

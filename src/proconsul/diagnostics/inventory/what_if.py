@@ -15,8 +15,6 @@ It assumes that the caller's agent is proconsul, and that networks are routed wh
 `none`. `NearestN` follows the present coordinates. A failover that intentions deny counts as `nowhere`.
 """
 
-from __future__ import annotations
-
 from itertools import permutations
 
 from msgspec import UNSET, UnsetType

@@ -4,8 +4,6 @@ Each failed row becomes a finding, and `root_causes_first` ranks these together 
 `federation status` shows. This module has no rule about which fault explains another.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from typing import NamedTuple

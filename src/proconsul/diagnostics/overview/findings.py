@@ -1,7 +1,5 @@
 """The states and problems that the reports share. Their values are public JSON."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from enum import StrEnum
 

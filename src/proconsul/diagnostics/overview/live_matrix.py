@@ -8,8 +8,6 @@ probes among all agents and tokens. It connects only to servers and gateways tha
 can select them by name, but cannot give an address.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Callable

@@ -4,8 +4,6 @@ Only the source of a link can measure it. If a datacenter does not report, its o
 unknown, and its servers and gateways are evaluated from outside, by the agent's own datacenter.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 
 from msgspec import UNSET, Struct, UnsetType

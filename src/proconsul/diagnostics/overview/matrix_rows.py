@@ -4,8 +4,6 @@ The lag of replication counts what has been fetched and not yet written. It is n
 because the primary's changes are unknown then. `LastSuccess` may be minutes old while nothing changes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from msgspec import UNSET, UnsetType, field

@@ -1,7 +1,5 @@
 """The detectors for the servers of a datacenter: quorum, disks and snapshots. There is no I/O here."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 
 from msgspec.structs import replace

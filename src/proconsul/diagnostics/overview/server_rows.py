@@ -1,7 +1,5 @@
 """The JSON of the overview of a datacenter's servers."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Self
 

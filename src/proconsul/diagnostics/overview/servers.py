@@ -3,8 +3,6 @@
 Members and autopilot come from calls that Consul answers, too. Each server of proconsul adds its details.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Coroutine
 from typing import Any

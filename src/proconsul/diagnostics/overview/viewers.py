@@ -4,8 +4,6 @@ Nothing is shared between tokens here, because only a datacenter knows what a to
 expensive part, the probes, is shared on the servers.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """The ends of a path test, as operators write them."""
 
-from __future__ import annotations
-
 from typing import NamedTuple, Self
 
 

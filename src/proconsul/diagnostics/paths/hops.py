@@ -3,8 +3,6 @@
 A connection passes its hops in a fixed order, so the hop that fails proves that those before it work.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from msgspec.structs import replace

@@ -1,8 +1,6 @@
 """The path test. It selects from the probe report of the source's server, and asks `diagnostics/explanation`
 about services."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 
 from msgspec.structs import replace

@@ -4,8 +4,6 @@ Only the primary reports about other sites, for example that their shared keys l
 new machine. Its leader remembers one refusal for each open invitation, for ten minutes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 

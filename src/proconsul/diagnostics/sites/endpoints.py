@@ -1,7 +1,5 @@
 """The endpoints for the findings of sites and their history. The code behind them is loaded when needed."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import TYPE_CHECKING
 

@@ -1,7 +1,5 @@
 """Writes the findings of all sites in Prometheus's text format."""
 
-from __future__ import annotations
-
 from proconsul.domain.diagnosis.site_report import FindingsReport
 from proconsul.telemetry.metrics import prometheus_labels
 

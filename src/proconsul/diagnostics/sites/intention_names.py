@@ -1,7 +1,5 @@
 """Finds the stored intentions that match nothing because of their names. Only the primary reports them."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable, Iterator
 from typing import NamedTuple

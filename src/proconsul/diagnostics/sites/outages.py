@@ -4,8 +4,6 @@ A finding is at a site only if that site has reported the dead instances or the 
 cannot invent a fault of another site.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterator, Mapping
 from typing import NamedTuple
 

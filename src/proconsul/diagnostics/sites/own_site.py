@@ -11,8 +11,6 @@ While the catalog keeps changing, a followed server spends at most 0.5% of a cor
 3 s. If one summary takes 0.5 s, an outage may be seen 100 s late, or be missed.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 from contextlib import suppress

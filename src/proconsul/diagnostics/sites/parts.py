@@ -1,7 +1,5 @@
 """The parts of a server from which the findings of sites are made."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from dataclasses import dataclass
 

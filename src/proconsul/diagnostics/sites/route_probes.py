@@ -9,8 +9,6 @@ same. A spoke that neither responds nor calls has most likely lost its power or 
 responds or a new machine tries to join it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

@@ -14,8 +14,6 @@ The facts need only the rows for these lookups. If a part makes a further one, a
 stays outdated, and the caller comes back with more facts.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Iterable, Iterator, Set
 from typing import NamedTuple, TypeAlias

@@ -3,8 +3,6 @@
 It tells `SummaryBuilder` which names have changed, and reads only the rows that the outdated parts look up.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Set
 from typing import TypeAlias
 

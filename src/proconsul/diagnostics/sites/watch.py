@@ -10,8 +10,6 @@ A call returns when the site's report changes, or after 15 minutes. The primary'
 sites, and another server for ten minutes after a scrape. Commands read them once.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Collection
 from typing import NamedTuple

@@ -11,8 +11,6 @@ Metrics have Envoy's names and Consul's labels, so that a query also works for d
 Each datacenter has an equal claim to `DOCUMENT_BYTES_MAX`, and its further proxies are gaps.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import suppress

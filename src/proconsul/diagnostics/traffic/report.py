@@ -15,8 +15,6 @@ These rules and limits apply to the figures:
   invalid route counts as a redirect, because Envoy has one counter for both.
 """
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Collection, Iterator, Mapping, Sequence
 

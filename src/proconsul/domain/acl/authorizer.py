@@ -7,8 +7,6 @@ in the rules. Each check has one result, from the rule with the exact name, or e
 prefix.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from functools import cache
 from typing import Literal, TypeAlias, override

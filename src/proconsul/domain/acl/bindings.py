@@ -6,8 +6,6 @@ policies deny the lower-case one at that time. Later policies must therefore nam
 configures compare names exactly, so their services need an intention that denies `*`.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from typing import NamedTuple

@@ -6,8 +6,6 @@ does not forward restores, logins, writes of ACLs, or the branch's local tokens.
 shows its captured token derived, so an update from the centre has to send the real one again.
 """
 
-from __future__ import annotations
-
 import hmac
 import uuid
 

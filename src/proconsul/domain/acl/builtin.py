@@ -1,7 +1,5 @@
 """The rules of the built-in policies. Each version of Consul refuses every text but its own in the log."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from msgspec.structs import replace

@@ -3,8 +3,6 @@
 Signatures are not checked here, but in `acl.auth`.
 """
 
-from __future__ import annotations
-
 import builtins
 from collections.abc import Mapping
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Shows the merged rules of a token to people. Only the authorizer decides what they allow."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 
 from proconsul.domain.acl.authorizer import Authorizer

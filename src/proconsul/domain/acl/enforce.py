@@ -1,7 +1,5 @@
 """Answers `ACL.Authorize`, which names permissions (`Enforce` in acl/authorizer.go, agent/structs/acl.go)."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Annotated
 

@@ -5,8 +5,6 @@ application's service must therefore not be enough. Ingress and terminating gate
 get calls only through a config entry with their name, which needs `mesh = "write"`.
 """
 
-from __future__ import annotations
-
 from typing import Protocol
 
 from proconsul.domain.acl.authorizer import Authorizer

@@ -4,8 +4,6 @@ Follows `SyntheticPolicy` and `EmbeddedPolicy` in agent/structs/acl.go, and `fil
 agent/consul/acl.go.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from contextlib import suppress
 

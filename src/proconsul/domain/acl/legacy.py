@@ -4,8 +4,6 @@ A token contained its rules then. Agents of that time know only prefixes, so the
 in the same list (`ConvertToLegacy` in acl/policy.go).
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Iterable
 from typing import Any

@@ -17,8 +17,6 @@ With the prefix rules `app/` (write) and `app/secret/` (deny), and the exact rul
 A token may have thousands of rules, so each lookup is a binary search in lists that are built once.
 """
 
-from __future__ import annotations
-
 import sys
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Iterator

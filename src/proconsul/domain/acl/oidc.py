@@ -3,8 +3,6 @@
 The rules that hold for every JWT are in `claims`. This module does no I/O.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any, NamedTuple
 

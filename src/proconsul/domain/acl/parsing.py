@@ -1,7 +1,5 @@
 """Parses and validates the rules of a policy (acl/policy.go). `rules_text` reads their syntax."""
 
-from __future__ import annotations
-
 import re
 
 from msgspec.structs import replace

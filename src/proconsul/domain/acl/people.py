@@ -11,8 +11,6 @@ No default policy applies to the rule `dial`. Consul ignores that rule and refus
 a flag on a service identity and grant everything.
 """
 
-from __future__ import annotations
-
 import re
 
 from proconsul.domain.acl.types import ACLToken

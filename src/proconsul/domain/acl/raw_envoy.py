@@ -8,8 +8,6 @@ where it comes from. Any token may repeat or remove a stored value, and Envoy's 
 permission.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any, TypeAlias
 

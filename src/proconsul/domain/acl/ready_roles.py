@@ -3,8 +3,6 @@
 Their rules deny almost nothing, because a denial would win over a person's other roles.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 ROLE_PREFIX = "people-"

@@ -1,7 +1,5 @@
 """Requests and responses of `ACL.*`, and commands in the log (`agent/structs/acl.go`)."""
 
-from __future__ import annotations
-
 from typing import Annotated, Any
 
 from msgspec import UNSET, Raw, UnsetType, field

@@ -5,8 +5,6 @@ keys have no effect, but `PolicyRules.warning` names them. If a rule is written 
 `merge_rules` decides between them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from enum import Enum
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Reads the text of ACL policies as Consul's `hcl.Decode` fills its structs. Only for `acl.rules`."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable, Mapping
 from itertools import islice

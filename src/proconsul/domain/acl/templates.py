@@ -1,7 +1,5 @@
 """Templated policies (Consul 1.17): built-in rules that tokens and roles use without a stored policy."""
 
-from __future__ import annotations
-
 import hashlib
 from typing import NamedTuple
 

@@ -4,8 +4,6 @@ In old rules, `key "a"` had the meaning of today's `key_prefix "a"`. The layout 
 Consul's printer. Comments are lost, because the parser ignores them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from itertools import groupby
 

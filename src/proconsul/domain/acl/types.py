@@ -4,8 +4,6 @@ Their hashes, with which replication detects differences, are Consul's (`SetHash
 `secret_id` and in the `config` of auth methods. `domain.acl.requests` has the requests and responses.
 """
 
-from __future__ import annotations
-
 import hashlib
 import re
 from collections.abc import Iterator

@@ -3,8 +3,6 @@
 `builtin/global-read-only` is no substitute, since it reads gossip keys, auth methods, logs and all keys.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 from collections.abc import Iterable

@@ -3,8 +3,6 @@
 Handlers of watches and some endpoints of the agent get these forms.
 """
 
-from __future__ import annotations
-
 from functools import lru_cache
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The index of a list of user events, as Consul's HTTP API and its watches compute it."""
 
-from __future__ import annotations
-
 _UINT64 = (1 << 64) - 1
 
 

@@ -7,8 +7,6 @@ Upper and lower case in names are equal. As in Consul's `UnmarshalJSON` methods,
 accept snake_case. Durations are text ("10s") or nanoseconds. The errors are Go's.
 """
 
-from __future__ import annotations
-
 from functools import cache
 from typing import Any, get_args, get_origin
 

@@ -4,8 +4,6 @@ Definitions come from HTTP and from configuration files. Without this check, the
 registration for ever.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from proconsul.domain.api.json_decode import decode_service_definition

@@ -4,8 +4,6 @@ Follows Consul's `api/watch`. It has no I/O: `cli.agent.watch` sends the request
 `app.watches` to the agent itself.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from typing import Any

@@ -9,8 +9,6 @@ The primary cannot select entries by the services that a branch runs, since a ho
 all.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterable, Sequence, Set
 from typing import Any

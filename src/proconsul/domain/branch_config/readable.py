@@ -25,8 +25,6 @@ forwarded into a branch is not checked, so a test also fails if such a write gai
 new method, which an older branch refuses.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """Tells operators which config entries do not apply fully in branches. `entries.py` decides that."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
 
 from msgspec.structs import replace

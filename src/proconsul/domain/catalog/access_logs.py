@@ -1,7 +1,5 @@
 """Where and how Envoy logs connections and requests (`agent/structs/connect_proxy_config.go`)."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

@@ -4,8 +4,6 @@ Consul has no such limits. A node is repeated in each of its instances, the tags
 checks, and a name in each target of a discovery chain. The number of items in a list is not limited.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from typing import TYPE_CHECKING, NamedTuple
 

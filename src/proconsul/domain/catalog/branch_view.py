@@ -1,7 +1,5 @@
 """What a branch learns about the instances of another datacenter (docs/design/branches.md)."""
 
-from __future__ import annotations
-
 from proconsul.domain.catalog import types as c
 from proconsul.domain.options import QueryOptions
 

@@ -4,8 +4,6 @@ Decoding gives each row its own copy of every empty struct. Use these functions 
 memory. Each returns an equal row with the same encoding.
 """
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from proconsul.domain.catalog.types import (

@@ -1,7 +1,5 @@
 """Network coordinates (`agent/structs/structs.go`, `serf/coordinate`)."""
 
-from __future__ import annotations
-
 from typing import Annotated
 
 from proconsul.domain.base import GoStruct

@@ -4,8 +4,6 @@ Follows Consul's `structs.ServiceDefinition`, `CheckDefinition` and `CheckType`.
 errors are Consul's, because clients see them.
 """
 
-from __future__ import annotations
-
 import ipaddress
 from typing import Annotated, Any
 

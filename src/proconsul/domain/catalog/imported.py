@@ -3,8 +3,6 @@
 Consul 1.8 ignores `PeerName` and returns its own rows, and so does Consul 1.16 for ingress gateways.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

@@ -6,8 +6,6 @@ After a restore, it reports pods that have left as missing until they are revoke
 See docs/design/envoy.md.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Set
 

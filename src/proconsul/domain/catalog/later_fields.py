@@ -4,8 +4,6 @@ Each is named by its dotted path within a service, as in files. Requests use Go'
 underscores are ignored here.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from typing import Any, NamedTuple, TypeAlias
 

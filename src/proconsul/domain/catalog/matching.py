@@ -1,7 +1,5 @@
 """The filters by metadata and by tags that the queries of the catalog share."""
 
-from __future__ import annotations
-
 from proconsul.util.gocase import go_lower
 
 

@@ -3,8 +3,6 @@
 The leader measures it (`mesh.config_entries.ranking`). `discovery_chain.nearest` applies it to services.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container, Mapping, Sequence
 
 from proconsul.domain.base import GoStruct

@@ -3,8 +3,6 @@
 See docs/design/reads.md.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Iterable
 from enum import IntEnum

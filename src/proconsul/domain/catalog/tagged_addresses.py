@@ -3,8 +3,6 @@
 `wan` is True if `translate_wan_addrs` is set and the row is from another datacenter.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import TypeAlias
 

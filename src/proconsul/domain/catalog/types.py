@@ -3,8 +3,6 @@
 Their fields also declare their forms in JSON, configuration files and filters (`domain.fields`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
 from itertools import groupby
 from operator import attrgetter

@@ -1,7 +1,5 @@
 """Rules for metadata and services, which all servers apply in the same way (`agent/structs/structs.go`)."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Iterator
 from itertools import islice

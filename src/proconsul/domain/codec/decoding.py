@@ -5,8 +5,6 @@ times faster than decoding it, so a large value is split first and then decoded 
 limits the memory: for untrusted messages, call `wire.msgpack_depth.count_values` first.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any, cast, get_args, get_origin
 

@@ -12,8 +12,6 @@ which is generated like the methods of a dataclass. Its source comes only from d
         return out
 """
 
-from __future__ import annotations
-
 from binascii import b2a_base64
 from collections.abc import Callable, Iterable
 from itertools import takewhile

@@ -12,8 +12,6 @@ the map has the missing part. For a list, it has one such map for each item, or 
 Go reads nil like a missing field, so unknown fields with nil are dropped.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from functools import cache, reduce
 from itertools import repeat

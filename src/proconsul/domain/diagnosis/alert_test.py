@@ -1,7 +1,5 @@
 """The request and the response of `Federation.TestAlerts`. Consul has neither."""
 
-from __future__ import annotations
-
 from proconsul.domain.base import ReportRecord
 from proconsul.domain.options import WriteRequest
 

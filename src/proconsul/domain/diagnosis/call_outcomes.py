@@ -4,8 +4,6 @@ The report travels in the request for a leaf. A modified client can lie, so the 
 client's own claim. The server that signs a certificate records that itself.
 """
 
-from __future__ import annotations
-
 from enum import StrEnum
 
 

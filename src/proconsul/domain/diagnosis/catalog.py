@@ -1,7 +1,5 @@
 """Lists all declared causes, and turns the rows of received reports back into findings."""
 
-from __future__ import annotations
-
 from functools import lru_cache
 from types import ModuleType
 

@@ -9,8 +9,6 @@ name, but its creation is recorded, and each entry has its accessor.
 See docs/design/diagnosis.md.
 """
 
-from __future__ import annotations
-
 import heapq
 from bisect import insort
 from collections.abc import Iterable

@@ -4,8 +4,6 @@ Tokens without `mesh:read` get them, so they hold no config entry: no key, no pa
 value of a match or a filter. Consul has none of them, and none is stored.
 """
 
-from __future__ import annotations
-
 from typing import Self
 
 from proconsul.domain.base import GoStruct

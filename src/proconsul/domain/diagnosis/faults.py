@@ -16,8 +16,6 @@ Only the source of a link can measure it. The rules about cuts therefore apply o
 the probes of several datacenters, and set `Finding.cut`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from collections.abc import Set as AbstractSet
 from typing import NamedTuple, TypeAlias

@@ -8,8 +8,6 @@ different causes, each keeps that name as `reported_as`. A reader replaces an un
 Reasons contain names and the output of checks, so they have no code spans.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from enum import StrEnum
 from typing import NamedTuple, Self, override

@@ -4,8 +4,6 @@ Client agents accept no RPC, so a server asks by a query in the gossip pool. Onl
 into one answer, so the query's payload is the number of a page, as one byte.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Sequence
 from typing import Annotated

@@ -8,8 +8,6 @@ silence is noticed. A site's own account does not know the callers in other site
 `service-unhealthy` where the primary would have `service-down`.
 """
 
-from __future__ import annotations
-
 import heapq
 from collections import deque
 from collections.abc import Iterable, Iterator, Sequence

@@ -1,7 +1,5 @@
 """Tells maintenance from a failure. Both appear as critical checks."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 
 from proconsul.domain.catalog import types as catalog

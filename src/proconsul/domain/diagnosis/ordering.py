@@ -1,7 +1,5 @@
 """Puts root causes before their consequences, much as Alertmanager's inhibition rules relate alerts."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from itertools import chain
 from typing import NamedTuple

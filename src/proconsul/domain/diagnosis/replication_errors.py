@@ -1,7 +1,5 @@
 """Finds the cause of a failed replication from the text of its error."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from msgspec.structs import replace

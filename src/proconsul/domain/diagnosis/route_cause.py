@@ -1,7 +1,5 @@
 """The causes that probes between servers find, which also say where the route fails."""
 
-from __future__ import annotations
-
 from enum import Enum, auto
 
 from proconsul.domain.diagnosis.findings import PlainCause

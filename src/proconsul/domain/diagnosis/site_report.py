@@ -5,8 +5,6 @@ Consul has none of these types. No decision about access or routes rests on them
 See docs/design/diagnosis.md.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Container
 from enum import StrEnum

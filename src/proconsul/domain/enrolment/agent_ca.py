@@ -3,8 +3,6 @@
 The mesh has a CA of its own. Neither trusts the other. Certificates and keys are PEM text.
 """
 
-from __future__ import annotations
-
 from enum import StrEnum
 from typing import override
 

@@ -1,7 +1,5 @@
 """`auto_config`: a client shows a JWT, and gets its settings, its gossip key and its token."""
 
-from __future__ import annotations
-
 import re
 
 from msgspec import Struct

@@ -4,8 +4,6 @@ A declaration comes from an untrusted site, and root applies it on another machi
 of flags, each in a narrow form, and no field for a command, a file or a secret.
 """
 
-from __future__ import annotations
-
 import re
 import shlex
 from collections.abc import Iterator, Sequence

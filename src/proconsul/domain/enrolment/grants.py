@@ -20,8 +20,6 @@ a dead machine. Any server can make up a grant, as it can create any token.
 See docs/design/certificates.md.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection
 from typing import Annotated

@@ -3,8 +3,6 @@
 Our clients use them only with Consul's servers, since they lack the node ID and `default_intention_policy`.
 """
 
-from __future__ import annotations
-
 from typing import Self, override
 
 from msgspec.structs import asdict

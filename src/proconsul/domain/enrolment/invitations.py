@@ -12,8 +12,6 @@ reopen an invitation. If every copy of the membership record is lost, so are the
 the snapshot.
 """
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import re

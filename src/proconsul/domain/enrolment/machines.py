@@ -5,8 +5,6 @@ Nothing here depends on how the machine was authorised. `domain.enrolment.invita
 See docs/design/certificates.md.
 """
 
-from __future__ import annotations
-
 import ipaddress
 import re
 from collections.abc import Collection

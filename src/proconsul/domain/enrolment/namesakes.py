@@ -18,8 +18,6 @@ The entries of earlier releases have no list, and fail over to all datacenters t
 stay that way until the first `-shared`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Set
 from dataclasses import dataclass
 

@@ -8,8 +8,6 @@ quote every value, and printing escapes control characters.
 See docs/design/certificates.md.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 

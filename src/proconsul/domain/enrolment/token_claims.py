@@ -1,7 +1,5 @@
 """The messages with which machines regain their tokens. No response contains a secret."""
 
-from __future__ import annotations
-
 from typing import override
 
 from proconsul.domain.base import GoStruct

@@ -17,8 +17,6 @@ concerns no node, such as that of a config entry, is denied for these names. All
 they are.
 """
 
-from __future__ import annotations
-
 import re
 from typing import NamedTuple, override
 

@@ -1,7 +1,5 @@
 """The request and the report that say which datacenters have a change. Consul does not have them."""
 
-from __future__ import annotations
-
 from proconsul.domain.base import GoStruct
 from proconsul.domain.federation.sync import RowKind
 from proconsul.domain.options import QueryOptions

@@ -19,8 +19,6 @@ The functions are idempotent, so all copies of a state compare equal, however of
 See docs/design/branches.md.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from functools import lru_cache
 from ipaddress import ip_address

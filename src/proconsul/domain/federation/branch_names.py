@@ -7,8 +7,6 @@ own datacenter's gateways, and verifies it only with that branch's root.
 See docs/design/branches.md.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from msgspec import Struct

@@ -14,8 +14,6 @@ incarnation. `branch_views` removes the prefix from the rows that go back to the
     a token                                         nothing, since we accept no tokens of a branch
 """
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from collections.abc import Iterable, Iterator

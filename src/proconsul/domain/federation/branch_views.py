@@ -30,8 +30,6 @@ copy lacks the victim's row.
 See docs/design/branches.md.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from msgspec.structs import replace

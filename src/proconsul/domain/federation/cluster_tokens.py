@@ -17,8 +17,6 @@ before the removal brings back the old method, and the operator has to delete it
 promotion of a former primary that has missed the removal.
 """
 
-from __future__ import annotations
-
 from proconsul.domain.catalog.kubernetes import ANY_NODE, ordinal_of
 from proconsul.domain.federation.membership import Membership
 from proconsul.domain.federation.membership_indexes import by_name

@@ -1,7 +1,5 @@
 """The requests and the report of `federation confine`, which Consul does not have."""
 
-from __future__ import annotations
-
 from proconsul.domain.base import GoStruct
 from proconsul.domain.federation.arrival import ArrivalReport
 from proconsul.domain.federation.removal import Exposure

@@ -4,8 +4,6 @@ Consul has none of them. The records are portable, because a server that ignores
 into a conflict.
 """
 
-from __future__ import annotations
-
 from typing import Annotated
 
 from msgspec import UNSET

@@ -25,8 +25,6 @@ branch that misses both a withdrawal and the next grant.
 See docs/design/envoy.md.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections import Counter, defaultdict
 from collections.abc import Iterator, Mapping

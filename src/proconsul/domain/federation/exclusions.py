@@ -24,8 +24,6 @@ The record has no rows of their own for some facts, so they are stored as revoca
 See docs/design/envoy.md.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable
 from urllib.parse import quote, unquote

@@ -5,8 +5,6 @@ gateways through, and arrives even if no server runs. It is not authenticated, s
 addresses, and only diagnoses and relays depend on it. Consul's gateways close the connection instead.
 """
 
-from __future__ import annotations
-
 import hashlib
 from enum import StrEnum
 

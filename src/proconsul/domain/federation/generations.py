@@ -5,8 +5,6 @@ The managed CA admits one cluster under each name, so these functions do not com
 See docs/design/consensus.md.
 """
 
-from __future__ import annotations
-
 from proconsul.domain.federation.membership import Membership
 from proconsul.domain.federation.membership_rows import Generation
 from proconsul.domain.operator.lineage import Lineage

@@ -10,8 +10,6 @@ datacenter.
 See docs/design/diagnosis.md.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 from typing import Annotated, TypeAlias
 

@@ -1,7 +1,5 @@
 """Which addresses of a relay its outbound-only sites know. Nobody can dial them to announce a new one."""
 
-from __future__ import annotations
-
 from msgspec import Struct
 
 from proconsul.domain.system_metadata import Record

@@ -9,8 +9,6 @@ switched off changes nothing at other spokes. A lying relay can only move calls 
 them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 
 from proconsul.domain.options import QueryMeta

@@ -1,7 +1,5 @@
 """The list of machines as operators see it, and the messages of `machines revoke`."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Sequence
 

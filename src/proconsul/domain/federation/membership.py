@@ -4,8 +4,6 @@ Every server has a copy. Each `merged` is commutative, associative and idempoten
 whatever order they meet (a state-based CRDT; Shapiro et al., 2011). Nothing in it is secret.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping
 from functools import reduce
 from typing import Any, Protocol, Self, TypeAlias

@@ -3,8 +3,6 @@
 The logs leave out the addresses of gateways and the hashes of tokens, since they admit nobody.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from typing import TypeAlias
 

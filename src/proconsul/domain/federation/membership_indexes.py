@@ -1,7 +1,5 @@
 """The secondary indexes of the membership record that several modules pass to `row_maps.lookup`."""
 
-from __future__ import annotations
-
 from proconsul.domain.enrolment.declarations import Declarations
 from proconsul.domain.enrolment.grants import Grant
 from proconsul.domain.federation.membership_rows import (

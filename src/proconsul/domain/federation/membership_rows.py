@@ -3,8 +3,6 @@
 Each `merged` is commutative, associative and idempotent.
 """
 
-from __future__ import annotations
-
 from enum import StrEnum
 from typing import Annotated
 

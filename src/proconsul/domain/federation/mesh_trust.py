@@ -3,8 +3,6 @@
 See docs/design/certificates.md.
 """
 
-from __future__ import annotations
-
 from msgspec import Struct
 
 BRANCH_ROOTS_MAX = 8

@@ -3,8 +3,6 @@
 See docs/design/membership-record.md.
 """
 
-from __future__ import annotations
-
 from proconsul.domain.base import GoStruct
 from proconsul.domain.federation.roles import Promotion, Roles
 from proconsul.domain.options import QueryOptions

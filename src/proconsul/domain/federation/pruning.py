@@ -25,8 +25,6 @@ or first reports its own replacement. No row is then left to revoke, and its mes
 in any case. The remedy is `tls ca rotate`, and replacing the other secrets that it knew.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence
 from typing import TypeAlias

@@ -16,8 +16,6 @@ a spoke, and through `primary_gateways`. If a split or a removal leaves no relay
 Declaring a running site outbound-only refuses new calls to it until its gateways have dialled.
 """
 
-from __future__ import annotations
-
 from msgspec import Struct
 
 

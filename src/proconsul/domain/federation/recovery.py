@@ -3,8 +3,6 @@
 See docs/design/consensus.md.
 """
 
-from __future__ import annotations
-
 from typing import override
 
 from msgspec import Struct

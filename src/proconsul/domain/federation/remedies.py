@@ -12,8 +12,6 @@ templates may contain them. So a detector never formats a name into a note, but 
 has no backtick, so every later reader of the text finds the same spans.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """The request and the report of `federation remove`, which Consul does not have."""
 
-from __future__ import annotations
-
 from proconsul.domain.base import GoStruct
 from proconsul.domain.federation.arrival import ArrivalReport
 from proconsul.domain.options import WriteRequest

@@ -25,8 +25,6 @@ machines. Older leaves are accepted again until they expire. The anchors are pub
 a name learns when she was removed. The rows take about 150 bytes each, and are never pruned.
 """
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from collections.abc import Iterator

@@ -19,8 +19,6 @@ A *branch* is a datacenter that is managed but not trusted, and to *confine* a d
 although it is not in `branches`. After it is admitted again, it is a full member unless it is confined anew.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from functools import cached_property
 from itertools import dropwhile, filterfalse

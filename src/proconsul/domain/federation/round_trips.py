@@ -12,8 +12,6 @@ never recovered from replacing their clusters. A rise that endangers calls count
 See docs/design/calls.md.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 
 from proconsul.domain.base import GoStruct

@@ -4,8 +4,6 @@ The functions accept any mapping, and scan it unless it is a result of `updated`
 hash tables, which takes about 10 ns for each row. Any thread may read a map.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Hashable, Iterable, Mapping
 from typing import TypeAlias, TypeVar
 

@@ -4,8 +4,6 @@ It travels by gossip, because clients accept no RPC, and because an agent that i
 respond, too. Responses are therefore not authenticated, and only `federation status` uses them.
 """
 
-from __future__ import annotations
-
 from msgspec import Struct
 
 QUERY = "proconsul:self-check"

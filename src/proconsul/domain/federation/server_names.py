@@ -1,7 +1,5 @@
 """The DNS names of servers. Their certificates contain them, and mesh gateways route by them (SNI)."""
 
-from __future__ import annotations
-
 from urllib.parse import quote
 
 URI_PREFIX = "proconsul://agent/"

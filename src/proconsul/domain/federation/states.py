@@ -1,7 +1,5 @@
 """WAN federation states (`agent/structs/federation_state.go`)."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Annotated
 

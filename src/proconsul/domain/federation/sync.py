@@ -4,8 +4,6 @@ Rows are grouped in hash trees, each with a prefix: that of a `shared-keys` entr
 digest or a row hash has `HASH_BYTES` bytes. Lists of them travel as one byte field.
 """
 
-from __future__ import annotations
-
 from enum import StrEnum
 
 from msgspec import Raw

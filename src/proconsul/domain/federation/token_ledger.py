@@ -22,8 +22,6 @@ The tokens that a stolen server has created are not revoked with it. It knows th
 origin would prove nothing. If it has revoked those, the ACL bootstrap has to be reset.
 """
 
-from __future__ import annotations
-
 import hashlib
 
 from proconsul.domain.acl.types import ACLToken

@@ -26,8 +26,6 @@ and a restored primary would reuse its sequence numbers. A full Bloom filter wou
 Tombstones are unsigned, because signers retire and a restored primary must accept them from any survivor.
 """
 
-from __future__ import annotations
-
 import hashlib
 import re
 from collections import Counter

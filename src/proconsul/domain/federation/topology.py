@@ -18,8 +18,6 @@ Links are symmetric. Relays also serve as detours for a direct link that has fai
 See docs/design/tunnels.md.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
 from typing import Annotated
 

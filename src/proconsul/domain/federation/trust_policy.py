@@ -1,7 +1,5 @@
 """The settings on which the rules of trust depend. The rules take them with a copy of the record."""
 
-from __future__ import annotations
-
 from msgspec import Struct
 
 

@@ -21,8 +21,6 @@ proves itself when it calls, but the other branches may not know it.
 See docs/design/tunnels.md.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Set
 from functools import lru_cache
 

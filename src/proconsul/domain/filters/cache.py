@@ -1,7 +1,5 @@
 """Caches compiled filters. The compiler is loaded with the first expression."""
 
-from __future__ import annotations
-
 from functools import lru_cache
 
 import msgspec

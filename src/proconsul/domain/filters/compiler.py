@@ -1,7 +1,5 @@
 """Compiles a filter expression for one type of row to a predicate (go-bexpr, `evaluate.go`)."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from collections.abc import Mapping as MappingOf
 from itertools import repeat

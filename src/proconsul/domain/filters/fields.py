@@ -3,8 +3,6 @@
 Here they are derived from our structs, with their Go names. `Tag.NO_FILTER` hides a field.
 """
 
-from __future__ import annotations
-
 from functools import cache
 from types import NoneType, UnionType
 from typing import Annotated, Any, NamedTuple, Union, get_args, get_origin

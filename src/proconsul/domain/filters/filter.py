@@ -10,8 +10,6 @@ If a selector passes a nil pointer, Consul's server panics. Here, the result is 
 in a map. The work is the product of the expression and the rows, so it is limited.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from functools import lru_cache
 from typing import Any, TypeAlias, TypeVar

@@ -6,8 +6,6 @@ Results of rules are cached for each position, since go-bexpr needs time that gr
 nesting.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager

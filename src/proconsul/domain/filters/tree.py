@@ -1,7 +1,5 @@
 """The tree of a `?filter=` expression (go-bexpr 0.1.2, `ast.go`)."""
 
-from __future__ import annotations
-
 from enum import Enum
 from typing import TypeAlias
 

@@ -3,8 +3,6 @@
 It is based on FNV-1, and resists no attacker. It costs about 0.2 ms per kilobyte.
 """
 
-from __future__ import annotations
-
 from functools import reduce
 from operator import xor
 from typing import NamedTuple

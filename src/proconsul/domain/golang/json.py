@@ -4,8 +4,6 @@
 decides which fields are omitted, null or empty (`domain.codec.json_view`).
 """
 
-from __future__ import annotations
-
 from decimal import Decimal
 from typing import Any
 

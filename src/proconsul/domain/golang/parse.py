@@ -3,8 +3,6 @@
 Three bytes (`{},`) become an object of a hundred, so callers must limit the size of the input.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from typing import Any, NoReturn

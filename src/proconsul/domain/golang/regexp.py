@@ -5,8 +5,6 @@ matches in linear time, but cannot be interrupted, and holds the GIL while it co
 call is therefore estimated first. Unlike a timeout, an estimate is the same on every server.
 """
 
-from __future__ import annotations
-
 import math
 import re
 from collections.abc import Iterable

@@ -5,8 +5,6 @@ names are equal, and snake_case is accepted. A list with one item, such as a blo
 item. Strings are converted to numbers, and numbers to strings. The errors are mapstructure's.
 """
 
-from __future__ import annotations
-
 import math
 from decimal import Decimal
 from functools import cache

@@ -1,7 +1,5 @@
 """Sessions (`agent/structs/structs.go`)."""
 
-from __future__ import annotations
-
 from typing import Annotated
 
 from proconsul.domain.base import GoStruct, Int64, Uint64

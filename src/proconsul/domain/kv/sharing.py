@@ -3,8 +3,6 @@
 See docs/design/replication.md.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from hashlib import sha256
 from typing import Annotated

@@ -1,7 +1,5 @@
 """Transactions (`agent/structs/txn.go`). Each operation has exactly one of its fields set."""
 
-from __future__ import annotations
-
 from msgspec import Raw
 
 from proconsul.domain.base import NIL, GoStruct, Int64

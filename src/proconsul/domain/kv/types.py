@@ -1,7 +1,5 @@
 """The key-value store's structs (`agent/structs/structs.go`, `api/txn.go` for the operations)."""
 
-from __future__ import annotations
-
 from msgspec import Raw, field
 
 from proconsul.domain.base import NIL, GoStruct, Uint64, bytes_of, raw_bytes

@@ -4,8 +4,6 @@ It encloses ordinary commands. Config entries in it are not checked against each
 has had them together.
 """
 
-from __future__ import annotations
-
 from typing import Annotated, Self
 
 from msgspec import UNSET, Raw, UnsetType

@@ -5,8 +5,6 @@ decodes the very bytes that it is about to propose, and adds the rules in which 
 than ours. Whether the state accepts the command is decided later, when it is applied.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

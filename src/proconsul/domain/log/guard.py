@@ -16,8 +16,6 @@ Keeping unknown fields in all rows would not replace capabilities and guards. An
 compare rows without those fields, and so assign other indexes.
 """
 
-from __future__ import annotations
-
 from msgspec import Raw
 
 from proconsul.compat.capabilities import Capability

@@ -5,8 +5,6 @@ the fields that they use, but often commit the whole request. So all such fields
 before an endpoint gets it, and again before a command is proposed.
 """
 
-from __future__ import annotations
-
 from functools import cache
 from typing import Any, get_args
 

@@ -1,7 +1,5 @@
 """The types of Raft log entries and snapshot records (`structs.MessageType`)."""
 
-from __future__ import annotations
-
 from enum import IntEnum
 from typing import Any
 

@@ -5,8 +5,6 @@ in their scope, one decides there (`intentions.rivals`). What remains is a set o
 Proxies, `authorize` and branches get that set, and need not know about scopes. Consul has nothing like this.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import cache
 from typing import TypeAlias

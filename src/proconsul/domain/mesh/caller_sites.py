@@ -18,8 +18,6 @@ partitions never apply here.
 Consul has nothing like this, so `intentions.entries` has views for readers that lack the field.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterable
 
 from msgspec import Struct

@@ -1,7 +1,5 @@
 """How commands and URLs name the site of a called service: `dc:factory1/plc` and `group:eu/ssh`."""
 
-from __future__ import annotations
-
 import re
 from typing import Protocol, override
 

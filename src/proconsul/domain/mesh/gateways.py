@@ -1,7 +1,5 @@
 """The services behind ingress and terminating gateways (`structs.GatewayService`)."""
 
-from __future__ import annotations
-
 from typing import Annotated, override
 
 from msgspec import UNSET, UnsetType, field

@@ -7,8 +7,6 @@ its sidecar keeps one on the loopback. That closes every connection, and lets th
 runs. Consul ignores the metadata, so its DNS lists such an instance.
 """
 
-from __future__ import annotations
-
 import ipaddress
 import re
 from collections.abc import Mapping

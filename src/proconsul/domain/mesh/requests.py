@@ -1,7 +1,5 @@
 """Requests about config entries and intentions (`agent/structs/config_entry.go`, `intention.go`)."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from msgspec import UNSET, UnsetType, field

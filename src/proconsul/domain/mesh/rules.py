@@ -3,8 +3,6 @@
 They are kept apart from `mesh.envoy`, so that explaining a call does not load Envoy's types.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterable
 from typing import TypeAlias
 

@@ -4,8 +4,6 @@ Each service keeps its sidecar's registration and its token. A sidecar is a *mem
 its definition in the agent's files has the digest of that Envoy's secret.
 """
 
-from __future__ import annotations
-
 import hashlib
 
 SHARED_ID = "_external"

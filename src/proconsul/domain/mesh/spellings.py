@@ -17,8 +17,6 @@ covers the unusual paths that have its literal beginning in any spelling.
 See docs/design/calls.md.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from functools import lru_cache

@@ -5,8 +5,6 @@ Consul has none of them, and none is stored.
 See docs/design/envoy.md.
 """
 
-from __future__ import annotations
-
 from typing import Annotated, Literal, NamedTuple, TypeAlias
 
 import msgspec

@@ -1,7 +1,5 @@
 """The syntax in which operators name an upstream. `services add`, `mesh why` and the path test share it."""
 
-from __future__ import annotations
-
 import re
 from typing import NamedTuple, Self
 

@@ -3,8 +3,6 @@
 The rows are Consul's (`agent/consul/state/catalog_schema.go`). `state.virtual_ips` allocates them.
 """
 
-from __future__ import annotations
-
 from functools import lru_cache
 from ipaddress import IPv4Network
 from typing import Annotated

@@ -3,8 +3,6 @@
 Follows `agent/consul/autopilot` of Consul 1.8. Times are in nanoseconds. Serf's states are its numbers.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Annotated, Any
 

@@ -3,8 +3,6 @@
 See docs/design/gossip.md.
 """
 
-from __future__ import annotations
-
 from typing import override
 
 from proconsul.domain.base import GoStruct

@@ -1,7 +1,5 @@
 """The names of the files in which a server reports damage to its data (docs/design/consensus.md)."""
 
-from __future__ import annotations
-
 from enum import StrEnum
 
 DIRECTORY = "incidents"

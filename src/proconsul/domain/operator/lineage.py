@@ -8,8 +8,6 @@ derive their new history from the former one and that list. If a recovery cannot
 their clocks decide. If the later one loses, it has to be repeated.
 """
 
-from __future__ import annotations
-
 from proconsul.domain.base import GoStruct
 
 TERMS_PER_GENERATION = 100_000

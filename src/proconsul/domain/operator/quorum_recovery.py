@@ -10,8 +10,6 @@ leader. Write access to that directory is the permission, as it is for `peers.js
 See docs/design/consensus.md.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from msgspec import Struct

@@ -1,7 +1,5 @@
 """The operator's choice about access in a restore, and the report of a restore. Consul has neither."""
 
-from __future__ import annotations
-
 from proconsul.domain.base import GoStruct
 from proconsul.util.goquote import go_quote
 

@@ -1,7 +1,5 @@
 """The names of the files of scheduled snapshots."""
 
-from __future__ import annotations
-
 import re
 from datetime import UTC, datetime
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """What a server tells the others about its disk, even while there is no leader (docs/design/consensus.md)."""
 
-from __future__ import annotations
-
 from proconsul.domain.base import GoStruct
 from proconsul.domain.operator.lineage import Lineage
 

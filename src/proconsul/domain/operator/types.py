@@ -4,8 +4,6 @@ Follows `agent/structs/operator.go` and `snapshot.go`. Requests about keys and e
 gossip.
 """
 
-from __future__ import annotations
-
 from enum import IntEnum
 from typing import Annotated
 

@@ -5,8 +5,6 @@ end with `.external.<label>.consul` or `.peering.<label>.consul`. So none can be
 federation, unless that trust domain is ours.
 """
 
-from __future__ import annotations
-
 import re
 
 from msgspec import Struct

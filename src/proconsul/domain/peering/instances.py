@@ -3,8 +3,6 @@
 Exporter and importer both reduce an instance to this form, so neither relies on the other side.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from msgspec import UNSET

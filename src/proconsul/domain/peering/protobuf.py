@@ -4,8 +4,6 @@ A message has the fields that it shares with the struct, under the names that `w
 As in Consul, stored rows keep the fields that the schema lacks. Messages of gRPC lose them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

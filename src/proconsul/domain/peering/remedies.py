@@ -1,7 +1,5 @@
 """The remedies for peerings. Each step says on which side it is taken. `mesh why` gives the same ones."""
 
-from __future__ import annotations
-
 import json
 
 from msgspec.structs import replace

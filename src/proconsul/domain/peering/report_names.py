@@ -1,7 +1,5 @@
 """The names under which reports show a peer and its services."""
 
-from __future__ import annotations
-
 
 def peer_label(peer: str) -> str:
     """Returns what reports show in place of a datacenter. No datacenter has a dot in its name."""

@@ -1,7 +1,5 @@
 """The requests and responses about peerings (`agent/rpc/peering/service.go`, `agent/structs/peering.go`)."""
 
-from __future__ import annotations
-
 from proconsul.domain.base import GoStruct
 from proconsul.domain.catalog.types import ServiceName
 from proconsul.domain.fields import Tag

@@ -3,8 +3,6 @@
 See docs/design/peering.md.
 """
 
-from __future__ import annotations
-
 _TYPES = "type.googleapis.com/hashicorp.consul.internal."
 SERVICE_URL = f"{_TYPES}peerstream.ExportedService"
 SERVICE_LIST_URL = f"{_TYPES}peerstream.ExportedServiceList"

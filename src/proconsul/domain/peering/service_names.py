@@ -1,7 +1,5 @@
 """The names under which a peer calls an exported service (`agent/connect/sni.go`, `uri_mesh_gateway.go`)."""
 
-from __future__ import annotations
-
 import re
 
 from proconsul.domain.catalog.types import PeerMeta

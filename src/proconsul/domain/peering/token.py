@@ -3,8 +3,6 @@
 It comes from the other cluster, and its values reach the log, TLS and our gateways. So each one is checked.
 """
 
-from __future__ import annotations
-
 import re
 from base64 import b64encode
 

@@ -8,8 +8,6 @@ A bundle cannot claim our own trust domain. If a peer copies another cluster's b
 becomes our peer, it gets that cluster's server names at our gateways, and those calls fail.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Iterable
 

@@ -4,8 +4,6 @@ The log, snapshots and gRPC carry them as protobuf, which `domain.peering.protob
 peering are a row of their own, which no request can read.
 """
 
-from __future__ import annotations
-
 from typing import Annotated, TypeAlias
 
 from msgspec import UNSET, Raw, UnsetType, field

@@ -8,8 +8,6 @@ metadata of an instance and its node. So a call is safe if each instance that th
 labels of a selected one. Health is left to the gateway, which also uses instances whose checks only warn.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 

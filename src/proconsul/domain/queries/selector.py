@@ -1,7 +1,5 @@
 """Decides which instances a prepared query selects. It reads no state."""
 
-from __future__ import annotations
-
 from proconsul.domain.catalog.matching import has_meta
 from proconsul.domain.catalog.types import CheckServiceNode
 from proconsul.domain.mesh.local_listeners import is_outbound_only

@@ -7,8 +7,6 @@ conditions are refused with `UnsupportedTemplate` and not with `TemplateError`, 
 accept them.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterator
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Prepared queries (`agent/structs/prepared_query.go`)."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Annotated
 

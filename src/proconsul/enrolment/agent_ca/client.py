@@ -12,8 +12,6 @@ data, grants and tokens stay.
 See docs/design/certificates.md.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import random

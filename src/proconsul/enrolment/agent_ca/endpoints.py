@@ -1,7 +1,5 @@
 """The subsystem of the agents' CA. Without `agent_ca.enabled`, it runs nothing and refuses every call."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import TYPE_CHECKING, NoReturn
 

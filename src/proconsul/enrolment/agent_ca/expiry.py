@@ -1,7 +1,5 @@
 """The end of the agents' root, and the warning a year before it (docs/design/certificates.md)."""
 
-from __future__ import annotations
-
 from proconsul.domain.diagnosis.causes import certificates as causes
 from proconsul.domain.diagnosis.findings import Finding
 from proconsul.domain.enrolment.agent_ca import Root

@@ -4,8 +4,6 @@ It never creates or retires a root. A datacenter that lacks a signer makes a key
 signer under that root certifies it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable

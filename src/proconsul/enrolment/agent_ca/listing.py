@@ -1,7 +1,5 @@
 """Adds machines to the membership record, recognises them, and revokes them."""
 
-from __future__ import annotations
-
 import logging
 
 from msgspec import UNSET

@@ -15,8 +15,6 @@ others' status asks for a rotation that skips it.
 See docs/design/certificates.md.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable

@@ -4,8 +4,6 @@ An agent is recognised by its listed key. This also works after its certificate 
 retired.
 """
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from proconsul.cluster.client_view import client_view

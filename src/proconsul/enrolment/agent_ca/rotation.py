@@ -15,8 +15,6 @@ If no datacenter has a key under the newest root, `tls ca rotate` makes a new ro
 still work. Nothing can be enrolled until its second phase, so the status names what to skip.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Sequence

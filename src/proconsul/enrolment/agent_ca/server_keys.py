@@ -10,8 +10,6 @@ A client has only a part of the membership record: the roles, the roots and sign
 latest endorsements, its datacenter's servers, and the revocations of those servers and of signers.
 """
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from pathlib import Path

@@ -9,8 +9,6 @@ a new signer once the revoked server is cut off. Replacing a dead server revokes
 usable.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Reads and changes the CA's state, and signs the certificates of agents with this datacenter's signer."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from msgspec.structs import replace

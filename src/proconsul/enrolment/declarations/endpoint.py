@@ -1,7 +1,5 @@
 """`Machines.Declare`: the leader adds a machine's signed declarations to the membership record."""
 
-from __future__ import annotations
-
 import asyncio
 
 from proconsul.domain.enrolment.declarations import DeclareRequest

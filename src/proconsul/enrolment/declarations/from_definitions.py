@@ -1,7 +1,5 @@
 """Reads the flags of `services add` back from an agent's service definitions. There is no I/O here."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from ipaddress import ip_address
 from typing import Any

@@ -3,8 +3,6 @@
 It also marks a machine that may have a row in the record. Without it, an agent reports no empty list.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Gives an agent's declarations to its leader, after its start and each reload. It never polls."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import random

@@ -6,8 +6,6 @@ permissions. A branch's machines also get their first tokens in this way, from t
 See docs/design/certificates.md.
 """
 
-from __future__ import annotations
-
 import asyncio
 import uuid
 

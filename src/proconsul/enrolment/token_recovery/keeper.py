@@ -8,8 +8,6 @@ that the agent may not write.
 See docs/design/certificates.md.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import random

@@ -1,7 +1,5 @@
 """The secrets that were issued to this machine, as opposed to those that an operator has set."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Replaces the real secrets that prepared queries captured before their datacenter was confined."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from proconsul.domain.acl.branch_secrets import derive_secret

@@ -3,8 +3,6 @@
 Its certificate is the only credential. `federation.sync` sends its rows.
 """
 
-from __future__ import annotations
-
 from functools import partial
 
 from proconsul.domain.acl import requests as r

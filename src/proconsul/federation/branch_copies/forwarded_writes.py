@@ -5,8 +5,6 @@ field that `OUTDATED` lacks. One server is enough: the write takes the same rout
 checks its own leader.
 """
 
-from __future__ import annotations
-
 from proconsul.compat.releases import BASELINE, BASELINE_VERSION, OUTDATED, Release
 from proconsul.domain.errors import DomainError, UnknownMethodError
 from proconsul.domain.options import DCSpecificRequest

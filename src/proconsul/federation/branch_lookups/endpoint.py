@@ -3,8 +3,6 @@
 It takes no filter, because a filter could test the fields that are hidden from the branch.
 """
 
-from __future__ import annotations
-
 from functools import partial
 
 from proconsul.acl.filtering import AclFilter

@@ -4,8 +4,6 @@ The rows come from `Catalog.BranchLookup`. The other side ignores tokens, so thi
 permissions. It also evaluates tags, filters and prepared queries, which then cost the other side nothing.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Awaitable
 from contextvars import Context

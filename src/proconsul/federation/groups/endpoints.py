@@ -5,8 +5,6 @@ rows of silent members have got their critical checks. A filter goes to the memb
 their responses lack. For example, a list of services does not show the metadata of their nodes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from functools import partial
 from operator import attrgetter

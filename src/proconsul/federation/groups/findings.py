@@ -1,7 +1,5 @@
 """Reports the groups of datacenters that do not have the effect that their entries describe."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from proconsul.domain.diagnosis.causes.replication import GROUP_MEMBER_UNUSED, GROUP_NAME_TAKEN

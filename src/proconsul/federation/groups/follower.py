@@ -7,8 +7,6 @@ same rows. "Follower" has nothing to do with Raft here.
 A lost connection alone does not make a member silent, so a restart of one of its servers drops no instance.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Hashable
 from contextvars import Context

@@ -10,8 +10,6 @@ A member that has not yet learned of a revocation responds with the old permissi
 that moment, those rows become the last known ones.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Hashable, Mapping
 from functools import partial

@@ -3,8 +3,6 @@
 This module decides what is taken from a branch, and how the rows of a silent member are marked.
 """
 
-from __future__ import annotations
-
 from collections.abc import Set
 from typing import Any, NamedTuple
 

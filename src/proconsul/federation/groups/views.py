@@ -13,8 +13,6 @@ Only servers have views of groups. On client agents, each would subscribe across
 would get nothing.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Coroutine, Hashable, Iterator
 from contextvars import Context

@@ -25,8 +25,6 @@ A merge of the agents' CA keeps the signers of both copies. The permanent revoca
 over an earlier one. A wrong row of gateways or mesh roots is refuted by its writer with a later version.
 """
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from proconsul.cluster.peer_admission import datacenters_of

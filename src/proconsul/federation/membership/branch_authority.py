@@ -8,8 +8,6 @@ revocations and the last 8 kB of tombstones.
 See docs/design/branches.md.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container, Mapping
 from itertools import islice
 

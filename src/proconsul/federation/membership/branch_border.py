@@ -1,7 +1,5 @@
 """One server's rate limits for its exchanges with branches."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections import defaultdict

@@ -20,8 +20,6 @@ A join still costs more in a larger fleet, since the roles, the signers and the 
 written whole.
 """
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from proconsul.domain.federation.membership import Membership

@@ -14,8 +14,6 @@ changes of the leader, and writes of which a successor misses nothing. Restores 
 as writes. The leader's own routines acknowledge nothing, and do not wait.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Callable, Collection

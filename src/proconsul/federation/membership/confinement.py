@@ -7,8 +7,6 @@ it. If a promotion overlaps with the mark during a split, the promotion is void.
 which an epoch goes back.
 """
 
-from __future__ import annotations
-
 import logging
 
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """One connection on which two servers exchange the membership record any number of times."""
 
-from __future__ import annotations
-
 import asyncio
 from functools import partial
 

@@ -3,8 +3,6 @@
 See docs/design/gossip.md.
 """
 
-from __future__ import annotations
-
 from proconsul.cluster.versions import version_in
 from proconsul.compat.capabilities import TAG, Capability
 from proconsul.domain.federation import machines as m

@@ -4,8 +4,6 @@ The leader removes an excluded member from Raft and from the catalog, like any t
 Branches are excluded from the WAN pool, and their own one has only their servers.
 """
 
-from __future__ import annotations
-
 import logging
 from functools import partial
 from typing import TYPE_CHECKING

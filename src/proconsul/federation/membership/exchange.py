@@ -14,8 +14,6 @@ is often offline is dialled every five minutes, since it calls when it returns. 
 once it is known to be off.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

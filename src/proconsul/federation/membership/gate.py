@@ -4,8 +4,6 @@ A branch shares only its view, and only with full members. No decision is cached
 outlast a revocation, a removal or a confinement.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Set

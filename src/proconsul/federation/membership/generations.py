@@ -17,8 +17,6 @@ from before the first start supersedes nothing. `bootstrap-once` first looks for
 See docs/design/consensus.md.
 """
 
-from __future__ import annotations
-
 from proconsul.domain.federation.generations import attested, superseding
 from proconsul.domain.federation.membership_rows import Generation
 from proconsul.net.tls_config import TlsContexts

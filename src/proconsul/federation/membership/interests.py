@@ -20,8 +20,6 @@ A branch whose exchange has no report counts as related to all. Reports are only
 permission. A branch that lies learns of more branches, but can call none of them because of that.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterable
 

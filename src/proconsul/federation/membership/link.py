@@ -1,7 +1,5 @@
 """The calls of one server to one partner: batching, heartbeats, and retries."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

@@ -3,8 +3,6 @@
 A revocation is a few rows of the membership record. Every server enforces them as soon as it has them.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from functools import partial

@@ -21,8 +21,6 @@ New machines, tokens, grants and declarations are batched for 0.2 s, and only th
 push them.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Mapping, Set

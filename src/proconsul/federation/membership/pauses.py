@@ -5,8 +5,6 @@ the loop's clock, and a suspended machine only in the wall clock. A guest whose 
 notices nothing until its time is corrected.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Callable

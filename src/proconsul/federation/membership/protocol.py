@@ -6,8 +6,6 @@ hashes of the rows in those that differ, and the missing rows. The caller speaks
 Each message is JSON after a 4-byte big-endian length.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Annotated, TypeVar
 

@@ -8,8 +8,6 @@ certificates from the machine's own datacenter. One from a datacenter with a lon
 it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Sequence

@@ -16,8 +16,6 @@ this ends once a leader has waited for 72 hours.
 See docs/design/consensus.md.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from contextlib import suppress

@@ -26,8 +26,6 @@ machine of another site.
 See docs/design/certificates.md.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from contextlib import suppress

@@ -17,8 +17,6 @@ Tuesday, `a` is revoked and `b` is enrolled. After a restore on Wednesday, `a` i
 still listed.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Iterator
 from functools import partial

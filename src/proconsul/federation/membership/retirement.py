@@ -10,8 +10,6 @@ A client is revoked when gossip has not shown it as alive for that long, and a n
 This is the only decision about the record that rests on gossip, and it only takes access away.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Container, Iterable

@@ -1,7 +1,5 @@
 """Sends the membership record to all datacenters, and says which of them enforce it."""
 
-from __future__ import annotations
-
 from proconsul.cluster.router import Router
 from proconsul.compat.capabilities import Capability
 from proconsul.domain.federation.arrival import ArrivalReport

@@ -4,8 +4,6 @@ A tree has two levels (Merkle, 1987). A sum of hashes would be simpler, but a br
 cancel out a revocation.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Sequence
 from functools import cached_property

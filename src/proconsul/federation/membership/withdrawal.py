@@ -1,7 +1,5 @@
 """What a machine's own datacenter does for its revocation: it frees the vote, and clears the catalog."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Iterator

@@ -22,8 +22,6 @@ not name.
 The rules take values and change nothing. `exchange` applies their results.
 """
 
-from __future__ import annotations
-
 import logging
 
 from msgspec.structs import replace

@@ -4,8 +4,6 @@ Clients and federations without mutual TLS cannot use `federation.membership`. T
 roles when a tag hints at news. No request carries them, so no client can announce an epoch.
 """
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import logging

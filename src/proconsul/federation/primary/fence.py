@@ -1,7 +1,5 @@
 """Holds back writes to the data that the primary owns, while it hands its role over."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

@@ -1,7 +1,5 @@
 """`Internal.ReplicationProblems` and `Operator.FollowPrimary`, which Consul does not have."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from proconsul.domain.error_decoder import is_error

@@ -4,8 +4,6 @@ The loop and the checks of the primary are those of `server.replication.replicat
 keys does not run it, and so never asks the primary.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Awaitable, Callable, Iterator
 from functools import partial

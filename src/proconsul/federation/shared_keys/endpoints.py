@@ -1,7 +1,5 @@
 """The subsystem of shared keys, and what becomes of their records when a datacenter changes its role."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable

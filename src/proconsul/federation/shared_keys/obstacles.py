@@ -22,8 +22,6 @@ that was released before those, or before that record existed, counts as local k
 See docs/design/replication.md.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence, Set
 
 from msgspec import Struct

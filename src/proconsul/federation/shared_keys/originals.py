@@ -21,8 +21,6 @@ the time at which the leader began to serve the prefix. Nobody lags behind a sus
 See docs/design/replication.md.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterator
 from hashlib import sha256

@@ -5,8 +5,6 @@
 See docs/design/replication.md.
 """
 
-from __future__ import annotations
-
 from functools import partial
 
 from msgspec import Struct, field

@@ -5,8 +5,6 @@ and writes differences to the primary. The primary's leader deletes the states o
 the WAN pool. Follows `agent/consul/leader_federation_state_ae.go`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Sequence

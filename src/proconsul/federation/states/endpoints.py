@@ -1,7 +1,5 @@
 """`FederationState.*` (agent/consul/federation_state_endpoint.go)."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from msgspec.structs import replace

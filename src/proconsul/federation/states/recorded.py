@@ -4,8 +4,6 @@ Envoy and Consul route by federation states, which travel only through the prima
 same states on any path, so it can repair the route to the primary itself. Of two versions, the later counts.
 """
 
-from __future__ import annotations
-
 from proconsul.domain.base import decode, raw_time
 from proconsul.domain.federation.branch_gateways import state_of_branch
 from proconsul.domain.federation.membership import Membership

@@ -4,8 +4,6 @@ The secondary's leader reads them with a blocking query, compares their modify i
 differs, including deletions (`agent/consul/federation_state_replication.go`). `replicator` has the loop.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Sequence
 from functools import partial

@@ -4,8 +4,6 @@ One fault makes many probes fail, with different messages on different servers. 
 of them, so that reports can show it once. The name consists of the kind of component and its datacenter.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 
 from msgspec.structs import replace

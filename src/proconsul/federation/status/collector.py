@@ -5,8 +5,6 @@ gateway separately. Each gateway is also asked for the banner of the gateway at 
 there is asked to dial back. All of this passes a firewall that is open only between gateways.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager, nullcontext

@@ -10,8 +10,6 @@ Some facts follow only from all probes together:
     a member fails behind a cut, or repeats another reason     is a detail
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator, Sequence
 
 from msgspec.structs import replace

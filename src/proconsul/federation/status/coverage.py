@@ -4,8 +4,6 @@ The status of one server covers every datacenter. Probes that all datacenters ma
 history and the matrix, cover only neighbours, or 200 spokes would probe 40,000 routes over 200 links.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Collection
 

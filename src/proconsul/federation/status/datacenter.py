@@ -4,8 +4,6 @@
 gateways, which the calls of services cannot. So a fault may stop calls to a reachable datacenter.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Coroutine, Iterator, Sequence
 from functools import partial

@@ -5,8 +5,6 @@ therefore what our gateway does for our own datacenter, the banners of both gate
 other datacenter has published. A direct probe of its gateways counts only if it is answered.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 

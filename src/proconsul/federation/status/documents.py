@@ -1,7 +1,5 @@
 """Makes this server's reports. They do not depend on the caller, so that all callers can share them."""
 
-from __future__ import annotations
-
 import asyncio
 import shutil
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence

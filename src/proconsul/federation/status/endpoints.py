@@ -4,8 +4,6 @@ The caller may name the server that has to report. Reports therefore do not use 
 any server, and might pick one of Consul. The name only selects among the servers that gossip knows.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from contextlib import nullcontext

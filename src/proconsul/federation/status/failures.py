@@ -4,8 +4,6 @@
 alone does not show the cause. `federation.status.collector` then makes further probes.
 """
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Iterator
 from enum import Enum

@@ -4,8 +4,6 @@ Behind our own gateway, all of the proxy's faults look like a silent remote gate
 proxy itself, beside the other probes.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 

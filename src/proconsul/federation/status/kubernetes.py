@@ -4,8 +4,6 @@ The faults are the same everywhere, so the diagnosis knows nothing of this. It a
 other servers, and while a cluster is unreachable.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any, NamedTuple, TypeVar, cast
 

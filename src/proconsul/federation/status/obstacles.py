@@ -3,8 +3,6 @@
 Probes cannot find these causes, because every missing tunnel looks like a closed firewall.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import Callable, Mapping

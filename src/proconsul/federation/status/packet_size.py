@@ -1,7 +1,5 @@
 """Recognises a path MTU black hole (RFC 2923): a gateway's banner arrives, but its padded banner does not."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from functools import partial

@@ -1,7 +1,5 @@
 """The single probes that `federation.status.collector` makes, each with its own deadline."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Awaitable, Callable, Coroutine, Sequence

@@ -5,8 +5,6 @@ sends it, so readers only select and format. Reports have one flat list of each,
 part about one datacenter.
 """
 
-from __future__ import annotations
-
 from enum import StrEnum
 from typing import Self
 

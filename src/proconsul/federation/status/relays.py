@@ -6,8 +6,6 @@ the destination is the only hop that is left. There is no I/O here.
 See docs/design/tunnels.md.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 

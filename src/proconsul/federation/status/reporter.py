@@ -3,8 +3,6 @@
 `collector` makes the probes. It is loaded with the first request, since it costs memory.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Iterator, Mapping
 from functools import cache, cached_property

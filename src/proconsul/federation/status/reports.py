@@ -4,8 +4,6 @@ Agents and servers may differ in version, so a new field needs a default. `overv
 these types, and `status_report` extends them for `federation status`.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Iterator
 from functools import cached_property

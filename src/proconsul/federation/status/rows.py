@@ -1,7 +1,5 @@
 """The parts of the federation's status report that need no probes."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator, Sequence
 

@@ -4,8 +4,6 @@ Its probes fail like those of a closed firewall or a wrong address. But a site t
 neither responds nor calls, has usually lost its power or its uplink, and no command can be run there.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Sequence
 

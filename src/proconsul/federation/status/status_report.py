@@ -4,8 +4,6 @@ It extends the probes of `reports` by the findings that need no probe of a route
 The command and the agent may differ in version, so a new field needs a default.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Self
 

@@ -1,7 +1,5 @@
 """What one server knows about the federation when it begins a report, and how it reaches the others."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 

@@ -1,7 +1,5 @@
 """Removes the names of services from a shared probe report, unless its reader may see them."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from proconsul.acl.resolver import TokenResolver

@@ -1,7 +1,5 @@
 """Builds the commands with which a site stores the primary's policies, roles and global tokens."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Sequence
 from typing import Any, NamedTuple

@@ -14,8 +14,6 @@ since. No other change overtakes. For example:
                                       receives and commits state 2
 """
 
-from __future__ import annotations
-
 import logging
 from typing import Any
 

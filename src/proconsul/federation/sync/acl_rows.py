@@ -8,8 +8,6 @@ again. A change of its rules encodes only the policy.
 A revocation or a new branch encodes all ACLs again.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any, TypeAlias
 

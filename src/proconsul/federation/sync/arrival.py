@@ -10,8 +10,6 @@ deleted. The names need a global token with `operator:read`, because they show w
 works.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from functools import partial

@@ -8,8 +8,6 @@ secrets are the derived ones. The primary resolves intentions that name the call
 change of a group, and of the intentions that it causes there, are thus one commit.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from typing import NamedTuple
 

@@ -11,8 +11,6 @@ The site then stores a denial of `web => db`, and reports it. Such rows keep dif
 so each round evaluates them again. The denial ends once the site has the protocol.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Iterable
 

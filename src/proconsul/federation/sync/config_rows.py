@@ -11,8 +11,6 @@ The parts of a key after its prefix are separated by NUL, which no name contains
     directories     ID, kind, name            one claim
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence, Set
 from functools import partial
 from typing import Any

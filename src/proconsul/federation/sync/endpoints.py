@@ -1,7 +1,5 @@
 """The subsystem that synchronises config entries, intentions and ACLs."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from proconsul.domain.federation.sync import RowKind

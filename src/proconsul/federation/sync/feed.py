@@ -15,8 +15,6 @@ memory of what has changed since.
 A response has about 64 KiB. A hostile branch can make the primary keep one earlier state, and no more.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Hashable, Sequence
 from typing import Any, NamedTuple

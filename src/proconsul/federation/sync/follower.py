@@ -7,8 +7,6 @@ A server here that is down and unknown may also be one of Consul. A site whose t
 changes again when the token changes, within 10 s of a change in a list, and otherwise every five minutes.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import time

@@ -4,8 +4,6 @@ The changes are only a shortcut, and live in the leader's memory. A caller whose
 the digests of the buckets, and then names its rows in those that differ. Nothing here does I/O.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterator
 from typing import Any, NamedTuple

@@ -5,8 +5,6 @@ against each other, since the primary has had them together. A command that the 
 and reported, so that it holds up no revocation.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Mapping
 from typing import Any, NamedTuple, Protocol

@@ -1,7 +1,5 @@
 """Reports the copied entries and intentions that lack their effect in this site."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Sequence
 from itertools import islice

@@ -24,8 +24,6 @@ the write of a restriction that it cannot store. It then gets only ACLs, from wh
 and a critical finding names the row.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress

@@ -7,8 +7,6 @@ a branch gets the whole rows as soon as it states more capabilities. A branch th
 The rows of full members are never reduced, because a full member can be promoted.
 """
 
-from __future__ import annotations
-
 import asyncio
 from functools import partial, reduce
 from itertools import takewhile

@@ -4,8 +4,6 @@ The loop and the checks of the primary are those of `server.replication.replicat
 received rows with its own state and not with an earlier response, so nothing about a transfer is stored.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from functools import partial

@@ -4,8 +4,6 @@ The primary serves these rows. A site encodes its own state in the same way, and
 encoding omits all that differs between datacenters, such as indexes.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping, Sequence
 from typing import NamedTuple, Protocol

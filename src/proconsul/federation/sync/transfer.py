@@ -12,8 +12,6 @@ Nobody sees these rows before the caller commits them. A request describes all t
 an interrupted transfer continues where it stopped, even with another leader.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Mapping
 
 from msgspec.structs import replace

@@ -4,8 +4,6 @@ It has two levels, like that of the membership record. It depends only on names,
 so restores, promotions and the reaping of tombstones cannot mislead it. Nothing here does I/O.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Iterator
 from hashlib import sha256
 from typing import Any, Protocol, Self, TypeAlias

@@ -3,8 +3,6 @@
 A tree is brought up to date only when its site asks, so an absent site costs nothing but memory.
 """
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any, NamedTuple
 

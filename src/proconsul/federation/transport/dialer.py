@@ -6,8 +6,6 @@ the certificate are `<node>.server.<dc>.<domain>` (Consul's `pool.DialTimeoutWit
 RFC 8305 does with addresses. A gateway that drops packets therefore costs only `HEAD_START_S`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import logging

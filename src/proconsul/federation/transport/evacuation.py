@@ -6,8 +6,6 @@ It renews them twice, and only if another gateway remains. Writes finish on the 
 queries continue on the new one with their remaining wait.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Mapping, Sequence
 

@@ -4,8 +4,6 @@ Every failure names its hop. If a gateway closes the connection before ServerHel
 for the name, or nothing at the end of that route answered.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from proconsul.net.buffer import StreamError

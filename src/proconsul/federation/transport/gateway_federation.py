@@ -1,7 +1,5 @@
 """How a server reaches other datacenters through mesh gateways, and the loops that keep this up to date."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os

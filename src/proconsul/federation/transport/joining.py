@@ -4,8 +4,6 @@ Every server, also in the primary, looks every 2 s for datacenters that have a f
 member, and joins `*.<dc>`. Nothing is sent while the pool is complete.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable, Collection, Sequence

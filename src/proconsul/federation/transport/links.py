@@ -13,8 +13,6 @@ datacenters that it ranks for failover.
 See docs/design/tunnels.md.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

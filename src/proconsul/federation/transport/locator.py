@@ -20,8 +20,6 @@ the last resort, as after the gateways of all datacenters have moved together. I
 former primary or relay, until the operator updates it.
 """
 
-from __future__ import annotations
-
 import logging
 import math
 from collections.abc import Callable, Iterable, Sequence

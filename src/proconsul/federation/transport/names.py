@@ -4,8 +4,6 @@ A member of the WAN pool is called `<node>.<datacenter>`. We split at the last d
 contain dots. Consul 1.8.7 requires exactly one dot (docs/reference/divergence.md).
 """
 
-from __future__ import annotations
-
 from proconsul.util.address import host_port
 from proconsul.util.errors import ProconsulError
 

@@ -6,8 +6,6 @@ this offer, a sender adds an empty frame to each packet, and the receiver answer
 overdue or the connection breaks, the packets are sent again on a new one. Gossip tolerates duplicates.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import struct

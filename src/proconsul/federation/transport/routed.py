@@ -5,8 +5,6 @@ Consul sends all traffic to other datacenters through gateways, and so loses eve
 one of its servers has contacted us directly, at the normal port of WAN gossip.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from proconsul.federation.transport.locator import GatewayLocator

@@ -7,8 +7,6 @@ A connection keeps its route, so probes are rare. A short detour can end before 
 that has replaced a broken one is renewed once more. A route without an alternative is not probed.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable

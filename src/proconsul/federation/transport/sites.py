@@ -3,8 +3,6 @@
 It makes no calls. The signal is that of the status and the history (docs/design/tunnels.md).
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Callable, Iterable, Mapping

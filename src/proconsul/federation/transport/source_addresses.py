@@ -11,8 +11,6 @@ gateway's token.
 See docs/design/tunnels.md.
 """
 
-from __future__ import annotations
-
 import asyncio
 from typing import TYPE_CHECKING
 

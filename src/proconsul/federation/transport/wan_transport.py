@@ -6,8 +6,6 @@ each packet is sent with a 4-byte big-endian length over a connection that is ke
 Follows `agent/consul/wanfed`. `packet_peer` has the sending side, and describes our additions.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable

@@ -1,7 +1,5 @@
 """The actions on files, users and programs that several plans share."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path

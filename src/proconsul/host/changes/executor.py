@@ -4,8 +4,6 @@ The executor undoes nothing. A planner orders its actions so that a repeated com
 interrupted one.
 """
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field

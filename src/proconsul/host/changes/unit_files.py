@@ -1,7 +1,5 @@
 """Observes our systemd units, and plans their installation and removal."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path

@@ -4,8 +4,6 @@ Health checks do not count: the agent's never reach a cluster, and those of gate
 Neither do the calls that an application makes through its own sidecar.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Collection

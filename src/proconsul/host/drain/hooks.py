@@ -8,8 +8,6 @@ Envoy's user, with its token. Their failure does not fail the unit, or systemd w
 because the servers are down.
 """
 
-from __future__ import annotations
-
 import os
 import time
 from contextlib import suppress

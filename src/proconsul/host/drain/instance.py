@@ -1,7 +1,5 @@
 """An instance with its sidecar, or a gateway, as its agent and the catalog see it."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Iterator, Mapping
 from contextlib import suppress

@@ -7,8 +7,6 @@ A drain does not notice a caller that is cut off from its servers and pauses for
 are drained at the same moment are both out of use for an instant, until the commands look again and give up.
 """
 
-from __future__ import annotations
-
 import re
 import time
 from contextlib import suppress

@@ -3,8 +3,6 @@
 Each instance has a client with its own token, so these run as root.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor

@@ -3,8 +3,6 @@
 No server knows which callers have heard of a change. So the evidence comes from the proxy itself.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 

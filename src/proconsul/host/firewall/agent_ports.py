@@ -9,8 +9,6 @@ a port, which `status` reports. A SYN cookie has no user, so with `net.ipv4.tcp_
 cannot stop that listener.
 """
 
-from __future__ import annotations
-
 from proconsul.host import system as host
 from proconsul.host.firewall import chains, users
 from proconsul.host.firewall.chains import FilterChain, FilterRule

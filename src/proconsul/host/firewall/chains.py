@@ -5,8 +5,6 @@ spelled as `iptables -S` prints it, which makes the check a comparison of lines.
 `CommandError` or `OSError` if iptables is missing, or the kernel refuses it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from ipaddress import ip_address
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The kinds of Unix users, by the ranges of their IDs (login.defs(5), and systemd's UIDS-GIDS.md)."""
 
-from __future__ import annotations
-
 import pwd
 import re
 from contextlib import suppress

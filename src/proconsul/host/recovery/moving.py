@@ -9,8 +9,6 @@ A move makes the copy intact without a proof. A mark that travels with the files
 let every backup of them vote.
 """
 
-from __future__ import annotations
-
 import fcntl
 import hashlib
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Makes this server the only voter of a new generation (docs/design/consensus.md)."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import time

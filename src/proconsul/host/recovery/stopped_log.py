@@ -1,7 +1,5 @@
 """Replaces an entry on which all servers halt, in the log of a stopped server."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from contextlib import closing, contextmanager

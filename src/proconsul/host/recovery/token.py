@@ -3,8 +3,6 @@
 It gives root no new power, since a server's disk has all tokens. It leaves a trace in the system's log.
 """
 
-from __future__ import annotations
-
 import os
 import syslog
 

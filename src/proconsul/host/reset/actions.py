@@ -1,7 +1,5 @@
 """The steps that only `reset` takes."""
 
-from __future__ import annotations
-
 import shutil
 import time
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """Finds out who needs this machine, and refuses to take it away from them."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 
 from proconsul.agent.tokens import AgentTokenKind

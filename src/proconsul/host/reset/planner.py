@@ -4,8 +4,6 @@ The order matters. Proxies drain while their agent still runs, the agent leaves 
 the files move last, so that an interrupted command can be repeated.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator
 from pathlib import Path

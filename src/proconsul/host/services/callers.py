@@ -6,8 +6,6 @@ user may call. System users, units with `DynamicUser` and containers are never r
 them, and a container's packets have no local user.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterable, Sequence
 from contextlib import suppress

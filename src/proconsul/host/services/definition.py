@@ -1,7 +1,5 @@
 """The ordinary service definition that `services add` writes, and what the command reads back from it."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Mapping

@@ -3,8 +3,6 @@
 The base of the merge is a copy of what the flags generated last time, in a folder that the agent ignores.
 """
 
-from __future__ import annotations
-
 import json
 from collections import Counter
 from contextlib import suppress

@@ -8,8 +8,6 @@ they name.
 See docs/design/certificates.md.
 """
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import socket

@@ -3,8 +3,6 @@
 The lines follow from the services' files, so they can be restored at any time, and without the agent.
 """
 
-from __future__ import annotations
-
 import fcntl
 import os
 import re

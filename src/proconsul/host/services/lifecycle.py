@@ -6,8 +6,6 @@ The machine keeps only a service definition, the token's file and a unit. These 
 the primary.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress

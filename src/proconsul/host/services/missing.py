@@ -5,8 +5,6 @@ The functions raise `OSError`.
 See docs/design/membership-record.md.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from proconsul.domain.enrolment.declarations import ServiceDeclaration

@@ -1,7 +1,5 @@
 """Moves an external service from a sidecar of its own into the shared Envoy. It needs no server."""
 
-from __future__ import annotations
-
 from proconsul.agent.tokens import AgentTokenKind
 from proconsul.client import ApiError
 from proconsul.domain.mesh.shared_envoy import SHARED_ID

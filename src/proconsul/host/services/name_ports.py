@@ -19,8 +19,6 @@ concurrently can declare different ports, until the operator gives `-name-port`.
 See docs/design/calls.md.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterable, Sequence
 from contextlib import suppress

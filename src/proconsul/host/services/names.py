@@ -9,8 +9,6 @@ of these `local_bind_aliases` is a listener of its own, so adding one cuts no co
 See docs/design/calls.md.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Collection, Sequence
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Turns the options of `services add` into a definition that fits the machine. It changes nothing."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field, replace

@@ -1,7 +1,5 @@
 """Chooses the ports of a sidecar, and observes who listens on this machine."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Sequence
 from dataclasses import replace
 

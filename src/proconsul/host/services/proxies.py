@@ -1,7 +1,5 @@
 """Finds the token and the admin interface of an instance on a machine that `setup` has set up."""
 
-from __future__ import annotations
-
 import os
 import time
 from collections.abc import Iterable

@@ -5,8 +5,6 @@
 See docs/design/membership-record.md.
 """
 
-from __future__ import annotations
-
 import time
 from dataclasses import replace
 

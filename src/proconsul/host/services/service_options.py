@@ -3,8 +3,6 @@
 See docs/design/calls.md.
 """
 
-from __future__ import annotations
-
 from proconsul.agent.tokens import AgentTokenKind
 from proconsul.client import models
 from proconsul.domain.enrolment import namesakes

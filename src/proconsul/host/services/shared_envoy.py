@@ -3,8 +3,6 @@
 The functions raise `CommandError`, `ProconsulError` and `OSError`. Changes need the folder's lock.
 """
 
-from __future__ import annotations
-
 import json
 import secrets
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Runs the sidecar of a service: as an instance of the template unit, or by a command that is printed."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from proconsul.domain.mesh.shared_envoy import SHARED_ID

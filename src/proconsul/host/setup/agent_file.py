@@ -1,7 +1,5 @@
 """Interprets the `agent.hcl` of an earlier run."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field, replace
 from pathlib import Path

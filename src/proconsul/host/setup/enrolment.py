@@ -1,7 +1,5 @@
 """Obtains a machine's keys and tokens: the first server creates them, and all others are enrolled."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import time

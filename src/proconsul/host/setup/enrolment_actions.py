@@ -1,7 +1,5 @@
 """The actions that obtain a machine's credentials. No others change anything in the cluster."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, override
 

@@ -3,8 +3,6 @@
 The agent could plant links in its data directory, so root works there as the agent's user.
 """
 
-from __future__ import annotations
-
 import json
 import time
 from dataclasses import dataclass

@@ -6,8 +6,6 @@ anything is written. The server then starts with that state, so no empty cluster
 See docs/design/consensus.md.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from base64 import b64encode

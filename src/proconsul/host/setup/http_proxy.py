@@ -4,8 +4,6 @@ One file has its URL. The agent and the gateway's splicer read that for each con
 cuts no call, not even the SSH session that sets it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import shutil
 from collections.abc import Iterator, Sequence

@@ -1,7 +1,5 @@
 """Reads everything about this machine that a plan depends on."""
 
-from __future__ import annotations
-
 import os
 import pwd
 import tempfile

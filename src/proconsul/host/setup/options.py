@@ -1,7 +1,5 @@
 """Checks the operator's options, and completes them to a `MachineSpec`. It changes nothing."""
 
-from __future__ import annotations
-
 import ipaddress
 import json
 import re

@@ -4,8 +4,6 @@ It changes or replaces existing files only on request, so it can be run again, f
 machine. It starts nothing and needs no agent.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path

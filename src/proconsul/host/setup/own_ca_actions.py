@@ -1,7 +1,5 @@
 """The actions of `setup -server`. They only create files, and fail if one exists."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path

@@ -11,8 +11,6 @@ whether the primary will agree.
 See docs/design/certificates.md.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """The pure rules by which `setup` keeps a machine's key, or refuses to touch the machine."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from dataclasses import dataclass
 from itertools import product

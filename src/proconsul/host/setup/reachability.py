@@ -7,8 +7,6 @@ does not happen within `-wait`. If no other datacenter exists or responds, it pr
 succeeds.
 """
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from proconsul.domain.diagnosis.causes import machine as causes

@@ -1,7 +1,5 @@
 """Waits until a machine that `setup` has started works, and says what was verified."""
 
-from __future__ import annotations
-
 import time
 from contextlib import suppress
 

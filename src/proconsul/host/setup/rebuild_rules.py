@@ -25,8 +25,6 @@ removed datacenter still accepts an old snapshot. This module does no I/O.
 See docs/design/consensus.md.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 

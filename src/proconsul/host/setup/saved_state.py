@@ -1,7 +1,5 @@
 """The state in a snapshot: what it says about the lost datacenter, and how a server gets it."""
 
-from __future__ import annotations
-
 import shutil
 import time
 import uuid

@@ -4,8 +4,6 @@ The snapshot's signer enrols a new key, and survivors accept the signed row that
 refuse it after a rotation, or after a server of the primary was revoked. The server then needs an invitation.
 """
 
-from __future__ import annotations
-
 import tempfile
 import time
 from collections.abc import Callable

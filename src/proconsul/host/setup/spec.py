@@ -1,7 +1,5 @@
 """The desired state of this machine."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Plans the sockets, the units and the start of a machine whose credentials are written."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path

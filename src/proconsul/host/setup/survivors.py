@@ -16,8 +16,6 @@ docs/design/membership-record.md says which rows are signed.
 See docs/design/consensus.md.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Iterable, Sequence

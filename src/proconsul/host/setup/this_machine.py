@@ -1,7 +1,5 @@
 """`setup` for this machine: observes it, plans its changes, and hands them to the executor."""
 
-from __future__ import annotations
-
 from contextlib import nullcontext
 from typing import NamedTuple
 

@@ -4,8 +4,6 @@ The decision is made only when the operator gives `-wan-address`, and the stamp 
 other option of `setup` opens a port.
 """
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Iterator
 from contextlib import suppress

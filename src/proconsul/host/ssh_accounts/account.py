@@ -8,8 +8,6 @@
 Each person has a Unix user of her own, because that is how her forwarded port recognises her.
 """
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 from typing import NamedTuple

@@ -4,8 +4,6 @@ A closed account keeps its Unix user and its record. Otherwise a connection that
 the user ID or the port of the next person.
 """
 
-from __future__ import annotations
-
 import os
 import pwd
 import re

@@ -5,8 +5,6 @@ listen there and read what her tool sends, or a program of the machine could tak
 responses of such a listener. The agent's unit restores the rules at each start.
 """
 
-from __future__ import annotations
-
 import pwd
 from contextlib import suppress
 

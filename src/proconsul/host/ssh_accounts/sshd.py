@@ -4,8 +4,6 @@ Only the block that restricts the account names the file with its keys, and it h
 that has not read the block admits nobody.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

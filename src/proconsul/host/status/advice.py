@@ -4,8 +4,6 @@ Declared remedies assume systemd and a management token. Most machines have no s
 either gets the options with which it works here, or a sentence says where to run it.
 """
 
-from __future__ import annotations
-
 import re
 import shlex
 from collections.abc import Sequence

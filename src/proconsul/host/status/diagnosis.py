@@ -1,7 +1,5 @@
 """Turns the observations of a machine into the rows of `status`. There is no I/O here."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator
 

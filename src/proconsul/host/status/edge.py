@@ -1,7 +1,5 @@
 """Shows the report on API gateways as rows of `status`. There is no I/O here."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator, Sequence
 

@@ -1,7 +1,5 @@
 """Observes the rules that keep local users from the ports of the agent and of services, and shows them."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 
 from proconsul.domain.diagnosis.causes import machine as causes

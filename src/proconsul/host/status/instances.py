@@ -1,7 +1,5 @@
 """Diagnoses the instances that are registered with this machine's agent. There is no I/O here."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from msgspec.structs import replace

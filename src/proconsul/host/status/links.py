@@ -1,7 +1,5 @@
 """Shows the findings of `federation status` as rows of `status`. There is no I/O here."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 
 from proconsul.domain.diagnosis.causes import calls, edge, health, routes

@@ -1,7 +1,5 @@
 """The values that `status` observes on one machine. They contain no verdicts."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path

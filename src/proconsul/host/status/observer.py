@@ -1,7 +1,5 @@
 """Asks this machine's agent, with the machine's own tokens. A request that fails becomes a value, too."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import replace
 from functools import partial

@@ -1,7 +1,5 @@
 """One line of `status`."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Self
 

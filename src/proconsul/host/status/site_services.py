@@ -1,7 +1,5 @@
 """Shows the findings that the sites report, and no probe makes, as rows of `status`. There is no I/O here."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """Observes this machine's files, ports and units. This works while the agent is down."""
 
-from __future__ import annotations
-
 import os
 import time
 from collections.abc import Iterator, Sequence

@@ -1,7 +1,5 @@
 """Diagnoses the upstreams of added services, with the causes of `mesh why`. There is no I/O here."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from msgspec.structs import replace

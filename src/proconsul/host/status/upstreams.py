@@ -1,7 +1,5 @@
 """Shows the upstreams of added services as rows of `status`. There is no I/O here."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from statistics import multimode
 

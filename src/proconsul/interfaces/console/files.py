@@ -18,8 +18,6 @@ the connections to one agent.
 The token is in `sessionStorage`, so it ends with its tab.
 """
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Addresses and weights of instances as answers show them (agent/translate_addr.go), without I/O."""
 
-from __future__ import annotations
-
 import ipaddress
 import re
 from functools import lru_cache

@@ -9,8 +9,6 @@ another choice. The second is needed because permissions may change without a co
 and because the zone's serial number is the time.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 from typing import NamedTuple

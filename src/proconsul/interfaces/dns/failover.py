@@ -9,8 +9,6 @@ newly silent datacenter delays an answer by 0.3 s plus two round trips. With `us
 are answered until it counts as unreachable.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 

@@ -1,7 +1,5 @@
 """Turns instances of a service into records (`nodeServiceRecords` in agent/dns.go), without I/O."""
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Hashable, Sequence
 from typing import NamedTuple

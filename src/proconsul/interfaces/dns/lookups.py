@@ -1,7 +1,5 @@
 """The RPCs behind answers. They are answered synchronously if possible, and never staler than allowed."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

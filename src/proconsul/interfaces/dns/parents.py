@@ -8,8 +8,6 @@ Clients may ask for any name. So the names are indexed once per change of the ro
 searched for each question. Names that only the template of a prepared query would answer are missing.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Hashable, Iterable, Iterator
 from functools import partial

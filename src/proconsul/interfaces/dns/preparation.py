@@ -3,8 +3,6 @@
 This takes long for services with many instances. So it is done in steps, and once for all clients.
 """
 
-from __future__ import annotations
-
 from collections.abc import Hashable
 from functools import partial
 from typing import NamedTuple

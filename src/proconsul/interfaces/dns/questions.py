@@ -1,7 +1,5 @@
 """Parses names within Consul's domain into lookups (`doDispatch` in agent/dns.go), without I/O."""
 
-from __future__ import annotations
-
 import binascii
 
 from msgspec import Struct

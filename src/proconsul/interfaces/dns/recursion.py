@@ -1,7 +1,5 @@
 """Forwards questions about other domains to recursors (`handleRecurse` in agent/dns.go)."""
 
-from __future__ import annotations
-
 import logging
 
 from proconsul.interfaces.dns.lookups import MustWait

@@ -1,7 +1,5 @@
 """An answer in progress, and how it is reduced to the allowed size (`trimDNSResponse` in agent/dns.go)."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from itertools import chain
 

@@ -1,7 +1,5 @@
 """Answers questions about Consul's own domain (`agent/dns.go`)."""
 
-from __future__ import annotations
-
 import ipaddress
 import logging
 import re

@@ -1,7 +1,5 @@
 """Finds names by address: in-addr.arpa and ip6.arpa (`handlePtr` in agent/dns.go)."""
 
-from __future__ import annotations
-
 import ipaddress
 
 from proconsul.domain.catalog.types import Node

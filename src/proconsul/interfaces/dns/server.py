@@ -3,8 +3,6 @@
 It follows miekg/dns's server and `ServeMux` with the handlers of `agent/dns.go`.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Coroutine, Hashable
 from dataclasses import replace

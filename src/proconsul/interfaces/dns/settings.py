@@ -1,7 +1,5 @@
 """The settings of the DNS interface."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 from functools import cached_property

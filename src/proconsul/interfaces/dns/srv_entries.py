@@ -1,7 +1,5 @@
 """Encodes instances for SRV answers, once per change. `srv_pool` draws answers from them."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import NamedTuple
 

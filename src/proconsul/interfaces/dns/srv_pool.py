@@ -5,8 +5,6 @@ So the bytes of each instance are the same at every position, except for one poi
 instances that fit is computed from their sizes, and equals the result of `reply.trim`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 

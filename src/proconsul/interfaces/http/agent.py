@@ -1,7 +1,5 @@
 """`/v1/agent/` about the agent itself: self, members, metrics, log, join, leave, maintenance."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os

@@ -1,7 +1,5 @@
 """`/v1/operator/agent-ca`: the state of the agents' managed CA, and its rotation."""
 
-from __future__ import annotations
-
 import msgspec
 
 from proconsul.domain.enrolment.agent_ca import RotateRequest

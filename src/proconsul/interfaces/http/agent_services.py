@@ -1,7 +1,5 @@
 """`/v1/agent/service*`, `/v1/agent/check*`: services and checks registered with this agent."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from contextlib import suppress

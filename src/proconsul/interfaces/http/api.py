@@ -3,8 +3,6 @@
 `HttpApi` is the handler that `net.http.HttpServer` calls, and `admit` is its `admit`.
 """
 
-from __future__ import annotations
-
 import ipaddress
 import logging
 import time

@@ -1,7 +1,5 @@
 """`GET /v1/operator/federation/arrival`, which Consul does not have."""
 
-from __future__ import annotations
-
 from proconsul.domain.errors import UnknownMethodError
 from proconsul.domain.federation.arrival import KINDS, ArrivalRequest
 from proconsul.interfaces.http.api import HttpApi

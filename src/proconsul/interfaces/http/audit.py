@@ -4,8 +4,6 @@ Requests are classified by the route that serves them, so no spelling of a path 
 CVE-2021-28156). The response cache in front of it stores no response that is recorded.
 """
 
-from __future__ import annotations
-
 import re
 import time
 from collections.abc import Coroutine, Iterator

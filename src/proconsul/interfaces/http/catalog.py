@@ -1,7 +1,5 @@
 """`/v1/catalog/` (`agent/catalog_endpoint.go`)."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import Any

@@ -1,7 +1,5 @@
 """Compresses response bodies with gzip."""
 
-from __future__ import annotations
-
 import asyncio
 import zlib
 

@@ -1,7 +1,5 @@
 """`/v1/config`: config entries (`agent/config_endpoint.go`)."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from proconsul.domain.branch_config.withheld import may_need_warning, write_warning

@@ -1,7 +1,5 @@
 """The endpoint of `federation confine`, which Consul does not have."""
 
-from __future__ import annotations
-
 from proconsul.domain.errors import UnknownMethodError
 from proconsul.domain.federation.confinement import ConfineRequest
 from proconsul.interfaces.http.api import HttpApi

@@ -4,8 +4,6 @@ It follows `agent/connect_ca_endpoint.go` and the `AgentConnect...` handlers of
 `agent/agent_endpoint.go`.
 """
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from functools import partial

@@ -3,8 +3,6 @@
 It follows `agent/coordinate_endpoint.go` and `connect_ca_endpoint.go`.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from msgspec.structs import replace

@@ -5,8 +5,6 @@ default token. Other programs send neither `Sec-Fetch-Site` nor `Origin`, and ar
 protect against DNS rebinding, where the page has the same origin.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from proconsul.interfaces.http.errors import HttpError

@@ -1,7 +1,5 @@
 """`/v1/discovery-chain` (`agent/discovery_chain_endpoint.go`)."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from msgspec import field

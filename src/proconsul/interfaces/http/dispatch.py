@@ -3,8 +3,6 @@
 As in Consul's `agent/http_register.go`, a route is a fixed path or a prefix. Its pattern labels the metrics.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable, Sequence
 from functools import partial

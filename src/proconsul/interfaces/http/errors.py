@@ -1,7 +1,5 @@
 """Errors of a request, and how Consul's HTTP layer translates them (`agent/http.go`, `wrap`)."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 

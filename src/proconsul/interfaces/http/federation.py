@@ -1,7 +1,5 @@
 """`/v1/internal/federation-*` (`agent/federation_state_endpoint.go`), and our own status."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from proconsul.domain.catalog.types import CheckServiceNode, DatacenterIndexedCheckServiceNodes

@@ -5,8 +5,6 @@ primary's intentions cover before and after the write. The writer can read all o
 it needs the permission to write them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import NamedTuple
 

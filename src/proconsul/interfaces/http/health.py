@@ -1,7 +1,5 @@
 """`/v1/health/` and `/v1/status/` (`agent/health_endpoint.go`, `agent/status_endpoint.go`)."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from proconsul.domain.catalog.types import (

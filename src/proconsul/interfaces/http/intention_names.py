@@ -1,7 +1,5 @@
 """Parses the names of sources and destinations in the URLs of intentions."""
 
-from __future__ import annotations
-
 from collections.abc import Container
 
 from proconsul.domain.mesh import requests as m

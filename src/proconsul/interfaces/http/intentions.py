@@ -1,7 +1,5 @@
 """`/v1/connect/intentions` (`agent/intentions_endpoint.go`)."""
 
-from __future__ import annotations
-
 from functools import partial
 from operator import attrgetter
 from typing import Any

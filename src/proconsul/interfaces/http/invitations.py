@@ -1,7 +1,5 @@
 """`/v1/operator/federation/invitations`. The primary answers, or a branch for its own."""
 
-from __future__ import annotations
-
 import msgspec
 
 from proconsul.domain.base import GoStruct

@@ -4,8 +4,6 @@
 those of `to_json` for the converted document.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterator, Mapping
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Finds out which datacenters exist, for advice about the names in a config entry or an intention."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """`/v1/kv/` (`agent/kvs_endpoint.go`)."""
 
-from __future__ import annotations
-
 from typing import Any
 from urllib.parse import unquote, urlencode
 

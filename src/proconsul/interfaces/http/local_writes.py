@@ -4,8 +4,6 @@ Every other write is one RPC, and is shielded on the server. Those requests stay
 so that an abandoned write does not wait for a leader and then overwrite newer ones.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from proconsul.interfaces.http.api import HandlerResult, HttpApi, complete

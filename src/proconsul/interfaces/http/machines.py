@@ -1,7 +1,5 @@
 """`/v1/operator/machines`: the service names of enrolled machines, and their revocation."""
 
-from __future__ import annotations
-
 import msgspec
 
 from proconsul.domain.enrolment.grants import GrantRequest, check_names

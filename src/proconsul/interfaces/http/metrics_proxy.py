@@ -7,8 +7,6 @@ No header of the browser is forwarded, and redirects are neither followed nor pa
 time, and each may take 20 s and return 16 MiB.
 """
 
-from __future__ import annotations
-
 import asyncio
 from typing import TYPE_CHECKING
 from urllib.parse import urlsplit

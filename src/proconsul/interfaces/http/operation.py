@@ -12,8 +12,6 @@ reviewed in one place.
 Decorators would fill a registry at import, so handlers could not be loaded on demand.
 """
 
-from __future__ import annotations
-
 import re
 from enum import Flag, auto
 

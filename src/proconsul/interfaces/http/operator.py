@@ -1,7 +1,5 @@
 """`/v1/operator/`: Raft's members and autopilot, and `/v1/snapshot` (`agent/operator_endpoint.go`)."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import aclosing, suppress
 from typing import Any

@@ -1,7 +1,5 @@
 """`/v1/operator/keyring` and `/v1/event/` (`agent/operator_endpoint.go`, `event_endpoint.go`)."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import re

@@ -1,7 +1,5 @@
 """Query parameters and headers that all reads have in common (`parse` in Consul's `http.go`)."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from msgspec import UNSET, UnsetType

@@ -3,8 +3,6 @@
 Unlike in Go, a key or a name may contain `//` and `..` if the client clearly means that.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 
 from proconsul.interfaces.http.query import clean_path, is_clean, is_escaped

@@ -1,7 +1,5 @@
 """The endpoints of cluster peering (`agent/peering_endpoint.go`). Unlike Consul's, they follow `?dc`."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable
 from functools import partial
 from typing import Any

@@ -1,7 +1,5 @@
 """`/v1/operator/people`: the list of people, and their removal (docs/design/certificates.md)."""
 
-from __future__ import annotations
-
 import msgspec
 
 from proconsul.domain.acl.people import NAME

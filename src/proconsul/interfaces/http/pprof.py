@@ -1,7 +1,5 @@
 """`/debug/pprof/`, for `consul debug` and `go tool pprof`, with Consul's rules for access."""
 
-from __future__ import annotations
-
 from proconsul.domain.errors import AclDisabledError
 from proconsul.interfaces.http.api import HttpApi
 from proconsul.interfaces.http.errors import HttpError

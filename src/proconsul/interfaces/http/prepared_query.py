@@ -1,7 +1,5 @@
 """`/v1/query` (`agent/prepared_query_endpoint.go`)."""
 
-from __future__ import annotations
-
 import re
 from functools import partial
 

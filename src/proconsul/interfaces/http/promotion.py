@@ -3,8 +3,6 @@
 See docs/design/membership-record.md.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from msgspec import Raw, to_builtins

@@ -1,7 +1,5 @@
 """Reads path, query parameters and token from a request, with the rules of Go's `net/url`."""
 
-from __future__ import annotations
-
 import ipaddress
 import posixpath
 import re

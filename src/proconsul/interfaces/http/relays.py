@@ -1,7 +1,5 @@
 """The endpoint of `federation relays` and `federation site`, which Consul does not have."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable
 
 import msgspec

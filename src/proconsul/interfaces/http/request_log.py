@@ -7,8 +7,6 @@ ACL object, a long `dc`, each part of the URL that the agent knows as a token, a
 generated. A secret of the URL is hidden in the error too.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterator, Set
 from itertools import islice

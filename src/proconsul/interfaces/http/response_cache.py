@@ -14,8 +14,6 @@ With `limits.rpc_rate`, an agent does not revalidate. With `limits.request_limit
 call.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Callable, Coroutine, Hashable

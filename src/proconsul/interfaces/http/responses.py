@@ -1,7 +1,5 @@
 """Responses in Consul's form: JSON as Go encodes it, and blocks of headers."""
 
-from __future__ import annotations
-
 import hashlib
 import re
 from urllib.parse import quote

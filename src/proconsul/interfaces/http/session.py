@@ -1,7 +1,5 @@
 """`/v1/session/` (`agent/session_endpoint.go`)."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Any
 

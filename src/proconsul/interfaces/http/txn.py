@@ -3,8 +3,6 @@
 A transaction that only reads is not written to the log, and any server may answer it.
 """
 
-from __future__ import annotations
-
 from functools import cache, partial
 from typing import Any
 

@@ -3,8 +3,6 @@
 Any server may answer these requests while there is no leader.
 """
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """The overviews that Consul added to `/v1/internal/ui/` after version 1.8."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Any
 

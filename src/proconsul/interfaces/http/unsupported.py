@@ -1,7 +1,5 @@
 """The routes of features that proconsul lacks. Their lists are empty, and all else names the feature."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from functools import partial

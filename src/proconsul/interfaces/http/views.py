@@ -3,8 +3,6 @@
 All other responses use `domain.codec.json_view`.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Callable
 from functools import cache

@@ -1,7 +1,5 @@
 """Further virtual IPs for a service, which Kubernetes controllers assign (`api/internal.go`)."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from proconsul.domain.mesh.virtual_ips import ManualVIPsRequest

@@ -3,8 +3,6 @@
 Rows are translated while they are encoded. So long lists work in batches, and cached rows never change.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import cache
 from typing import TypeAlias

@@ -7,8 +7,6 @@ A machine behind NAT, without enrolment, or with servers of Consul is never admi
 `federation_source_cidrs`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

@@ -1,7 +1,5 @@
 """The proxy's requests to its agent: short ones within limits, and watches that never give up."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable

@@ -1,7 +1,5 @@
 """Reports a call to the agent, whose servers record it in the history if the token is a person's."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 from proconsul.client import ApiError, calls

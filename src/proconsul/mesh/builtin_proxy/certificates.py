@@ -1,7 +1,5 @@
 """The proxy's certificate and the roots of the mesh. A renewal affects only new connections."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import ssl

@@ -1,7 +1,5 @@
 """What the built-in proxy serves. Settings and defaults are those of Consul's connect/proxy/config.go."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 
 from proconsul.client.models import AgentService, ConnectProxyConfig, Upstream

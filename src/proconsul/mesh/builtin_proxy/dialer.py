@@ -1,7 +1,5 @@
 """Opens a connection with mutual TLS to a service in any datacenter, and verifies who has answered."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import random

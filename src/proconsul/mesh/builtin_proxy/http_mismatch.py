@@ -4,8 +4,6 @@ Such a sidecar responds with an error in HTTP, or closes, or waits for a request
 explain none of these, so `connect dial` looks the protocol up. It does so only if the first bytes suggest it.
 """
 
-from __future__ import annotations
-
 import re
 
 from proconsul.domain.federation.remedies import command_word

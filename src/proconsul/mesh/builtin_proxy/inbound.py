@@ -5,8 +5,6 @@ connections that are no longer allowed, and keeps working while the agent restar
 so an intention with permissions denies, and so does an Envoy extension that has to check the calls.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import uuid

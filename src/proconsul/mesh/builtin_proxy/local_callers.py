@@ -4,8 +4,6 @@ Loopback ports are open to all users, so a colleague could call as her without a
 service admits every user, because its application often runs as another one.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os

@@ -1,7 +1,5 @@
 """Leads the connections of a local listener to an upstream."""
 
-from __future__ import annotations
-
 import logging
 
 from proconsul.mesh.builtin_proxy.agent_api import AgentApi

@@ -7,8 +7,6 @@ the connections of a removed person in any case.
 See docs/design/certificates.md.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Runs the proxy until a signal stops it, with its own registration, its metrics and its profiles."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

@@ -1,7 +1,5 @@
 """Keeps the proxy's listeners in line with its registration."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Awaitable, Callable
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Applies the rule of `domain.queries.gateways` to results of the HTTP API, for the built-in proxy."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Sequence
 
 from proconsul.client import ApiCall, calls

@@ -1,7 +1,5 @@
 """Copies bytes between two connections, and counts them under the names of Consul's built-in proxy."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 

@@ -11,8 +11,6 @@ A gateway chooses among the instances of a service. To dial one machine of sever
 own.
 """
 
-from __future__ import annotations
-
 import asyncio
 import re
 from collections.abc import Sequence

@@ -4,8 +4,6 @@ It starts for every SSH session, so it watches nothing but a person's token, and
 after a failure.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections.abc import Callable

@@ -4,8 +4,6 @@ Threads do the blocking reads and writes. The event loop cannot poll a file, and
 non-blocking for all processes that share it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import select

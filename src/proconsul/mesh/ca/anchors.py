@@ -13,8 +13,6 @@ These limits remain:
 See docs/design/envoy.md.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter, defaultdict
 from collections.abc import Collection, Iterable, Iterator, Sequence

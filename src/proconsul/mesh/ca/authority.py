@@ -4,8 +4,6 @@ This follows `CAManager` in agent/consul/leader_connect_ca.go, and agent/consul/
 creates the root. For the intermediate of another datacenter see `secondary`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import uuid

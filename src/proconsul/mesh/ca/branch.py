@@ -6,8 +6,6 @@ primary's anchors, with which its proxies verify all other datacenters.
 A datacenter that was confined also publishes its last intermediate, so that its leaves keep working.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Iterator

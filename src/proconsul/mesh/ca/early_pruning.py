@@ -10,8 +10,6 @@ connection.
 See docs/design/envoy.md.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Iterable

@@ -3,8 +3,6 @@
 This module checks permissions. The CA itself is in `authority`, and leaf certificates are in `signing`.
 """
 
-from __future__ import annotations
-
 import hmac
 import logging
 from functools import partial

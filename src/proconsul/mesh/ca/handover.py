@@ -36,8 +36,6 @@ The new root cannot be published as an inactive one, because Consul's secondarie
 See docs/design/certificates.md.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable

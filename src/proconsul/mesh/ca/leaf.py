@@ -7,8 +7,6 @@ valid by our clock, it is renewed immediately. So is one that the anchors exclud
 have outlasted the withdrawal (docs/design/envoy.md).
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

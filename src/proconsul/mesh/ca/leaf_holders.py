@@ -15,8 +15,6 @@ restore or the removal of a sidecar, the refused caller requests a new leaf.
 See docs/design/tunnels.md.
 """
 
-from __future__ import annotations
-
 from functools import partial
 
 from proconsul.domain.catalog.types import MESH_GATEWAY

@@ -4,8 +4,6 @@ The functions load the X.509 library, which only agents with leaves need. After 
 than handing it to a thread would.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from ipaddress import IPv4Address, IPv6Address
 from typing import NamedTuple

@@ -4,8 +4,6 @@ After a rotation of the root, all agents want new certificates at the same time,
 Agents that are refused try again after a random time.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

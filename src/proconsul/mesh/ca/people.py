@@ -17,8 +17,6 @@ closes nothing in a site where she has had more identities than its note can lis
 See docs/design/certificates.md.
 """
 
-from __future__ import annotations
-
 import logging
 from functools import partial
 

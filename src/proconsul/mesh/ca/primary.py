@@ -13,8 +13,6 @@ no roots, so a restore into an empty primary returns to those of the snapshot.
 See docs/design/certificates.md.
 """
 
-from __future__ import annotations
-
 import logging
 from contextlib import suppress
 from typing import TYPE_CHECKING

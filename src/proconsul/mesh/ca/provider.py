@@ -5,8 +5,6 @@ settings, as in Consul, so that servers of both kinds can take leadership over f
 itself keeps nothing in memory.
 """
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 from collections.abc import Awaitable, Callable

@@ -1,7 +1,5 @@
 """The leader routine that keeps the mesh's roots in the membership record (docs/design/certificates.md)."""
 
-from __future__ import annotations
-
 import asyncio
 
 from msgspec.structs import replace

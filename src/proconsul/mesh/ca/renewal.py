@@ -11,8 +11,6 @@ later. A cluster peer learns the new root only over its stream. One that is away
 needs a new peering token.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Awaitable, Callable
 

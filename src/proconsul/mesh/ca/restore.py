@@ -19,8 +19,6 @@ In the first two rows, the counter for serial numbers does not go back either. T
 leaves, and of which roots are suspect, also stay as they are now.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Iterator
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Follows the roots and the anchors of the mesh's CA through the agent's cache."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import AsyncGenerator
 from functools import partial

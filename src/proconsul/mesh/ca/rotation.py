@@ -1,7 +1,5 @@
 """Changes the settings of the CA, and rotates the root if they need another one."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from typing import TYPE_CHECKING

@@ -5,8 +5,6 @@ provider's state and in `IntermediateCerts` of the active root, whose `SigningKe
 of Consul that takes leadership over looks for it there.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import time

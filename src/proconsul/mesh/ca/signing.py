@@ -4,8 +4,6 @@ This module decides what a certificate may contain, whatever the request asks fo
 domain and datacenter, and a server's name only for a server.
 """
 
-from __future__ import annotations
-
 import logging
 from functools import lru_cache
 from typing import NamedTuple

@@ -22,8 +22,6 @@ expulsion are not suspect. Branches and removed datacenters replace nothing.
 See docs/design/envoy.md.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Mapping, Sequence
 from contextlib import suppress

@@ -3,8 +3,6 @@
 This follows `trackAutoEncryptCARoots` in agent/consul/server.go.
 """
 
-from __future__ import annotations
-
 import logging
 
 from msgspec.structs import replace

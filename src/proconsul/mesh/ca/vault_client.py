@@ -1,7 +1,5 @@
 """Calls Vault's HTTP API with a token that stays valid. It knows nothing about certificates."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 import ssl

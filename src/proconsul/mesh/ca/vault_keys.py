@@ -4,8 +4,6 @@ A provider state has a reference in place of such a key. The reference names Vau
 mount's default, so the replicated state alone decides which key signs (docs/design/certificates.md).
 """
 
-from __future__ import annotations
-
 import logging
 from collections import deque
 

@@ -3,8 +3,6 @@
 No key leaves Vault. Every datacenter signs leaves with an intermediate, the primary too.
 """
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import logging

@@ -1,7 +1,5 @@
 """The leader routines for Vault. Leadership never waits for them, so an outage stops only signing."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Awaitable, Callable
 

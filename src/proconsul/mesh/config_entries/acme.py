@@ -4,8 +4,6 @@ Only a request to delete the `acme-certificate` deletes the issued certificate, 
 entry proves nothing after a promotion. An operator's own certificate is neither replaced nor deleted.
 """
 
-from __future__ import annotations
-
 from proconsul.domain.log.messages import MessageType
 from proconsul.domain.mesh.config_entries.acme_certificate import AcmeCertificateConfigEntry
 from proconsul.domain.mesh.config_entries.certificates import InlineCertificateConfigEntry

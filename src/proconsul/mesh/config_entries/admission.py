@@ -7,8 +7,6 @@ Lookups of entries ignore upper and lower case, but ACL rules do not. A caller t
 for every spelling of a name that is in use.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Set
 
 from proconsul.acl.filtering import require

@@ -1,7 +1,5 @@
 """The config entries that a new datacenter begins with (`config_entries.bootstrap`)."""
 
-from __future__ import annotations
-
 import logging
 
 from msgspec.structs import replace

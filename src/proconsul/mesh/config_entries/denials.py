@@ -1,7 +1,5 @@
 """Names the permission that a token lacks for a config entry. The entries themselves decide on access."""
 
-from __future__ import annotations
-
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.acl.rules import WRITE, PolicyRules
 from proconsul.domain.errors import MissingPermissionError, PermissionDeniedError

@@ -14,8 +14,6 @@ As in Consul, writing an entry discards the IDs of its intentions. Before the mi
 them if the entry has a source with a peer or a datacenter.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import AbstractAsyncContextManager
 from typing import cast

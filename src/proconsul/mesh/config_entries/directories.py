@@ -12,8 +12,6 @@ certificate from ACME, follow in commands of their own.
 The docstring of `gitops` has the design.
 """
 
-from __future__ import annotations
-
 import uuid
 from collections.abc import AsyncIterator, Iterator, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager, contextmanager, nullcontext

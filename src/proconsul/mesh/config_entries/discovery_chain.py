@@ -1,7 +1,5 @@
 """`DiscoveryChain.Get` (agent/consul/discovery_chain_endpoint.go)."""
 
-from __future__ import annotations
-
 from functools import partial
 
 from msgspec import UNSET

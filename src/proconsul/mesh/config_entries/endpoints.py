@@ -3,8 +3,6 @@
 Writes go to the primary datacenter. The other datacenters copy its entries, except for `LOCAL_KINDS`.
 """
 
-from __future__ import annotations
-
 from contextlib import AbstractAsyncContextManager, nullcontext
 from functools import partial
 

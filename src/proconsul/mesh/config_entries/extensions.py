@@ -10,8 +10,6 @@ mandatory extension, and denies those calls.
 See docs/design/envoy.md.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from proconsul.compat.capabilities import Capability

@@ -5,8 +5,6 @@ The leader makes these checks, since the state machine does so only under the ru
 See docs/design/envoy.md.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

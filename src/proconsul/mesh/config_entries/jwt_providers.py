@@ -3,8 +3,6 @@
 The leader's checks catch mistakes. Safety does not depend on them: a missing provider verifies no token.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from proconsul.domain.acl.authorizer import Authorizer

@@ -3,8 +3,6 @@
 The centre does not know them, so it accepts entries that contradict them. The centre's entries then win.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from proconsul.domain.mesh.config_entries import kinds as c

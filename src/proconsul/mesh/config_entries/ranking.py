@@ -6,8 +6,6 @@ all servers give the same order, and blocking queries notice a change. Without s
 It ranks by the windowed minimum of the round trips, with hysteresis. Without a leader, the order stays.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

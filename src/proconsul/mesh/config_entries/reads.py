@@ -1,7 +1,5 @@
 """The reads of `ConfigEntry.*` (agent/consul/config_endpoint.go)."""
 
-from __future__ import annotations
-
 from functools import partial
 from hashlib import blake2b
 

@@ -1,7 +1,5 @@
 """Checks the final state of a transaction on a copy of the entries, for the leader and for `config diff`."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 
 from proconsul.domain.log.messages import MessageType

@@ -9,8 +9,6 @@ Dataplanes still learn of all ready servers, so that they can fall back. One may
 before it reaches a replica.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Callable, Hashable, Iterator

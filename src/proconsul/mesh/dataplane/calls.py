@@ -1,7 +1,5 @@
 """Gives the public gRPC methods the limits, the audit log and the errors that they would have over HTTP."""
 
-from __future__ import annotations
-
 import time
 from collections import Counter
 from collections.abc import Hashable

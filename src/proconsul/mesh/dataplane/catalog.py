@@ -4,8 +4,6 @@
 with its defaults, and facts about the proxy's machine. Importing it loads Envoy's types.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncGenerator, Callable, Mapping
 from contextlib import aclosing, suppress

@@ -7,8 +7,6 @@ which is checked at each use. With any other token it sends its own queries, whi
 See docs/design/envoy.md.
 """
 
-from __future__ import annotations
-
 from collections.abc import Coroutine
 from typing import Any
 

@@ -4,8 +4,6 @@ The statuses follow `agent/grpc-external/services`. This module does not load En
 component of consul-k8s calls it, and some wait only half a second.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import AsyncGenerator, Awaitable, Callable

@@ -11,8 +11,6 @@ A status describes entries, and says nothing of Envoys or health. While Consul l
 rules, and may deny a route that our gateways serve.
 """
 
-from __future__ import annotations
-
 import logging
 from functools import partial
 

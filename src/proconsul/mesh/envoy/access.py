@@ -1,7 +1,5 @@
 """Reduces the intentions for one service to what each caller may do. `rbac` turns that into rules."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Mapping, Sequence
 
 from msgspec import Struct

@@ -5,8 +5,6 @@ logs and tracing, so that changes of intentions still apply. The logs of the adm
 connections that match no filter chain, change only at Envoy's next start.
 """
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

@@ -10,8 +10,6 @@ A lease cannot express "everybody whom `*` has admitted". So the record of a lis
     web                 *                   nothing
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Annotated
 

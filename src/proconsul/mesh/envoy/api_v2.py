@@ -4,8 +4,6 @@ It covers the forms that Consul 1.8's manual and tests show, and validates nothi
 meaning. It does not load Envoy's types, so that commands can use it.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 TYPE_PREFIX = "type.googleapis.com/envoy."

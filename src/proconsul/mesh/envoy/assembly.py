@@ -7,8 +7,6 @@ not keep endpoints and intentions from the rest of the proxy.
 One change often concerns many proxies of an agent. They share the parts that have equal arguments.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Hashable, Iterable
 from dataclasses import dataclass
 from typing import Any, TypeAlias, TypeVar, TypeVarTuple

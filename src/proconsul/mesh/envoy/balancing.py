@@ -1,7 +1,5 @@
 """Applies the `LoadBalancer` of a resolver. Clusters get the policy, and routes the inputs of the hash."""
 
-from __future__ import annotations
-
 from envoy.config.cluster.v3.cluster_pb2 import Cluster
 from envoy.config.route.v3.route_components_pb2 import RouteAction
 

@@ -11,8 +11,6 @@ An intention that lets 100 branches call one service gives it 200 chains. That i
 takes 12 to 17 MB in Envoy.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from msgspec.structs import replace

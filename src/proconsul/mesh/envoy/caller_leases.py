@@ -7,8 +7,6 @@ permissions, so its leases need an intention without them, even after the servic
 See docs/design/envoy.md.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from urllib.parse import unquote
 

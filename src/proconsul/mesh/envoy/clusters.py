@@ -19,8 +19,6 @@ net.ipv4.tcp_retrans_collapse=0`, it hit none of 200 from 0 ms. We leave that se
 it applies to a whole network namespace.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 

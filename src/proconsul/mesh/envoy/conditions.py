@@ -3,8 +3,6 @@
 A condition that restricts covers all spellings, and one that allows covers only its own.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 
 from envoy.config.rbac.v3.rbac_pb2 import Permission

@@ -15,8 +15,6 @@ spend all its attempts on a dead target. So a failover through gateways changes 
 See docs/design/calls.md.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from envoy.config.cluster.v3.outlier_detection_pb2 import OutlierDetection

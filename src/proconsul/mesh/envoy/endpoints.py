@@ -1,7 +1,5 @@
 """The addresses behind a cluster, as Envoy gets them (EDS). Follows agent/xds/endpoints.go."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from functools import lru_cache

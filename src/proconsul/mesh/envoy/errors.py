@@ -1,7 +1,5 @@
 """Why a proxy gets no configuration."""
 
-from __future__ import annotations
-
 from proconsul.util.errors import ProconsulError
 
 

@@ -4,8 +4,6 @@ Consul 1.8 takes them in Envoy's API v2, which today's Envoy does not have. The 
 manual shows are therefore translated to v3. Bootstrap settings are not read here, but by `connect envoy`.
 """
 
-from __future__ import annotations
-
 import importlib
 import json
 import pkgutil

@@ -7,8 +7,6 @@ routers and splitters. The server names are those of the reference's agent/xds/l
 See docs/design/peering.md.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 

@@ -3,8 +3,6 @@
 They are the keys `external_*` of the proxy's `config`, which Consul does not have.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 

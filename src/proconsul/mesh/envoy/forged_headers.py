@@ -11,8 +11,6 @@ Signing the header for claims would not help, since an application that verifies
 instead. With servers of Consul, a sidecar protects only the headers of its own intentions' providers.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Iterator
 from copy import deepcopy

@@ -7,8 +7,6 @@ whole header, and allow a single URI. Consul's gateways and sidecars use the sam
 See docs/design/peering.md.
 """
 
-from __future__ import annotations
-
 import re
 
 from envoy.config.core.v3.base_pb2 import HeaderValueOption

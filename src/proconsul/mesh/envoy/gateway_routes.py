@@ -6,8 +6,6 @@ A branch's gateway has two default routes to the relays, for services and for se
 `~branches` in place of the datacenter, so the join of another branch does not change them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial

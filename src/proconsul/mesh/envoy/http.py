@@ -3,8 +3,6 @@
 Routes are always resources of their own (RDS), so that a change of them closes no connection.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 
 from envoy.config.listener.v3.listener_components_pb2 import Filter

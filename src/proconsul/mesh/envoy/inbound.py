@@ -19,8 +19,6 @@ intentions for up to 45 s or one more HTTP/1 request, because the new rules woul
 chain cannot verify.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from envoy.config.listener.v3 import listener_components_pb2

@@ -1,7 +1,5 @@
 """Reduces the resources of a proxy without a valid token to those that decide who may call it."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from envoy.config.listener.v3.listener_pb2 import Listener

@@ -8,8 +8,6 @@ regular expression. A service with its own `TLS.SDS` is reachable only by connec
 `Hosts` in the handshake.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import reduce

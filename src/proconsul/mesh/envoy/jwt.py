@@ -7,8 +7,6 @@ If Envoy cannot load `Local` keys, the agent logs that. The proxy then accepts n
 writes no access logs. The operator has to correct the entry, or correct the file and restart Envoy.
 """
 
-from __future__ import annotations
-
 from base64 import b64decode
 from collections.abc import Iterable, Sequence
 from dataclasses import replace

@@ -17,8 +17,6 @@ connection avoids a new authorizer.
 See docs/design/envoy.md.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from urllib.parse import quote
 

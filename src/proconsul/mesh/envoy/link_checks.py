@@ -18,8 +18,6 @@ cores, such a detour took 13 s.
 Checks on a persistent connection would be cheaper, but would pass a firewall that admits no new connections.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from envoy.config.cluster.v3.cluster_pb2 import Cluster

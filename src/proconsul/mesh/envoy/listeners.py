@@ -4,8 +4,6 @@ Only the filter chains of a listener ever change. Envoy can therefore apply ever
 the socket and all connections whose chains stay the same.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from functools import cache
 

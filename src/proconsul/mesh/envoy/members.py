@@ -7,8 +7,6 @@ inputs are stale cannot hold back those of another. This step comes after all ot
 A script in an extension must name a cluster with its suffix, such as `local_app@plc-sidecar-proxy`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import replace
 from typing import Any

@@ -6,8 +6,6 @@ agent/proxycfg/snapshot.go. It has only what is decided, such as the address of 
 equal configurations are equal values.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, replace
 from itertools import groupby

@@ -5,8 +5,6 @@ converts a client's name to lower case before it compares it with the listener's
 have the same names.
 """
 
-from __future__ import annotations
-
 import hashlib
 import re
 from collections.abc import Iterable

@@ -4,8 +4,6 @@ They are applied to the finished resources, so that they hold for every kind of 
 JSON. A proxy without such settings skips this step.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from envoy.config.cluster.v3.cluster_pb2 import Cluster

@@ -15,8 +15,6 @@ When a route of an exported service stops leading to a proxy, that proxy accepts
 within the intentions. It does not if the exports or a peering have changed too, or with servers of Consul.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 
 from envoy.config.listener.v3.listener_components_pb2 import FilterChain

@@ -4,8 +4,6 @@ A peer chooses the names and addresses of its routes, so these accept only our o
 that we export are not routed here.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
 

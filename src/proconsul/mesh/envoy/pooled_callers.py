@@ -17,8 +17,6 @@ The script closes an HTTP/1 connection after a small response, or once the calle
 reader that then stalls for over a second can lose the end of that response.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import replace
 

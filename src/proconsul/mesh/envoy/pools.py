@@ -20,8 +20,6 @@ A call after the idle time or the age takes up to three round trips, which count
 busy HTTP/1 connection returns from a detour only at its age.
 """
 
-from __future__ import annotations
-
 from envoy.config.cluster.v3.cluster_pb2 import Cluster
 from msgspec import Struct
 

@@ -20,8 +20,6 @@ rejected uploads of 20 MB. A wait of 1 s would avoid most of that, but would tru
 See docs/design/calls.md.
 """
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 from envoy.config.core.v3.protocol_pb2 import Http1ProtocolOptions

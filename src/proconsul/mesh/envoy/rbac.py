@@ -8,8 +8,6 @@ Our own cluster and each peer have separate intentions, and `*` stands for the s
 rules for a peer name its trust domain. For our own services, `tls.callers_secret` checks the domain.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterator
 

@@ -4,8 +4,6 @@ All kinds of proxies read registrations by these rules: which address of an inst
 healthy, and where a gateway listens. They follow the reference's agent/xds/{endpoints,config}.go.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from proconsul.domain.catalog.types import (

@@ -24,8 +24,6 @@ believe that of each other for seconds after it has died. A second port would ha
 firewall and every Kubernetes service.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 
 from envoy.config.cluster.v3.cluster_pb2 import Cluster

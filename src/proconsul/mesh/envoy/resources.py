@@ -8,8 +8,6 @@ Envoy that reconnects is therefore sent nothing that it has already. The idea is
 `pkg/cache/v3/snapshot.go`.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field

@@ -7,8 +7,6 @@ A repeated request avoids the endpoints that it has tried, and goes to the next 
 attempts. Routes with retry conditions of their own do not, because an application's errors would move them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 
 from envoy.config.route.v3.route_components_pb2 import (

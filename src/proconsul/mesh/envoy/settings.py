@@ -4,8 +4,6 @@ The values are weakly typed, as for the reference's agent/xds/config.go: a numbe
 keys does not matter. A value that makes no sense counts as not set.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from typing import Any
 

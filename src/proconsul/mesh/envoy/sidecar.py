@@ -4,8 +4,6 @@ A sidecar has a public listener for calls to its service, a local listener for e
 each exposed path. Names and settings are those of the reference's agent/xds/listeners.go.
 """
 
-from __future__ import annotations
-
 import ipaddress
 import re
 from collections.abc import Mapping

@@ -13,8 +13,6 @@ DNS names without a slash pass, because ingress gateways need them.
 See docs/design/branches.md.
 """
 
-from __future__ import annotations
-
 from envoy.config.listener.v3.listener_components_pb2 import Filter
 from envoy.config.rbac.v3.rbac_pb2 import RBAC, Action
 from envoy.extensions.filters.network.rbac.v3 import rbac_pb2

@@ -16,8 +16,6 @@ could make our gateway flood a third party.
 See docs/design/tunnels.md.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from functools import lru_cache
 from ipaddress import ip_network

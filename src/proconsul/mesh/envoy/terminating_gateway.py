@@ -4,8 +4,6 @@ The gateway accepts calls from the mesh for services that have no proxy, with th
 intentions. Follows `makeTerminatingGatewayListener` in the reference's agent/xds/listeners.go.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from itertools import product

@@ -16,8 +16,6 @@ also applies with `disable_coordinates`, and with servers of Consul.
 A lower `ConnectTimeout` in the resolver speeds up failover on links that are known to be fast.
 """
 
-from __future__ import annotations
-
 UNMEASURED_ROUND_TRIP_MS = 750
 """For cluster peers, and datacenters that are called without gateways. It gives at least Consul's 5 s."""
 DETOUR_ROUND_TRIP_MS_MIN = 250

@@ -5,8 +5,6 @@ neither, and closes no connection. Unlike Consul 1.8, a caller checks which serv
 (CVE-2021-32574).
 """
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 

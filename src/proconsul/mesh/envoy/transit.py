@@ -10,8 +10,6 @@ and to spokes count towards its gateway's own `limits`, and may use half of `Max
 has one line for each relayed stream, with the address that the PROXY header claims.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
 

@@ -9,8 +9,6 @@ changes, Envoy drains the open outbound connections. Escape hatches and `Balance
 named upstream.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from ipaddress import IPv4Network, ip_network
 

@@ -6,8 +6,6 @@ mutual TLS, and leads to a socket of the splicer that no other entrance leads to
 See docs/design/tunnels.md.
 """
 
-from __future__ import annotations
-
 from envoy.config.listener.v3.listener_components_pb2 import FilterChain
 from google.protobuf.wrappers_pb2 import UInt32Value
 

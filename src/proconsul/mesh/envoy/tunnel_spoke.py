@@ -4,8 +4,6 @@ For each relay, a *dialling listener* leads the splicer's connections to that re
 TLS. The calls that return through them go to the *exit*, a listener that routes them as a stranger's.
 """
 
-from __future__ import annotations
-
 from envoy.config.cluster.v3.cluster_pb2 import Cluster
 from envoy.config.listener.v3.listener_pb2 import Listener
 from envoy.extensions.filters.listener.proxy_protocol.v3.proxy_protocol_pb2 import ProxyProtocol

@@ -15,8 +15,6 @@ receiving grow up to `net.ipv4.tcp_rmem`. Sixty unread downloads took 33 MiB in 
 After a hot restart of a relay's Envoy, the sites' sessions stay with the old process until it exits.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from ipaddress import IPv4Address

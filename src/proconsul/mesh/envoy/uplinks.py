@@ -17,8 +17,6 @@ spoke would cost the relay 62 connections a second.
 See docs/design/tunnels.md.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
 

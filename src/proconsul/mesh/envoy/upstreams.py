@@ -8,8 +8,6 @@ Statistics say which target got the calls. For HTTP, each target is a zone. Envo
 for TCP, so there the statistics of a cluster are named after its target.
 """
 
-from __future__ import annotations
-
 import zlib
 from collections.abc import Mapping, Sequence
 from typing import Any

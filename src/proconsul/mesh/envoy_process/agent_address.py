@@ -1,7 +1,5 @@
 """Finds out where Envoy reaches the agent's gRPC service, whether it speaks TLS, and which CAs it trusts."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 

@@ -5,8 +5,6 @@ The bootstrap may contain secrets. So Envoy reads it from an anonymous file in m
 process can open, where Consul uses a named pipe.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -3,8 +3,6 @@
 Consul reads the list of interfaces. This tries to bind the addresses, so that all of 127.0.0.0/8 counts.
 """
 
-from __future__ import annotations
-
 import ipaddress
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field

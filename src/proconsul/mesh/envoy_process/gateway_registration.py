@@ -1,7 +1,5 @@
 """The service that `connect envoy -register` registers for a gateway."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 

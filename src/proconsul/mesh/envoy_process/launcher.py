@@ -1,7 +1,5 @@
 """Finds or registers a proxy, writes its bootstrap, and runs Envoy, like Consul's command/connect/envoy."""
 
-from __future__ import annotations
-
 import hashlib
 import json
 import secrets

@@ -7,8 +7,6 @@ With 100 outbound-only sites and two relays, Envoy's extraction of tags takes 10
 7 s with `-omit-deprecated-tags`, and 2 s with `envoy_stats_config_json = "{}"`.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from proconsul.domain.federation.gateway_banner import BANNER_NODE

@@ -4,8 +4,6 @@ Refusing new requests, as in "Configuring Envoy as an edge proxy" in Envoy's doc
 each accepted upload may still grow by 1 MiB (docs/design/calls.md).
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from proconsul.runtime.portable import memory_limit_bytes

@@ -4,8 +4,6 @@ The names of settings, listeners and tags are those of Consul's command/connect/
 Settings that take effect while Envoy runs are not read here, but by the agent.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -4,8 +4,6 @@ Its fields are those of `BootstrapTplArgs` in Consul's command/connect/envoy/boo
 that were derived from Consul 1.8's own ask for xDS v2, so they are translated.
 """
 
-from __future__ import annotations
-
 import json
 import operator
 from collections.abc import Mapping

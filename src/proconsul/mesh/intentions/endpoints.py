@@ -3,8 +3,6 @@
 A secondary that copies intentions sends writes to the primary.
 """
 
-from __future__ import annotations
-
 import uuid
 
 from msgspec import UNSET

@@ -4,8 +4,6 @@ The log gets the same commands as from Consul's leader (`agent/consul/leader_int
 decides, and secondaries follow it in `replication`. There is no way back to Consul 1.8 afterwards.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Iterable

@@ -10,8 +10,6 @@ its /64. A caller on the gateway's own machine admits the container bridges that
 See docs/design/peering.md, docs/design/tunnels.md.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from functools import lru_cache
 from ipaddress import ip_address, ip_network

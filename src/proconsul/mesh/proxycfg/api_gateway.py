@@ -6,8 +6,6 @@ certificate, therefore keeps its previous version until everything for the next 
 A refused query, or a silent datacenter, delays the snapshot once, by at most 3 s.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterable, Iterator
 
 from msgspec.structs import replace

@@ -3,8 +3,6 @@
 A peer without a usable trust bundle is left out. It then has no filter chain, and no intention matches it.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Collection
 from functools import partial

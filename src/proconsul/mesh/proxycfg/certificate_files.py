@@ -5,8 +5,6 @@ its filter chain. So the agent reports other changes, and the names that give ea
 never reads the key: the entry could name one that Envoy's user must not have.
 """
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 

@@ -7,8 +7,6 @@ A subset stays for 30 to 60 s. A datacenter whose replication lags by more loses
 See docs/design/envoy.md.
 """
 
-from __future__ import annotations
-
 from collections.abc import Hashable, Mapping
 
 from msgspec.structs import replace

@@ -9,8 +9,6 @@ is registered by that agent's API. An agent that advertises a loopback address h
 machine, so its gateways may forward to loopback addresses.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress

@@ -4,8 +4,6 @@ Such servers have no entries of the kind. Once a result has come, one server's i
 remove it, because the entry may restrict access.
 """
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

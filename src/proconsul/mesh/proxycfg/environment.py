@@ -1,7 +1,5 @@
 """What the configuration of a proxy takes from its agent, besides the servers' results."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from dataclasses import dataclass
 

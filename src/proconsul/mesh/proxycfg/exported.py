@@ -4,8 +4,6 @@ A peer's call never leaves this datacenter, and never goes to another peer. As i
 A mesh gateway without exports sends one query, and requests no certificate.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Mapping, Sequence
 

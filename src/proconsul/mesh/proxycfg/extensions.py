@@ -4,8 +4,6 @@ A proxy asks for its extensions itself. The agent's copy in the registration can
 when a token is deleted. The extensions in an upstream's discovery chain are never read.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """Collects the part of a sidecar's snapshot that leads to a service on another host."""
 
-from __future__ import annotations
-
 import asyncio
 
 from msgspec.structs import replace

@@ -4,8 +4,6 @@ Results are reduced to what Envoy needs, so that a new output of a health check 
 are those of the reference's agent/proxycfg/state.go.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from functools import partial

@@ -19,8 +19,6 @@ connections to it until the agent has noticed, and each lasts at most 10 s.
 See docs/design/tunnels.md.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 

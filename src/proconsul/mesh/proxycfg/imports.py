@@ -6,8 +6,6 @@ first configuration waits for all of them. So host names are resolved within the
 See docs/design/peering.md.
 """
 
-from __future__ import annotations
-
 import asyncio
 import re
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence

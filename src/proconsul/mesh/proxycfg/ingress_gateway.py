@@ -1,7 +1,5 @@
 """Collects the snapshot of an ingress gateway from its registration and from the servers."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from proconsul.domain.catalog.types import INGRESS_GATEWAY, NodeService, Upstream

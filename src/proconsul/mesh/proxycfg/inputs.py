@@ -4,8 +4,6 @@ The first configuration waits for all queries, because Envoy may have everything
 agent, and would take less for a removal. After that, a query delays only the `SnapshotSection` that needs it.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Hashable, Iterator
 from contextlib import contextmanager

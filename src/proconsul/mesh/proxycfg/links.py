@@ -3,8 +3,6 @@
 See docs/design/calls.md, docs/design/tunnels.md.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Mapping
 from dataclasses import dataclass

@@ -4,8 +4,6 @@ Decides what the reference decides in agent/proxycfg/state.go. Unlike there, ser
 gateways that expose their servers.
 """
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial

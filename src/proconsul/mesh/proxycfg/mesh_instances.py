@@ -8,8 +8,6 @@ A cursor is valid for one server process, and for tokens that read the whole cat
 behind the store's bounded list of changes, or has seen a restore, starts from scratch.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable, Mapping
 from typing import TypeAlias

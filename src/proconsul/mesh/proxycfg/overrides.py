@@ -1,7 +1,5 @@
 """What the registration of an upstream changes in its discovery chain. Does not load Envoy's types."""
 
-from __future__ import annotations
-
 from msgspec import UNSET
 
 from proconsul.domain.catalog.types import MeshGatewayConfig, Upstream

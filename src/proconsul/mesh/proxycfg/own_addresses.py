@@ -4,8 +4,6 @@ Callers are listed one by one, because a load balancer in their network may repl
 address with its own. `address_rules` has the rules for single rows of the catalog.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 from enum import IntEnum, auto

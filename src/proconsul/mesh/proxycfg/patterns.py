@@ -4,8 +4,6 @@ Consul stores any text as a regular expression or as the name of a header. For a
 routes of a listener. On an ingress gateway, these are the routes of all services on a port.
 """
 
-from __future__ import annotations
-
 import logging
 
 from msgspec.structs import replace

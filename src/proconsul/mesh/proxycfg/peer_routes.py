@@ -5,8 +5,6 @@ no route leads back into our own datacenter. Without peers, it follows only the 
 and the list of trust bundles.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from operator import attrgetter
 

@@ -3,8 +3,6 @@
 A missing peering, bundle or instance gives a target without endpoints, so that only its own calls fail.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container
 
 from msgspec.structs import replace

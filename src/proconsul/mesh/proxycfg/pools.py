@@ -18,8 +18,6 @@ drain reports open calls. While a caller cannot reach the other site's servers, 
 only at the age of 45 s. `services drain` does not depend on that.
 """
 
-from __future__ import annotations
-
 from msgspec import msgpack
 from msgspec.structs import replace
 

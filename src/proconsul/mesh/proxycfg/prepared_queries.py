@@ -1,7 +1,5 @@
 """Executes the prepared queries of upstreams, and checks that mesh gateways keep to their results."""
 
-from __future__ import annotations
-
 import asyncio
 
 from msgspec import Struct

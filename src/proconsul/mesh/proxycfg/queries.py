@@ -18,8 +18,6 @@ costs still grow with the mesh:
   replication, any change of the ACLs does.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Hashable

@@ -1,7 +1,5 @@
 """The interface through which the control plane finds the registrations of proxies."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import Protocol
 

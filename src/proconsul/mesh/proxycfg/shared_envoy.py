@@ -22,8 +22,6 @@ alone. Envoy drains HTTP connections only for the whole process, so a drain of o
 callers leave.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import AsyncGenerator, Callable, Iterable, Mapping

@@ -1,7 +1,5 @@
 """Collects the snapshot of a sidecar from its registration and from the servers."""
 
-from __future__ import annotations
-
 from proconsul.domain.catalog.types import TRANSPARENT, ExposePath, NodeService, Upstream
 from proconsul.domain.mesh.config_entries.disconnects import disconnects_of
 from proconsul.domain.mesh.discovery_chain.graph import HTTP_PROTOCOLS

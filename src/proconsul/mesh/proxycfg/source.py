@@ -3,8 +3,6 @@
 Importing this module loads Envoy's types, which take several MB: load it with the first proxy.
 """
 
-from __future__ import annotations
-
 import asyncio
 import hmac
 import logging

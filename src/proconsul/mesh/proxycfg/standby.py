@@ -7,8 +7,6 @@ The agent keeps the inputs of every proxy that has had an Envoy, and of up to 25
 the servers refuse the proxy's token.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import Awaitable, Callable, Hashable, Iterator

@@ -1,7 +1,5 @@
 """Collects the snapshot of a terminating gateway from its registration and from the servers."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from proconsul.domain.catalog.types import TERMINATING_GATEWAY, NodeService

@@ -15,8 +15,6 @@ refused token is told to remove its inbound listeners, in a response that only r
 An outage of the servers is no refusal.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 

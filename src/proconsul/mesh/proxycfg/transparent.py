@@ -1,7 +1,5 @@
 """Collects what a sidecar in transparent mode needs: the upstreams that follow from intentions."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable, Iterator
 from ipaddress import IPv4Network, ip_address

@@ -9,8 +9,6 @@ first, the tunnels end with that note. `-keep-connections` spares them.
 See docs/design/tunnels.md.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 
 from proconsul.domain.catalog.types import NodeService

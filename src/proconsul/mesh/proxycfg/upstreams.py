@@ -1,7 +1,5 @@
 """Collects where the calls for an upstream go: to its instances, or to mesh gateways that lead to them."""
 
-from __future__ import annotations
-
 from functools import lru_cache
 
 from msgspec.structs import replace

@@ -19,8 +19,6 @@ These limits remain:
 See docs/design/tunnels.md.
 """
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager

@@ -14,8 +14,6 @@ with direct gateways. Envoy takes a FIN without `close_notify` for an end of fil
 into a reset, but would also discard the end of whole transfers.
 """
 
-from __future__ import annotations
-
 import asyncio
 import fcntl
 import os

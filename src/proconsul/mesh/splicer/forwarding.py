@@ -7,8 +7,6 @@ While the proxy does not lead to a gateway, the splicer refuses connections at t
 tries the next gateway.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import socket

@@ -6,8 +6,6 @@ flight and the caller's reply, it sends more than an alert (RFC 8446, section 2;
 See docs/design/tunnels.md.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 FLIGHT_BYTES_MIN = 128

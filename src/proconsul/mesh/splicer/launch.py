@@ -7,8 +7,6 @@ Unix sockets are in a directory with the mode 700.
 See docs/design/tunnels.md.
 """
 
-from __future__ import annotations
-
 import errno
 import fcntl
 import os

@@ -9,8 +9,6 @@ supplied a spare. So checks cost the site nothing. Diagnoses still fetch the rea
 See docs/design/tunnels.md.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

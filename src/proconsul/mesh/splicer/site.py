@@ -5,8 +5,6 @@ Envoy adds the mutual TLS. Each call goes to the exit, where the relay gets no m
 See docs/design/tunnels.md.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os

@@ -1,7 +1,5 @@
 """Sockets without buffers in user space, so that the kernel can take over after a few bytes (splice(2))."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import logging

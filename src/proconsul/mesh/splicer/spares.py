@@ -9,8 +9,6 @@ trips for it. The kinds of callers take turns for new spares. At most 128 spares
 allows about 70 new calls a second at a round trip of 600 ms.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from contextlib import suppress

@@ -4,8 +4,6 @@ Cluster names are ambiguous: they ignore case, `v1.db` may be a service or a sub
 choose their own. So this reads the snapshot from which the clusters were built.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from urllib.parse import unquote

@@ -14,8 +14,6 @@ Anything beyond that is a gap. So are the proxies of consul-dataplane, and a res
 samples.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator, Sequence
 from functools import partial

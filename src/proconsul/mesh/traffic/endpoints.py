@@ -1,7 +1,5 @@
 """The RPCs `Traffic.*`, with their ACL filtering. A call is visible to a token that reads both its ends."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 

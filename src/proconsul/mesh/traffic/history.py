@@ -1,7 +1,5 @@
 """The last few reports of each agent, in the leader's memory. It does no I/O."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import NamedTuple
 

@@ -4,8 +4,6 @@ A call counts once, with the outcome that the application saw. For HTTP that is 
 counts those that it retries under other names. For TCP it is a connection of the application.
 """
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import NamedTuple

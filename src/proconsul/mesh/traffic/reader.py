@@ -1,7 +1,5 @@
 """Takes samples of one connected Envoy. Importing this module loads Envoy's types."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import uuid

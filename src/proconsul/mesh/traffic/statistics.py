@@ -1,7 +1,5 @@
 """Fetches an Envoy's statistics, and sorts them by cluster. That Envoy is less trusted than its agent."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 import socket

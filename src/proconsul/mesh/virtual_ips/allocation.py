@@ -10,8 +10,6 @@ server runs Consul. The addresses of vanished services are used again only once 
 get no further address while half of the range is in use.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import uuid

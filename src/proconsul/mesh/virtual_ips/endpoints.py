@@ -1,7 +1,5 @@
 """Looks up virtual IPs, and tells transparent proxies which services they may call."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from functools import partial
 from ipaddress import IPv4Address, IPv4Network

@@ -6,8 +6,6 @@ backtracking. If a client offers the protocols of several chains, the longest na
 first chain. Without a matcher the client's order decides, so our proxies offer their longest hint first.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from typing import NamedTuple
 

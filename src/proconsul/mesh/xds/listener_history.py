@@ -5,8 +5,6 @@ its compressed record, like a session ticket of TLS. The state thereby lasts exa
 connections that it protects. A forged ticket changes only what its sender gets back.
 """
 
-from __future__ import annotations
-
 import re
 import zlib
 from base64 import b64decode, b64encode

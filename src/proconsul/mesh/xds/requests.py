@@ -1,7 +1,5 @@
 """Decodes DeltaDiscoveryRequests, in time and memory that are linear in their size (proto/xds.proto)."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from google.protobuf.message import DecodeError

@@ -19,8 +19,6 @@ it restarts. Three changes cannot wait, and close all connections of a listener:
 See docs/design/envoy.md.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Annotated, NamedTuple

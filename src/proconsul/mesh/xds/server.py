@@ -5,8 +5,6 @@ The server sends any set of resources, and knows no kind of proxy. Each Envoy ha
 Importing this module loads protobuf and the xDS types: load it with the first proxy.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 

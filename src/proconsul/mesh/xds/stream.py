@@ -4,8 +4,6 @@ A stream has three tasks: one sends, one reads, and one follows the proxy's reso
 what is new and wake the first. So changes are batched into one push, and a slow Envoy delays no other.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

@@ -3,8 +3,6 @@
 A single token may have all slots while nobody else needs one. This is max-min fairness.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 Displace = Callable[[], None]

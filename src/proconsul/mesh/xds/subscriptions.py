@@ -16,8 +16,6 @@ until it changes. Envoy keeps its last good version, which may lead to clusters 
 So no cluster is removed until then, unless there is no such version.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
 from functools import partial

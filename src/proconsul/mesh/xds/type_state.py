@@ -4,8 +4,6 @@ A peer may name a hundred thousand resources that do not exist. Only the methods
 those. All others take time in proportion to the resources that exist.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field

@@ -4,8 +4,6 @@ It serves `fetch` and the checks for Docker. The caller opens the connection and
 module with `workers.load`, because httpcore takes 0.1 s and 5 MB.
 """
 
-from __future__ import annotations
-
 import asyncio
 import re
 import zlib

@@ -3,8 +3,6 @@
 Redirects are left to the callers, because they differ in which secrets may follow one.
 """
 
-from __future__ import annotations
-
 import os
 import ssl
 from collections.abc import Mapping, Sequence

@@ -4,8 +4,6 @@ This module finds where heads, chunks and bodies end, and `syntax` parses them. 
 after the last byte of its body, so a write that was cut off never takes effect.
 """
 
-from __future__ import annotations
-
 import logging
 import re
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Calls the JSON API of another program, such as an issuer of tokens. Connections are not reused."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 import ssl

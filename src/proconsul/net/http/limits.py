@@ -1,7 +1,5 @@
 """Limits of the HTTP server. Consul has settings for a few of them; the others are our defaults."""
 
-from __future__ import annotations
-
 from msgspec import Struct
 
 from proconsul.settings.http import Http

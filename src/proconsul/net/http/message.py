@@ -1,7 +1,5 @@
 """The request and the response that the HTTP server and its handler exchange."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from http import HTTPStatus
 

@@ -5,8 +5,6 @@ capacity. A body that many clients wait for is therefore in memory only once. TL
 in one step, and with small chunks never blocks the event loop for long.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable, Iterator
 from itertools import chain, islice

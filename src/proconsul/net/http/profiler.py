@@ -1,7 +1,5 @@
 """Profiles of this process for `go tool pprof`. The caller decides who may have them."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 import threading

@@ -7,8 +7,6 @@ kept up to a limit, and then the client has to wait. Large responses are written
 client receives them.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

@@ -3,8 +3,6 @@
 Each caller chooses the statuses, because only the caller knows whether a request may take effect twice.
 """
 
-from __future__ import annotations
-
 import asyncio
 import ssl
 import time

@@ -1,7 +1,5 @@
 """The HTTP server: listeners, counts and time limits of connections, and a graceful end."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os

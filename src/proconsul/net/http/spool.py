@@ -4,8 +4,6 @@ The event loop never waits for the disk. A connection stops reading while its sp
 when the waiting bytes are written.
 """
 
-from __future__ import annotations
-
 import asyncio
 import tempfile
 from collections.abc import AsyncIterator, Callable

@@ -3,8 +3,6 @@
 Handlers, limits, batching and the response cache are therefore the same for both versions.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

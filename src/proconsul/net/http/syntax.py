@@ -7,8 +7,6 @@ repeated `Content-Length`. Its binding httptools also drops the body of a reques
 Java's do. h11 refuses UTF-8 too. `tests/interop/test_http_fuzzer.py` compares this grammar with real Consul.
 """
 
-from __future__ import annotations
-
 import re
 
 from proconsul.net.http.message import Request, reason

@@ -5,8 +5,6 @@ runs. One client could block the loop for seconds with tiny records, or with man
 its bytes one record at a time (`net.backlog`).
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import ssl

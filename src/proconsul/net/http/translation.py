@@ -5,8 +5,6 @@ One request cannot hide another in the translation, because all its fields are v
 The length of a body must also agree with its frames, and no two requests share a parser.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 

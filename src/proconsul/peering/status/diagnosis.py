@@ -1,7 +1,5 @@
 """Diagnoses one peering from its stream, its trust bundle and its services. There is no I/O here."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 
 from proconsul.domain.diagnosis.causes import peering as causes

@@ -1,7 +1,5 @@
 """Collects the facts for the diagnosis of a peering, from the state and from the leader's stream records."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field

@@ -3,8 +3,6 @@
 Commands, agents and servers may differ in version, so a new field needs a default. Times are in RFC 3339.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Sequence
 
 from msgspec import field, json

@@ -1,7 +1,5 @@
 """Makes the report on a datacenter's peerings. Any server can, but only the leader knows the streams."""
 
-from __future__ import annotations
-
 import asyncio
 import dataclasses
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Predicts which addresses of a peer our mesh gateways refuse. It resolves no host names."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from contextlib import suppress
 from dataclasses import dataclass

@@ -3,8 +3,6 @@
 Only the dialer learns why its attempts fail. The acceptor sees refused callers, but cannot identify them.
 """
 
-from __future__ import annotations
-
 from proconsul.domain.diagnosis.causes import peering as causes
 from proconsul.domain.diagnosis.findings import Finding
 from proconsul.domain.federation.remedies import (

@@ -4,8 +4,6 @@ Follows `appendEntries`, `requestVote` and `installSnapshot` of hashicorp/raft 1
 `requestPreVote` of its version 1.7.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from proconsul.raft.core.log import Compacted

@@ -4,8 +4,6 @@ Follows the leader loop of hashicorp/raft 1.1.2, with two differences: no timer 
 heartbeats, and a single voter needs no timer. `replication` talks to the followers.
 """
 
-from __future__ import annotations
-
 from math import inf
 from typing import TYPE_CHECKING
 

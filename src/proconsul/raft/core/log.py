@@ -4,8 +4,6 @@ Entries that are not durable yet are always in memory. A limited number of recen
 too, so that replication and the state machine rarely need the store.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from typing import TYPE_CHECKING, Protocol
 

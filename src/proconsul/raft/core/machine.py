@@ -8,8 +8,6 @@ Every change of role happens in this file. Protocol and behaviour are those of h
 protocol version 3, plus the pre-votes of its version 1.7 (`pre_vote`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 

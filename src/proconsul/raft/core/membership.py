@@ -5,8 +5,6 @@ last one is committed, and until the leader has committed an entry of its own te
 `configuration.go`, and the erratum about single-server changes in Raft's thesis).
 """
 
-from __future__ import annotations
-
 from enum import Enum, auto
 
 from msgspec import Struct, field

@@ -25,8 +25,6 @@ The deadline is a tenth of the heartbeat timeout after the requests were sent. I
 follows a leader the time to refuse.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from proconsul.raft.core.membership import quorum, voters

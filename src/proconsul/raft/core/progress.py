@@ -1,7 +1,5 @@
 """A leader's knowledge about its followers, and which entries a quorum has."""
 
-from __future__ import annotations
-
 from enum import Enum, auto
 from typing import TYPE_CHECKING
 

@@ -8,8 +8,6 @@ entry that it cannot apply. So each response names the follower's features. If a
 the follower lacks, the leader sends a snapshot that contains its effect instead.
 """
 
-from __future__ import annotations
-
 from itertools import takewhile
 from math import inf
 from typing import TYPE_CHECKING

@@ -1,7 +1,5 @@
 """The state that all roles share. Every change of term, vote, log or role happens in this file."""
 
-from __future__ import annotations
-
 from collections import deque
 from math import inf
 from typing import TYPE_CHECKING

@@ -4,8 +4,6 @@ Each step produces one `RaftOutput`, which says what must be durable before whic
 modelled on etcd-io/raft's `Ready`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from enum import Enum
 from typing import TYPE_CHECKING

@@ -14,8 +14,6 @@ A response is given from memory only while its token has the permissions that it
 fetched. Otherwise the servers are asked again, and check the token themselves.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Awaitable, Callable, Hashable

@@ -4,8 +4,6 @@ A client that reaches its own limit loses its own oldest entry. Entries that a c
 removed.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Hashable, Iterator
 from itertools import chain, islice

@@ -1,7 +1,5 @@
 """The kinds of requests that the agent's cache keeps (`agent/cache-types`, `CacheInfo` of the requests)."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Hashable
 from typing import Any
 

@@ -11,8 +11,6 @@ While no server can be reached, watches wait for their views, since RPCs of thei
 a returning server. Cached HTTP responses and DNS answers are validated by the versions of their views.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

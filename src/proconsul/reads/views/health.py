@@ -14,8 +14,6 @@ late, only `?cached` and DNS still read the view, and the client tries another s
 views of a local token last for up to two more heartbeats.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import random

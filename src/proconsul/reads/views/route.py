@@ -1,7 +1,5 @@
 """Sends the calls of a client's view channels, and leaves a server that is cut off from its leader."""
 
-from __future__ import annotations
-
 from proconsul.cluster.router import Router
 from proconsul.cluster.server_backoff import ServerBackoff
 from proconsul.compat.capabilities import Capability

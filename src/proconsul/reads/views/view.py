@@ -1,7 +1,5 @@
 """One materialized view: the instances of a service as one token sees them."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import NamedTuple
 

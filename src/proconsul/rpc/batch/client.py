@@ -1,7 +1,5 @@
 """The caller's side of a batch stream. It needs no task, and one timer serves the deadlines of all calls."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Callable

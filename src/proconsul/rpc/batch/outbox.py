@@ -1,7 +1,5 @@
 """Collects the calls or replies that leave in one message."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 

@@ -4,8 +4,6 @@ Each call runs in a task of its own, through the same dispatcher as on an ordina
 delays no other. A long response gets a stream of its own, with its own flow control.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable

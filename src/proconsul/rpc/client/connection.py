@@ -4,8 +4,6 @@ As in Consul's `agent/pool`, a stream carries one call at a time and is then kep
 server is proconsul, short calls share one batch stream instead.
 """
 
-from __future__ import annotations
-
 import asyncio
 from functools import partial
 

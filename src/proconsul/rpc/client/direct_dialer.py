@@ -3,8 +3,6 @@
 Follows `ConnPool.dial` in Consul's agent/pool. `federation.transport.dialer` adds the route through gateways.
 """
 
-from __future__ import annotations
-
 from proconsul.domain.federation.server_names import server_name
 from proconsul.net.buffer import StreamError
 from proconsul.net.stream import PushStream

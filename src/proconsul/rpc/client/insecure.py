@@ -4,8 +4,6 @@ Type byte 7 begins such a connection. TLS follows, and inside it net/rpc for a s
 `rpcInsecure` in agent/pool and `handleInsecureConn` in agent/consul/rpc.go.
 """
 
-from __future__ import annotations
-
 import asyncio
 import ssl
 

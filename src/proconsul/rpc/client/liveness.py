@@ -7,8 +7,6 @@ an answer, because a ping may wait behind a long response. `rpc.routing.outages`
 nowhere.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 

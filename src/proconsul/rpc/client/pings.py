@@ -13,8 +13,6 @@ silence, and concurrent callers share it. Callers differ only in the silence tha
 See docs/design/tunnels.md.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Callable, Sequence

@@ -4,8 +4,6 @@ Follows Consul's `agent/pool`, but the key is (datacenter, node, address), becau
 the same private addresses and node names. The `Dialer` decides how to reach a server.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable

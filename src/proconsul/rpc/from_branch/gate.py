@@ -5,8 +5,6 @@ its requests, and refuse its gRPC as a whole. A follower names the branch to its
 so that a leader that knows no branches refuses the call.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable

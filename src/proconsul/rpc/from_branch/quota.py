@@ -4,8 +4,6 @@ A branch can issue any number of certificates, and shares its gateway's address 
 quotas are those of its name. They apply instead of `limits.request_limits`, which it could use up.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """Decides what becomes of a branch's request in another datacenter. The rules take values only."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from msgspec.structs import replace

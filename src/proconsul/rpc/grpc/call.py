@@ -1,7 +1,5 @@
 """One gRPC call as its handler sees it: metadata, messages and a status (gRPC's PROTOCOL-HTTP2.md)."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from contextlib import suppress

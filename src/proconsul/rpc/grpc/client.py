@@ -4,8 +4,6 @@ The caller dials, and puts a deadline around every call. Failures of the connect
 status other than OK raises `GrpcError`.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, suppress

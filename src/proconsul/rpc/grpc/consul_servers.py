@@ -3,8 +3,6 @@
 The connection pool loads this module at the first such call. Callers get the bodies and the errors of an RPC.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from dataclasses import dataclass, field

@@ -7,8 +7,6 @@ Ours are ordinary RPCs, so that forwarding, blocking queries, limits and the aud
 See docs/design/peering.md.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
 from typing import Any, NamedTuple

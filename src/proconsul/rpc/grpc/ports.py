@@ -1,7 +1,5 @@
 """The listeners of `ports.grpc` and `ports.grpc_tls`. They open without loading `h2` or protobuf."""
 
-from __future__ import annotations
-
 import asyncio
 import ssl
 from collections import Counter

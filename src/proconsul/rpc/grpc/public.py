@@ -1,7 +1,5 @@
 """Serves the connections of `ports.grpc` and `ports.grpc_tls`, which Consul calls external or public."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from contextlib import nullcontext
 

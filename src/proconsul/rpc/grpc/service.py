@@ -4,8 +4,6 @@ A handler finds the token in `GrpcCall.token`, and checks permissions itself. It
 goes away, and fails by raising a `ProconsulError`. The router applies the port's rate limit and audit log.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import aclosing
 from dataclasses import dataclass

@@ -9,8 +9,6 @@ Python builds each frame. Large pushes therefore take about 1.4 times the CPU of
 of its memory. Small pushes cost about the same, and incremental xDS rarely sends large ones.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable

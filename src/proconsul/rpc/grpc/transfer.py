@@ -1,7 +1,5 @@
 """Asks a server of Consul to transfer leadership, which it offers only by gRPC (since 1.15)."""
 
-from __future__ import annotations
-
 import asyncio
 
 from proconsul.domain.base import decode, encode

@@ -1,7 +1,5 @@
 """The RPCs for tokens, policies, roles and logins."""
 
-from __future__ import annotations
-
 from proconsul.compat.capabilities import Capability
 from proconsul.domain import options as o
 from proconsul.domain.acl import requests as r

@@ -3,8 +3,6 @@
 See docs/design/branches.md.
 """
 
-from __future__ import annotations
-
 from proconsul.domain.acl.requests import ACLTokenGetRequest, ACLTokenResponse
 from proconsul.domain.base import GoStruct, Uint64
 from proconsul.domain.operator.lineage import Lineage

@@ -1,7 +1,5 @@
 """The RPCs for the catalog, health, coordinates and prepared queries."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from proconsul.domain import options as o

@@ -1,7 +1,5 @@
 """The RPCs for invitations, machines, the agents' CA, `auto_config` and `auto_encrypt`."""
 
-from __future__ import annotations
-
 from proconsul.domain import options as o
 from proconsul.domain.diagnosis.held_certificates import Census
 from proconsul.domain.enrolment import agent_ca as ac

@@ -1,7 +1,5 @@
 """The RPCs for federation states, the reports of servers, and promotion and removal."""
 
-from __future__ import annotations
-
 from proconsul.compat.capabilities import Capability
 from proconsul.domain import options as o
 from proconsul.domain.acl.authorizer import Authorizer

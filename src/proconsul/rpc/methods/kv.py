@@ -1,7 +1,5 @@
 """The RPCs for keys, transactions and sessions."""
 
-from __future__ import annotations
-
 from proconsul.domain import options as o
 from proconsul.domain.federation.sync import ChangesRequest, ChangesResponse
 from proconsul.domain.kv import session as ss

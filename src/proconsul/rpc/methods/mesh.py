@@ -1,7 +1,5 @@
 """The RPCs for the service mesh: its CA, config entries, intentions and gateways."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from proconsul.compat.capabilities import Capability

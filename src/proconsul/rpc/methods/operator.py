@@ -1,7 +1,5 @@
 """The RPCs for the status of servers, Raft, autopilot, gossip keys and events."""
 
-from __future__ import annotations
-
 from msgspec import UNSET, UnsetType
 
 from proconsul.domain import options as o

@@ -1,7 +1,5 @@
 """The RPCs for cluster peering. Consul serves the methods of `Peering` by gRPC only."""
 
-from __future__ import annotations
-
 from proconsul.domain import options as o
 from proconsul.domain.catalog.types import IndexedServiceList
 from proconsul.domain.federation.states import InspectRequest, ServerReport

@@ -1,7 +1,5 @@
 """Operations that are admitted like RPCs, but have no endpoint. They are not in `METHODS`."""
 
-from __future__ import annotations
-
 from proconsul.rpc.table import Empty, Method, Owner, write
 
 STREAM = Method("Stream.Open", Empty, Empty)

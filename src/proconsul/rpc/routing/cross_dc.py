@@ -4,8 +4,6 @@ Follows `forwardDC` in agent/consul/rpc.go, which tries only one server. `rpc.fo
 there, and `rpc.routing.outages` knows which datacenters are silent.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from contextlib import nullcontext, suppress

@@ -3,8 +3,6 @@
 Such a server still answers polls, so no error makes its callers choose another one.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress

@@ -6,8 +6,6 @@ only one server of a datacenter says nothing, reads that wait for it continue wi
 Consul has nothing like this. Replication from such a datacenter restarts as soon as it answers.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable, Coroutine, Iterator, Sequence

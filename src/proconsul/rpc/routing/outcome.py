@@ -5,8 +5,6 @@ leader, or is transferring leadership, has not written to its log. A write with 
 never sent again, and its error says so.
 """
 
-from __future__ import annotations
-
 from proconsul.domain import errors
 from proconsul.domain.error_decoder import ConnectionEndedError, NotExecutedError, UndecidedError
 from proconsul.raft.core.types import LeadershipLost, NotLeader, TransferInProgress

@@ -1,7 +1,5 @@
 """Keeps refused peers off the server port, and ends the connections that they already have."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable

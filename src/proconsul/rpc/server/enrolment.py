@@ -12,8 +12,6 @@ evicts idle connections. A flood at a gateway can therefore delay enrolments, wh
 See docs/design/certificates.md.
 """
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 

@@ -12,8 +12,6 @@ Consul's fix for CVE-2021-37219 requires that name for Raft only if both `verify
 `verify_server_hostname` are set, so its other clusters may lack it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

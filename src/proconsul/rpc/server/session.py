@@ -4,8 +4,6 @@ Each stream runs one request at a time, so the number of streams limits the conc
 the peer closes the stream, its request is cancelled, so that no blocking query continues without a caller.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Iterator

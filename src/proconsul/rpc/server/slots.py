@@ -22,8 +22,6 @@ Enrolments have no common rate, since anybody could use it up. Envoy has no lowe
 filter chain would match an ALPN name, which a client could offer to bypass the chain that refuses Raft.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import OrderedDict
 from collections.abc import Iterator

@@ -4,8 +4,6 @@ The branch chooses among a few causes, and names its machines and services. The 
 catalog.
 """
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from proconsul.domain.diagnosis import history as h

@@ -1,7 +1,5 @@
 """Makes one call into or out of a branch. The connection pool has no other path for such a call."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from functools import partial

@@ -4,8 +4,6 @@ Its reasons become quotations, its faults become its own, and each remedy become
 JSON documents are recognised by their names, at any depth, so that a new report is covered, too.
 """
 
-from __future__ import annotations
-
 from itertools import islice
 from typing import Any
 

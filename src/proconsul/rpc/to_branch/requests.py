@@ -4,8 +4,6 @@ Fields are recognised by their names, at any depth, so that a new method is cove
 A field named `token` is translated. Any other credential stops a request to a branch, unless it is listed.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from functools import cache

@@ -3,8 +3,6 @@
 A branch may lie about itself. It must not speak for other datacenters, or for the caller's token or servers.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any, cast
 

@@ -1,7 +1,5 @@
 """Saves the snapshot of a branch from another datacenter. No snapshot is ever sent to a branch."""
 
-from __future__ import annotations
-
 import asyncio
 
 from proconsul.domain.errors import PermissionDeniedError

@@ -12,8 +12,6 @@ The states of a stream, depending on who has sent SYN, FIN or RST:
     any    --RST--> gone
 """
 
-from __future__ import annotations
-
 from msgspec import Struct
 
 from proconsul.rpc.yamux.pacing import Pacer

@@ -13,8 +13,6 @@ first 256 KiB of a connection are not paced, since its rate is still unknown. `T
 do, because the queue is in a gateway.
 """
 
-from __future__ import annotations
-
 import math
 from collections import deque
 from typing import NamedTuple

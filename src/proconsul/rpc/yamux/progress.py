@@ -18,8 +18,6 @@ same rates to the requests that they receive and the responses that they send. R
 for their total time.
 """
 
-from __future__ import annotations
-
 import math
 
 from msgspec import Struct

@@ -4,8 +4,6 @@ It is attached directly to the stream below and needs no task: bytes are parsed 
 and the event loop runs its timers.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable

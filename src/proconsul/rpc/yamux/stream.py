@@ -1,7 +1,5 @@
 """One stream of a yamux session, as a `PushStream`."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Coroutine
 from typing import TYPE_CHECKING, Any

@@ -6,8 +6,6 @@ application has read in one round trip (Fisk and Feng, "Dynamic Right-Sizing in 
 ordinary window updates, which every implementation of yamux accepts.
 """
 
-from __future__ import annotations
-
 from msgspec import Struct
 
 WINDOW_BYTES_MAX = 16 << 20

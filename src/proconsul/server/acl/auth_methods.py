@@ -1,7 +1,5 @@
 """`ACL.AuthMethod*`. Auth methods belong to one datacenter, and are not replicated."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from proconsul.compat.capabilities import Capability

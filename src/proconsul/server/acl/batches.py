@@ -1,7 +1,5 @@
 """Limits how many rows one command of the log writes or deletes."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 
 BATCH_DELETES_MAX = 4096

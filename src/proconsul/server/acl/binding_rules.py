@@ -1,7 +1,5 @@
 """`ACL.BindingRule*`. A rule is checked against the attributes that its auth method provides."""
 
-from __future__ import annotations
-
 from msgspec import UNSET
 from msgspec.structs import replace
 

@@ -4,8 +4,6 @@ A token for everything can be made once. If it is lost, an operator writes the r
 refusal names, to `acl-bootstrap-reset` in the leader's data directory. Then it can be made once more.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import re

@@ -23,8 +23,6 @@ The real secret is the key of the derivation, so there is no further key to stor
 See docs/design/branches.md.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, TypeVar
 

@@ -4,8 +4,6 @@ What callers write is checked before it becomes a command. These functions raise
 Consul's message (agent/consul/acl_endpoint.go).
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from msgspec import UNSET, UnsetType

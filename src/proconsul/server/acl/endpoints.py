@@ -1,7 +1,5 @@
 """ACLs as a subsystem of the server: all of `ACL.*`, and what the leader does for them."""
 
-from __future__ import annotations
-
 from functools import partial
 
 from proconsul.acl.resolver import TokenResolver

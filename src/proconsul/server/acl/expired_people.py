@@ -9,8 +9,6 @@ it notes the expiry while the token is still stored.
 See docs/design/certificates.md.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Mapping, Sequence

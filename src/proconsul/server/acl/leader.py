@@ -4,8 +4,6 @@ In the primary: the built-in policy, the master token of the configuration, the 
 accessors for tokens of before Consul 1.4. Where tokens are kept: those that ended are deleted.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import uuid

@@ -4,8 +4,6 @@ Legacy tokens carry their rules themselves, and everybody who knows a token's se
 agents ask `ACL.GetPolicy`. The other calls are for the HTTP interface of that time.
 """
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from proconsul.acl.resolver import ROOTS

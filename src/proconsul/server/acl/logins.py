@@ -4,8 +4,6 @@ A login holds nothing that other requests need while it waits for the issuer. It
 the credential is verified and a binding rule has granted something.
 """
 
-from __future__ import annotations
-
 import json
 import logging
 from collections import defaultdict

@@ -1,7 +1,5 @@
 """Keeps the membership record in step with what operators and replication do to the tokens of machines."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from msgspec.structs import replace

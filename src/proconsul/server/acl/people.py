@@ -4,8 +4,6 @@ A person is known if a token's description names her, or if she has got a token 
 last removal.
 """
 
-from __future__ import annotations
-
 import logging
 from collections import defaultdict
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """`ACL.Policy*` (agent/consul/acl_endpoint.go). The primary writes policies, secondaries have copies."""
 
-from __future__ import annotations
-
 from proconsul.compat.capabilities import Capability
 from proconsul.domain.acl import builtin
 from proconsul.domain.acl import requests as r

@@ -4,8 +4,6 @@ Reads show it from the start, but it is stored only when something is first link
 does not use it has the same state as one of Consul 1.8. Once stored, it is an ordinary row for all versions.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable
 

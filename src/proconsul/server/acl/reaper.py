@@ -4,8 +4,6 @@ A token whose expiry may be due to a wrong clock is rewritten unchanged instead.
 all caches, streams and replicas check it again.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import logging

@@ -1,7 +1,5 @@
 """`ACL.Role*` (agent/consul/acl_endpoint.go). The primary writes roles, secondaries have copies."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from proconsul.domain.acl import requests as r

@@ -20,8 +20,6 @@ before a downgrade. Nobody can sign in through such a server.
 See docs/design/certificates.md.
 """
 
-from __future__ import annotations
-
 import uuid
 from typing import TYPE_CHECKING, cast
 

@@ -5,8 +5,6 @@ tokens only if the configuration says so. Until the first rows have arrived, the
 A stalled server may have missed a deletion, so it asks its leader or the primary.
 """
 
-from __future__ import annotations
-
 import hmac
 import time
 from collections.abc import Callable

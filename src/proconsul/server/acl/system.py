@@ -6,8 +6,6 @@ replication there. The endpoints call `to_primary` and its neighbours in `prepar
 request is forwarded.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 from functools import partial

@@ -4,8 +4,6 @@ Everybody who knows a token's secret may read the token. Other reads need `acl:r
 `acl:write`.
 """
 
-from __future__ import annotations
-
 from functools import partial
 
 from msgspec import UNSET, UnsetType

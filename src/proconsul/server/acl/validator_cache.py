@@ -1,7 +1,5 @@
 """Keeps the validator of each auth method, and with it the keys of its issuer."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from proconsul.domain.acl.types import ACLAuthMethod

@@ -3,8 +3,6 @@
 Safety does not depend on this. After a crash, an older build stops at the first guarded log entry instead.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 

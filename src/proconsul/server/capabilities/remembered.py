@@ -9,8 +9,6 @@ this server has missed, can leave an entry too generous. If such a capability is
 stops when it returns.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Iterable, Sequence

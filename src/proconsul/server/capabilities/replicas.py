@@ -4,8 +4,6 @@ An absent server may have been replaced by Consul only in a full member, and onl
 state or another server has taken the absent one's address.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Mapping
 
 from proconsul.cluster.identity import Identity

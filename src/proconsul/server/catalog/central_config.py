@@ -1,7 +1,5 @@
 """`?merge-central-config`: completes proxies when they are read, for those that have no agent to do it."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """`Coordinate.*`: where nodes lie in the network (agent/consul/coordinate_endpoint.go)."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import statistics

@@ -1,7 +1,5 @@
 """`Catalog.*` (agent/consul/catalog_endpoint.go)."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 

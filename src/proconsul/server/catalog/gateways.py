@@ -1,7 +1,5 @@
 """The services behind ingress and terminating gateways (agent/consul/{catalog,internal}_endpoint.go)."""
 
-from __future__ import annotations
-
 from functools import partial
 
 from proconsul.acl.filtering import AclFilter

@@ -1,7 +1,5 @@
 """`Health.*` (agent/consul/health_endpoint.go)."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 

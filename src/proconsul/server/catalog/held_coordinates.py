@@ -12,8 +12,6 @@ decide, because they do not know what a restore or a new leader has lost.
 See docs/design/consensus.md.
 """
 
-from __future__ import annotations
-
 import math
 
 from proconsul.domain.catalog.coordinate import Coordinate, NodeCoordinate

@@ -1,7 +1,5 @@
 """Chooses the catalog that a request reads, together with the permissions that apply to its rows."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from copy import copy
 

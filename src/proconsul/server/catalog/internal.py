@@ -1,7 +1,5 @@
 """The dumps of `Internal` (agent/consul/internal_endpoint.go)."""
 
-from __future__ import annotations
-
 import uuid
 from functools import partial
 from typing import Any

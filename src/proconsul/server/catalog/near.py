@@ -1,7 +1,5 @@
 """`?near`: sorts rows by the estimated round trip from a node (agent/consul/rtt.go)."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 from operator import attrgetter

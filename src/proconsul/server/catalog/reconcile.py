@@ -3,8 +3,6 @@
 This follows `handleAliveMember` and its siblings in agent/consul/leader.go. `members` writes it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 
 from msgspec import UNSET

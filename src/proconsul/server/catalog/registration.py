@@ -1,7 +1,5 @@
 """Checks a registration and adds its defaults. `write_permissions` checks the permissions."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from msgspec.structs import replace

@@ -6,8 +6,6 @@ of them. Without ACLs nothing is checked here, since some of these rules refuse 
 permissions.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from msgspec.structs import replace

@@ -4,8 +4,6 @@ The messages have no fields from after Consul 1.16. A source of intentions that 
 The topics of Enterprise are empty.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """The gRPC methods of the server port. This module is imported when the first such connection arrives."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncGenerator, Sequence
 from contextlib import aclosing

@@ -16,8 +16,6 @@ subscription notices a revoked token within about a minute, and its list of serv
 See docs/design/rpc.md.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncGenerator, Hashable
 from typing import Any

@@ -4,8 +4,6 @@ An incident is an alert with a file in the data directory. It outlasts restarts 
 cause may be faulty hardware. An operator acknowledges it by deleting the file.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import time

@@ -3,8 +3,6 @@
 After a start, a server applies its log step by step. Until it is done, its state has gaps.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 

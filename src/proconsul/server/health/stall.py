@@ -5,8 +5,6 @@ forwards reads and the lookup of tokens. A server that merely has no leader is n
 to work while the quorum is lost.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable

@@ -15,8 +15,6 @@ The majority can be wrong, for example after a faulty leader has sent its snapsh
 of Consul can make a replica really differ: it lacks the derived data, and 1.8.7 saves only one auth method.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Collection, Sequence

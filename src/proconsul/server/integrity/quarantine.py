@@ -7,8 +7,6 @@ does not vote. Any restart then sets its data aside.
 The report is a file outside of Raft's directory, and the alert lasts until an operator deletes it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 

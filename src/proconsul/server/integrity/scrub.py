@@ -4,8 +4,6 @@ The check runs at the interval of the checkpoints. It keeps a damaged file, writ
 the alert.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os

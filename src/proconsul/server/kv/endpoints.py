@@ -1,7 +1,5 @@
 """`KVS.*` (agent/consul/kvs_endpoint.go)."""
 
-from __future__ import annotations
-
 import logging
 import time
 

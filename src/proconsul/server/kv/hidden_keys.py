@@ -1,7 +1,5 @@
 """Finds out whether ACLs hide keys from a listing, without visiting them."""
 
-from __future__ import annotations
-
 from proconsul.acl.filtering import AclFilter
 from proconsul.state.store import Store
 from proconsul.state.watch import Watch

@@ -4,8 +4,6 @@ After a lock was taken away, nobody gets it for a while (agent/consul/state/dela
 holder may not know yet that its session has ended. The delays are not replicated.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections import deque

@@ -3,8 +3,6 @@
 `federation.shared_keys` transfers the keys, and `state.shared_keys` protects the copies.
 """
 
-from __future__ import annotations
-
 import uuid
 from collections.abc import AsyncIterator, Iterable, Sequence
 from contextlib import asynccontextmanager

@@ -3,8 +3,6 @@
 Writes to the catalog get the same checks and defaults as registrations.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from contextlib import nullcontext
 from itertools import accumulate

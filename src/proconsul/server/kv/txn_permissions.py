@@ -5,8 +5,6 @@ row, a read does not reveal whether it exists: it returns nothing, or the error 
 caller may see the node. Consul 1.8 gives that error only if the row does not exist.
 """
 
-from __future__ import annotations
-
 from proconsul.acl.filtering import require
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.kv import types as kv

@@ -4,8 +4,6 @@ A member event is handled immediately. Every minute, all members are compared wi
 written for one member is decided in `reconcile`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Sequence

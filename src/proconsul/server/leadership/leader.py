@@ -3,8 +3,6 @@
 The routines themselves belong to the subsystems.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable, Iterator, Sequence

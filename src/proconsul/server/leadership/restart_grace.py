@@ -11,8 +11,6 @@ No check runs during the period, and the node's sessions last until its end. A h
 start it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable

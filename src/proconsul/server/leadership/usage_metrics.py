@@ -1,7 +1,5 @@
 """Reports the size of the state and of the cluster, under the names of `agent/consul/usagemetrics`."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable
 

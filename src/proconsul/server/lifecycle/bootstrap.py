@@ -1,7 +1,5 @@
 """Gives a new cluster its first Raft configuration (agent/consul/server_serf.go)."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Sequence

@@ -3,8 +3,6 @@
 This follows `Leave` in agent/consul/server.go. Consul does not hand leadership over.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 

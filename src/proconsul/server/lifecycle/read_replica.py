@@ -21,8 +21,6 @@ healthy server, so a replica reports the term 0 unless one of our servers leads.
 replica as a server, with the same trust.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 

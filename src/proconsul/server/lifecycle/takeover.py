@@ -14,8 +14,6 @@ is moved aside, and a plain file in its place keeps Consul from starting.
 See docs/design/consensus.md.
 """
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import logging

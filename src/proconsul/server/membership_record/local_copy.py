@@ -1,7 +1,5 @@
 """One server's copy of the membership record. `federation.membership` exchanges it."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """The rows of the membership record in a server's Raft state. Reads and writes cost as much as the change."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from proconsul.compat.capabilities import Capability

@@ -4,8 +4,6 @@ Such a row would outlast the revocation of its sender.
 `federation.membership.authority` decides who may report which of the well-formed rows.
 """
 
-from __future__ import annotations
-
 import logging
 import re
 from collections.abc import Callable, Mapping

@@ -18,8 +18,6 @@ compared, because the present ones stay. Nor are the rows that the servers creat
 The local tokens of other datacenters stay too, and a primary does not know what they link.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Hashable, Iterator, Mapping
 from dataclasses import dataclass
 from typing import Any, NamedTuple

@@ -14,8 +14,6 @@ reports the term 0 to autopilot, leaves, and exits with the reason. A voter logs
 hands leadership to Consul. An entry of Enterprise's own types stops any of our servers.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Iterable

@@ -1,7 +1,5 @@
 """The temporary files in which a server keeps the archives of snapshots."""
 
-from __future__ import annotations
-
 import asyncio
 import tempfile
 from collections.abc import Iterator

@@ -4,8 +4,6 @@ Only the leader acts. The rules are in `domain.operator.autopilot`. Some are mor
 reasons that are in `docs/reference/divergence.md`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

@@ -1,7 +1,5 @@
 """`Internal.Certificates`: asks all agents of the datacenter for the certificates that they hold."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 

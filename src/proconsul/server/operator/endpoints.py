@@ -1,7 +1,5 @@
 """`Operator.*`: the members of Raft, and autopilot (agent/consul/operator_{raft,autopilot}_endpoint.go)."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from functools import partial

@@ -1,7 +1,5 @@
 """`Internal.KeyringOperation` and `Internal.EventFire` (agent/consul/internal_endpoint.go)."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable, Set

@@ -12,8 +12,6 @@ A file that lists only its own server always takes effect. One that lists other 
   aside at its next start.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import logging

@@ -4,8 +4,6 @@ This is `joinConsulServer` and its siblings in agent/consul/leader.go. `autopilo
 dead servers.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 

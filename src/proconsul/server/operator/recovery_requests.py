@@ -1,7 +1,5 @@
 """The server's side of `operator raft recover`, which leaves its request in the data directory."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import time

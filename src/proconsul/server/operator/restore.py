@@ -17,8 +17,6 @@ dry run has its own route. Older servers ignore an unknown parameter, and would 
 command therefore makes a dry run before it sends `keep`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import tempfile

@@ -1,7 +1,5 @@
 """Reads, measures and decodes the records of a snapshot file, without restoring it."""
 
-from __future__ import annotations
-
 import base64
 import json
 from collections.abc import Iterable, Iterator

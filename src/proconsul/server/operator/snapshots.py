@@ -4,8 +4,6 @@ A request is forwarded to its datacenter, and there to the leader. Archives are 
 in temporary files, not in memory. `restore` carries out a restore on the leader.
 """
 
-from __future__ import annotations
-
 import asyncio
 import io
 import time

@@ -1,7 +1,5 @@
 """`Status.*`: what servers ask each other about Raft (agent/consul/status_endpoint.go)."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Iterable
 
 from msgspec import UNSET, UnsetType

@@ -22,8 +22,6 @@ Consul supplies no round-trip times. A spoke's `members -wan` shows the servers 
 `none`. Failover to the nearest datacenter still watches all others.
 """
 
-from __future__ import annotations
-
 import asyncio
 import statistics
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """The gossip pools of a server, and what the server learns from them about other servers."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable, Iterable

@@ -9,8 +9,6 @@ other nothing, except for the pings that rank a target of failover. For gossip w
 stores one random key, which all founders of that branch get.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import defaultdict
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The Serf tags of a server. Other agents, also of real Consul, recognise it by them."""
 
-from __future__ import annotations
-
 from proconsul.cluster.tags import agent_tags
 from proconsul.domain.catalog.kubernetes import NAMESPACE_TAG, namespace_of_server
 from proconsul.server.config import ServerConfig

@@ -1,7 +1,5 @@
 """`PreparedQuery.*` (agent/consul/prepared_query_endpoint.go)."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 from contextlib import nullcontext

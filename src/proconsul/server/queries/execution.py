@@ -3,8 +3,6 @@
 `selection` decides which instances a query selects, and in which order.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import random

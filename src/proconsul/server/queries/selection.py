@@ -1,7 +1,5 @@
 """Selects the instances for a prepared query in one datacenter, and sorts them."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from proconsul.domain.catalog.types import CheckServiceNode

@@ -16,8 +16,6 @@ Federation states are the routes to the primary, so they are written without thi
 waits for it.
 """
 
-from __future__ import annotations
-
 import msgspec
 from msgspec import Struct
 

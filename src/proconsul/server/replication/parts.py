@@ -1,7 +1,5 @@
 """Commits a replicated change that may be larger than one entry of the log."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import nullcontext
 from typing import TYPE_CHECKING, Any

@@ -6,8 +6,6 @@ The leader evaluates the rules before and after each list. If the rules could hi
 because a visible `allow` without a hidden `deny` would widen access.
 """
 
-from __future__ import annotations
-
 from typing import Literal, TypeAlias
 
 from proconsul.domain import errors

@@ -6,8 +6,6 @@ kind of data that is copied by lists, and `federation.sync` has those that get o
 Unlike in Consul, a list counts only if its source passed the same check before and after it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence

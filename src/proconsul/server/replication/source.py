@@ -5,8 +5,6 @@ operator runs `federation follow-primary`. Without ACLs, a secondary that has mi
 until the old root was removed raises a false alarm. So may a very old snapshot.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable

@@ -3,8 +3,6 @@
 Unlike a thread, a process can be killed when a disk or a network hangs, and it returns its memory.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import sys

@@ -1,7 +1,5 @@
 """Finds snapshots in directories and in S3, without an agent."""
 
-from __future__ import annotations
-
 import io
 import os
 import tempfile

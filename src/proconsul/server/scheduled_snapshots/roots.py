@@ -3,8 +3,6 @@
 See docs/design/certificates.md.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 from msgspec import Struct

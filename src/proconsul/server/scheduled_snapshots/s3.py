@@ -1,7 +1,5 @@
 """Keeps snapshots in an S3-compatible store, with botocore. All calls block. No agent imports this."""
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import io

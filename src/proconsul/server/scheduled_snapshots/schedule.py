@@ -1,7 +1,5 @@
 """Decides when the leader takes a snapshot, and replicates the outcome to the other servers."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os

@@ -4,8 +4,6 @@ Snapshots never take the last 256 MiB of the data directory's disk, and old ones
 space. No cluster deletes the series of another one.
 """
 
-from __future__ import annotations
-
 import errno
 import hashlib
 import os

@@ -1,7 +1,5 @@
 """The worker process: checks an archive, encrypts and stores it, and then deletes old snapshots."""
 
-from __future__ import annotations
-
 import os
 import signal
 import sys

@@ -1,7 +1,5 @@
 """`Session.*` (agent/consul/session_endpoint.go)."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from msgspec.structs import replace

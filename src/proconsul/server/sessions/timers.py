@@ -3,8 +3,6 @@
 The timers are not replicated: a new leader gives every session its whole time to live again.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

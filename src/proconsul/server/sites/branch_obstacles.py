@@ -3,8 +3,6 @@
 A proxy gets its rules from its agent, so checking the agents also covers the proxies.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, NamedTuple

@@ -3,8 +3,6 @@
 `federation.groups` serves the reads of a group.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterable, Iterator, Mapping, Set
 from contextlib import AbstractAsyncContextManager, nullcontext

@@ -18,8 +18,6 @@ The first three rules look only at the datacenters for which the change newly ca
 forced promotion may have left such a fault, and an operator can then repair it step by step.
 """
 
-from __future__ import annotations
-
 from collections.abc import Set
 from typing import TYPE_CHECKING
 

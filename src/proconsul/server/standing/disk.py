@@ -11,8 +11,6 @@ Setting data aside marks the directory and ends the agent. The next start rename
 See docs/design/consensus.md.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 from pathlib import Path

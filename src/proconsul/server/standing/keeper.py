@@ -9,8 +9,6 @@ The decisions are in `rules`. This module applies them to the disk and to Raft.
 See docs/design/consensus.md.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

@@ -1,7 +1,5 @@
 """Shows a server's standing to operators, as gauges and in `info`."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 

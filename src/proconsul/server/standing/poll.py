@@ -3,8 +3,6 @@
 The dialer checks that they have the certificates of servers, as it does for Raft.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable
 from contextlib import suppress

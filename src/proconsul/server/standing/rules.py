@@ -30,8 +30,6 @@ The rules have these limits:
 See docs/design/consensus.md.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Sequence
 from typing import NamedTuple
 

@@ -4,8 +4,6 @@ A channel is the set of these subscriptions. Its events travel only in the respo
 a time, which gives them their order and the server backpressure. An idle subscription has no task or timer.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

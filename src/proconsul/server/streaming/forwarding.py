@@ -4,8 +4,6 @@ As in other calls, local tokens do not leave their datacenter. Only the forwardi
 that one is revoked. It then ends the channel, and the client subscribes to its views again.
 """
 
-from __future__ import annotations
-
 import asyncio
 import secrets
 from collections import OrderedDict

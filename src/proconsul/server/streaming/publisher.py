@@ -11,8 +11,6 @@ the ACLs, and periodically. An index resumes a subscription only if it is curren
 restore and the last change of the ACLs. A change costs time in proportion to the instances of its service.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Hashable
 from contextlib import suppress

@@ -3,8 +3,6 @@
 The topics are those of Consul's `pbsubscribe`, except that one topic covers all kinds of config entries.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Hashable
 from enum import Enum, auto
 from typing import Any, NamedTuple

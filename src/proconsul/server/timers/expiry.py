@@ -17,8 +17,6 @@ corrected. If the state refuses that batch, the leader deletes the tokens.
 See docs/design/certificates.md.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Callable

@@ -7,8 +7,6 @@ the years in which a site was off.
 See docs/design/certificates.md.
 """
 
-from __future__ import annotations
-
 import asyncio
 
 from proconsul.domain.options import DatacentersRequest, DCSpecificRequest

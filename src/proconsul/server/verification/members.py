@@ -24,8 +24,6 @@ to present an enrolment, to call a datacenter without a verified server, and for
 status`. TLS protects each of these.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Schedules the verifications of one pool, so that thousands of invented servers cost a bounded amount."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import OrderedDict
 from collections.abc import Awaitable, Callable

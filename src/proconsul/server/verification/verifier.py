@@ -10,8 +10,6 @@ Signed tags would hardly fit into Serf's 512 bytes. A second gossip key for serv
 clients find servers by gossip, and Consul has one keyring.
 """
 
-from __future__ import annotations
-
 import asyncio
 from typing import NamedTuple
 

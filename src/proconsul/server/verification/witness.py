@@ -5,8 +5,6 @@ Two copies then find each other although they have no link. They decide by thems
 See docs/design/gossip.md.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections import Counter

@@ -10,8 +10,6 @@ therefore cannot tell which of them has changed.
 The journal keeps about `PAGES * PAGE_CHANGES` changes. `federation.primary.promotion.deletions` reads it.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Iterable, Iterator, Set
 from typing import TYPE_CHECKING, Any, NamedTuple

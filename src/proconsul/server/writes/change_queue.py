@@ -5,8 +5,6 @@ A write only leaves references here, so it waits neither for a comparison nor fo
 See docs/design/diagnosis.md.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterable
 from contextvars import ContextVar

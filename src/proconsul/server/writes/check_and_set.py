@@ -4,8 +4,6 @@ Consul's commands for these rows have no condition, and must stay as its servers
 compares the index itself, while no other write to the row is in flight (`in_flight.py`).
 """
 
-from __future__ import annotations
-
 from typing import Protocol
 
 from msgspec import UNSET, UnsetType

@@ -4,8 +4,6 @@ The FSM has to follow Consul, which remembers one free address and allocates it 
 puts an ordinary transaction before the command that would take it. Servers of every version apply that alike.
 """
 
-from __future__ import annotations
-
 import asyncio
 import uuid
 from collections.abc import Awaitable, Callable, Iterator

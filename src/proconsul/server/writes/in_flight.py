@@ -11,8 +11,6 @@ token, policy, role or binding rule. If the log already had the deletion of a to
 that token again, and both operators would get a success.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import (
     AsyncIterator,

@@ -6,8 +6,6 @@ one client could queue minutes of such work. Plain KV writes need no limit, beca
 more time than the server.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Hashable
 from typing import TypeVar

@@ -3,8 +3,6 @@
 A check of the type `session` also depends on sessions: those of its node that have a certain name.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from msgspec.structs import replace

@@ -5,8 +5,6 @@ that a health query shows: the service, its checks, its node and the node's chec
 a service is deleted, its index is deleted too, and `service_last_extinction` takes its place.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Iterator
 

@@ -1,7 +1,5 @@
 """Finds the instances that answer for a service's name, with Consul's blocking index for them."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Hashable
 from itertools import chain
 

@@ -1,7 +1,5 @@
 """Writes and deletes nodes, and applies whole registrations."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection
 

@@ -1,7 +1,5 @@
 """Reads of nodes, services and checks, with Consul's blocking indexes."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Hashable, Iterable
 from itertools import chain
 

@@ -3,8 +3,6 @@
 These functions know nothing of indexes and watches.
 """
 
-from __future__ import annotations
-
 import heapq
 from collections import defaultdict
 from collections.abc import Callable, Iterable

@@ -1,7 +1,5 @@
 """Writes and deletes instances of services, and maintains the secondary indexes that find them."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterable
 from operator import attrgetter

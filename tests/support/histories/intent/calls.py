@@ -1,7 +1,5 @@
 """Who may call whom, and which open connections must end. The called site's copy of the policy decides."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from itertools import product

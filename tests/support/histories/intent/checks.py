@@ -14,8 +14,6 @@ restore, a confinement, a grant or a replacement, they may take two minutes.
 `tests/support/planted_faults.py` has deliberate faults, which generated histories must find.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 import re

@@ -1,7 +1,5 @@
 """Takes the steps of `Model` with the real command line. Each returns the result of its main command."""
 
-from __future__ import annotations
-
 import json
 import re
 import shlex

@@ -3,8 +3,6 @@
 `apply` changes only entries that are as the directory last saw them, so it undoes no change of somebody else.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from typing import NamedTuple
 

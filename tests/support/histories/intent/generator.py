@@ -1,7 +1,5 @@
 """Draws the steps of these histories. It takes each in a model, so that the next one fits the state."""
 
-from __future__ import annotations
-
 import random
 from contextlib import suppress
 from itertools import count

@@ -4,8 +4,6 @@ A site follows the primary through every edit of the entries, but never loses a 
 written itself, or that the primary never had. No two writes of a history have the same value.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 
 from tests.support.histories.intent.policy import Content

@@ -4,8 +4,6 @@ It follows "When the former primary returns" in docs/how-to/runbooks/lost-primar
 these changes until then. That is the only way in which access returns without a command that says so.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from tests.support.histories.intent.keys import Keys

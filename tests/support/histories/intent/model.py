@@ -4,8 +4,6 @@ A step raises `Refused` if its command must fail, and `Impossible` if the model 
 present state. In both cases it changes nothing. The argument `at` is the site where a command runs.
 """
 
-from __future__ import annotations
-
 from copy import deepcopy
 
 from tests.support.histories.intent.calls import SERVICES, Calls, Site

@@ -3,8 +3,6 @@
 `-access=restore` rewinds their tokens like all others, but never a removal. A logout ends no certificate.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 
 PEOPLE = ("ada", "bob")

@@ -8,8 +8,6 @@ An entry is known by its name alone. Its content is a small dictionary:
     global           `proxy-defaults`         {"gateways": "local"}, as `setup` has written it
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 from itertools import permutations

@@ -1,7 +1,5 @@
 """Validators against hostile tokens, and against issuers that rotate keys, fail or lie."""
 
-from __future__ import annotations
-
 import asyncio
 import hmac
 import json

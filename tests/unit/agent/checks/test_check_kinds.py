@@ -1,7 +1,5 @@
 """Checks by script, in containers and by alias."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

@@ -1,7 +1,5 @@
 """HTTP checks over TLS, with the system's authorities or the agent's own certificates."""
 
-from __future__ import annotations
-
 import asyncio
 import ssl
 import threading

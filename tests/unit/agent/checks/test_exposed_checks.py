@@ -1,7 +1,5 @@
 """Which checks go through a sidecar, and at which of its ports."""
 
-from __future__ import annotations
-
 import time
 from typing import Any
 from unittest import mock

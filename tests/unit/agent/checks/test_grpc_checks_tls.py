@@ -1,7 +1,5 @@
 """gRPC checks over TLS: whom they trust."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from concurrent.futures import ThreadPoolExecutor

@@ -1,7 +1,5 @@
 """Kinds of checks that Consul has since 1.9: they are taken from files and HTTP, and look at something."""
 
-from __future__ import annotations
-
 import asyncio
 import ipaddress
 import random

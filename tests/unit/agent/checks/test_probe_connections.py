@@ -1,7 +1,5 @@
 """The targets of checks cannot hold up the rest of the agent."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import threading

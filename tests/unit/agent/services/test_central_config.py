@@ -1,7 +1,5 @@
 """Config entries overlaid onto proxies: the merge, and what follows changes."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

@@ -1,7 +1,5 @@
 """Services with a thousand checks, and aliases: the work is bounded and needs permissions."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import random

@@ -1,7 +1,5 @@
 """Clients hang up while the disk is slow: what was begun is finished, in order, and keeps nobody else out."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import threading

@@ -1,7 +1,5 @@
 """`sidecar_service` becomes a proxy of its own."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """What the `acl` commands make of rows and flags."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """`agent` waits for an address that the machine may still get, and for nothing else."""
 
-from __future__ import annotations
-
 from functools import partial
 from ipaddress import ip_address
 

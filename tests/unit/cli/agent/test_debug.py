@@ -1,7 +1,5 @@
 """`debug`: what is refused, and what is in its archive."""
 
-from __future__ import annotations
-
 import json
 import tarfile
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The README's first agent, and `status` on a machine where `setup` has not run."""
 
-from __future__ import annotations
-
 import os
 import re
 import shlex

@@ -1,7 +1,5 @@
 """`rtt` finds the coordinates of two nodes."""
 
-from __future__ import annotations
-
 import pytest
 
 from proconsul.cli.main import main

@@ -1,7 +1,5 @@
 """The selection and the exit status of `certificates`."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, timedelta
 
 import pytest

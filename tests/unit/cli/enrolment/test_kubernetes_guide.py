@@ -1,7 +1,5 @@
 """The guide has the binding rule that `federation invite` prints, and `tests/kubernetes` runs."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from textwrap import dedent
 

@@ -1,7 +1,5 @@
 """How `federation history` folds the time before new sites were observed."""
 
-from __future__ import annotations
-
 from proconsul.cli.federation.history import _lines
 from proconsul.domain.diagnosis import history as h
 from proconsul.domain.diagnosis.findings import Severity

@@ -1,7 +1,5 @@
 """`federation status` against an agent that responds with a given report."""
 
-from __future__ import annotations
-
 import json
 import threading
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The screen of `mesh top`, and the output of `mesh scrape-config`."""
 
-from __future__ import annotations
-
 import sys
 from unittest import mock
 

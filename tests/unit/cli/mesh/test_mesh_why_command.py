@@ -1,7 +1,5 @@
 """The arguments, the output and the exit status of `mesh why`."""
 
-from __future__ import annotations
-
 import pytest
 
 from proconsul.cli.main import main

@@ -1,7 +1,5 @@
 """The rules of `connect redirect-traffic` for IPv6. `test_transparent_proxy_ipv6.py` asks a real kernel."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

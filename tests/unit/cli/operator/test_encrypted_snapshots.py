@@ -1,7 +1,5 @@
 """The commands that write and read encrypted snapshots."""
 
-from __future__ import annotations
-
 import io
 import random
 import tempfile

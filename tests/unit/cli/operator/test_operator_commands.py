@@ -1,7 +1,5 @@
 """`operator` and `snapshot` against a tiny HTTP server."""
 
-from __future__ import annotations
-
 import io
 import socket
 import tarfile

@@ -1,7 +1,5 @@
 """`snapshot restore` asks on a terminal, and sends no choice to an agent that would ignore it."""
 
-from __future__ import annotations
-
 import io
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The commands for peers send the right requests, and print nothing that controls a terminal."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from pathlib import Path

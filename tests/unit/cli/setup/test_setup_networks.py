@@ -1,7 +1,5 @@
 """`setup` on networks that let only port 443 or an HTTP proxy through."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import re

@@ -1,7 +1,5 @@
 """`setup` and `setup -join` refuse without leaving anything, finish when repeated, and keep existing data."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import ipaddress

@@ -1,7 +1,5 @@
 """Root's commands get hostile values in each field from a server, and in each file of the agent."""
 
-from __future__ import annotations
-
 import json
 import os
 import shlex

@@ -1,7 +1,5 @@
 """`provider=...` strings as go-discover reads and writes them (its own cases, and properties)."""
 
-from __future__ import annotations
-
 import contextlib
 
 import pytest

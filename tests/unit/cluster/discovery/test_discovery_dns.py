@@ -1,7 +1,5 @@
 """Discovery by DNS against a name server on loopback, and the resolver of configured entries."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import struct

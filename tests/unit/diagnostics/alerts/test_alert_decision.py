@@ -1,7 +1,5 @@
 """Which messages follow from the findings of all sites over time."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from proconsul.diagnostics.alerts import decision

@@ -1,7 +1,5 @@
 """What arrives at each kind of receiver, and what a failure discloses. All receivers are on loopback."""
 
-from __future__ import annotations
-
 import email
 import email.policy
 import json

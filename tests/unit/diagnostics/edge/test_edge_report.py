@@ -1,7 +1,5 @@
 """`status` and `mesh why` name each fault of the edge, from the responses of real endpoints."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 from typing import Any

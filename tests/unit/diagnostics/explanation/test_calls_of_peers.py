@@ -1,7 +1,5 @@
 """`mesh why` explains calls to and from a peer, and never takes the peer's `web` or `api` for ours."""
 
-from __future__ import annotations
-
 from itertools import product
 from unittest.mock import AsyncMock
 

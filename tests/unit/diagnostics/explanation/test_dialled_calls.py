@@ -1,7 +1,5 @@
 """`mesh why` follows the calls of `connect dial`, and knows which protocols the sidecars take."""
 
-from __future__ import annotations
-
 import pytest
 
 from proconsul.cli.mesh.why import render

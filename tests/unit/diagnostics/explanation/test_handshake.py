@@ -1,7 +1,5 @@
 """A handshake without a client certificate shows how far a call would get."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """`mesh why` names the hop and the cause of each kind of failure."""
 
-from __future__ import annotations
-
 import asyncio
 import subprocess
 import sys

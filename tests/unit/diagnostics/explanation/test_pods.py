@@ -1,7 +1,5 @@
 """`mesh why` for the registrations of consul-k8s."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 from proconsul.rpc import methods

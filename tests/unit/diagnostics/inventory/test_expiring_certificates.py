@@ -1,7 +1,5 @@
 """The list of certificates, from the agents' responses to the report."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from datetime import UTC, datetime

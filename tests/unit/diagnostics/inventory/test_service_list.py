@@ -1,7 +1,5 @@
 """One blocking query follows the services of all datacenters. Time is virtual."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from typing import Any

@@ -1,7 +1,5 @@
 """What-if and the list of calls, from facts that are made by hand."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

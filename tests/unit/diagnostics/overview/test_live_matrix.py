@@ -1,7 +1,5 @@
 """The matrix follows the datacenters while somebody looks, and says what it does not know."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import ExitStack

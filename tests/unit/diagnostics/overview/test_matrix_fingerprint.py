@@ -1,7 +1,5 @@
 """The fingerprint of the matrix, whose change ends blocking queries."""
 
-from __future__ import annotations
-
 from proconsul.diagnostics.overview.findings import Freshness
 from proconsul.diagnostics.overview.matrix import Observation, compose
 from proconsul.domain.operator.types import RaftServer

@@ -1,7 +1,5 @@
 """Faults that only the whole matrix shows to be one. `tests/e2e/fault_table.py` has the others."""
 
-from __future__ import annotations
-
 from itertools import permutations
 
 from proconsul.diagnostics.overview import matrix_rows as rows

@@ -1,7 +1,5 @@
 """`federation status` and the matrix show each cause that a server can report in the same way."""
 
-from __future__ import annotations
-
 import re
 import time
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The overview of servers says what to do next."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

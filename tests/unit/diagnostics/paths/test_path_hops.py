@@ -1,7 +1,5 @@
 """The path test ends at the hop that fails, and leaves calls between services to `mesh why`."""
 
-from __future__ import annotations
-
 import socket
 from typing import Any
 

@@ -1,7 +1,5 @@
 """How reports and probes become findings, and which names a token sees in them, without servers."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 from typing import Any
 from unittest import mock

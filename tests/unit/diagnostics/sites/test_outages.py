@@ -1,7 +1,5 @@
 """The services that are down, from the reports of sites. A branch's report may be any value."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

@@ -1,7 +1,5 @@
 """How concurrent callers share the probes of routes, without servers."""
 
-from __future__ import annotations
-
 import asyncio
 from types import SimpleNamespace
 from typing import Any, cast, override

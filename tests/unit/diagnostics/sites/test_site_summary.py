@@ -1,7 +1,5 @@
 """After any changes, the summary that follows them equals one that is made from the whole state."""
 
-from __future__ import annotations
-
 import random
 from contextlib import suppress
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """Which rule decides (acl/policy_authorizer_test.go)."""
 
-from __future__ import annotations
-
 import inspect
 
 import pytest

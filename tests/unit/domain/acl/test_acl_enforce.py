@@ -1,7 +1,5 @@
 """Rights asked for by name (TestACL_Enforce in acl/authorizer_test.go), and made-up policies."""
 
-from __future__ import annotations
-
 import pytest
 
 from proconsul.domain.acl.authorizer import authorizer

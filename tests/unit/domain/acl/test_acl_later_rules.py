@@ -1,7 +1,5 @@
 """No rule of a policy is accepted and then silently ignored."""
 
-from __future__ import annotations
-
 import pytest
 
 from proconsul.domain.acl.authorizer import authorizer

@@ -1,7 +1,5 @@
 """Every check of the authorizer against a model, for all tokens with up to two rules about a few names."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import combinations, product
 

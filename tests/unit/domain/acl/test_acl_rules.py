@@ -1,7 +1,5 @@
 """Policies as text: what is read, and the error messages (acl/policy_test.go)."""
 
-from __future__ import annotations
-
 import pytest
 
 from proconsul.domain.acl.parsing import parse_rules

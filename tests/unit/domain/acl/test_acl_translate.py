@@ -1,7 +1,5 @@
 """Rules of before Consul 1.4 in today's syntax, laid out as Consul does it."""
 
-from __future__ import annotations
-
 import pytest
 
 from proconsul.domain.acl.legacy import legacy_policy

@@ -1,7 +1,5 @@
 """A trial names the rule that decides, and the policies from which it comes."""
 
-from __future__ import annotations
-
 import pytest
 
 from proconsul.domain.acl.effective import effective_permissions

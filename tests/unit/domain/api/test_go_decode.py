@@ -1,7 +1,5 @@
 """JSON bodies as Go's decoder takes them."""
 
-from __future__ import annotations
-
 import pytest
 
 from proconsul.domain.api.json_decode import decode_struct

@@ -1,7 +1,5 @@
 """Watches: parameters and their errors, what counts as news, how failures slow down."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Compact rows share memory, and nothing else tells them from the decoded rows."""
 
-from __future__ import annotations
-
 from hypothesis import given
 from hypothesis import strategies as st
 from msgspec import UNSET

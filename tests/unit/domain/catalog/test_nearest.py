@@ -1,7 +1,5 @@
 """The ranking of datacenters, and its effect on discovery chains and DNS."""
 
-from __future__ import annotations
-
 import random
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The event loop and the worker decode the same types."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 

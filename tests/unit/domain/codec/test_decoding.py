@@ -1,7 +1,5 @@
 """The prescan of requests, and the decoding of large messages in batches."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

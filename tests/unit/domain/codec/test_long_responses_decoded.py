@@ -1,7 +1,5 @@
 """The decoding of long responses from other servers."""
 
-from __future__ import annotations
-
 import time
 
 import pytest

@@ -1,7 +1,5 @@
 """Rows that a later version of Consul wrote lose nothing."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from hypothesis import given

@@ -1,7 +1,5 @@
 """The declarations of causes are complete and consistent, and those of other releases still display."""
 
-from __future__ import annotations
-
 import pkgutil
 import re
 from collections import Counter

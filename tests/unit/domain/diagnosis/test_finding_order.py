@@ -1,7 +1,5 @@
 """A finding follows from another one only if both their causes and their places are related."""
 
-from __future__ import annotations
-
 import random
 from unittest import mock
 

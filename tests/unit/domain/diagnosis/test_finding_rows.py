@@ -1,7 +1,5 @@
 """The JSON form of a finding, in the HTTP API and between releases."""
 
-from __future__ import annotations
-
 import json
 
 from msgspec import convert, to_builtins

@@ -1,7 +1,5 @@
 """The laws that let copies of the membership record meet in any order."""
 
-from __future__ import annotations
-
 from hypothesis import given
 from hypothesis import strategies as st
 

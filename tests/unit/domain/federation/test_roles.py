@@ -1,7 +1,5 @@
 """Copies of the roles converge, whatever was promoted and removed in partitions."""
 
-from __future__ import annotations
-
 import random
 from functools import reduce
 

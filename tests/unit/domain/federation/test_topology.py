@@ -1,7 +1,5 @@
 """The routes that follow from relays and spokes."""
 
-from __future__ import annotations
-
 from itertools import permutations
 
 from hypothesis import given

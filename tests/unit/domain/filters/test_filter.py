@@ -3,8 +3,6 @@
 `tests/interop/test_filters.py` compares many more with a real agent.
 """
 
-from __future__ import annotations
-
 import pytest
 
 from proconsul.domain.catalog import types as c

@@ -1,7 +1,5 @@
 """Go's regular expressions: what they match, their errors, and that they cannot run away."""
 
-from __future__ import annotations
-
 import random
 import re
 import warnings

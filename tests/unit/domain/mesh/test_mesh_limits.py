@@ -1,7 +1,5 @@
 """Config entries and proxies are refused if they would be amplified too much."""
 
-from __future__ import annotations
-
 import pytest
 
 from proconsul.domain.catalog import types as catalog

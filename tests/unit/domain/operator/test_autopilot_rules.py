@@ -1,7 +1,5 @@
 """Autopilot's rules against Consul's."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 

@@ -1,7 +1,5 @@
 """Templates of prepared queries: what is filled in, and who refuses what."""
 
-from __future__ import annotations
-
 import pytest
 
 from proconsul.domain.queries.template import (

@@ -1,7 +1,5 @@
 """The agents' managed CA, with real servers and clients in this process that speak TLS to each other."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from datetime import UTC, datetime, timedelta

@@ -1,7 +1,5 @@
 """What the leader of the agents' CA lists, renews and readmits in each phase, without a network."""
 
-from __future__ import annotations
-
 import logging
 from contextlib import nullcontext
 from types import SimpleNamespace

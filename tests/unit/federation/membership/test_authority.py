@@ -1,7 +1,5 @@
 """Which server may report which updates of the membership record."""
 
-from __future__ import annotations
-
 from contextlib import nullcontext
 from types import SimpleNamespace
 from typing import Any

@@ -1,7 +1,5 @@
 """Which calls wait until a server that has started has a current membership record."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Collection
 from typing import Any

@@ -1,7 +1,5 @@
 """Only the introduction of a branch may reach the other branches late (docs/design/tunnels.md)."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 

@@ -1,7 +1,5 @@
 """A branch gains nothing from signed rows that it replays to an outdated server (docs/design/branches.md)."""
 
-from __future__ import annotations
-
 from itertools import permutations
 
 import pytest

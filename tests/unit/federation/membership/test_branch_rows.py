@@ -1,7 +1,5 @@
 """What the branch dc3 can report to the membership record, and what it receives (docs/design/branches.md)."""
 
-from __future__ import annotations
-
 from itertools import permutations
 from random import Random
 

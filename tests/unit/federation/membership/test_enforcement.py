@@ -1,7 +1,5 @@
 """How a server puts the membership record into force, and whom it admits to the exchange."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import nullcontext
 from types import SimpleNamespace

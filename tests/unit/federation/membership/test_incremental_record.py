@@ -1,7 +1,5 @@
 """All that follows the changes of the record agrees with a computation from all rows."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterator
 from contextlib import suppress

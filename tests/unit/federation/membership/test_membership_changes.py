@@ -1,7 +1,5 @@
 """The entries that the logs get for a change of the membership record."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 

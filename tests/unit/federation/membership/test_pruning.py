@@ -1,7 +1,5 @@
 """When machines are pruned or retired, and what a forged tombstone can do."""
 
-from __future__ import annotations
-
 import asyncio
 from types import SimpleNamespace
 from typing import Any

@@ -1,7 +1,5 @@
 """Which calls a server withholds while its state may be superseded."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

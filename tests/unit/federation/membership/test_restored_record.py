@@ -1,7 +1,5 @@
 """What a restored snapshot can and cannot change in the membership record."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

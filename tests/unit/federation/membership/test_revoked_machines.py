@@ -1,7 +1,5 @@
 """When a machine may be revoked, and what is deleted with it."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from types import SimpleNamespace
 from typing import Any

@@ -1,7 +1,5 @@
 """Which revocations in a branch end its reverse tunnels (docs/design/tunnels.md)."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 

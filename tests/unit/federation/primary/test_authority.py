@@ -1,7 +1,5 @@
 """Which datacenter may report which promotions and removals."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 

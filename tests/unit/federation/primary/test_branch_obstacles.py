@@ -1,7 +1,5 @@
 """What keeps a datacenter from becoming a branch (docs/design/branches.md)."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 from typing import Any
 from unittest.mock import Mock

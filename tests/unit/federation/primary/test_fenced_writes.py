@@ -1,7 +1,5 @@
 """During a handover, nothing changes the data that the next primary is copying."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 from types import SimpleNamespace

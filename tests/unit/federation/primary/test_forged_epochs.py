@@ -1,7 +1,5 @@
 """Only a server's certificate authenticates an epoch."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """`FederationState.*` on a state in memory."""
 
-from __future__ import annotations
-
 import pytest
 
 from proconsul.domain import options as o

@@ -1,7 +1,5 @@
 """A change of any single field of a gateway reaches the other datacenters."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Replication, anti-entropy and pruning against a made-up server."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import AsyncIterator, Callable

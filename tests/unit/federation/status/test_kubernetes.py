@@ -1,7 +1,5 @@
 """The remedies for a datacenter whose servers or gateways are pods."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

@@ -1,7 +1,5 @@
 """What readers learn from a server's probes: a token that only reads the catalog, and other releases."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

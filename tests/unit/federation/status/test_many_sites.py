@@ -1,7 +1,5 @@
 """The status and the matrix of many datacenters, of which some are off, offline or outbound-only."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 

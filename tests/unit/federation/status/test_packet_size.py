@@ -1,7 +1,5 @@
 """Tells a link that drops large packets from one that is dead, or that loses a single one."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import closing, suppress
 

@@ -1,7 +1,5 @@
 """Which hop is blamed on the routes from the spoke `a` to the spoke `b`, through the relays `r1` and `r2`."""
 
-from __future__ import annotations
-
 import pytest
 
 from proconsul.domain.catalog import types as catalog

@@ -1,7 +1,5 @@
 """The reports that a server shares among its callers."""
 
-from __future__ import annotations
-
 from unittest.mock import AsyncMock, Mock
 
 from proconsul.federation.status.documents import probe_report

@@ -1,7 +1,5 @@
 """Reports over real TLS on loopback: what fails where, distinguished."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import random

@@ -1,7 +1,5 @@
 """Sites that lack a capability of the primary get changes too, and never ignore a restriction."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Annotated, Any
 

@@ -1,7 +1,5 @@
 """The commands by which a site stores the primary's tokens, config entries and intentions."""
 
-from __future__ import annotations
-
 from contextlib import nullcontext
 from types import SimpleNamespace
 from typing import Any

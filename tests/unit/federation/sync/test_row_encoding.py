@@ -5,8 +5,6 @@ Never change a vector. A new field must be left out of the encoding while it is 
 For a new kind, append what `stored_rows` and `hashes` return in the first release that has it.
 """
 
-from __future__ import annotations
-
 import json
 from base64 import b64decode, b64encode
 from hashlib import sha256

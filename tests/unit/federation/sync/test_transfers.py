@@ -3,8 +3,6 @@
 See docs/design/replication.md.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 

@@ -1,7 +1,5 @@
 """The primary may return to an earlier state. Equal digests then must not hide what happened in between."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

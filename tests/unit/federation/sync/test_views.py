@@ -1,7 +1,5 @@
 """The primary sends each site exactly its view, and only if the site may have it."""
 
-from __future__ import annotations
-
 import random
 from contextlib import suppress
 from functools import partial

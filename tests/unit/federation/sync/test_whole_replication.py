@@ -1,7 +1,5 @@
 """Only changes travel, a site commits only states that the primary had, and revocations do not wait."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager

@@ -1,7 +1,5 @@
 """The race through gateways, with made-up connections and real ones."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Awaitable, Callable

@@ -1,7 +1,5 @@
 """Which connections a server renews when a gateway is drained."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 

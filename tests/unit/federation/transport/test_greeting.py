@@ -1,7 +1,5 @@
 """Servers that were away for a moment are greeted: each once in a while, failures forgotten."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 

@@ -1,7 +1,5 @@
 """Names, flood join, retry join, the WAN's joiner and the refresher of primary gateways."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import AsyncIterator, Callable, Sequence

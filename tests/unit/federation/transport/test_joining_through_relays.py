@@ -1,7 +1,5 @@
 """How often a spoke tries to join other spokes that are off (docs/design/gossip.md). The time is virtual."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import Sequence

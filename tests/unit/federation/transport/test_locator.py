@@ -1,7 +1,5 @@
 """The gateway locator: its three states, what counts, and the order of candidates."""
 
-from __future__ import annotations
-
 import logging
 import random
 

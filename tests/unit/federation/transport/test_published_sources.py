@@ -1,7 +1,5 @@
 """Which source addresses a server publishes for its gateways (docs/design/tunnels.md)."""
 
-from __future__ import annotations
-
 import asyncio
 from functools import partial
 from unittest.mock import AsyncMock, Mock

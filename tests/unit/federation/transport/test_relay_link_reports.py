@@ -1,7 +1,5 @@
 """When a server suspects a link, and who learns of it (docs/design/tunnels.md)."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 import random

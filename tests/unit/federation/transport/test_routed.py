@@ -1,7 +1,5 @@
 """A datacenter is spoken to directly only if it has no gateways and spoke so itself."""
 
-from __future__ import annotations
-
 import random
 
 from proconsul.domain.catalog.types import CheckServiceNode, Node, NodeService

@@ -1,7 +1,5 @@
 """When a server replaces its connections because their route may have changed (docs/design/tunnels.md)."""
 
-from __future__ import annotations
-
 from unittest.mock import AsyncMock, Mock, call
 
 import pytest

@@ -1,7 +1,5 @@
 """The WAN pool's transport: who goes by gateway, packets on pooled connections, bounds, ends."""
 
-from __future__ import annotations
-
 import asyncio
 import struct
 from collections.abc import AsyncIterator

@@ -1,7 +1,5 @@
 """Where our gossip does otherwise than memberlist and serf on purpose."""
 
-from __future__ import annotations
-
 import logging
 import random
 from typing import Any

@@ -1,7 +1,5 @@
 """Orders of gossip messages that must not make a member count as failed."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

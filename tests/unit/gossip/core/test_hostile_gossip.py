@@ -1,7 +1,5 @@
 """The most expensive messages that a gossip peer can send, and what they may cost."""
 
-from __future__ import annotations
-
 import random
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Installing and removing units loses none of the operator's files."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """What a drain counts, when it is complete, and what the hooks of units change."""
 
-from __future__ import annotations
-
 import os
 import socket
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """Who may call an added service and its upstreams. No test here runs iptables."""
 
-from __future__ import annotations
-
 import json
 import os
 import socket

@@ -1,7 +1,5 @@
 """`operator raft move` leaves at most one directory with the vote."""
 
-from __future__ import annotations
-
 import shutil
 import time
 from contextlib import closing

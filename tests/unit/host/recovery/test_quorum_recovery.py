@@ -1,7 +1,5 @@
 """When `operator raft recover` may give up the writes of other servers."""
 
-from __future__ import annotations
-
 import json
 import os
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """`operator raft skip-entry` on a real log: what it refuses, and that the log then stays as it was."""
 
-from __future__ import annotations
-
 import os
 from contextlib import closing
 from pathlib import Path

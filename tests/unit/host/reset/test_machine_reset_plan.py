@@ -1,7 +1,5 @@
 """What `reset` refuses, and what it does to a system. No test here runs systemctl or iptables."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from pathlib import Path
 from typing import Any

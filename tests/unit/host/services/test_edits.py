@@ -1,7 +1,5 @@
 """The operator's edits of a service's file survive `services add`, and conflicts are named."""
 
-from __future__ import annotations
-
 import json
 import random
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """The definition, the files and the first TLS connection of `services add -external`."""
 
-from __future__ import annotations
-
 import socket
 import ssl
 import threading

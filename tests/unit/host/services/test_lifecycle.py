@@ -1,7 +1,5 @@
 """`services add` and `services remove` replace and delete only their own files and tokens."""
 
-from __future__ import annotations
-
 import threading
 from dataclasses import replace
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The names of upstreams keep their addresses, ports and identities, in a hosts file that others share."""
 
-from __future__ import annotations
-
 import errno
 import os
 import subprocess

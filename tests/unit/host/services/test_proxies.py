@@ -1,7 +1,5 @@
 """Which token and which admin interface root uses for a proxy."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from unittest.mock import Mock
 

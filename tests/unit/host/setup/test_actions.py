@@ -1,7 +1,5 @@
 """The actions of `setup` do what their descriptions say, and no more."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 from unittest.mock import Mock

@@ -1,7 +1,5 @@
 """In each mode of `setup`, a dry run changes nothing, shows no secret, and lists the real run's steps."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import re

@@ -1,7 +1,5 @@
 """What `setup` decides about the role edge."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

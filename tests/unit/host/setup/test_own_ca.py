@@ -1,7 +1,5 @@
 """`setup` writes agents that start, keeps what is there, and lets nobody else read secrets."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 from pathlib import Path

@@ -1,7 +1,5 @@
 """What `setup` decides, as tables. No test here has a machine."""
 
-from __future__ import annotations
-
 import os
 import socket
 import subprocess

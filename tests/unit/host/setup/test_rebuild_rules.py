@@ -1,7 +1,5 @@
 """When a server of dc1 may start from a snapshot, which supersedes all other state of its datacenter."""
 
-from __future__ import annotations
-
 from contextlib import nullcontext
 from typing import Any
 

@@ -1,7 +1,5 @@
 """`setup` takes no role that the operator has not chosen, and with `-dir` it leaves the system alone."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """`setup -from-snapshot` gets hostile values from a real server's snapshot, and from a survivor."""
 
-from __future__ import annotations
-
 import asyncio
 import io
 import os

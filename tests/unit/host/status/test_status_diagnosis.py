@@ -1,7 +1,5 @@
 """The rows and the advice of `status`, from observations that the tests write down."""
 
-from __future__ import annotations
-
 import re
 from dataclasses import replace
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Runs modules of the console in Node.js."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """How an agent serves the console. What the console does is tested in tests/e2e/test_console.py."""
 
-from __future__ import annotations
-
 import gzip
 import re
 import shutil

@@ -1,7 +1,5 @@
 """What the console's fields accept, and when it asks before a write, in Node.js."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.unit.interfaces.console.conftest import Evaluate

@@ -1,7 +1,5 @@
 """The console's rules, in Node.js: which sites share a lane, and when the overview is green."""
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 from typing import Any

@@ -1,7 +1,5 @@
 """The console's summaries, in Node.js: totals of traffic, holders of a policy, and shares of targets."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """An agent that answers DNS's calls from a list, and questions put to it."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from types import SimpleNamespace

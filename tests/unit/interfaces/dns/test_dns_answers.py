@@ -1,7 +1,5 @@
 """The DNS server before a fake agent: what settings do, what fails, what is kept."""
 
-from __future__ import annotations
-
 import asyncio
 import tracemalloc
 from typing import Any

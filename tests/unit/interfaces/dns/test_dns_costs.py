@@ -1,7 +1,5 @@
 """Instances with much metadata or many aliases cost a bounded amount of work."""
 
-from __future__ import annotations
-
 import dnslib
 import pytest
 

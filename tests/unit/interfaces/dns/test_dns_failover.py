@@ -1,7 +1,5 @@
 """DNS answers for a service that fails over to the datacenters `near` and `far`."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

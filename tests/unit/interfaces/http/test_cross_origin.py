@@ -1,7 +1,5 @@
 """A foreign web page cannot make a browser change anything."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.support.http_requests import make, send_request

@@ -1,7 +1,5 @@
 """Requests as Consul's official Go client writes them, in the versions that are in use."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Each gap to Consul's Go client has the effect that `tests/support/go_gaps.toml` states."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterator

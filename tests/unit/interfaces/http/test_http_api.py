@@ -1,7 +1,5 @@
 """The endpoints against an agent in memory. Texts and shapes were taken from Consul 1.8.7."""
 
-from __future__ import annotations
-
 import gzip
 import json
 from collections.abc import Hashable

@@ -1,7 +1,5 @@
 """The declared operations, and the routes and the OpenAPI description that follow from them."""
 
-from __future__ import annotations
-
 import json
 import re
 import subprocess

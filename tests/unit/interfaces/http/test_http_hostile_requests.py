@@ -1,7 +1,5 @@
 """Requests with very long lists, maps and parameters get short errors, and crash no handler."""
 
-from __future__ import annotations
-
 import json
 import urllib.parse
 from collections import defaultdict

@@ -1,7 +1,5 @@
 """Bodies that are made to be expensive: nobody else waits for them, and memory stays bounded."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 import tracemalloc

@@ -1,7 +1,5 @@
 """Responses about rows with thousands of checks, links or tags are complete."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from types import SimpleNamespace

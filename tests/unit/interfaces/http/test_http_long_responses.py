@@ -1,7 +1,5 @@
 """Responses with many rows: made in steps, in chunks, with the same bytes as in one buffer."""
 
-from __future__ import annotations
-
 import asyncio
 import gzip
 import re

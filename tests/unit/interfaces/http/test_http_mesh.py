@@ -3,8 +3,6 @@
 Every text is compared with Consul's in tests/interop/test_mesh_config_against_consul.py.
 """
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Operators' endpoints, sessions and snapshots over HTTP, on an agent in memory."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import AsyncIterator
 from typing import Any

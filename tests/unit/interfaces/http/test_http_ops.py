@@ -1,7 +1,5 @@
 """`/v1/operator/keyring`, `/v1/event/`, `/v1/txn`, `/v1/agent/monitor` on an agent in memory."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import logging

@@ -1,7 +1,5 @@
 """Registrations, and what an agent says of itself. Texts and shapes are of Consul 1.8.7."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from urllib.parse import quote

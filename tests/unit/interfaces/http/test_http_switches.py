@@ -1,7 +1,5 @@
 """`=false` never turns on a switch of a write. The cases come from the declarations of the routes."""
 
-from __future__ import annotations
-
 from typing import Any
 from unittest.mock import AsyncMock
 

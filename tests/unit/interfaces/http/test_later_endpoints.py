@@ -1,7 +1,5 @@
 """What clients of later Consul versions ask for, on an agent in memory."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Programs may register services with the fields that Consul 1.9 to 1.22 know."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.support.http_requests import make, put

@@ -1,7 +1,5 @@
 """The metrics proxy in front of a hostile backend. tests/e2e/test_console.py has a real Prometheus."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from types import SimpleNamespace

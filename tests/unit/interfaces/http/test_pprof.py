@@ -1,7 +1,5 @@
 """Profiles of a running agent, read by the definition of google/pprof's `profile.proto`."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import gzip

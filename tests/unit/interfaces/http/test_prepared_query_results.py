@@ -1,7 +1,5 @@
 """The response of `/v1/query/:query/execute` has only Consul's fields, unless a client asks for more."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

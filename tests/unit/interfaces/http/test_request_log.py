@@ -1,7 +1,5 @@
 """The line about a failed request; what real Consul prints of the same requests."""
 
-from __future__ import annotations
-
 import time
 
 import pytest

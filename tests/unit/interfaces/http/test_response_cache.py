@@ -1,7 +1,5 @@
 """Which responses are cached, for how long, and how many."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 import tracemalloc

@@ -1,7 +1,5 @@
 """`translate_wan_addrs` over HTTP."""
 
-from __future__ import annotations
-
 import json
 import re
 

@@ -1,7 +1,5 @@
 """The rules that decide whose mesh certificates count (docs/design/envoy.md)."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Changes of the built-in CA's settings, and the way out of wrong ones."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import Any
 from unittest.mock import patch

@@ -1,7 +1,5 @@
 """Who may have what signed, and what exists for callers without a certificate."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable
 from contextlib import nullcontext
 from types import SimpleNamespace

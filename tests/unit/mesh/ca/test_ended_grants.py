@@ -1,7 +1,5 @@
 """Which leaves the anchors exclude after a machine has lost a name (docs/design/envoy.md)."""
 
-from __future__ import annotations
-
 import random
 from typing import Any
 

@@ -1,7 +1,5 @@
 """When datacenters change their roles, every leaf verifies everywhere after every Raft command."""
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import time

@@ -1,7 +1,5 @@
 """The CA signs the hosts of an ingress gateway's entry for that gateway alone."""
 
-from __future__ import annotations
-
 import contextlib
 
 import pytest

@@ -3,8 +3,6 @@
 The servers are a CA on a state of its own; the clock is the test's, and leaves live an hour.
 """
 
-from __future__ import annotations
-
 import asyncio
 import pkgutil
 import random

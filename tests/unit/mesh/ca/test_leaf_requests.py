@@ -3,8 +3,6 @@
 See docs/design/envoy.md, docs/design/certificates.md.
 """
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import nullcontext, suppress
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """What is left of the mesh's CA when its leader is killed, or nobody waits any more, at any moment."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import time

@@ -3,8 +3,6 @@
 What it signs is evaluated by OpenSSL, with the clock of today: the state's clock follows it here.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """The mesh's root is replaced at half of its life, by a leader that has no reason to doubt its clock."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from contextlib import suppress

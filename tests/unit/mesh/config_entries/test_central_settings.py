@@ -1,7 +1,5 @@
 """The settings of `service-defaults`, `proxy-defaults` and `mesh` that Consul gained after 1.8."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

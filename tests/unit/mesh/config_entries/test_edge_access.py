@@ -1,7 +1,5 @@
 """Who may write the entries of API gateways, who gets a private key, and what Consul gets."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from typing import Any

@@ -1,7 +1,5 @@
 """The forms, the validation, the statuses and the replication of the entries of API gateways."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

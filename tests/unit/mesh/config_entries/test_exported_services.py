@@ -1,7 +1,5 @@
 """`exported-services` belongs to the datacenter in which it was written (docs/design/peering.md)."""
 
-from __future__ import annotations
-
 import uuid
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """Which Envoy extensions can be written, and by whom."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 from pathlib import Path

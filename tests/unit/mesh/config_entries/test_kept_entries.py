@@ -1,7 +1,5 @@
 """Entries and sources that only one of the two programs implements (docs/design/compatibility.md)."""
 
-from __future__ import annotations
-
 import pytest
 
 from proconsul.domain.acl.requests import ACLTokenBatchSetRequest

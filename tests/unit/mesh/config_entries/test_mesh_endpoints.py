@@ -3,8 +3,6 @@
 What they answer is compared with Consul's in tests/interop/test_mesh_config_against_consul.py.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

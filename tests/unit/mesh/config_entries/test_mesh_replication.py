@@ -1,7 +1,5 @@
 """Which config entries a secondary's leader copies, and in which order."""
 
-from __future__ import annotations
-
 import logging
 from types import SimpleNamespace
 from typing import Any

@@ -1,7 +1,5 @@
 """A kind that is only added to the table is stored and served, and is kept away from Consul 1.8."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """The name of proxy defaults, and the case of their keys."""
 
-from __future__ import annotations
-
 import pytest
 
 from proconsul.domain.catalog.types import ConnectProxyConfig, NodeService

@@ -1,7 +1,5 @@
 """The later settings of routing and JWTs: their JSON, their errors, and what other readers make of them."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """A token that may write `service-failover` entries, and what servers make of them."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Writes that change nothing for a reader neither reach the log nor end its blocking query."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

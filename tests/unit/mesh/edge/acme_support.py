@@ -1,7 +1,5 @@
 """Entries and certificates for the tests of ACME. No name in them can be resolved."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Sequence
 from datetime import UTC, datetime

@@ -1,7 +1,5 @@
 """The ACME client against responses that Pebble never gives."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import time

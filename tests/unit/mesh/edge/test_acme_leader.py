@@ -1,7 +1,5 @@
 """The ACME routine on real servers. The tests take the CA's part, and complete each order by hand."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import AsyncIterator

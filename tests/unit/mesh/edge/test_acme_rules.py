@@ -1,7 +1,5 @@
 """Which `acme-certificate` entries and which certificates are accepted, and when orders are due."""
 
-from __future__ import annotations
-
 import pytest
 from cryptography import x509
 from cryptography.x509.oid import ExtendedKeyUsageOID

@@ -1,7 +1,5 @@
 """Which routes a listener serves, and what the leader stores about that (docs/design/calls.md)."""
 
-from __future__ import annotations
-
 from unittest import mock
 
 import pytest

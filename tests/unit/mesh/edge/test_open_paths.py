@@ -1,7 +1,5 @@
 """A rule that takes requests from a protected one causes a warning, whatever their kinds of paths are."""
 
-from __future__ import annotations
-
 from itertools import product
 
 from proconsul.domain.mesh.edge.open_paths import open_paths

@@ -1,7 +1,5 @@
 """The leaders of a federation store statuses, each for its own datacenter (docs/design/calls.md)."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from pathlib import Path

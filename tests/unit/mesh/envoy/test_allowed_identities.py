@@ -1,7 +1,5 @@
 """The identities that may complete a handshake with a TCP service."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

@@ -1,7 +1,5 @@
 """Which parts are computed again, and which are shared between proxies."""
 
-from __future__ import annotations
-
 from proconsul.mesh.envoy.assembly import Assembly, SharedParts
 from proconsul.mesh.envoy.resources import CLUSTER, XdsResource
 

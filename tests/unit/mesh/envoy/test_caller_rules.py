@@ -3,8 +3,6 @@
 See docs/design/envoy.md, docs/design/branches.md.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """`Invert` and `ExtAuthz` make exceptions from a gateway's protection, and no wider ones than they name."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from itertools import product
 from typing import Any

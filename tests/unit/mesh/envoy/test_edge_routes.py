@@ -1,7 +1,5 @@
 """The rules of an API gateway's routes that protect services, and the cost of a change."""
 
-from __future__ import annotations
-
 from itertools import product
 
 import pytest

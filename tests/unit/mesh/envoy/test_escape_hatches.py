@@ -1,7 +1,5 @@
 """Listeners and clusters that operators write as JSON."""
 
-from __future__ import annotations
-
 import pytest
 from envoy.config.cluster.v3.cluster_pb2 import Cluster
 from envoy.config.listener.v3.listener_pb2 import Listener

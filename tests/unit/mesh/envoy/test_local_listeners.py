@@ -1,7 +1,5 @@
 """Aliases of upstreams, and sidecars that accept no calls (docs/design/calls.md)."""
 
-from __future__ import annotations
-
 import pytest
 from envoy.config.listener.v3.listener_pb2 import Listener
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """The endpoints of a large service."""
 
-from __future__ import annotations
-
 from envoy.config.endpoint.v3 import endpoint_pb2
 
 from proconsul.mesh.envoy.endpoints import ClusterEndpoint, Priority, assignment

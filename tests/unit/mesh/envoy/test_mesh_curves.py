@@ -1,7 +1,5 @@
 """`ECDHCurves` of the entry `mesh`. `test_edge_options.py` makes real handshakes."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Snapshot -> Envoy resources. The golden file is rewritten with PROCONSUL_REWRITE_GOLDEN=1."""
 
-from __future__ import annotations
-
 import json
 import os
 import random

@@ -1,7 +1,5 @@
 """Through a route of `services publish`, visitors reach only the services that it lists."""
 
-from __future__ import annotations
-
 import pytest
 
 from proconsul.domain.mesh.edge.published import MARK, PEER_SERVICES

@@ -1,7 +1,5 @@
 """What gateways do about large packets, suspicions and the relays' reports (docs/design/tunnels.md)."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Intentions, JWTs and rate limits read a request alike. `test_edge_spellings.py` asks real servers."""
 
-from __future__ import annotations
-
 import posixpath
 import re
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Config entries cannot make the resources of a proxy grow without bounds."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping
 from typing import Any

@@ -1,7 +1,5 @@
 """A branch's gateway has one pair of routes for all other branches (docs/design/tunnels.md)."""
 
-from __future__ import annotations
-
 import pytest
 from envoy.config.listener.v3.listener_pb2 import Listener
 

@@ -1,7 +1,5 @@
 """The cluster from which Envoy fetches the keys of a JWT provider."""
 
-from __future__ import annotations
-
 from proconsul.domain.mesh.config_entries import jwt_provider as p
 from proconsul.mesh.envoy.jwt import keys_cluster
 

@@ -1,7 +1,5 @@
 """The defaults of docs/design/calls.md, over all round trips and sizes of clusters."""
 
-from __future__ import annotations
-
 from itertools import pairwise, product
 
 from envoy.config.cluster.v3.outlier_detection_pb2 import OutlierDetection

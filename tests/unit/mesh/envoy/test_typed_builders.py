@@ -1,7 +1,5 @@
 """mypy checks every name of a field in Envoy's messages."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """The clusters of an upstream that fails over from dc1 to dc2."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from envoy.config.cluster.v3.cluster_pb2 import Cluster

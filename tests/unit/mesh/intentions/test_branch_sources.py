@@ -1,7 +1,5 @@
 """Intentions that name a datacenter or all branches, in every reader (docs/design/branches.md)."""
 
-from __future__ import annotations
-
 import json
 from itertools import product
 from random import Random

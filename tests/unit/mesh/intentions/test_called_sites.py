@@ -1,7 +1,5 @@
 """Intentions that name the called datacenter or a group, in every reader."""
 
-from __future__ import annotations
-
 from itertools import product
 from random import Random
 from typing import Any

@@ -1,7 +1,5 @@
 """The HTTP API for intentions that name the called datacenter or a group."""
 
-from __future__ import annotations
-
 import json
 from itertools import product
 

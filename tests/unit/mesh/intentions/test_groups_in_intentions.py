@@ -1,7 +1,5 @@
 """A group that an intention names grants access, and is protected like that intention."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """What a write of one intention changes in either form, and what each kind of reader gets."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

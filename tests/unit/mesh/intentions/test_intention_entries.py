@@ -1,7 +1,5 @@
 """`service-intentions`: what is refused, who may write them, and how they meet the rows of Consul 1.8."""
 
-from __future__ import annotations
-
 import re
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The migration from rows to entries, and datacenters that have gone through it."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from itertools import product

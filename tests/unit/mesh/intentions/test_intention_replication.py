@@ -1,7 +1,5 @@
 """Which intentions a secondary's leader copies, and in which transactions."""
 
-from __future__ import annotations
-
 from contextlib import nullcontext
 from types import SimpleNamespace
 from typing import Any

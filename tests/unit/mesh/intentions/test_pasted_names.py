@@ -1,7 +1,5 @@
 """Servers refuse a name with hidden characters if a write adds it, and leave stored ones alone."""
 
-from __future__ import annotations
-
 import uuid
 from typing import Any
 

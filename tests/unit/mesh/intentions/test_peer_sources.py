@@ -1,7 +1,5 @@
 """A source in a cluster peer never passes for the local service of that name, in any API."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from types import SimpleNamespace

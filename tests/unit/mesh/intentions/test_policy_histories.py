@@ -1,7 +1,5 @@
 """Generated changes of intentions and their entries in a real agent, against a model with a single form."""
 
-from __future__ import annotations
-
 from itertools import product
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """An entry replaces all intentions of its destination atomically, from any state that 0.2.0 could leave."""
 
-from __future__ import annotations
-
 import asyncio
 from itertools import product
 from random import Random

@@ -1,7 +1,5 @@
 """An intention that restricts a source denies its other spellings, wherever it is enforced."""
 
-from __future__ import annotations
-
 import random
 from itertools import product
 

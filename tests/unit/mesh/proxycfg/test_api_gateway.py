@@ -1,7 +1,5 @@
 """What an API gateway gets while its entries arrive and change. Servers are scripted, and time is virtual."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

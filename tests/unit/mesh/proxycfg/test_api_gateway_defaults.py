@@ -1,7 +1,5 @@
 """The `TLS` and `Defaults` of an API gateway, the `Limits` of its routes, and the protocols of listeners."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

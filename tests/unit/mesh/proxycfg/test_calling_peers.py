@@ -1,7 +1,5 @@
 """How sidecars and ingress gateways call the services of cluster peers. The time is virtual."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

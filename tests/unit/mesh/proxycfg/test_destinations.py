@@ -1,7 +1,5 @@
 """No registration leads a proxy to the private parts of its own machine. The time is virtual."""
 
-from __future__ import annotations
-
 import asyncio
 import dataclasses
 import socket

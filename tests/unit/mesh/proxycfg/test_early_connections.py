@@ -1,7 +1,5 @@
 """A sidecar connects before the handshake only while its application is down. The time is virtual."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import socket

@@ -1,7 +1,5 @@
 """Which resources of which proxies get an extension. The proxies are dataplanes, which share the most."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from typing import Any
 from unittest.mock import Mock

@@ -1,7 +1,5 @@
 """Only the agent's own files make it read keys for a sidecar, and TLS never falls back to clear text."""
 
-from __future__ import annotations
-
 import dataclasses
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """No caller can forge the claims of a JWT, or another header that proxies vouch for."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 from pathlib import Path

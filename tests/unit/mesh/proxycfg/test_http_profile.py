@@ -1,7 +1,5 @@
 """Settings of the HTTP profile whose effect takes minutes or hours to show (docs/design/calls.md)."""
 
-from __future__ import annotations
-
 import pytest
 import re2
 from envoy.config.listener.v3.listener_pb2 import Listener

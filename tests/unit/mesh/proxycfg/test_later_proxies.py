@@ -1,7 +1,5 @@
 """What Consul has changed in proxies after 1.16."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from envoy.config.cluster.v3.cluster_pb2 import Cluster

@@ -1,7 +1,5 @@
 """What a mesh gateway has to know, from its registration and the servers' inputs."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Any
 

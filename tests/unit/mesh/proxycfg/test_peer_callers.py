@@ -1,7 +1,5 @@
 """What proxies ask the servers about calling peers. `test_envoy_peer_callers.py` has the effects."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

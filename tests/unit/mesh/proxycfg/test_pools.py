@@ -1,7 +1,5 @@
 """When callers keep their HTTP connections, and when either side renews them (docs/design/calls.md)."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

@@ -1,7 +1,5 @@
 """A prepared query is called through mesh gateways only while they keep to its selection."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

@@ -1,7 +1,5 @@
 """When proxies get a configuration, and by whose permissions. The time is virtual."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import aclosing

@@ -1,7 +1,5 @@
 """A proxy may get the parts of a change apart. A condition whose protocol or provider is missing denies."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 from typing import Any

@@ -1,7 +1,5 @@
 """A faulty upstream, host or linked service does not stop the rest of a proxy. The time is virtual."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import AsyncIterator

@@ -1,7 +1,5 @@
 """Conditions that Envoy would reject do not reach it."""
 
-from __future__ import annotations
-
 from proconsul.domain.mesh.config_entries import kinds
 from proconsul.mesh.envoy.routes import virtual_host
 from proconsul.mesh.proxycfg.patterns import usable_chain

@@ -1,7 +1,5 @@
 """A denial reaches a sidecar whose token is refused. The time is virtual."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import aclosing

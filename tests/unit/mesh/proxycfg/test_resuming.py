@@ -1,7 +1,5 @@
 """The first configuration after an agent's restart must not take anything from a running Envoy."""
 
-from __future__ import annotations
-
 import asyncio
 from unittest import mock
 

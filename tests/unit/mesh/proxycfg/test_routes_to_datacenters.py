@@ -1,7 +1,5 @@
 """Who may use a mesh gateway's routes to other datacenters (docs/design/tunnels.md). The time is virtual."""
 
-from __future__ import annotations
-
 import asyncio
 import dataclasses
 import re

@@ -1,7 +1,5 @@
 """What a mesh gateway routes to cluster peers, and for whom. The time is virtual."""
 
-from __future__ import annotations
-
 import asyncio
 from unittest.mock import AsyncMock
 

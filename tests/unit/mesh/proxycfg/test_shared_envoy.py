@@ -1,7 +1,5 @@
 """The shared Envoy gets only the sidecars that name its secret, and each of them fails alone."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from dataclasses import dataclass, field
 from typing import Any

@@ -1,7 +1,5 @@
 """How the connect timeout of a sidecar follows the links. The time is virtual."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """Single settings in the resources that an agent computes for a sidecar. The time is virtual."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

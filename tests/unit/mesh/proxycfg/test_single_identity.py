@@ -1,7 +1,5 @@
 """Proxies admit one identity of a branch or a peer. `test_envoy_single_identity.py` asks real Envoys."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 from pathlib import Path

@@ -3,8 +3,6 @@
 See docs/design/tunnels.md.
 """
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 from typing import Any

@@ -1,7 +1,5 @@
 """A splicer behind an HTTP proxy, with real sockets. The tests play its Envoy."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import socket

@@ -1,7 +1,5 @@
 """Live traffic with hostile senders, large datacenters, and failures that are not a 5xx."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterable
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """The collection of live traffic, its limits and its ACL filtering."""
 
-from __future__ import annotations
-
 import asyncio
 from types import SimpleNamespace
 

@@ -1,7 +1,5 @@
 """From the names and values of Envoy's statistics to calls."""
 
-from __future__ import annotations
-
 import json
 from collections import Counter
 from typing import Any

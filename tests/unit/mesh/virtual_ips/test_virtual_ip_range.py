@@ -1,7 +1,5 @@
 """`connect.virtual_ip_cidr_v4`: the leader stores the range, and all servers and proxies follow it."""
 
-from __future__ import annotations
-
 import random
 from ipaddress import IPv4Network, ip_address
 from typing import Any

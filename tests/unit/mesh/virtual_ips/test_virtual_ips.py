@@ -1,7 +1,5 @@
 """Virtual IPs and the upstreams that follow from intentions, on a real server in this process."""
 
-from __future__ import annotations
-
 import asyncio
 from ipaddress import ip_address
 from types import SimpleNamespace

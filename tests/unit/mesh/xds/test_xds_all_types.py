@@ -1,7 +1,5 @@
 """A made-up kind of proxy with every type of resource, over gRPC, by a client that acts as Envoy does."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncGenerator
 from pathlib import Path

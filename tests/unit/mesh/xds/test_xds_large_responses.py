@@ -1,7 +1,5 @@
 """Every stream holds a copy of its response, so megabytes of resources are sent in several responses."""
 
-from __future__ import annotations
-
 from proconsul.mesh.envoy.resources import CLUSTER, LISTENER, ResourceSet, XdsResource
 from proconsul.mesh.xds.subscriptions import DeltaRequest, DeltaResponse, Subscriptions
 

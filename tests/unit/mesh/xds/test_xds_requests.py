@@ -1,7 +1,5 @@
 """Our own type for requests reads the messages of Envoy's type."""
 
-from __future__ import annotations
-
 import pytest
 from envoy.service.discovery.v3 import discovery_pb2
 

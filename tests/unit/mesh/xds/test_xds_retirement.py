@@ -1,7 +1,5 @@
 """Which open connections a change of a listener closes (docs/design/envoy.md)."""
 
-from __future__ import annotations
-
 import random
 import zlib
 from base64 import b64encode

@@ -1,7 +1,5 @@
 """The gRPC side of the control plane, by a client without Envoy."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable

@@ -1,7 +1,5 @@
 """The delta xDS protocol without gRPC."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """gRPC over TLS: nothing in plain text, and renewed certificates without a restart."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import socket

@@ -1,7 +1,5 @@
 """An HTTP server on a real socket of the loopback, and its clients."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager

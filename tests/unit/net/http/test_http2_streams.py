@@ -1,7 +1,5 @@
 """HTTP/2 on real sockets: streams are independent, and have the limits of HTTP/1.1."""
 
-from __future__ import annotations
-
 import asyncio
 import ssl
 from collections.abc import AsyncIterator, Callable, Iterator

@@ -1,7 +1,5 @@
 """What one client can ask of the HTTP server's time and memory."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from typing import Any

@@ -1,7 +1,5 @@
 """A handler may return a future, and so wait without a task."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from typing import Any

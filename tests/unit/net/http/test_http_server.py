@@ -1,7 +1,5 @@
 """The HTTP server on real sockets of the loopback."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import shutil

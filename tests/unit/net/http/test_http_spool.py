@@ -1,7 +1,5 @@
 """Bodies that the HTTP server keeps in temporary files."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import threading

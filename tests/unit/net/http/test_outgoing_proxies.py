@@ -1,7 +1,5 @@
 """Outgoing requests use `HTTP_PROXY`, `HTTPS_PROXY` and `NO_PROXY` as Go's do."""
 
-from __future__ import annotations
-
 import socket
 import ssl
 from collections.abc import Callable, Iterator

@@ -4,8 +4,6 @@ Kubernetes throttles with 429 and `Retry-After`, as `rest/with_retry.go` of kube
 Vault's statuses are those of "HTTP status codes" in its API documentation.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import time

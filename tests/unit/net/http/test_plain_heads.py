@@ -1,7 +1,5 @@
 """The fast path for usual heads changes no result of the parser."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 

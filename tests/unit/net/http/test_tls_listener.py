@@ -1,7 +1,5 @@
 """HTTPS: handshakes share the loop's time and are bounded, and connections end cleanly."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import socket

@@ -1,7 +1,5 @@
 """The diagnosis of a peering names each cause, and a remedy with its side."""
 
-from __future__ import annotations
-
 from uuid import uuid4
 
 import pytest

@@ -1,7 +1,5 @@
 """A server whose snapshot from outside no quorum got, and the leader that takes it back."""
 
-from __future__ import annotations
-
 import random
 
 from proconsul.raft.core.log import Log, MemoryLogStore

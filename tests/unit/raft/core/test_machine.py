@@ -1,7 +1,5 @@
 """The machine, step by step."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -1,7 +1,5 @@
 """Membership changes follow hashicorp/raft's `nextConfiguration`."""
 
-from __future__ import annotations
-
 import pytest
 
 from proconsul.raft.core.membership import ConfigurationChange, changed, quorum

@@ -1,7 +1,5 @@
 """Pre-votes: which elections they prevent, and that they prevent no others."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -1,7 +1,5 @@
 """Rules of followers and leaders that faults seldom put to the test."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -1,7 +1,5 @@
 """A snapshot from outside: the leader's log gets a hole, and followers the snapshot."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

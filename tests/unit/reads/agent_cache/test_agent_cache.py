@@ -1,7 +1,5 @@
 """The agent's cache: hits, refreshes, waiting, errors, limits."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import random

@@ -1,7 +1,5 @@
 """Views and the publisher in virtual time, with default deny. `test_fuzz_wake_ups` generates histories."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """The retries of a client's views do not keep a server overloaded."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from itertools import pairwise

@@ -1,7 +1,5 @@
 """Which server gets the polls of a client. The router chooses `s1`, and `s2` leads."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from contextlib import nullcontext, suppress

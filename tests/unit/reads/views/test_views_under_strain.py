@@ -1,7 +1,5 @@
 """Views with hostile callers, slow tokens, rate limits and lagging servers, in virtual time."""
 
-from __future__ import annotations
-
 import asyncio
 from types import SimpleNamespace
 from typing import Any

@@ -1,7 +1,5 @@
 """Short calls share a stream, and keep the guarantees that they have on streams of their own."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import AsyncIterator, Hashable

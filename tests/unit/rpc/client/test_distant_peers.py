@@ -1,7 +1,5 @@
 """Connections to other datacenters on a link with delay and limited bandwidth, in virtual time."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import suppress

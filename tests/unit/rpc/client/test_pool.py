@@ -1,7 +1,5 @@
 """The connection pool: reuse, single dials, what a failure says, reaping."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Hashable
 from pathlib import Path

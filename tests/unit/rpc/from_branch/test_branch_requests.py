@@ -1,7 +1,5 @@
 """The rules and quotas for the requests of a branch, at the server that receives them and at its own."""
 
-from __future__ import annotations
-
 from contextlib import ExitStack, nullcontext, suppress
 from typing import Any
 from unittest.mock import AsyncMock, Mock

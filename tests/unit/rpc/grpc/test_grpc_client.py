@@ -1,7 +1,5 @@
 """Our gRPC client, with grpcio as an independent server."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import aclosing

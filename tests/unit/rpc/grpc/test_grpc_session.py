@@ -1,7 +1,5 @@
 """The limits of a gRPC connection, in virtual time."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import AsyncIterator

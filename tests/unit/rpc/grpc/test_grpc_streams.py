@@ -1,7 +1,5 @@
 """Bidirectional calls, with grpcio as an independent client."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from collections.abc import AsyncIterator

@@ -1,7 +1,5 @@
 """Callers that flood a server with small requests, or never read its responses."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """The server port: what each first byte and ALPN name leads to, and who is refused."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import threading

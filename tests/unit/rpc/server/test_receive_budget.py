@@ -1,7 +1,5 @@
 """What one connection's streams may keep in a server's memory, all together."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Calls that are too large or never end: each is cut off, and all together are bounded."""
 
-from __future__ import annotations
-
 import logging
 
 import pytest

@@ -1,7 +1,5 @@
 """Strangers at the server port evict each other, and keep nobody out (docs/design/tunnels.md)."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import ExitStack

@@ -1,7 +1,5 @@
 """No credential is in the bytes that a server sends to a branch."""
 
-from __future__ import annotations
-
 import re
 from contextlib import suppress
 from typing import Any

@@ -1,7 +1,5 @@
 """What a server makes of the responses of a hostile branch."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 from unittest.mock import AsyncMock, Mock

@@ -1,7 +1,5 @@
 """Many long responses do not break the connection that they share with other calls."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import AsyncExitStack
 

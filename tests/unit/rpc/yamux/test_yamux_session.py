@@ -1,7 +1,5 @@
 """The yamux session core: life of streams, windows, limits, keepalive."""
 
-from __future__ import annotations
-
 import pytest
 
 from proconsul.rpc.yamux import core as session

@@ -1,7 +1,5 @@
 """`ACL.*`: where a request goes, what it needs, what it leaves in the log."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any

@@ -1,7 +1,5 @@
 """What may be written to the catalog with which permissions (TestACL_vetRegisterWithACL and others)."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

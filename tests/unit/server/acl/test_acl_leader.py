@@ -1,7 +1,5 @@
 """What the leader does for ACLs: the rows that every system has, upgrades, the end of tokens."""
 
-from __future__ import annotations
-
 import asyncio
 import uuid
 from typing import Any

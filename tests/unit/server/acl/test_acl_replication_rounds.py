@@ -1,7 +1,5 @@
 """Replication of ACLs: what differs, in which batches, and what is refused."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from typing import Any

@@ -1,7 +1,5 @@
 """Which tokens a branch gets, and with which secrets."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

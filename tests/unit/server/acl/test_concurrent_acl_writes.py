@@ -1,7 +1,5 @@
 """Two operators write the same token, policy, role or binding rule at the same moment."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

@@ -1,7 +1,5 @@
 """`X-Consul-Results-Filtered-By-ACLs` in caches and views (Consul #11569)."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

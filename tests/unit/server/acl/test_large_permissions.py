@@ -1,7 +1,5 @@
 """Tokens with very many rules and links are resolved and listed in small steps."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import random

@@ -1,7 +1,5 @@
 """Rules of logins and sign-ins that one server decides, with a provider in memory."""
 
-from __future__ import annotations
-
 import time
 from contextlib import nullcontext
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """Logins on real servers: what rules grant, where tokens are valid, and how they end."""
 
-from __future__ import annotations
-
 import asyncio
 from itertools import product
 from pathlib import Path

@@ -4,8 +4,6 @@ Entra ID: `id-token-claims-reference.md` and `optional-claims-reference.md` of M
 Okta: "Okta Groups or Attribute Missing from Id Token" of its help centre.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import AsyncIterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Thousands of tokens, or of IDs in a request, are worked on in steps."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

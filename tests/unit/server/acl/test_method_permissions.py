@@ -1,7 +1,5 @@
 """Each RPC method is denied to a token that has every permission except the one that the method needs."""
 
-from __future__ import annotations
-
 from tests.support.single_server import error_of, leading_server, new_token
 
 MANAGEMENT = """

@@ -1,7 +1,5 @@
 """People sign in at an OpenID provider: what is accepted, what is refused, and who sees the client secret."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from pathlib import Path

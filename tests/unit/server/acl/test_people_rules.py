@@ -3,8 +3,6 @@
 See docs/design/certificates.md.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Any, get_args
 from unittest import mock

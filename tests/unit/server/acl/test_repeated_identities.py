@@ -1,7 +1,5 @@
 """Merging repeated service identities takes no quadratic time."""
 
-from __future__ import annotations
-
 from proconsul.domain.acl.types import ACLServiceIdentity
 from proconsul.server.acl.checks import service_identities
 

@@ -1,7 +1,5 @@
 """Tokens that a server knows by itself, and what makes it think again."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

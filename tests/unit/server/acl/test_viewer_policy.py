@@ -1,7 +1,5 @@
 """Calls every RPC method that takes a token with the policy of `acl viewer`."""
 
-from __future__ import annotations
-
 from base64 import b64encode
 
 import pytest

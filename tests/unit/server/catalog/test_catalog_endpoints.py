@@ -1,7 +1,5 @@
 """`Catalog.*`, `Health.*` and `Internal.*` on a state in memory."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Updates of coordinates are committed in batches."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 

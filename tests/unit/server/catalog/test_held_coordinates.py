@@ -1,7 +1,5 @@
 """Held coordinates are rarely committed, and still give the distances of a simulated network."""
 
-from __future__ import annotations
-
 import random
 from itertools import combinations
 

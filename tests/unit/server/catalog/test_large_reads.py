@@ -1,7 +1,5 @@
 """Reads of many rows never hold the event loop, and cost nothing for who may see nothing."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """What Consul has changed in the catalog after 1.16."""
 
-from __future__ import annotations
-
 import json
 
 import msgspec

@@ -1,7 +1,5 @@
 """`?near` sorts by network coordinates."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """Nodes and instances are removed together with their checks."""
 
-from __future__ import annotations
-
 from proconsul.domain.catalog import types as c
 from proconsul.domain.kv.txn import TxnCheckOp, TxnOp, TxnRequest, TxnServiceOp
 from proconsul.domain.log.messages import MessageType, encode_command

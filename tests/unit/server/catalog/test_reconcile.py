@@ -1,7 +1,5 @@
 """What the leader writes to the catalog for members of the LAN pool."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

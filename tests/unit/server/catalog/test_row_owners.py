@@ -1,7 +1,5 @@
 """The stored row decides about permissions, whatever a request claims about it."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 

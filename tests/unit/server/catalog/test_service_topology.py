@@ -1,7 +1,5 @@
 """The neighbours of a service whose proxy is transparent."""
 
-from __future__ import annotations
-
 from proconsul.domain.catalog import types as c
 from proconsul.rpc.overviews import topology
 from tests.support.why_support import TwoDatacenters

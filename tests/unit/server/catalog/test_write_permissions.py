@@ -1,7 +1,5 @@
 """A write needs the permissions to all that it changes, whatever the request calls it."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A subscription to another datacenter, against scripted responses in virtual time."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import aclosing, suppress
 from typing import Any

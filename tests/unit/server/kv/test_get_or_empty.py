@@ -1,7 +1,5 @@
 """The verb `get-or-empty` of transactions."""
 
-from __future__ import annotations
-
 from proconsul.domain.kv.txn import TxnKVOp, TxnOp, TxnReadRequest, TxnRequest
 from proconsul.domain.kv.types import DirEntry
 from proconsul.rpc import methods

@@ -1,7 +1,5 @@
 """Every verb on keys, alone and in transactions, against a model of the permissions."""
 
-from __future__ import annotations
-
 from itertools import product
 from typing import Any
 from unittest import mock

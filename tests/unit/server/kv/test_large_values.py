@@ -1,7 +1,5 @@
 """Writes of large values wait for each other, and small ones do not wait for them."""
 
-from __future__ import annotations
-
 import asyncio
 
 from proconsul.server.context import LARGE_WRITE_BYTES, LARGE_WRITES_MAX

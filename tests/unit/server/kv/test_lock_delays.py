@@ -1,7 +1,5 @@
 """Keys that nobody may lock for a while."""
 
-from __future__ import annotations
-
 import time
 
 from proconsul.server.kv.leader import LockDelays

@@ -1,7 +1,5 @@
 """Which differences between a snapshot and the present state count as access, and that `keep` leaves none."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Any
 

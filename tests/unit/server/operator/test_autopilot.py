@@ -1,7 +1,5 @@
 """The leader's autopilot on a Raft that only records and servers that answer as told."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 from types import SimpleNamespace

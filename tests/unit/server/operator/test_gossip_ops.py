@@ -1,7 +1,5 @@
 """Operations on gossip keys, and user events: permissions, all datacenters, refusals."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 from typing import Any
 

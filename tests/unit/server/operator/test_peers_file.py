@@ -1,7 +1,5 @@
 """peers.json: a survivor of three takes its log along into a cluster of its own."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from contextlib import contextmanager

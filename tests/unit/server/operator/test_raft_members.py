@@ -1,7 +1,5 @@
 """Raft's members follow gossip's, on a Raft that only records."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 from typing import Any
 from unittest.mock import AsyncMock

@@ -1,7 +1,5 @@
 """`PUT /v1/snapshot` on real servers gives back no access unless the request says so."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import time

@@ -1,7 +1,5 @@
 """Servers in this process, of which some claim to be Consul 1.16 (docs/design/compatibility.md)."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path

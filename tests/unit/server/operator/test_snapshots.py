@@ -1,7 +1,5 @@
 """Where snapshot requests go, and what is refused before anything is touched."""
 
-from __future__ import annotations
-
 import asyncio
 import io
 import tempfile

@@ -1,7 +1,5 @@
 """`PreparedQuery.*`: permissions, what is chosen and in which order, failing over."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

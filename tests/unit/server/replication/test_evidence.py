@@ -1,7 +1,5 @@
 """What a secondary finds out about the primary and its own token before it deletes anything."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

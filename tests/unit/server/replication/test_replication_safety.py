@@ -1,7 +1,5 @@
 """A secondary keeps its data when the primary or the token is wrong, and catches up afterwards."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from typing import Any

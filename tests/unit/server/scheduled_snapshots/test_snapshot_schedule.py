@@ -1,7 +1,5 @@
 """The settings of scheduled snapshots, when one is due, and the advice about them."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 from unittest import mock

@@ -1,7 +1,5 @@
 """Storing, verifying and retention, also with stores that fail."""
 
-from __future__ import annotations
-
 import errno
 import io
 import os

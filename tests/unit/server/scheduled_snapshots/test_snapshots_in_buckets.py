@@ -4,8 +4,6 @@ The stand-in follows the Amazon S3 API reference: PutObject, GetObject, HeadObje
 DeleteObject. With SSE-KMS, only GetObject needs `kms:Decrypt`.
 """
 
-from __future__ import annotations
-
 import io
 import threading
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Checks of the type `session`: their status, the sessions that depend on them, and who may set them."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import sys

@@ -1,7 +1,5 @@
 """Sessions end in time, and only on the leader; locks that were taken away rest."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

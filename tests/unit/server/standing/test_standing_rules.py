@@ -1,7 +1,5 @@
 """When a disk may vote, and when it has to yield (docs/design/consensus.md)."""
 
-from __future__ import annotations
-
 import shutil
 from itertools import combinations, product
 from pathlib import Path

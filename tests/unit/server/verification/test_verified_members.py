@@ -1,7 +1,5 @@
 """Which hints count, with servers that respond as a test says (docs/design/gossip.md)."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 

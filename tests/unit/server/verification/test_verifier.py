@@ -1,7 +1,5 @@
 """What a connection proves about a server that cannot describe itself."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec import UNSET
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """Prints the changes of `config diff` and `config apply`, as text and as JSON."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from proconsul.cli.command import (

@@ -1,7 +1,5 @@
 """Reads a directory and the primary's entries, and compares them. It writes nothing to the primary."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import NamedTuple
 

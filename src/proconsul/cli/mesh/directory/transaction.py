@@ -1,7 +1,5 @@
 """Commits the changes of `config apply`, after the checks and questions that may stop it."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from msgspec.structs import replace

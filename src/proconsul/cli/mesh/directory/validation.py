@@ -1,7 +1,5 @@
 """Tries the changes on a state of its own, whose modules `config export` need not load."""
 
-from __future__ import annotations
-
 from proconsul.cli.mesh.directory.sides import Sides, entries_around
 from proconsul.cli.mesh.intention_mistakes import refuse_mistakes_in_entries
 from proconsul.gitops.changes import Comparison

@@ -3,8 +3,6 @@
 It follows Consul's command/connect/envoy.
 """
 
-from __future__ import annotations
-
 import os
 
 from proconsul.cli.command import CLIENT_FLAGS, NAMESPACE_FLAG, Command, connect, err, out

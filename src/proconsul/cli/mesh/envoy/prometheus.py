@@ -1,7 +1,5 @@
 """The flags that change the listener of `envoy_prometheus_bind_addr`: its path, its backend and TLS."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

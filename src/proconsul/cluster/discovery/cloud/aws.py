@@ -1,7 +1,5 @@
 """`provider=aws`: running EC2 instances with a tag. botocore knows the regions, and finds credentials."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from functools import partial
 from itertools import islice

@@ -4,8 +4,6 @@ Uses libcloud's connection for authentication and errors. libcloud cannot list t
 resource groups, so this module does.
 """
 
-from __future__ import annotations
-
 import os
 import time
 from functools import partial

@@ -1,7 +1,5 @@
 """What the cloud providers share: libraries are loaded on demand and run on threads, errors hide secrets."""
 
-from __future__ import annotations
-
 import json
 import os
 from collections.abc import Callable, Mapping

@@ -4,8 +4,6 @@ Uses libcloud's connection for authentication and errors. This module reads the 
 libcloud's nodes lack some of the fields.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import tempfile

@@ -1,7 +1,5 @@
 """`provider=aliyun` and `provider=packet`: Alibaba Cloud's instances, Equinix Metal's devices."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Reads what a cloud tells a machine about itself, over link-local HTTP."""
 
-from __future__ import annotations
-
 import json
 import os
 from collections.abc import Mapping

@@ -4,8 +4,6 @@ The request for a token is built here as gophercloud builds it, because libcloud
 its name, and cannot start from a token.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from functools import partial

@@ -1,7 +1,5 @@
 """Clouds whose API returns machines, tags and addresses in one list: DigitalOcean, Linode and Scaleway."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Any
 

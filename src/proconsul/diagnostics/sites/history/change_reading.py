@@ -8,8 +8,6 @@ No entry crosses the WAN until somebody reads it. Shared data changes only in th
 could not verify what a branch reports. A promotion moves no entries.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from proconsul.diagnostics.sites.history.routine import is_repeated_enrolment, with_routine

@@ -6,8 +6,6 @@ because adding the same entries at the next start repeats it.
 See docs/design/diagnosis.md.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Collection
 from itertools import takewhile

@@ -7,8 +7,6 @@ Servers copy every 30 s, and before each reading. Those with ACLs but without `v
 nothing, so each shows only what it has recorded as the leader.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import secrets

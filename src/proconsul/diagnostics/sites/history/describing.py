@@ -9,8 +9,6 @@ says so, and has the request's fields instead of a difference.
 See docs/design/diagnosis.md.
 """
 
-from __future__ import annotations
-
 import logging
 import secrets
 from collections.abc import Callable, Iterable, Iterator

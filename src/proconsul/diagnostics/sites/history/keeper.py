@@ -18,8 +18,6 @@ The finding `no-leader` is shown only for times that no leader has observed.
     a site runs Consul       it is unknown, with the finding `site-unreported`
 """
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 from collections.abc import Awaitable, Callable, Iterable, Iterator

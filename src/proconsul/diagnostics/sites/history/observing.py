@@ -13,8 +13,6 @@ their own.
 See docs/design/diagnosis.md.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import suppress

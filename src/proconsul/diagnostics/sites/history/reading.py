@@ -6,8 +6,6 @@ An entry names at most one service or peer, and a hidden one keeps only its caus
 reason needs the permission to read all services of its site, unless its cause is a `PlainCause`.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress

@@ -3,8 +3,6 @@
 A look is one sample of the findings. An episode is a finding with the time during which all samples had it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from typing import NamedTuple
 

@@ -4,8 +4,6 @@ An entry is routine only if it gives nobody new access, and takes none away. An 
 module does not know is never routine.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 
 from proconsul.domain.diagnosis import changes as c

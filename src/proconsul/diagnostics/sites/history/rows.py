@@ -3,8 +3,6 @@
 A key comes from a caller and may be a secret, so it is used only for the lookup.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import Any, TypeAlias
 

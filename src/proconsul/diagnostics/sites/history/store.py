@@ -11,8 +11,6 @@ The mark is written five minutes after a change, and less often the longer nothi
 time since the last mark is unknown.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Collection
 from contextlib import suppress

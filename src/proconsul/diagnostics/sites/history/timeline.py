@@ -15,8 +15,6 @@ A secondary keeps no history of other sites, so their gateways stay only in the 
 observed, because the timeline did not record services, and a time without a fault must not look healthy.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Iterator, Sequence
 from pathlib import Path

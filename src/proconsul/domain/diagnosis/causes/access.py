@@ -1,7 +1,5 @@
 """Settings that admit more than their ACLs suggest. New ones are refused, but existing ones keep working."""
 
-from __future__ import annotations
-
 from proconsul.domain.diagnosis.findings import Component, PlainCause, Severity
 from proconsul.domain.federation.remedies import investigate
 

@@ -3,8 +3,6 @@
 The servers of the primary find these if one of them has the settings `alerts`.
 """
 
-from __future__ import annotations
-
 from proconsul.domain.diagnosis.findings import Component, PlainCause, Severity
 from proconsul.domain.federation.remedies import investigate
 

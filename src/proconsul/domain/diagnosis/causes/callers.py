@@ -3,8 +3,6 @@
 `mesh why` and the path test find these before a call leaves its sidecar or ingress gateway.
 """
 
-from __future__ import annotations
-
 from proconsul.domain.diagnosis.causes import intentions
 from proconsul.domain.diagnosis.findings import (
     Cause,

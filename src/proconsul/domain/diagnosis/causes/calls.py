@@ -3,8 +3,6 @@
 `mesh why` and the path test find these, and `status` finds some for the upstreams of its machine.
 """
 
-from __future__ import annotations
-
 from proconsul.domain.diagnosis.causes import routes
 from proconsul.domain.diagnosis.findings import (
     Cause,

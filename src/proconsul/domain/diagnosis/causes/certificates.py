@@ -4,8 +4,6 @@
 critical once it has expired.
 """
 
-from __future__ import annotations
-
 from proconsul.domain.diagnosis.findings import (
     DATACENTER,
     Component,

@@ -4,8 +4,6 @@
 gateway to its backends have the causes of any other call.
 """
 
-from __future__ import annotations
-
 from proconsul.domain.diagnosis.findings import Cause, Component, Severity
 from proconsul.domain.federation.remedies import investigate, provided
 

@@ -3,8 +3,6 @@
 The datacenter that has made an invitation finds these, when it refuses a machine that has that invitation.
 """
 
-from __future__ import annotations
-
 from proconsul.domain.diagnosis.findings import Component, PlainCause, Severity
 from proconsul.domain.federation.remedies import investigate, provided, run
 

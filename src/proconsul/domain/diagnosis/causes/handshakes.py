@@ -3,8 +3,6 @@
 These remedies apply to your own CA. With the managed CA, the report says how to enrol the server again.
 """
 
-from __future__ import annotations
-
 from proconsul.domain.diagnosis.findings import (
     Component,
     Severity,

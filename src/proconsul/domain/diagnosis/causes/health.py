@@ -4,8 +4,6 @@ The servers compare their views of the federation. With the managed CA, each lea
 machines try a new connection and their tokens.
 """
 
-from __future__ import annotations
-
 from proconsul.compat.releases import BASELINE_VERSION
 from proconsul.domain.diagnosis.causes import certificates, routes
 from proconsul.domain.diagnosis.findings import (

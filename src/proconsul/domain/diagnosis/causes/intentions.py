@@ -3,8 +3,6 @@
 These say why the destination refuses a call that has arrived.
 """
 
-from __future__ import annotations
-
 from proconsul.domain.diagnosis.findings import (
     DATACENTER,
     PEER,

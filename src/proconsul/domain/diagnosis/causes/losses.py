@@ -3,8 +3,6 @@
 `federation what-if` predicts these, and prints their descriptions. Their remedies are precautions.
 """
 
-from __future__ import annotations
-
 from proconsul.domain.diagnosis.findings import (
     Cause,
     Component,

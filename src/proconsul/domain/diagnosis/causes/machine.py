@@ -3,8 +3,6 @@
 `status` and `setup` find these in the files, the units and the agent of the machine on which they run.
 """
 
-from __future__ import annotations
-
 from proconsul.domain.diagnosis.causes import routes, storage
 from proconsul.domain.diagnosis.findings import (
     DATACENTER,

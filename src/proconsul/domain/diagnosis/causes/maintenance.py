@@ -1,7 +1,5 @@
 """Instances that an operator has taken out of use."""
 
-from __future__ import annotations
-
 from proconsul.domain.diagnosis.findings import (
     DATACENTER,
     NODE,

@@ -3,8 +3,6 @@
 The remedies with a new token are shown for the dialer. The warnings may be intended.
 """
 
-from __future__ import annotations
-
 from proconsul.domain.diagnosis.causes import routes
 from proconsul.domain.diagnosis.findings import (
     DATACENTER,

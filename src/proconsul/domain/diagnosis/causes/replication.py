@@ -3,8 +3,6 @@
 The leader of each secondary datacenter copies data from the primary.
 """
 
-from __future__ import annotations
-
 from proconsul.domain.diagnosis.causes import routes, storage
 from proconsul.domain.diagnosis.findings import (
     DATACENTER,

@@ -3,8 +3,6 @@
 These say why a report about several datacenters or servers lacks a part.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from proconsul.domain.diagnosis.causes import routes

@@ -4,8 +4,6 @@ Servers find these by probing each datacenter, gateway and server. A fault of on
 warning while calls get around it, and critical otherwise.
 """
 
-from __future__ import annotations
-
 from proconsul.domain.diagnosis.causes import certificates, enrolment, handshakes, storage
 from proconsul.domain.diagnosis.findings import (
     DATACENTER,

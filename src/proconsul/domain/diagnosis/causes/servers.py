@@ -3,8 +3,6 @@
 The console's screen Servers shows these as advice.
 """
 
-from __future__ import annotations
-
 from proconsul.domain.diagnosis.causes import routes, storage
 from proconsul.domain.diagnosis.findings import (
     DATACENTER,

@@ -4,8 +4,6 @@ A server finds these by comparing the instances and the calls that the sites rep
 called if an upstream or a gateway leads to it, or if an intention allows a call to its name.
 """
 
-from __future__ import annotations
-
 from proconsul.domain.diagnosis.causes import health
 from proconsul.domain.diagnosis.findings import DATACENTER, SERVICE, Cause, Component, Severity
 from proconsul.domain.federation.remedies import investigate, run

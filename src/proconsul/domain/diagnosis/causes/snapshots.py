@@ -3,8 +3,6 @@
 `snapshot status` and the console's screen Servers show these.
 """
 
-from __future__ import annotations
-
 from proconsul.domain.diagnosis.causes import routes
 from proconsul.domain.diagnosis.findings import (
     Cause,

@@ -3,8 +3,6 @@
 Each server reports these itself, also without a leader.
 """
 
-from __future__ import annotations
-
 from proconsul.domain.diagnosis.findings import (
     DATACENTER,
     NODE,

@@ -3,8 +3,6 @@
 These say that measured calls fail, or why `mesh top` and the console lack the figures of a proxy.
 """
 
-from __future__ import annotations
-
 from proconsul.domain.diagnosis.findings import Cause, Component, Severity
 from proconsul.domain.federation.remedies import investigate, provided
 

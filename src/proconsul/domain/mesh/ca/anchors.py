@@ -14,8 +14,6 @@ recognises no forged leaf.
 See docs/design/envoy.md.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Sequence
 from typing import Annotated

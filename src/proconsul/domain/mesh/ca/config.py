@@ -4,8 +4,6 @@ They are in `CAConfiguration.config`, a map that users and servers write. Number
 durations may be text, nanoseconds or bytes (mapstructure's "weakly typed input").
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping
 from typing import Any, ClassVar

@@ -3,8 +3,6 @@
 See docs/design/tunnels.md.
 """
 
-from __future__ import annotations
-
 from msgspec import Struct
 
 from proconsul.domain.options import QueryMeta

@@ -10,8 +10,6 @@ services that it exposes and the `Hosts` of its config entry. An agent gets all 
 except those of servers.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from typing import TypeAlias

@@ -1,7 +1,5 @@
 """The name by which peers reach the servers of a datacenter (`agent/connect/uri_server.go`)."""
 
-from __future__ import annotations
-
 import re
 
 _SERVER_NAME = re.compile(r"server\.[^.]{1,255}\.peering\.[^.]{1,255}\.consul", re.IGNORECASE)

@@ -1,7 +1,5 @@
 """The certificate authority's structs (`agent/structs/connect_ca.go`)."""
 
-from __future__ import annotations
-
 from typing import Annotated, Any
 
 from msgspec import UNSET, Raw, UnsetType, field

@@ -1,7 +1,5 @@
 """The settings of Vault as the mesh's CA (`VaultCAProviderConfig`), beyond those of every provider."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from typing import Any, ClassVar

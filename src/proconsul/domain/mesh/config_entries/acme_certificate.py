@@ -5,8 +5,6 @@ The entry holds no secret. The result is the `inline-certificate` of the same na
 See docs/design/calls.md.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Iterator
 from hashlib import sha256

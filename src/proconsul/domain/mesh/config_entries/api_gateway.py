@@ -8,8 +8,6 @@ without that capability gets no such routes, and Consul gets a gateway without l
 Those versions add the post-quantum curve if TLS 1.3 is the minimum. We leave that to Envoy and OpenSSL.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from itertools import combinations

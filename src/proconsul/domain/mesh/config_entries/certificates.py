@@ -1,7 +1,5 @@
 """The config entries with the certificates that API gateways show to their callers."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from typing import Annotated, Self, override

@@ -1,7 +1,5 @@
 """The part of a config entry by which two versions, or the copies in two datacenters, are compared."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from proconsul.domain.mesh.config_entries import kinds as c

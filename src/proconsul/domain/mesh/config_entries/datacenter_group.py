@@ -7,8 +7,6 @@ later joins under its name, that datacenter wins in lookups, and inherits no int
 cannot be deleted while an intention names it.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Iterator, Set
 from typing import Self, override

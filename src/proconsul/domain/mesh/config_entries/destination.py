@@ -1,7 +1,5 @@
 """The `Destination` of `service-defaults`: addresses outside the mesh, behind a terminating gateway."""
 
-from __future__ import annotations
-
 import hashlib
 import re
 from collections.abc import Iterator

@@ -4,8 +4,6 @@ A record has the role of Terraform's state file. The command computes and compar
 servers merely store them. Records are portable, so Consul keeps them without reading them.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Annotated
 

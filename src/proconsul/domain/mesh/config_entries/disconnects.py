@@ -14,8 +14,6 @@ Proxies and branches get only `Meta`, to which a server adds the requests that a
 See docs/design/envoy.md.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Iterator, Mapping, Set
 from contextlib import suppress

@@ -4,8 +4,6 @@ Each kind is a subclass of `ConfigEntry` in a module of its own, and `kinds` has
 `state.config_graph` checks whether entries fit together.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from itertools import islice
 from typing import Annotated, Self

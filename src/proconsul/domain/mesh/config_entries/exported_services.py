@@ -3,8 +3,6 @@
 Like the peerings that it names, it belongs to one datacenter, and is never replicated.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Annotated, Self, override
 

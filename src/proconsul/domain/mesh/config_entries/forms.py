@@ -1,7 +1,5 @@
 """Creates config entries from a kind and a name, or from a user's JSON or HCL."""
 
-from __future__ import annotations
-
 import re
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The config entry `gateway-policy`, which Consul does not have (docs/design/calls.md)."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from ipaddress import ip_network
 from typing import override

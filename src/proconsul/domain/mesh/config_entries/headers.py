@@ -3,8 +3,6 @@
 The rules are stricter than Consul's. For one wrong name or variable, Envoy rejects all routes of a listener.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 

@@ -1,7 +1,5 @@
 """The config entry `http-route` (`agent/structs/config_entry_routes.go`, and `api/` for later fields)."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Annotated, Self, override
 

@@ -4,8 +4,6 @@ Consul's messages are kept. The further checks refuse what Envoy would reject, t
 of the port, and what could have no effect. Each function yields messages, in which `where` names the part.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from typing import TYPE_CHECKING

@@ -1,7 +1,5 @@
 """The config entry `ingress-gateway` (`agent/structs/config_entry_gateways.go`)."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Annotated, Any, Self, override
 

@@ -1,7 +1,5 @@
 """The TLS settings of an ingress gateway. A listener inherits the gateway's, and a service its listener's."""
 
-from __future__ import annotations
-
 from msgspec import UNSET, field
 
 from proconsul.domain.base import GoStruct

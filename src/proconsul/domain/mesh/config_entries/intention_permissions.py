@@ -3,8 +3,6 @@
 They follow `agent/structs/config_entry_intentions.go` of Consul 1.9 and later.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Annotated
 

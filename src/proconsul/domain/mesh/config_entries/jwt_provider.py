@@ -3,8 +3,6 @@
 Envoy verifies these tokens. They have nothing to do with the auth method `jwt`, which is for logins.
 """
 
-from __future__ import annotations
-
 import json
 from base64 import b64decode
 from collections.abc import Iterable, Iterator

@@ -3,8 +3,6 @@
 It checks neither the dates nor the issuer, which are the clients' concern. No message quotes the input.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator
 

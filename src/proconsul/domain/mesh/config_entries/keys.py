@@ -1,7 +1,5 @@
 """The key by which the state and the directories of files identify a config entry."""
 
-from __future__ import annotations
-
 from proconsul.domain.mesh.config_entries.entry import ConfigEntry
 from proconsul.util.gocase import go_lower
 

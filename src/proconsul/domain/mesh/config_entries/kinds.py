@@ -3,8 +3,6 @@
 Code that deals with several kinds can import their names and structs from here.
 """
 
-from __future__ import annotations
-
 from proconsul.domain.mesh.config_entries.acme_certificate import AcmeCertificateConfigEntry
 from proconsul.domain.mesh.config_entries.api_gateway import (
     API_GATEWAY,

@@ -1,7 +1,5 @@
 """The `LoadBalancer` of a `service-resolver`: how a proxy chooses among the healthy instances."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from proconsul.domain.base import GoStruct, Int64, Uint64

@@ -4,8 +4,6 @@ Each function yields error messages, in which `where` names the field. The rules
 because Envoy rejects a whole listener or route table for one wrong value.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 

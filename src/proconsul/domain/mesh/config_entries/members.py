@@ -1,7 +1,5 @@
 """How `shared-keys` and `datacenter-group` entries choose datacenters: by name, `*` or `AllBranches`."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Iterator
 

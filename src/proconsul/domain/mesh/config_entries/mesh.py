@@ -1,7 +1,5 @@
 """The config entry `mesh`: TLS and HTTP between all proxies (`api/config_entry_mesh.go`)."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from typing import Annotated, Self, override
 

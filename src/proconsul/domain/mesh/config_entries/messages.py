@@ -5,8 +5,6 @@ message is a byte field with msgpack inside (`MarshalBinary`). `proxy-defaults` 
 more.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any, Self, override
 

@@ -1,7 +1,5 @@
 """Config entries with a kind or fields that we lack. Replication passes them on unchanged."""
 
-from __future__ import annotations
-
 from typing import Annotated, Any, override
 
 from msgspec.structs import replace

@@ -4,8 +4,6 @@ A server answers the `request_for` a proxy with `resolve`. The proxy's agent, or
 the server itself, then computes the `merged` registration.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from functools import cache
 from typing import Any, TypeAlias

@@ -1,7 +1,5 @@
 """The config entry `route-policy`, which Consul does not have (docs/design/calls.md)."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from typing import override

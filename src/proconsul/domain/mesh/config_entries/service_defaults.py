@@ -1,7 +1,5 @@
 """The config entry `service-defaults` (`agent/structs/config_entry.go`)."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Annotated, Any, Self, override
 

@@ -7,8 +7,6 @@ add the ranking to a health response that has no passing instance, and the agent
 its own token.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from typing import Annotated, override

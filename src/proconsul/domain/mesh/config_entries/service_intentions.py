@@ -3,8 +3,6 @@
 Its rules are stricter than Consul's. If Envoy refuses one pattern, it keeps all of its former intentions.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from typing import Annotated, Self, override
 

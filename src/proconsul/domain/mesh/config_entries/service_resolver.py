@@ -1,7 +1,5 @@
 """The config entry `service-resolver` (`agent/structs/config_entry_discoverychain.go`)."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from typing import Annotated, override

@@ -1,7 +1,5 @@
 """The config entry `service-splitter` (`agent/structs/config_entry_discoverychain.go`)."""
 
-from __future__ import annotations
-
 import math
 import struct
 from collections.abc import Iterator

@@ -5,8 +5,6 @@ Consul does not have this kind. The keys and the state of the copies are in `dom
 See docs/design/replication.md.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from typing import Self, override
 

@@ -1,7 +1,5 @@
 """The references and statuses of gateways and routes (`agent/structs/config_entry_status.go`)."""
 
-from __future__ import annotations
-
 from typing import Annotated, Self, override
 
 from msgspec import Raw

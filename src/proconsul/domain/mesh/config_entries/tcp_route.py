@@ -1,7 +1,5 @@
 """The config entry `tcp-route` (`agent/structs/config_entry_routes.go`)."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Annotated, Self, override
 

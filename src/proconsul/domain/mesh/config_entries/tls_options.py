@@ -1,7 +1,5 @@
 """The versions, cipher suites and curves of TLS that config entries may ask of Envoy (`types/tls.go`)."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Annotated, Self
 

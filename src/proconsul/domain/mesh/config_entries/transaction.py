@@ -3,8 +3,6 @@
 It is also the command in the log. Consul has nothing like it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Annotated, Self, override
 

@@ -3,8 +3,6 @@
 Proxies never see these structs. The servers convert them to the free-form `config` of each upstream.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Annotated, Any, Self, TypeAlias
 

@@ -4,8 +4,6 @@
 overrides, and converts the result to the form for clients (`agent/consul/discoverychain/compile.go`).
 """
 
-from __future__ import annotations
-
 from itertools import product
 from typing import TypeAlias
 

@@ -6,8 +6,6 @@ The state checks the graph at every change of a config entry, so this module con
 fail. `compile` creates the API's response from the graph.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable, Container, Iterator, Sequence
 from typing import TypeAlias

@@ -1,7 +1,5 @@
 """Applies `service-failover` entries: to the graph of a discovery chain, and to DNS names."""
 
-from __future__ import annotations
-
 from collections.abc import Container, Sequence
 
 from msgspec.structs import replace

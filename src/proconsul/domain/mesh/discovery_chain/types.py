@@ -1,7 +1,5 @@
 """The structs of compiled chains for RPC and HTTP (`agent/structs/discovery_chain.go`)."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Annotated, Any, Protocol, Self

@@ -5,8 +5,6 @@ stored status, so proxies, the leader and diagnoses reach it independently. `con
 in Consul's terms, and `precedence` orders the routes of one listener.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterable, Mapping
 from dataclasses import dataclass, field, replace
 

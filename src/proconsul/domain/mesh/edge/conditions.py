@@ -21,8 +21,6 @@ ours, and name the remedy. The conditions have no transition times: the leader a
 If an invalid route demands a JWT, all requests that it might match get 500.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 
 from proconsul.domain.mesh.config_entries.api_gateway import API_GATEWAY, APIGatewayConfigEntry

@@ -7,8 +7,6 @@ A bound entry lists no routes for a listener that lacks its certificate or needs
 would serve it regardless.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress

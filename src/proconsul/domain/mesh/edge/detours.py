@@ -8,8 +8,6 @@ limited path's last segment. A rule that names the limited service itself is not
 See docs/design/calls.md.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterable, Mapping
 from typing import NamedTuple, TypeAlias
 

@@ -4,8 +4,6 @@ A pattern is a name, "*.suffix" or "*". Patterns and hosts are in lower case. Li
 follow the Kubernetes Gateway API.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterator
 
 from proconsul.domain.mesh.config_entries.api_gateway import APIGatewayListener

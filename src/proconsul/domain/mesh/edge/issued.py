@@ -6,8 +6,6 @@ certificate is replaced, even if the rest was copied from `config read`.
 See docs/design/calls.md.
 """
 
-from __future__ import annotations
-
 from hashlib import sha256
 
 from proconsul.domain.mesh.config_entries.acme_certificate import AcmeCertificateConfigEntry

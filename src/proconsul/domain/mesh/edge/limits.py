@@ -7,8 +7,6 @@ The lowest of the routes' `Limits` apply. A cluster for each route would multipl
 See docs/design/calls.md.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
 

@@ -16,8 +16,6 @@ Matching the protected route instead would let `/secret/../login` pass with the 
 See docs/design/calls.md.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterator, Sequence
 from dataclasses import replace
 from typing import NamedTuple, Self

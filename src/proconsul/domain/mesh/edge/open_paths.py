@@ -4,8 +4,6 @@ A gateway applies only the rule that takes a request, as Consul and the Gateway 
 copies the protection to narrower paths. For other routes, this module causes a warning.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, insort
 from collections.abc import Callable, Container, Iterator, Sequence
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """The sets of paths that routes and routers match, before and after a rewrite."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from dataclasses import dataclass

@@ -3,8 +3,6 @@
 By default, only hosts without any plaintext route are redirected, for which Consul responds with 404.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 

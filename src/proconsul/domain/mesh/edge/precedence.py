@@ -5,8 +5,6 @@ The specification leaves the rank of regular expressions open. Here they follow 
 precede prefixes, because the prefix `/` would otherwise hide them all.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field

@@ -11,8 +11,6 @@ Only rules decide which services are protected. If discovery chains did, the own
 the routes of another.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import NamedTuple, TypeAlias
 

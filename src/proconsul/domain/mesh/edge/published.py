@@ -13,8 +13,6 @@ that list. If the route lists `blog` and `static`:
 Routes without the command's mark follow every chain, as in Consul.
 """
 
-from __future__ import annotations
-
 import hashlib
 
 from msgspec.structs import replace

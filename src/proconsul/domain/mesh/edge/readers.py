@@ -1,7 +1,5 @@
 """Decides which gateways may read a private key: only those that serve its certificate."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import override
 

@@ -3,8 +3,6 @@
 Statuses and diagnoses use this, because servers do not translate routes. No reason quotes a value.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from itertools import product
 from typing import NamedTuple, Self

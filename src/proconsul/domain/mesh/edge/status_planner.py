@@ -6,8 +6,6 @@ changed. It does no I/O: `mesh.edge.statuses` commits the writes.
 See docs/design/calls.md.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from itertools import product
 from typing import NamedTuple, TypeAlias, cast

@@ -17,8 +17,6 @@ A provider that the override shares with the rule or the default needs the claim
 claim with the same path, only that of the override counts.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 
 from proconsul.domain.mesh.config_entries.api_gateway import APIGatewayListener

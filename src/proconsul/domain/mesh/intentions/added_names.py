@@ -4,8 +4,6 @@ Stored names are never checked. Consul and earlier releases accepted any, and th
 possible to rewrite, delete, replicate and restore.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 

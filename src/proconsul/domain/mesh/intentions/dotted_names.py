@@ -4,8 +4,6 @@ In `connect dial`, `-upstream` and `mesh why`, that is the service `plc` in `fac
 a service with a dot in its name, as in Consul. Unless such a service exists, the intention matches nothing.
 """
 
-from __future__ import annotations
-
 import re
 from typing import NamedTuple, Self
 

@@ -27,8 +27,6 @@ sources, denies the named service in all datacenters. There, a denial of a whole
 named service.
 """
 
-from __future__ import annotations
-
 import uuid
 from collections.abc import Container, Iterable, Iterator, Sequence
 

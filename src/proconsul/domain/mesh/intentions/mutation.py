@@ -4,8 +4,6 @@ Consul's leader leaves the validation to the state machine, so we must accept ex
 Our own leader writes whole entries, under the stricter rules of `service_intentions`.
 """
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from proconsul.domain.base import is_nil

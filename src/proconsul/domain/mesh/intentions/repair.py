@@ -4,8 +4,6 @@ An intention for one caller in one datacenter and one service in one datacenter 
 `-replace` it repairs any denial, and it opens nothing else.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container
 from typing import NamedTuple
 

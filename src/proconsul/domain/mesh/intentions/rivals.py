@@ -12,8 +12,6 @@ The functions take both forms, an `Intention` and a source of an entry. `called_
 cover a datacenter.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Hashable, Iterable, Iterator
 
 from msgspec import UNSET

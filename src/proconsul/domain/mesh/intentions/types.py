@@ -4,8 +4,6 @@ This module also has the rules that all servers must apply in the same way: prec
 matching.
 """
 
-from __future__ import annotations
-
 import hashlib
 import string
 from collections import defaultdict

@@ -8,8 +8,6 @@ A datacenter skips the comparison only if planned promotions alone lead from the
 to the current one.
 """
 
-from __future__ import annotations
-
 import hashlib
 import logging
 from collections.abc import Callable, Hashable, Iterator, Sequence

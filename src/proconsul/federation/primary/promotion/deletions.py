@@ -15,8 +15,6 @@ sends its deletions before it copies anything, and the first matching row decide
 A row that stays differs from the former primary's state, so `conflicts` saves it for the operator.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress

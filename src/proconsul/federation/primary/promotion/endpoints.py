@@ -1,7 +1,5 @@
 """The RPCs behind `federation promote` and `federation conflicts`, which Consul does not have."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from functools import partial
 

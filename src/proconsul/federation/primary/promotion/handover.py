@@ -7,8 +7,6 @@ The promotion begins with a handover record, from which a new leader resumes. Th
 in flight, and the target completes a round of every replicator that began after that.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Mapping

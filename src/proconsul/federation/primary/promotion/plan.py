@@ -1,7 +1,5 @@
 """Inspects all servers of the federation, and decides whether a datacenter can be promoted."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable, Iterator, Mapping
 from datetime import UTC, datetime

@@ -3,8 +3,6 @@
 See docs/design/envoy.md.
 """
 
-from __future__ import annotations
-
 from proconsul.domain.federation.exclusions import cut_machines, may_have_tunnel, revoked_services
 from proconsul.domain.federation.membership_rows import ListedMachine
 from proconsul.domain.mesh.ca.anchors import CERTIFIED_NAMES, GATEWAY_NAME, GATEWAY_NAMES

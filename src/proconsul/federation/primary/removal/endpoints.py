@@ -1,7 +1,5 @@
 """`Federation.Remove`, which Consul does not have. The primary's leader answers it."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Container, Iterable
 from functools import partial

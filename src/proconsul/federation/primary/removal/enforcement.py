@@ -4,8 +4,6 @@ A removal is one write to that record. Everything here follows from it and may b
 server, a new leader, a new primary and a datacenter that was cut off all reach the same result.
 """
 
-from __future__ import annotations
-
 import logging
 from typing import TYPE_CHECKING
 

@@ -1,7 +1,5 @@
 """Lists what a removal, a confinement or a revocation cannot take back, because machines keep their disks."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from proconsul.domain.enrolment.machines import (

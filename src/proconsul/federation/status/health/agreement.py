@@ -1,7 +1,5 @@
 """Compares what two servers believe about the federation. There is no I/O here."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from proconsul.domain.diagnosis.causes import health, routes

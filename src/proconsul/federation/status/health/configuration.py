@@ -1,7 +1,5 @@
 """Finds weak points in a configuration whose calls work today."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator
 from functools import lru_cache
 

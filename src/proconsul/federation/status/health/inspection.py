@@ -3,8 +3,6 @@
 Only servers may ask. They need no token, because the diagnosis has to work while tokens do not.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Callable, Iterator, Mapping
 from typing import TYPE_CHECKING

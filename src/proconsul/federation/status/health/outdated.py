@@ -8,8 +8,6 @@ An outdated agent is never credited with more than it announces, and a missing t
 any agent of ours can read. It still serves its own API as before.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable, Iterator, Sequence
 

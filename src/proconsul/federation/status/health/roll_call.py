@@ -1,7 +1,5 @@
 """Asks every machine that the membership record lists for this datacenter whether it works."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 

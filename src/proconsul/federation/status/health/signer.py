@@ -1,7 +1,5 @@
 """The findings about a datacenter that cannot sign for agents. Only its leader makes them."""
 
-from __future__ import annotations
-
 import asyncio
 
 from proconsul.domain.diagnosis.causes import health

@@ -1,7 +1,5 @@
 """The findings about servers' disks: awaited servers, other histories, and data that was set aside."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from proconsul.domain.diagnosis.causes import storage

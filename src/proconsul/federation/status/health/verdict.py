@@ -1,7 +1,5 @@
 """Inspects the servers that the probes have reached, and adds the findings to their datacenter's row."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from functools import partial

@@ -1,7 +1,5 @@
 """What a server last knew of other datacenters. Consul lacks these endpoints."""
 
-from __future__ import annotations
-
 from proconsul.acl.resolver import TokenResolver
 from proconsul.domain.federation import history as h
 from proconsul.federation.status.history.recorder import Recorder

@@ -1,7 +1,5 @@
 """The files of the history. They only serve diagnoses, so no problem with them stops a server."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

@@ -4,8 +4,6 @@ Every server runs it, with or without a leader. It does not diagnose, and `diagn
 keeps the findings over time.
 """
 
-from __future__ import annotations
-
 import asyncio
 
 from msgspec import field

@@ -9,8 +9,6 @@ A new name arrives within about 20 s. With ACLs, the lists stay as they are whil
 that is too long loses the end of the alphabet.
 """
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import itertools

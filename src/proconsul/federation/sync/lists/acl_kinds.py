@@ -3,8 +3,6 @@
 Each class reads one kind in the primary and in our own state. `acls` compares and writes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any, Protocol
 

@@ -5,8 +5,6 @@ differ. Only those rows are fetched whole, and committed in batches. `acl_kinds`
 to policies, roles or tokens.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager

@@ -3,8 +3,6 @@
 `federation.sync.follower` runs them if the site needs lists. Otherwise they only show its status in reports.
 """
 
-from __future__ import annotations
-
 from proconsul.domain.acl.requests import ACLReplicationStatus
 from proconsul.domain.federation.sync import RowKind
 from proconsul.domain.options import DCSpecificRequest

@@ -8,8 +8,6 @@ directory's record is a conflict, and an entry without its record belongs to no 
 `apply`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Iterable, Sequence

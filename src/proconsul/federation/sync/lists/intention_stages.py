@@ -19,8 +19,6 @@ before and after, so it has to be denied throughout. Denying an allowed call for
 This module only plans the writes.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
 

@@ -9,8 +9,6 @@ written with `config write`. A secondary that Consul 1.8 leads cannot copy sourc
 Consul.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Sequence

@@ -5,8 +5,6 @@ change their protocol one after the other. The plan replaces the linking entry b
 makes the changes, and writes the entry again. It never deletes an entry that the primary has.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any, TypeAlias
 

@@ -1,7 +1,5 @@
 """The queue of rumours. Each is sent a limited number of times, and new ones first."""
 
-from __future__ import annotations
-
 import math
 from bisect import insort
 from collections.abc import Callable

@@ -5,8 +5,6 @@ The presets are those of hashicorp/memberlist 0.2.2 (`config.go`). Consul change
 `gossip_wan`. The values of dev mode are in the agent's configuration.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from msgspec import Struct

@@ -3,8 +3,6 @@
 After each input, the owner takes the outputs, executes them in order, and calls `get_timer` again.
 """
 
-from __future__ import annotations
-
 import logging
 import math
 from collections.abc import Callable

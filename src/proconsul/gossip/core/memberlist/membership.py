@@ -8,8 +8,6 @@ to refute a rumour.
     ALIVE, SUSPECT --dead from itself--> LEFT --alive--> ALIVE
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Iterable, Iterator, Sequence
 

@@ -6,8 +6,6 @@ rings, and a node's neighbours are the next ones in both directions. Their union
 No message changes, and nodes that choose at random can share the pool (docs/design/gossip.md).
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, insort
 from collections.abc import Callable, Mapping
 from hashlib import sha256

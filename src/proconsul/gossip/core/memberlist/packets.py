@@ -1,7 +1,5 @@
 """Builds outgoing packets: adds rumours, compresses, adds a CRC or encrypts (`net.go`)."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 

@@ -4,8 +4,6 @@ Follows memberlist 0.2.2 `state.go` (`probeNode`) and Lifeguard. An unhealthy no
 peers that send no nack lower this node's own health score.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 from typing import Protocol

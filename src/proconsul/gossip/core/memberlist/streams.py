@@ -1,7 +1,5 @@
 """All exchanges of memberlist over streams. Each stream carries one message in each direction."""
 
-from __future__ import annotations
-
 import logging
 from collections import Counter, deque
 from collections.abc import Callable

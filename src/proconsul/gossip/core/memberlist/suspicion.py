@@ -4,8 +4,6 @@ The timeout of a suspicion shrinks when other nodes confirm it. A node that miss
 others more time.
 """
 
-from __future__ import annotations
-
 import math
 
 

@@ -3,8 +3,6 @@
 `streams` carries the tables, and decides when the next step runs.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from itertools import islice
 

@@ -1,7 +1,5 @@
 """One heap for all timers of a machine. Cancelled timers are removed from it only now and then."""
 
-from __future__ import annotations
-
 import heapq
 from collections.abc import Callable
 

@@ -1,7 +1,5 @@
 """Inputs and outputs of the machine: nodes, outputs and the delegate."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import lru_cache
 from ipaddress import IPv4Address, IPv6Address, ip_address

@@ -15,8 +15,6 @@ two sets of servers in one datacenter.
 See docs/design/gossip.md.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from proconsul.gossip.core.serf.events import MemberEvent, MemberEventKind

@@ -1,7 +1,5 @@
 """Settings of one Serf pool. The defaults are those of Serf 0.9.4 with Consul's changes (`lib/serf.go`)."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from typing import Final
 

@@ -6,8 +6,6 @@
     ToN 2010 (adjustment term).
 """
 
-from __future__ import annotations
-
 import math
 import operator
 from collections import deque

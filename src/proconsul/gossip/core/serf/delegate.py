@@ -1,7 +1,5 @@
 """Translates memberlist's callbacks for Serf (Serf 0.9.4 `*delegate.go`)."""
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Callable, Mapping, Sequence
 from itertools import islice

@@ -1,7 +1,5 @@
 """The outputs of the Serf machine, in addition to memberlist's."""
 
-from __future__ import annotations
-
 from enum import Enum
 
 import msgspec

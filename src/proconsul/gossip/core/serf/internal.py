@@ -3,8 +3,6 @@
 Their names begin with `_serf_`: ping (its ack is the response), conflict, and four for gossip keys.
 """
 
-from __future__ import annotations
-
 from base64 import b64encode
 from typing import TYPE_CHECKING, Final
 

@@ -3,8 +3,6 @@
 Serf 0.9.4 has three such clocks: for members, events and queries (`lamport.go`, `serf.go`).
 """
 
-from __future__ import annotations
-
 from msgspec import Struct
 
 # Beyond `_FREE_MAX`, one message advances a clock by at most `_LEAD_MAX`. Times have 64 bits, and a forged

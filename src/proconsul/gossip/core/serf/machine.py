@@ -6,8 +6,6 @@ step. `node` changes the state of the node; this module has the inputs, the time
 leave.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 
 from proconsul.gossip.core.memberlist import JoinDone, LeaveDone, MemberlistOutput

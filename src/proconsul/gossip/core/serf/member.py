@@ -1,7 +1,5 @@
 """A member of the cluster, as Serf's users see it."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from enum import IntEnum
 from typing import override

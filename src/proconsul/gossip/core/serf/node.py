@@ -4,8 +4,6 @@ Follows Serf 0.9.4 `serf.go`, without its vote about two nodes with the same nam
 because the node that loses would stop its gossip.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Mapping
 from enum import Enum

@@ -1,7 +1,5 @@
 """Queries to the cluster and their responses (Serf 0.9.4 `query.go`, and parts of `serf.go`)."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Final

@@ -1,7 +1,5 @@
 """Rejoins the nodes in the snapshot at the start, and failed members from time to time."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from proconsul.gossip.core.serf.node import SerfNode

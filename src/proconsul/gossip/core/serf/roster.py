@@ -14,8 +14,6 @@ notify_join changes every state to ALIVE. Memberlist knows who is reachable. Int
 time, say who meant to leave.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 from enum import Enum, auto

@@ -6,8 +6,6 @@
 This module converts lines to state and back. `gossip` reads and writes the file.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from typing import Final

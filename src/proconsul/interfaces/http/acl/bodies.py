@@ -1,7 +1,5 @@
 """Decodes ACL rows from request bodies (`UnmarshalJSON` in structs/acl.go)."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from msgspec import Raw

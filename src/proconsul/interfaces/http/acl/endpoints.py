@@ -1,7 +1,5 @@
 """Bootstrap, policies and roles below `/v1/acl/`, and what all its handlers share."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

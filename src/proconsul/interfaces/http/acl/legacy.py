@@ -3,8 +3,6 @@
 A legacy token is identified by its secret. Only the primary datacenter stores legacy tokens.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Logins, auth methods and binding rules. Each datacenter has its own, so writes obey `?dc=`."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from functools import partial

@@ -1,7 +1,5 @@
 """The routes that explain ACL rules, which Consul does not have: those of a token, and those of a text."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Any
 

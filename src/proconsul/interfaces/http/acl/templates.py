@@ -1,7 +1,5 @@
 """Shows the templated policies. They are built in, so the agent answers by itself."""
 
-from __future__ import annotations
-
 from functools import partial
 
 from proconsul.domain.acl import types as t

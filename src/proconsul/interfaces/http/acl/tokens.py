@@ -1,7 +1,5 @@
 """`/v1/acl/token`, `/v1/acl/tokens`, and what a token allows (`agent/acl_endpoint.go`)."""
 
-from __future__ import annotations
-
 from functools import partial
 
 from msgspec import UNSET

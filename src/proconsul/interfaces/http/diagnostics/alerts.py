@@ -1,7 +1,5 @@
 """The test of the receivers of alerts. Consul has none."""
 
-from __future__ import annotations
-
 from proconsul.domain.diagnosis.alert_test import AlertTestRequest
 from proconsul.domain.errors import UnknownMethodError
 from proconsul.interfaces.http.api import HttpApi

@@ -1,7 +1,5 @@
 """The reports on API gateways, which Consul lacks."""
 
-from __future__ import annotations
-
 from proconsul.diagnostics.edge.collector import report_edge
 from proconsul.diagnostics.edge.url import UrlExplainer, parse_request
 from proconsul.diagnostics.explanation.facts import MeshCall

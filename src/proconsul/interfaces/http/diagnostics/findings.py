@@ -1,7 +1,5 @@
 """The findings of all sites, as JSON and for Prometheus. Consul has neither (docs/design/diagnosis.md)."""
 
-from __future__ import annotations
-
 import time
 
 from proconsul.diagnostics.sites.exposition import expose_findings

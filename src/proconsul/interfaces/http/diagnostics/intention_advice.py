@@ -1,7 +1,5 @@
 """`/v1/internal/intentions`: advice for commands and the console. Consul does not have it."""
 
-from __future__ import annotations
-
 from proconsul.diagnostics import intention_advice
 from proconsul.diagnostics.inventory.client import InventoryClient
 from proconsul.domain.mesh.intentions.repair import DeniedCall

@@ -3,8 +3,6 @@
 `routes` loads this module with the first request, since most agents never need it.
 """
 
-from __future__ import annotations
-
 from datetime import UTC, datetime
 from functools import partial
 

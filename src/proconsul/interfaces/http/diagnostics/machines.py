@@ -1,7 +1,5 @@
 """`GET /v1/operator/machines`, which may ask all datacenters."""
 
-from __future__ import annotations
-
 import msgspec
 
 from proconsul.diagnostics.inventory.client import InventoryClient

@@ -1,7 +1,5 @@
 """`/v1/internal/mesh/why`, which Consul does not have."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING

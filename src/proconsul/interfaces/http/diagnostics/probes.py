@@ -1,7 +1,5 @@
 """The matrix, the path test, and the reports on servers and peers."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 

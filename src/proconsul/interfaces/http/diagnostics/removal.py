@@ -1,7 +1,5 @@
 """The endpoint of `federation remove`, which Consul does not have."""
 
-from __future__ import annotations
-
 from msgspec.structs import asdict
 
 from proconsul.diagnostics.inventory.client import InventoryClient

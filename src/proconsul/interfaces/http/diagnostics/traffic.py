@@ -1,7 +1,5 @@
 """The measured calls of all datacenters, which Consul lacks."""
 
-from __future__ import annotations
-
 from functools import partial
 
 from proconsul.diagnostics.inventory.client import InventoryClient

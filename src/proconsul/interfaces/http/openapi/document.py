@@ -12,8 +12,6 @@ return 500 for many invalid requests, so those tests recognise an unhandled exce
 log.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections import defaultdict

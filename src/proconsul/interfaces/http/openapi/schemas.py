@@ -5,8 +5,6 @@
 component, so that a client can read an object, change it, and write it back.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from datetime import datetime, timedelta
 from enum import Enum

@@ -1,7 +1,5 @@
 """Serves the description. It is the same for all agents of a release, so it needs no token."""
 
-from __future__ import annotations
-
 from functools import cache
 
 import msgspec

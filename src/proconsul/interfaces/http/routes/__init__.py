@@ -1,7 +1,5 @@
 """All operations of the HTTP API. Each is declared once, in a module of this package (docs/design/rpc.md)."""
 
-from __future__ import annotations
-
 from proconsul.agent.agent import Agent
 from proconsul.config.runtime import RuntimeConfig
 from proconsul.interfaces.http import unsupported

@@ -1,7 +1,5 @@
 """The operations for the tokens and rules from before Consul 1.4."""
 
-from __future__ import annotations
-
 from proconsul.domain.acl.legacy import ACL
 from proconsul.interfaces.http.acl import endpoints, legacy
 from proconsul.interfaces.http.operation import (

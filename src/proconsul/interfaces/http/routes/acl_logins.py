@@ -1,7 +1,5 @@
 """The operations for logins, auth methods and binding rules, and for examining ACLs."""
 
-from __future__ import annotations
-
 from proconsul.domain.acl.enforce import ACLAuthorizationRequest, ACLAuthorizationResponse
 from proconsul.domain.acl.requests import (
     ACLLoginParams,

@@ -1,7 +1,5 @@
 """The operations for ACL policies, roles and templates."""
 
-from __future__ import annotations
-
 from proconsul.domain.acl.types import ACLPolicy, ACLPolicyListStub, ACLRole, ACLTemplateVariables
 from proconsul.interfaces.http.acl import endpoints, templates
 from proconsul.interfaces.http.operation import (

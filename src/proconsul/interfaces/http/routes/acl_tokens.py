@@ -1,7 +1,5 @@
 """The operations for ACL tokens."""
 
-from __future__ import annotations
-
 from proconsul.domain.acl.types import ACLToken, ACLTokenListStub
 from proconsul.interfaces.http.acl import endpoints, tokens
 from proconsul.interfaces.http.operation import (

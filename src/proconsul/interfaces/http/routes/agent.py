@@ -1,7 +1,5 @@
 """The operations for the agent itself."""
 
-from __future__ import annotations
-
 from typing import Literal
 
 from proconsul.interfaces.http import agent

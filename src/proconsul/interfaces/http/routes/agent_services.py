@@ -1,7 +1,5 @@
 """The operations for the services and checks of one agent."""
 
-from __future__ import annotations
-
 from typing import Literal
 
 from proconsul.domain.catalog.definitions import CheckDefinition, ServiceBody

@@ -1,7 +1,5 @@
 """The operations for the catalog."""
 
-from __future__ import annotations
-
 from proconsul.domain.catalog.types import (
     DeregisterRequest,
     Node,

@@ -1,7 +1,5 @@
 """The operations for config entries and discovery chains."""
 
-from __future__ import annotations
-
 from proconsul.domain.base import Uint64
 from proconsul.domain.mesh.config_entries.directories import DirectoryRecords
 from proconsul.domain.mesh.config_entries.entry import ConfigEntry

@@ -1,7 +1,5 @@
 """The operations for network coordinates."""
 
-from __future__ import annotations
-
 from proconsul.domain.catalog.coordinate import (
     CoordinateUpdateRequest,
     DatacenterMap,

@@ -1,7 +1,5 @@
 """The operations for user events."""
 
-from __future__ import annotations
-
 from proconsul.interfaces.http import ops
 from proconsul.interfaces.http.operation import (
     BYTES,

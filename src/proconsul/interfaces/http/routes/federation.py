@@ -1,7 +1,5 @@
 """The operations for changing a federation."""
 
-from __future__ import annotations
-
 from proconsul.domain.diagnosis.alert_test import AlertTestReport
 from proconsul.domain.enrolment.invitations import CreatedInvitation, InvitationSummary
 from proconsul.domain.federation.arrival import KINDS, ArrivalReport

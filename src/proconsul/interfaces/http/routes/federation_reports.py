@@ -1,7 +1,5 @@
 """The operations for reports about a federation."""
 
-from __future__ import annotations
-
 from proconsul.domain.catalog.types import CheckServiceNode
 from proconsul.domain.diagnosis.history import HistoryReport
 from proconsul.domain.diagnosis.site_report import FindingsReport

@@ -1,7 +1,5 @@
 """The operations for the health of instances."""
 
-from __future__ import annotations
-
 from proconsul.domain.catalog.types import CheckServiceNode, HealthCheck
 from proconsul.interfaces.http import health
 from proconsul.interfaces.http.operation import (

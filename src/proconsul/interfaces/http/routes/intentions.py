@@ -1,7 +1,5 @@
 """The operations for intentions."""
 
-from __future__ import annotations
-
 from typing import Literal
 
 from proconsul.domain.mesh.intentions.types import Intention

@@ -1,7 +1,5 @@
 """The operations for profiles and for the description of the API."""
 
-from __future__ import annotations
-
 from typing import Annotated, Any
 
 from msgspec import Meta

@@ -1,7 +1,5 @@
 """The operations for keys, transactions and sessions."""
 
-from __future__ import annotations
-
 from proconsul.domain.base import Uint64
 from proconsul.domain.kv.session import Session
 from proconsul.interfaces.http import kv, session, txn

@@ -1,7 +1,5 @@
 """The operations for the agents' CA and the enrolled machines."""
 
-from __future__ import annotations
-
 from proconsul.domain.enrolment.agent_ca import RotationStatus
 from proconsul.domain.enrolment.token_claims import ClaimResult, TokenClaim
 from proconsul.domain.federation.machines import MachineList, RevocationReport

@@ -1,7 +1,5 @@
 """The operations for the mesh's CA, its certificates and its virtual IPs."""
 
-from __future__ import annotations
-
 from proconsul.domain.mesh.ca.types import CAConfiguration, IssuedCert
 from proconsul.domain.mesh.virtual_ips import ManualVIPsRequest
 from proconsul.interfaces.http import connect, coordinate, virtual_ips

@@ -1,7 +1,5 @@
 """The operations for Raft, autopilot, snapshots and gossip keys."""
 
-from __future__ import annotations
-
 from proconsul.domain.base import Uint64
 from proconsul.domain.operator.restore import RestoreReport
 from proconsul.domain.operator.types import (

@@ -1,7 +1,5 @@
 """The operations for the console and for Consul's UI."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from proconsul.domain.catalog.types import NodeInfo

@@ -1,7 +1,5 @@
 """The query parameters that several operations have."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 from typing import Annotated
 

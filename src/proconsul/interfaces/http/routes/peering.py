@@ -1,7 +1,5 @@
 """The operations for cluster peering."""
 
-from __future__ import annotations
-
 from proconsul.domain.peering.requests import (
     EstablishRequest,
     Export,

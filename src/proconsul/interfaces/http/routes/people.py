@@ -1,7 +1,5 @@
 """The operations for people."""
 
-from __future__ import annotations
-
 from proconsul.domain.mesh.ca.people import PersonList, PersonRemovalReport
 from proconsul.interfaces.http import people
 from proconsul.interfaces.http.operation import PRESENCE, ApiOperation, QueryParameter

@@ -1,7 +1,5 @@
 """The operations for prepared queries."""
 
-from __future__ import annotations
-
 from proconsul.domain.base import Uint64
 from proconsul.domain.queries.types import PreparedQuery
 from proconsul.interfaces.http import prepared_query

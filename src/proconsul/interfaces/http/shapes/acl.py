@@ -1,7 +1,5 @@
 """The bodies of the routes about ACLs."""
 
-from __future__ import annotations
-
 from proconsul.domain.acl.effective import EffectiveRule, Trial
 from proconsul.domain.acl.types import ACLPolicy, ACLRole, ACLToken
 from proconsul.domain.base import GoStruct

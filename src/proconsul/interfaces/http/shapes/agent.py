@@ -1,7 +1,5 @@
 """The bodies of the routes about one agent, its services and its events."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from msgspec import Struct, field

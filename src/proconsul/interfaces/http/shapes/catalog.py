@@ -1,7 +1,5 @@
 """The bodies of prepared queries, keys and transactions."""
 
-from __future__ import annotations
-
 from msgspec import UnsetType
 
 from proconsul.domain.base import GoStruct

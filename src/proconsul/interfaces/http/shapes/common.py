@@ -1,7 +1,5 @@
 """Bodies that several areas of the API share."""
 
-from __future__ import annotations
-
 from msgspec import field
 
 from proconsul.domain.base import GoStruct

@@ -1,7 +1,5 @@
 """The bodies of the routes about the service mesh."""
 
-from __future__ import annotations
-
 from datetime import datetime
 from typing import Any
 

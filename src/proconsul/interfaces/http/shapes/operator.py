@@ -1,7 +1,5 @@
 """The bodies of the routes for operators of a datacenter or a federation."""
 
-from __future__ import annotations
-
 from datetime import datetime
 from typing import Annotated, Any
 

@@ -1,7 +1,5 @@
 """The bodies of the summaries for the console and for Consul's UI."""
 
-from __future__ import annotations
-
 from msgspec import field
 
 from proconsul.domain.base import GoStruct

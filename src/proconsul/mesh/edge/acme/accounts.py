@@ -4,8 +4,6 @@ They are records, which no API shows and which are not replicated. A new primary
 an account is not stored, because the CA finds it by the key.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from msgspec import Struct

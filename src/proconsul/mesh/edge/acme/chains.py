@@ -3,8 +3,6 @@
 The root is not checked: the clients of a gateway decide which roots they trust.
 """
 
-from __future__ import annotations
-
 from itertools import pairwise
 from typing import NamedTuple
 

@@ -4,8 +4,6 @@ Each conversation has its own thread and deadline, and keeps no state. The gatew
 of the account, so nothing is published during an order.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from datetime import datetime, timedelta

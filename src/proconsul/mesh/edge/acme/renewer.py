@@ -9,8 +9,6 @@ not a pause that the CA demands. If the leader fails between the CA's response a
 certificate is ordered after the backoff.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable

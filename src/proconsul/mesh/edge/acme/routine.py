@@ -1,7 +1,5 @@
 """The leader routine that runs a `Renewer` for each `acme-certificate`, and reports their metrics."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import defaultdict
 from functools import partial

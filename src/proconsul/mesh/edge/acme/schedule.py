@@ -3,8 +3,6 @@
 All that a decision depends on is in the two entries, so a new leader or a new primary continues the schedule.
 """
 
-from __future__ import annotations
-
 import math
 
 from msgspec.structs import replace

@@ -7,8 +7,6 @@ Any request is repeated after a transient failure, because an abandoned order ma
 certificates of a week. The CA acts on a signed request only once, since its nonce works only once.
 """
 
-from __future__ import annotations
-
 import asyncio
 import ssl
 from functools import partial

@@ -1,7 +1,5 @@
 """Finds the faults of the certificates that gateways show, and of their renewal. There is no I/O here."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from functools import partial
 

@@ -1,7 +1,5 @@
 """The RPC `Edge.Describe`, and the warnings about the edge in `federation status`."""
 
-from __future__ import annotations
-
 from functools import partial
 
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """Finds the faults of gateways, routes and policies. It evaluates no backend, and does no I/O."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 
 from proconsul.domain.catalog.types import INGRESS_GATEWAY

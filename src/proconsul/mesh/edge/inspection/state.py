@@ -1,7 +1,5 @@
 """Binds all gateways of a datacenter with the functions that their proxies use. There is no I/O here."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from typing import TypeVar

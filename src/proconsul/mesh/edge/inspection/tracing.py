@@ -3,8 +3,6 @@
 The steps name the route and the rule, but no value of a match, which may be a secret. There is no I/O here.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Sequence
 

@@ -6,8 +6,6 @@ placeholder, which the first authorizer replaces. It denies the requests whose r
 See docs/design/calls.md.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from envoy.config.rbac.v3.rbac_pb2 import Permission

@@ -5,8 +5,6 @@ its own. Weights are therefore `runtime_fraction`s. Envoy draws one random numbe
 compares it with the threshold of each route in turn, so the thresholds are cumulative.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from copy import deepcopy
 from itertools import accumulate

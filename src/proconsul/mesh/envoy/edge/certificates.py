@@ -8,8 +8,6 @@ their common name gets the gateway's certificate from the mesh, as in Consul. If
 certificate's names fail, and Envoy may refuse new TLS settings or a new `gateway-policy` for the port.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import NamedTuple
 

@@ -5,8 +5,6 @@ that account, and a renewal changes nothing in the gateways. A route cannot copy
 path into a body in all supported Envoys, so a constant script does that. It runs only for these routes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 
 from envoy.config.core.v3.base_pb2 import DataSource

@@ -8,8 +8,6 @@ load balancer could choose its address. A service gets a single address in `X-Fo
 take the wrong end of a list.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Sequence
 from ipaddress import ip_network

@@ -13,8 +13,6 @@ without an agent, and datacenters whose catalog the gateway cannot read.
 Evaluating those intentions at the gateway would miss rewrites.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from http import HTTPStatus
 from typing import NamedTuple, Self

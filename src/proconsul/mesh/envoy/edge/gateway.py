@@ -4,8 +4,6 @@ The gateway accepts calls from outside of the mesh, and calls services under its
 routes to listeners itself, and so never waits for the statuses that the leader stores.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 

@@ -4,8 +4,6 @@ All filter chains of a port follow the same routes (RDS). So a connection sees n
 was retired (docs/design/envoy.md), and a browser may use one connection for all hosts of a certificate.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from copy import deepcopy
 

@@ -7,8 +7,6 @@ any change. Each condition of the router is therefore translated into one for th
 protected rule by omitting it.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 

@@ -11,8 +11,6 @@ A rate limit counts a request before its token is checked, and does not count pr
 refills no bucket.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from copy import deepcopy

@@ -4,8 +4,6 @@ A redirect leads to the port of the TLS listener, with a preference for 443. Req
 and whose host has no plaintext route, follow the routes of port 443, or else of the lowest TLS port.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 
 from envoy.config.route.v3.route_components_pb2 import (

@@ -12,8 +12,6 @@ Envoy can close only whole filter chains. So an HTTP stream continues after its 
 is deleted, unless the backend's sidecar closes it.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field

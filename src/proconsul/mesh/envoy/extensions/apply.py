@@ -10,8 +10,6 @@ together. `ext-authz` is never optional. The old listener serves until an extens
 up to two minutes for the download of a Wasm module.
 """
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import Iterator, Sequence
 

@@ -1,7 +1,5 @@
 """Adds the filter of one extension to the filter chains of a listener."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from functools import cache
 

@@ -1,7 +1,5 @@
 """Translates the arguments of extensions into the settings of Envoy's filters and access logs."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple

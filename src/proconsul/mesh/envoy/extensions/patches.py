@@ -1,7 +1,5 @@
 """Sets and clears the fields of Envoy's resources by their paths, for `builtin/property-override`."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from difflib import get_close_matches
 from typing import Any

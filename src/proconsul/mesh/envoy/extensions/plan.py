@@ -12,8 +12,6 @@ closed:
 The proxies of an extension's target service skip that extension.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 
 from msgspec import Struct

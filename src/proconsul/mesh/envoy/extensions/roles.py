@@ -1,7 +1,5 @@
 """Finds the direction and the upstreams of each resource of a proxy, by which extensions select it."""
 
-from __future__ import annotations
-
 import re
 from collections import defaultdict
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """`connect envoy` against an agent's HTTP stand-in, up to the hand-over to Envoy."""
 
-from __future__ import annotations
-
 import http.server
 import json
 import re

@@ -1,7 +1,5 @@
 """Keeps the clouds' libraries away from this machine's credentials and metadata services."""
 
-from __future__ import annotations
-
 import os
 from functools import cache
 from pathlib import Path

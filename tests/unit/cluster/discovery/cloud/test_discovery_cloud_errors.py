@@ -1,8 +1,6 @@
 """What becomes of clouds' refusals, garbage and silence: one clear line, no secret, no thread that
 holds anything up."""
 
-from __future__ import annotations
-
 import json
 import threading
 from pathlib import Path

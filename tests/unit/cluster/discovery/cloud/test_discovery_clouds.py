@@ -1,7 +1,5 @@
 """Clouds' providers: botocore and libcloud's real drivers against stand-ins of the clouds' HTTP APIs."""
 
-from __future__ import annotations
-
 import builtins
 import json
 import re

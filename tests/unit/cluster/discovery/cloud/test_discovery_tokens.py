@@ -1,8 +1,6 @@
 """Clouds that are asked for an access token first, Google and Azure, and Scaleway, Alibaba and
 Packet: libcloud's real connections, with real keys, against stand-ins of the APIs."""
 
-from __future__ import annotations
-
 import base64
 import json
 from collections.abc import Callable

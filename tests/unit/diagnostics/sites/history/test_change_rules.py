@@ -1,7 +1,5 @@
 """The limits, the copies and the descriptions of who did what (docs/design/diagnosis.md)."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 from random import Random

@@ -1,7 +1,5 @@
 """A catalog that keeps changing costs a followed server only its budget (docs/design/diagnosis.md)."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """How histories are recorded, limited, stored and filtered, without servers (docs/design/diagnosis.md)."""
 
-from __future__ import annotations
-
 import time
 from pathlib import Path
 

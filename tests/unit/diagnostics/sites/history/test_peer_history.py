@@ -1,7 +1,5 @@
 """Followers report the streams of the leader, and the history has the findings and bundles of peers."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

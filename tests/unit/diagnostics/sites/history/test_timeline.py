@@ -1,7 +1,5 @@
 """The timeline of release 0.3.0 becomes episodes. `tests/golden/releases` has one that it really wrote."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

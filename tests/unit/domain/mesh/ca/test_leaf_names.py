@@ -1,5 +1,3 @@
-from __future__ import annotations
-
 import pytest
 
 from proconsul.domain.mesh.ca.spiffe import LeafNameError, leaf_dns_name

@@ -1,7 +1,5 @@
 """SPIFFE ids and common names, with the reference's own cases (agent/connect/*_test.go)."""
 
-from __future__ import annotations
-
 import pytest
 
 from proconsul.domain.mesh.ca import config as ca_config

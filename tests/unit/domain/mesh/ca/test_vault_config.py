@@ -1,7 +1,5 @@
 """Settings for Vault as the mesh's CA that must be refused, without their secrets in the message."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

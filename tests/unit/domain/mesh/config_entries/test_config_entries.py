@@ -1,7 +1,5 @@
 """Config entries: decoding, rules, forms, messages, permissions."""
 
-from __future__ import annotations
-
 import re
 from datetime import UTC, datetime
 from typing import Any, override

@@ -1,7 +1,5 @@
 """Discovery chains: what entries make of a name (cases of Consul's compile_test.go)."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Intentions: precedence, what matches, what is valid, the hash."""
 
-from __future__ import annotations
-
 from typing import override
 
 import pytest

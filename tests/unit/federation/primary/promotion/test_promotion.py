@@ -1,7 +1,5 @@
 """Promotions between real servers: nothing acknowledged is lost or unreported, and one primary remains."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from pathlib import Path

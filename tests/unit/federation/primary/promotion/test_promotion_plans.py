@@ -1,7 +1,5 @@
 """Which facts about the servers refuse a promotion of `dc2`, and which only cause a warning."""
 
-from __future__ import annotations
-
 import asyncio
 from types import SimpleNamespace
 from typing import Any

@@ -1,7 +1,5 @@
 """Which of a former primary's deletions the new one repeats. All others are conflicts."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

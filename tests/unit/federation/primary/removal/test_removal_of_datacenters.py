@@ -1,7 +1,5 @@
 """`Federation.Remove` among real servers in this process."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 from contextlib import nullcontext

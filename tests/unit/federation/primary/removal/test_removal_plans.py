@@ -1,7 +1,5 @@
 """What `Federation.Remove` refuses and reports, on a leader in memory with given servers."""
 
-from __future__ import annotations
-
 from contextlib import nullcontext
 from types import SimpleNamespace
 from typing import Any

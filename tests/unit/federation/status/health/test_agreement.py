@@ -1,7 +1,5 @@
 """Which differences between the beliefs of two servers are faults."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """What status says about the histories and disks of a datacenter's servers."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 import pytest

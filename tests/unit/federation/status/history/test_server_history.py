@@ -1,7 +1,5 @@
 """Real servers remember other datacenters and their services, with ACLs in default deny."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """State transitions and conversations of memberlist machines on a simulated network."""
 
-from __future__ import annotations
-
 import random
 import time
 from typing import Any

@@ -1,7 +1,5 @@
 """Suspicion maths, broadcast queue, awareness, timers, scaling."""
 
-from __future__ import annotations
-
 import pytest
 
 from proconsul.gossip.core.memberlist.broadcast import BroadcastQueue, retransmit_limit

@@ -1,7 +1,5 @@
 """The parts of the serf machine that decide alone: roster, rings, clocks, snapshot, coordinates."""
 
-from __future__ import annotations
-
 import logging
 import math
 import random

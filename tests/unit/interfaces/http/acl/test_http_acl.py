@@ -1,7 +1,5 @@
 """`/v1/acl/` and the agent's own tokens on an agent in memory."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 from unittest.mock import AsyncMock

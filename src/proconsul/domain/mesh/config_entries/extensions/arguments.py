@@ -1,7 +1,5 @@
 """The blocks that the arguments of several extensions have in common. The names are Consul's."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import NamedTuple, override
 

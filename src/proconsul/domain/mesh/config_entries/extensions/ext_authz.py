@@ -5,8 +5,6 @@ identity, and the caller's metadata stay first, and the router stays last. A new
 `StatPrefix` or `StatusOnError` closes no open connection, unlike other changes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import override
 

@@ -1,7 +1,5 @@
 """Decodes and validates the arguments of any extension. Import it only when there is one."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 
 from msgspec.structs import astuple

@@ -1,7 +1,5 @@
 """The arguments of `builtin/otel-access-logging`, as Consul's manual describes them."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any, override
 

@@ -6,8 +6,6 @@ have it only if our mesh gateway has ended their TLS, and the service has no `Ma
 notices a Wasm file that was missing only after a restart.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from typing import Any, override

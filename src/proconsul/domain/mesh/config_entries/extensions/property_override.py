@@ -1,7 +1,5 @@
 """The arguments of `builtin/property-override`. Paths and values are checked where Envoy's types are."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any, override
 

@@ -3,8 +3,6 @@
 This works for invalid arguments, too, because a proxy has to know what to deny.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from typing import Any
 

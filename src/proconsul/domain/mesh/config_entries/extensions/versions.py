@@ -1,7 +1,5 @@
 """Version constraints in the syntax of hashicorp/go-version, such as `>= 1.26, < 2` or `~> 1.40.0`."""
 
-from __future__ import annotations
-
 import operator
 import re
 
