@@ -98,6 +98,7 @@ def find_violations(sources: Iterable[tuple[str, str]]) -> Iterator[Violation]:
                 yield Violation(path, statement.lineno, message)
         if path.startswith(PACKAGE):
             yield from _duplicate_classes(path, module, class_paths)
+            yield from _lazy_imports_in_fields(path, module)
         if path.startswith(PACKAGE) and not path.startswith(LINUX_USERS):
             yield from _linux_calls(path, text)
         if path.startswith(API_USERS):
@@ -188,6 +189,22 @@ def _duplicate_classes(path: str, module: ast.Module, seen: dict[str, str]) -> I
             if first_path != path:
                 message = f"rename {node.name}: {first_path} has a class of that name"
                 yield Violation(path, node.lineno, message)
+
+
+def _lazy_imports_in_fields(path: str, module: ast.Module) -> Iterator[Violation]:
+    """Yields the fields that defeat a lazy import. Structs, named tuples and protocols evaluate them."""
+    lazy = {
+        alias.asname or alias.name
+        for node in module.body
+        if isinstance(node, ast.Import | ast.ImportFrom) and node.is_lazy
+        for alias in node.names
+    }
+    for node in module.body:
+        if lazy and isinstance(node, ast.ClassDef) and (node.bases or node.decorator_list):
+            for field in (row for row in node.body if isinstance(row, ast.AnnAssign)):
+                if any(getattr(part, "id", "") in lazy for part in ast.walk(field.annotation)):
+                    message = "this loads a lazy import: quote the annotation, or drop `lazy`"
+                    yield Violation(path, field.lineno, message)
 
 
 def _url_literals(path: str, text: str) -> Iterator[Violation]:

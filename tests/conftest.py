@@ -7,20 +7,18 @@ import os
 import sys
 from collections.abc import Generator, Iterator
 from contextlib import AbstractContextManager
-from typing import TYPE_CHECKING
 
 import pytest
 from hypothesis import HealthCheck, settings
 
 from proconsul.runtime.clients import client
 from proconsul.runtime.scheduler import budget_s
+from proconsul.testing.worlds import NetnsNetwork, running_world
 from tests.support import peers
-
-if TYPE_CHECKING:
-    from proconsul.dev.network import Network
-    from proconsul.dev.spec import WorldSpec
-    from proconsul.dev.world import World
-    from proconsul.testing.worlds import Worlds
+lazy from proconsul.dev.network import Network
+lazy from proconsul.dev.spec import WorldSpec
+lazy from proconsul.dev.world import World
+lazy from proconsul.testing.worlds import Worlds
 
 pytest_plugins = (
     "pytester",
@@ -102,7 +100,6 @@ def _no_current_request() -> None:
 @pytest.fixture(scope="session")
 def worlds() -> Worlds:
     """Worlds that are still starting: these tests measure how long a federation needs."""
-    from proconsul.testing.worlds import NetnsNetwork, running_world
 
     def start(spec: WorldSpec, network: Network | None = None) -> AbstractContextManager[World]:
         if network is None:

@@ -18,7 +18,7 @@ _HANDWRITTEN = {"kv": "proconsul.client.kv"}
 _IMPORTS = """
 import builtins
 from collections.abc import Mapping, Sequence
-from typing import IO, TYPE_CHECKING, Any
+from typing import IO, Any
 
 from proconsul.client.call import ApiCall, ApiGroup, flag, operation
 from proconsul.client.call import as_bytes, as_none, json_body, object_body, raw_body
@@ -29,16 +29,10 @@ _MODELS_IMPORT = "\nlazy from proconsul.client import models\n"
 _GROUP_PROPERTY = """
     @property
     def {group}(self) -> {name}[ClientT]:
-        from {module} import {name}
-
         return {name}(self)
 """
 _GROUPS = '''"""The groups of operations."""
 
-from typing import TYPE_CHECKING
-
-
-if TYPE_CHECKING:
 {imports}
 
 class ApiGroups[ClientT]:
@@ -50,21 +44,8 @@ calls: ApiGroups[None] = ApiGroups()
 '''
 _MODELS = '''"""The objects in requests and responses. Each is imported on first use."""
 
-from importlib import import_module
-from typing import TYPE_CHECKING
-
-_MODULES = {modules}
-__all__ = {names}
-
-if TYPE_CHECKING:
 {imports}
-else:
-
-    def __getattr__(name: str) -> type:
-        if name not in _MODULES:
-            raise AttributeError(f"module {{__name__!r}} has no attribute {{name!r}}")
-        globals()[name] = getattr(import_module(f"{{__name__}}.{{_MODULES[name]}}"), name)
-        return globals()[name]
+__all__ = {names}
 '''
 
 
@@ -102,8 +83,8 @@ def _api_package(methods: dict[str, list[str]]) -> dict[str, str]:
     for group in sorted(methods):
         name = f"{group.title().replace('_', '')}Operations"
         module = _HANDWRITTEN.get(group, f"proconsul.client.api.{group}")
-        imports += f"    from {module} import {name}\n"
-        properties += _GROUP_PROPERTY.format(group=group, name=name, module=module)
+        imports += f"lazy from {module} import {name}\n"
+        properties += _GROUP_PROPERTY.format(group=group, name=name)
         if group not in _HANDWRITTEN:
             body = f"class {name}[ClientT](ApiGroup[ClientT]):\n" + "\n".join(methods[group])
             if "def list(" in body:
@@ -129,10 +110,10 @@ def _models_package(schemas: Json, users: dict[str, list[str]]) -> dict[str, str
         for group, body in classes.items()
     }
     imports = "".join(
-        f"    from proconsul.client.models.{group} import {name}\n"
+        f"lazy from proconsul.client.models.{group} import {name}\n"
         for name, group in modules.items()
     )
-    index = _MODELS.format(modules=modules, names=list(modules), imports=imports)
+    index = _MODELS.format(names=list(modules), imports=imports)
     return files | {"models/__init__.py": index}
 
 

@@ -9,6 +9,7 @@ from contextlib import closing
 from pathlib import Path
 
 import pytest
+from cryptography import x509
 
 from tests.interop.agent_support import THEIRS, Agents, synced
 
@@ -137,8 +138,6 @@ def test_the_intended_differences_from_consul_remain(agent: str, tmp_path: Path)
 
 
 def test_the_made_up_authority_is_ours(tmp_path: Path) -> None:
-    from cryptography import x509
-
     for command, maker in (
         ([sys.executable, "-m", "proconsul.cli.main"], "proconsul"),
         ([str(_CONSUL)], "HashiCorp Inc."),

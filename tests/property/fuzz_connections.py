@@ -6,8 +6,13 @@ from collections.abc import Awaitable, Callable
 from types import SimpleNamespace
 from typing import Any
 
+from envoy.service.discovery.v3 import discovery_pb2
+
 from proconsul.federation.transport.wan_transport import WanTransport
 from proconsul.interfaces.http.routes import build_api
+from proconsul.mesh.envoy.resources import CLUSTER, ENDPOINT
+from proconsul.mesh.xds.requests import decode_request
+from proconsul.mesh.xds.subscriptions import Subscriptions
 from proconsul.net.http import HttpServer
 from proconsul.net.http.protocol import HttpConnection
 from proconsul.net.stream import StreamError
@@ -18,6 +23,7 @@ from proconsul.wire import raft
 from tests.property.fuzz_inputs import GOLDEN, Target
 from tests.support.blocking import run_blocking
 from tests.support.configs import runtime_config
+from tests.support.http_fake_agent import FakeAgent
 from tests.support.memory_stream import memory_pair
 
 _SOURCE = ("127.0.0.9", 7946)
@@ -82,8 +88,6 @@ class _HttpTransport:
 
 
 async def _http(data: bytes) -> None:
-    from tests.support.http_fake_agent import FakeAgent
-
     agent: Any = FakeAgent()
     api = build_api(agent, runtime_config())
     failures: list[dict[str, Any]] = []
@@ -144,12 +148,6 @@ def connections() -> list[Target]:
 
 
 def _xds() -> Target:
-    from envoy.service.discovery.v3 import discovery_pb2
-
-    from proconsul.mesh.envoy.resources import CLUSTER, ENDPOINT
-    from proconsul.mesh.xds.requests import decode_request
-    from proconsul.mesh.xds.subscriptions import Subscriptions
-
     def run(data: bytes) -> None:
         subscriptions = Subscriptions()
         for _ in range(2):

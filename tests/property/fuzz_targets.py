@@ -62,6 +62,7 @@ from proconsul.gossip.core.serf import Serf, SerfConfig
 from proconsul.gossip.core.serf.snapshot import parse_address, replay
 from proconsul.interfaces.http.acl import bodies as acl_bodies
 from proconsul.net.http import syntax
+from proconsul.proto import subscribe_pb2
 from proconsul.rpc.grpc.call import GrpcError
 from proconsul.rpc.yamux.core import SessionCore, YamuxConfig
 from proconsul.server.grpc.messages import subject_of
@@ -106,7 +107,7 @@ def targets() -> list[Target]:
         *_rpc(),
         Target(
             "grpc.subscribe",
-            lambda data: subject_of(proto.parse(proto.subscribe_pb2.SubscribeRequest, data)),
+            lambda data: subject_of(proto.parse(subscribe_pb2.SubscribeRequest, data)),
             [b"\x08\x01\x52\x05\x0a\x03web"],
             (WireError, GrpcError),
         ),

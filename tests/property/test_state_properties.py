@@ -11,6 +11,7 @@ from proconsul.domain.log.messages import MessageType, encode_command
 from proconsul.state.errors import FsmError
 from proconsul.state.fsm import Fsm
 from proconsul.util.steps import run_to_completion
+from proconsul.wire.msgpack import pack
 
 _SETTINGS = settings(max_examples=150, deadline=None)
 
@@ -112,8 +113,6 @@ def test_any_log_entry_is_applied_or_refused(type_: int, body: bytes) -> None:
     max_leaves=15,
 ))  # fmt: skip
 def test_any_shape_is_applied_or_refused(type_: int, body: object) -> None:
-    from proconsul.wire.msgpack import pack
-
     try:
         data = pack(body)
     except OverflowError, ValueError:

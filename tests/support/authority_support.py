@@ -14,6 +14,7 @@ from proconsul.domain.federation.membership import Membership
 from proconsul.domain.federation.roles import Roles
 from proconsul.domain.log.messages import MessageType, encode_command
 from proconsul.domain.mesh.ca import types as ca
+from proconsul.domain.mesh.ca.config import DEFAULTS
 from proconsul.domain.mesh.ca.spiffe import AgentId, SpiffeServiceId
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.domain.root_renewal import PROBATION_S
@@ -153,8 +154,6 @@ class Datacenter:
 
     async def rotate(self, **config: Any) -> None:
         """New settings; by default with a new key."""
-        from proconsul.domain.mesh.ca.config import DEFAULTS
-
         given = config or {"PrivateKey": key_pem_of(generate())}
         await self.ca.update_configuration(
             ca.CAConfiguration(provider="consul", config={**DEFAULTS, **given})

@@ -9,7 +9,7 @@ import random
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from proconsul.agent.access import AgentAccess
 from proconsul.agent.certificate_reporter import CertificateReporter
@@ -48,10 +48,8 @@ from proconsul.runtime.scope import TaskScope
 from proconsul.settings.agent import AgentConfig
 from proconsul.telemetry.metrics import Metrics
 from proconsul.util.errors import ProconsulError
-
-if TYPE_CHECKING:
-    from proconsul.federation.status.status_report import FederationStatus
-
+lazy from proconsul.agent.remote_exec import RemoteExec
+lazy from proconsul.federation.status.status_report import FederationStatus
 
 log = logging.getLogger("proconsul.agent")
 
@@ -333,8 +331,6 @@ class Agent:
 
     def _execute(self, event: FiredEvent) -> None:
         """Run the command that an operator sent with this event."""
-        from proconsul.agent.remote_exec import RemoteExec
-
         runner = RemoteExec(self.settings.identity, self.core.call, self.tokens)
         _ = self.scope.spawn("remote-exec", runner.run(event))
 

@@ -10,6 +10,7 @@ from proconsul.domain.mesh.ca.types import IssuedCert
 from proconsul.gossip.core.serf import QueryEvent
 from proconsul.mesh.ca.leaf import LeafManager
 from proconsul.runtime.scope import TaskScope
+lazy from proconsul.pki.descriptions import describe_certificates
 
 WAITING_MAX = 32
 """Further queries are dropped, since every member of the pool can send them."""
@@ -67,10 +68,6 @@ def _page(
 ) -> bytes:
     own: dict[str, held.HeldCertificate] = {}
     for pem, kind in loaded:
-        from proconsul.pki.descriptions import (
-            describe_certificates,
-        )  # agents without TLS never load X.509
-
         rows = describe_certificates(pem, kind)
         # A certificate of auto_encrypt comes with the mesh's CAs, which the servers already report.
         for row in rows[:1] if kind == held.AUTO_ENCRYPT else rows:

@@ -10,7 +10,6 @@ import logging
 import time
 from collections.abc import Callable
 from datetime import UTC, datetime, timedelta
-from typing import TYPE_CHECKING
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -27,9 +26,8 @@ from proconsul.settings.telemetry import CertificateTelemetry
 from proconsul.telemetry.metrics import Metrics
 from proconsul.util.errors import ProconsulError
 from proconsul.util.validity import WARN_BEFORE
-
-if TYPE_CHECKING:
-    from proconsul.state.connect import ConnectQueries
+lazy from proconsul.pki.certificates import load_certificate
+lazy from proconsul.state.connect import ConnectQueries
 
 log = logging.getLogger("proconsul.agent.certificates")
 
@@ -272,8 +270,6 @@ def _text(moment: datetime) -> str:
 
 
 def _read(pem: str) -> Certificate:
-    from proconsul.pki.certificates import load_certificate
-
     found = load_certificate(pem)
     subject = found.subject.rfc4514_string() or f"serial {found.serial_number:x}"
     return Certificate(

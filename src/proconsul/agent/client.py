@@ -8,7 +8,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
 from contextlib import suppress
 from functools import partial
 from operator import eq
-from typing import TYPE_CHECKING, Any, cast
+from typing import Any, cast
 
 import msgspec
 
@@ -61,10 +61,9 @@ from proconsul.settings.agent import AgentConfig
 from proconsul.telemetry.metrics import Metrics
 from proconsul.util.address import Address, host_port
 from proconsul.util.errors import ProconsulError
-
-if TYPE_CHECKING:
-    from proconsul.federation.status.status_report import FederationStatus
-    from proconsul.federation.transport.gateway_federation import Federation
+lazy from proconsul.enrolment.agent_ca.server_keys import ServerKeys
+lazy from proconsul.federation.status.status_report import FederationStatus
+lazy from proconsul.federation.transport.gateway_federation import Federation
 
 log = logging.getLogger("proconsul.client")
 
@@ -132,8 +131,6 @@ class ClientCore:
         self._hints = {"role-hints": RoleHints(self._fetch_primary)}
         self.server_keys = None
         if config.agent_ca.enabled and self.tls and config.data_path:
-            from proconsul.enrolment.agent_ca.server_keys import ServerKeys  # it loads X.509
-
             source = config.addresses.rpc_bind[0]
             self.server_keys = keys = ServerKeys(
                 identity=identity,
@@ -433,8 +430,6 @@ class ClientCore:
                 "this client's server runs Consul: run this on a server of proconsul"
             ) from None
         await load("proconsul.federation.status.status_report")
-        from proconsul.federation.status.status_report import FederationStatus
-
         return msgspec.json.decode(report.document, type=FederationStatus)
 
     def share_status(self, _report: Callable[[str], Awaitable[FederationStatus]]) -> None:

@@ -6,7 +6,7 @@ an agent works with either of them and does not ask which one it has.
 """
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
-from typing import TYPE_CHECKING, Protocol
+from typing import Protocol
 
 from proconsul.acl.resolver import TokenResolver
 from proconsul.agent.call_limit import CallLimit
@@ -23,10 +23,8 @@ from proconsul.rpc.etag import ConditionalReader
 from proconsul.rpc.snapshot_stream import SnapshotBody
 from proconsul.rpc.table import Method, RequestT, ResponseT
 from proconsul.settings.agent import AgentConfig
-
-if TYPE_CHECKING:
-    from proconsul.federation.status.status_report import FederationStatus
-    from proconsul.federation.transport.gateway_federation import Federation
+lazy from proconsul.federation.status.status_report import FederationStatus
+lazy from proconsul.federation.transport.gateway_federation import Federation
 
 
 class AgentCore(Protocol):
@@ -47,7 +45,7 @@ class AgentCore(Protocol):
     lan: GossipPool
     wan: GossipPool | None
     """None on clients, and on servers of a single datacenter."""
-    federation: Federation | None
+    federation: "Federation | None"  # noqa: UP037 - the import stays lazy
     """The route through mesh gateways; None on clients, and where servers reach each other directly."""
     on_lan_event: Callable[[PoolEvent], None]
     """Is called with every event of the LAN pool, after the core has seen it."""

@@ -30,6 +30,7 @@ from proconsul.rpc.dialer import DialStage, HopError
 from proconsul.runtime.scope import TaskScope, gather_in_order
 from proconsul.runtime.single_flight import SingleFlight
 from proconsul.util.errors import ProconsulError
+lazy from proconsul.pki.certificates import facts_of
 
 PAUSE_S = 0.2
 WAITING_MAX = 32
@@ -83,8 +84,6 @@ class SelfChecker:
             self._waiting -= 1
 
     async def _check(self) -> SelfCheck:
-        from proconsul.pki.certificates import facts_of  # agents without TLS never load X.509
-
         assert self._core.tls is not None
         now_s = time.time()
         validity = facts_of(self._core.tls.certificate_pem).validity

@@ -6,7 +6,6 @@ See docs/design/envoy.md.
 import asyncio
 import logging
 from collections.abc import Callable, Iterable, Iterator
-from typing import TYPE_CHECKING
 
 from msgspec import msgpack
 
@@ -26,9 +25,7 @@ from proconsul.rpc import methods
 from proconsul.rpc.caller import RpcCaller
 from proconsul.runtime.scope import TaskScope, run_concurrently
 from proconsul.util.errors import ProconsulError
-
-if TYPE_CHECKING:
-    from proconsul.mesh.traffic.reader import EnvoyReader
+lazy from proconsul.mesh.traffic.reader import EnvoyReader
 
 log = logging.getLogger("proconsul.agent")
 

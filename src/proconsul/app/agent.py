@@ -16,7 +16,6 @@ import time
 from collections.abc import Callable, Sequence
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 import uvloop
 
@@ -44,6 +43,7 @@ from proconsul.app.telemetry import declare_key_metrics, metric_names, pushes
 from proconsul.config.reload import reloadable
 from proconsul.config.runtime import RuntimeConfig
 from proconsul.config.tls import tls_config
+from proconsul.enrolment.auto_encrypt import AutoEncrypt
 from proconsul.runtime import memory, systemd
 from proconsul.runtime.open_files import AGENT_FILES, allow_open_files
 from proconsul.runtime.scope import TaskScope
@@ -53,14 +53,27 @@ from proconsul.telemetry.host_metrics import HostMetrics
 from proconsul.telemetry.metrics import Metrics
 from proconsul.telemetry.runtime_metrics import RuntimeMetrics
 from proconsul.util.errors import ConfigError, ProconsulError
-
-if TYPE_CHECKING:
-    from proconsul.app.dns import DnsInterface
-    from proconsul.audit.calls import RpcAudit
-    from proconsul.enrolment.agent_ca.client import CertificateRenewer
-    from proconsul.enrolment.auto_encrypt import AutoEncrypt
-    from proconsul.enrolment.declarations.reporter import DeclarationReporter
-    from proconsul.enrolment.token_recovery.keeper import TokenKeeper
+lazy from proconsul.app import auto_encrypt, last_seen
+lazy from proconsul.app.agent_ca import (
+    create_rejoiner,
+    create_renewer,
+    create_reporter,
+    create_token_keeper,
+    enable_readmission,
+    is_confirmed_server,
+    watch_promotions,
+    watch_replacement,
+)
+lazy from proconsul.app.audit import attach_audit
+lazy from proconsul.app.auto_config import configured
+lazy from proconsul.app.dns import DnsInterface, start_dns
+lazy from proconsul.app.invitation import enrol_once
+lazy from proconsul.app.server_core import ServerCore
+lazy from proconsul.audit.calls import RpcAudit
+lazy from proconsul.cluster.unfinished_migration import check_directory
+lazy from proconsul.enrolment.agent_ca.client import CertificateRenewer
+lazy from proconsul.enrolment.declarations.reporter import DeclarationReporter
+lazy from proconsul.enrolment.token_recovery.keeper import TokenKeeper
 
 log = logging.getLogger("proconsul.agent")
 
@@ -81,13 +94,9 @@ def run(
             log_warnings(warnings)
         allow_open_files(AGENT_FILES)
         if config.auto_config.enabled:
-            from proconsul.app.auto_config import configured
-
             gc.enable()  # the wait for a server has no limit
             config = uvloop.run(configured(config))
         if config.agent_ca.invitation:
-            from proconsul.app.invitation import enrol_once
-
             gc.enable()
             enrol_once(config)
         return uvloop.run(_Process(config, fallback).run())
@@ -129,8 +138,6 @@ class _Process:
     async def run(self) -> int:
         config = self._config
         if config.agent_ca.enabled:
-            from proconsul.cluster.unfinished_migration import check_directory
-
             check_directory(Path(config.data_dir), config.datacenter)
         self._tokens.load(build.agent_tokens(config), self._tokens.read())
         settings = build.runtime_config(config, self._tokens)
@@ -212,10 +219,6 @@ class _Process:
                 metrics=metrics,
                 limit=limit,
             )
-        # Clients do not load this, since it is most of the program and there are many of them.
-        from proconsul.app import last_seen
-        from proconsul.app.server_core import ServerCore
-
         settings = build.server_config(config)
         if (data_dir := settings.state_dir) is not None:
             if config.limits_rejoin_age:
@@ -232,15 +235,11 @@ class _Process:
 
     async def _start_audit(self, agent: Agent) -> None:
         if self._config.audit.sinks:
-            from proconsul.app.audit import attach_audit
-
             self._audit = attach_audit(agent, self._config)
             await self._audit.log.start()
 
     async def _get_certificate(self, agent: Agent) -> bool:
         """False if the process was asked to stop before there was one."""
-        from proconsul.app import auto_encrypt
-
         self._automatic = auto_encrypt.create(self._config, agent, self._joining.resolver)
         getting = self._scope.spawn("auto-encrypt", self._automatic.obtain())
         await self._shutdown.wait(agent, getting)
@@ -253,7 +252,6 @@ class _Process:
         config = self._config
         if not config.agent_ca.enabled:
             return None
-        from proconsul.app.agent_ca import create_renewer
 
         def reload() -> None:
             assert agent.core.tls is not None
@@ -264,13 +262,6 @@ class _Process:
         return create_renewer(config, agent, reload)
 
     def _keep_credentials(self, agent: Agent, renewer: CertificateRenewer) -> None:
-        from proconsul.app.agent_ca import (
-            create_rejoiner,
-            enable_readmission,
-            is_confirmed_server,
-            watch_replacement,
-        )
-
         rejoiner = create_rejoiner(self._config, agent, renewer)
         _ = self._scope.supervise("certificate-renewal", partial(renewer.run, self._replaced))
         if self._config.server:
@@ -301,8 +292,6 @@ class _Process:
     async def _serve_dns(self, agent: Agent) -> None:
         addresses = self._config.addresses
         if addresses.dns or (self._config.server and (addresses.grpc or addresses.grpc_tls)):
-            from proconsul.app.dns import start_dns
-
             self._dns = await start_dns(agent, self._config, lambda: self._tokens.dns)
 
     async def _serve_http(self, agent: Agent) -> bool:
@@ -367,12 +356,6 @@ class _Process:
         if self._automatic is not None:
             self._automatic.start(agent.connect.leaves, agent.cache, scope)
         if config.agent_ca.enabled and config.acl.enabled:
-            from proconsul.app.agent_ca import (
-                create_reporter,
-                create_token_keeper,
-                watch_promotions,
-            )
-
             self._reporter = create_reporter(config, agent)
             _ = scope.supervise("declarations", self._reporter.run)
             self._keeper = create_token_keeper(config, agent, self._reporter.trigger)

@@ -4,7 +4,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, cast
+from typing import cast
 
 from proconsul.agent.agent import Agent
 from proconsul.agent.certificates import Use
@@ -28,11 +28,12 @@ from proconsul.rpc import methods
 from proconsul.rpc.dialer import Destination
 from proconsul.rpc.table import Empty
 from proconsul.settings.agent import AgentConfig
-
-if TYPE_CHECKING:
-    from proconsul.agent.client import ClientCore
-    from proconsul.app.server import Server
-    from proconsul.app.server_core import ServerCore
+lazy from proconsul.agent.client import ClientCore
+lazy from proconsul.app.server import Server
+lazy from proconsul.app.server_core import ServerCore
+lazy from proconsul.enrolment.agent_ca import signing
+lazy from proconsul.enrolment.agent_ca.readmission import ReadmissionClient
+lazy from proconsul.federation.membership.exchange import ExchangeError
 
 
 def create_renewer(
@@ -44,8 +45,6 @@ def create_renewer(
     issue = None
     assert tls is not None
     if config.server:
-        from proconsul.enrolment.agent_ca import signing
-
         issue = partial(signing.issue, cast("ServerCore", core).server.context)
     metric = "consul.agent.tls.ca.expiry"
     agent.certificates.uses.append(Use("agent CA", metric, AGENT_CA, lambda: tls.authority_pems[0]))
@@ -99,8 +98,6 @@ def create_rejoiner(
 
 def enable_readmission(agent: Agent, renewer: CertificateRenewer) -> None:
     """Lets a server get a certificate from any other that has retired its root."""
-    from proconsul.enrolment.agent_ca.readmission import ReadmissionClient
-
     server = cast("ServerCore", agent.core).server
     exchange = server.federation_parts.membership_exchange
     assert server.tls is not None
@@ -185,7 +182,5 @@ def create_token_keeper(
 
 
 async def _try_exchange(server: Server, to: Destination) -> None:
-    from proconsul.federation.membership.exchange import ExchangeError  # clients do not load it
-
     with suppress(ExchangeError):
         await server.federation_parts.membership_exchange.exchange_with(to)

@@ -2,7 +2,7 @@
 
 import time
 from functools import partial
-from typing import TYPE_CHECKING, cast
+from typing import cast
 
 from proconsul.agent.agent import Agent
 from proconsul.audit import outcomes
@@ -11,10 +11,8 @@ from proconsul.audit.log import AuditEvent, AuditLog
 from proconsul.domain.federation.membership_changes import MembershipChange
 from proconsul.settings.agent import AgentConfig
 from proconsul.util.address import host_port
-
-if TYPE_CHECKING:
-    from proconsul.app.server_core import ServerCore
-    from proconsul.rpc.grpc.call import GrpcCall
+lazy from proconsul.app.server_core import ServerCore
+lazy from proconsul.rpc.grpc.call import GrpcCall
 
 
 def attach_audit(agent: Agent, config: AgentConfig) -> RpcAudit:

@@ -13,6 +13,7 @@ from proconsul.net.dns_exchange import DnsError, lookup_host
 from proconsul.rpc.client.insecure import InsecureCaller
 from proconsul.settings.agent import AgentConfig
 from proconsul.util.address import Address
+lazy from proconsul.app.auto_config import server_addresses
 
 log = logging.getLogger("proconsul.agent.auto-config")
 
@@ -31,8 +32,6 @@ class ServerFinder:
         if known:
             return [server.address for server in known]
         if config.auto_config.enabled:
-            from proconsul.app.auto_config import server_addresses
-
             return await server_addresses(config)
         join = config.join_lan
         entries = list(join.retry_join)

@@ -42,6 +42,7 @@ from proconsul.settings.agent import AgentConfig
 from proconsul.util.errors import ConfigError, ListenError, NewerDataError
 from proconsul.util.listing import some_names
 from proconsul.util.redact import redact_credentials, redact_keys
+lazy from proconsul.raft.core.types import RaftError
 
 log = logging.getLogger("proconsul.agent")
 
@@ -149,8 +150,6 @@ class ConfigFallback:
             return False
         if isinstance(error, ListenError):
             return not any(error.address in found for found in listeners_of(copy.config).values())
-        from proconsul.raft.core.types import RaftError  # `validate` must not load Raft.
-
         cause: BaseException | None = error
         while cause is not None:
             if isinstance(cause, RaftError | NewerDataError):

@@ -9,7 +9,7 @@ import logging
 from contextlib import aclosing
 from contextvars import Context
 from functools import cached_property
-from typing import TYPE_CHECKING, cast
+from typing import cast
 
 from proconsul.agent.agent import Agent
 from proconsul.app.secure_ports import SecurePorts
@@ -23,16 +23,19 @@ from proconsul.settings.agent import AgentConfig
 from proconsul.settings.http import UnixSockets
 from proconsul.util import socket_paths
 from proconsul.util.errors import ConfigError
-
-if TYPE_CHECKING:
-    from proconsul.app.dns import DnsInterface
-    from proconsul.app.server import Server
-    from proconsul.app.server_core import ServerCore
-    from proconsul.audit.calls import RpcAudit
-    from proconsul.mesh.dataplane.balancing import Balancer
-    from proconsul.mesh.xds.server import XdsServer
-    from proconsul.rpc.grpc.call import GrpcCall
-    from proconsul.rpc.grpc.public import PublicServer
+lazy from proconsul.app.dns import DnsInterface
+lazy from proconsul.app.peer_port import serve_peers
+lazy from proconsul.app.server import Server
+lazy from proconsul.app.server_core import ServerCore
+lazy from proconsul.app.xds import start_xds
+lazy from proconsul.audit.calls import RpcAudit
+lazy from proconsul.mesh.dataplane.balancing import Balancer
+lazy from proconsul.mesh.dataplane.calls import PublicCalls
+lazy from proconsul.mesh.dataplane.services import PublicServices
+lazy from proconsul.mesh.xds.server import XdsServer
+lazy from proconsul.rpc.grpc.call import GrpcCall
+lazy from proconsul.rpc.grpc.public import DELTA_ADS, PublicServer
+lazy from proconsul.rpc.grpc.service import GrpcMethod
 
 log = logging.getLogger("proconsul.agent")
 
@@ -95,8 +98,6 @@ class GrpcInterface:
                 has_tls = bool(self._secure and with_tls)
                 log.info("Started gRPC server: addresses=%s tls=%s", addresses, has_tls)
             if config.peering_port:
-                from proconsul.app.peer_port import serve_peers
-
                 await serve_peers(self._server, self._agent.connect.leaves, ports)
             await asyncio.Event().wait()
 
@@ -124,8 +125,6 @@ class GrpcInterface:
         finally:
             unsubscribe()
         await load("proconsul.app.xds")
-        from proconsul.app.xds import start_xds
-
         balancer = self._balancer if serves_dataplanes(self._config) else None
         self._xds = start_xds(
             agent=self._agent,
@@ -143,22 +142,14 @@ class GrpcInterface:
 
     @cached_property
     def _balancer(self) -> Balancer:
-        from proconsul.mesh.dataplane.balancing import Balancer
-
         balancer = Balancer(self._server.context, self._server.ready_servers)
         _ = Context().run(self._scope.supervise, "xds-balancing", balancer.run)
         return balancer
 
     @cached_property
     def _public(self) -> PublicServer:
-        from proconsul.rpc.grpc.public import DELTA_ADS, PublicServer
-        from proconsul.rpc.grpc.service import GrpcMethod
-
         methods = [GrpcMethod(DELTA_ADS, self._serve_xds)]
         if serves_dataplanes(self._config) and self._dns is not None:
-            from proconsul.mesh.dataplane.calls import PublicCalls
-            from proconsul.mesh.dataplane.services import PublicServices
-
             server = self._server
             calls = PublicCalls(
                 server.context,

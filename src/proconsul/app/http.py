@@ -4,7 +4,6 @@ import os
 import ssl
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import TYPE_CHECKING
 
 from proconsul.agent.agent import Agent
 from proconsul.app.secure_ports import SecurePorts
@@ -24,10 +23,10 @@ from proconsul.settings.network import ListenAddress
 from proconsul.util import socket_paths
 from proconsul.util.address import host_port
 from proconsul.util.errors import ConfigError, ListenError
-
-if TYPE_CHECKING:
-    from proconsul.app.watches import ConfiguredWatch, Watches
-    from proconsul.audit.calls import RpcAudit
+lazy from proconsul.app.watches import ConfiguredWatch, Watches, parse_plans
+lazy from proconsul.audit.calls import RpcAudit
+lazy from proconsul.interfaces.console.files import console_routes
+lazy from proconsul.interfaces.http.audit import HttpAudit
 
 _NO_TIMEOUT_S = 1e9
 """Stands for no timeout. It is finite, because the server finds its slowest clients by their deadlines."""
@@ -55,8 +54,6 @@ class HttpInterface:
         handler: Callable[[Request], HandlerResult] = api
         admit = api.admit
         if audit is not None:
-            from proconsul.interfaces.http.audit import HttpAudit
-
             audited = HttpAudit(api, audit)
             handler = audited
             admit = audited.admit
@@ -94,8 +91,6 @@ class HttpInterface:
     def watch(self, plans: Sequence[ConfiguredWatch]) -> None:
         """Run these watches in place of the former ones."""
         if plans and self._watches is None:
-            from proconsul.app.watches import Watches  # most agents have none
-
             self._watches = Watches(self._api, self._scope, is_reload=self._is_reload)
         if self._watches is not None:
             self._watches.run(plans)
@@ -143,8 +138,6 @@ class HttpInterface:
 def _console_routes(config: AgentConfig) -> list[Route]:
     if not config.ui.enabled:
         return []
-    from proconsul.interfaces.console.files import console_routes
-
     return console_routes(config.ui.content_path, config.ui.dir)
 
 
@@ -164,7 +157,5 @@ def watch_plans(config: AgentConfig) -> list[ConfiguredWatch]:
     """The configured watches. Raises `ConfigError`."""
     if not config.watches:
         return []
-    from proconsul.app.watches import parse_plans
-
     addresses = config.addresses
     return parse_plans(config.watches, has_http=bool(addresses.http or addresses.https))

@@ -8,6 +8,7 @@ from proconsul.gossip.pool import GossipPool
 from proconsul.runtime.scope import TaskScope
 from proconsul.settings.agent import AgentConfig
 from proconsul.settings.gossip import JoinSection
+lazy from proconsul.cluster.discovery.resolver import JoinResolver
 
 
 class Joining:
@@ -40,8 +41,6 @@ class Joining:
     def resolver(self) -> Resolver:
         """Returns the resolver of configured addresses, which is created at the first use."""
         if self._resolver is None:
-            from proconsul.cluster.discovery.resolver import JoinResolver
-
             self._resolver = JoinResolver(keeps_gateway_names=bool(self._config.http_proxy_file))
         return self._resolver
 

@@ -9,7 +9,6 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import aclosing
 from functools import partial
-from typing import TYPE_CHECKING
 
 from proconsul.mesh.ca.leaf import LeafManager
 from proconsul.net.stream import PushStream
@@ -20,10 +19,8 @@ from proconsul.runtime.scope import TaskScope
 from proconsul.runtime.workers import load
 from proconsul.util.address import Address, host_port
 from proconsul.util.errors import ConfigError
-
-if TYPE_CHECKING:
-    from proconsul.app.server import Server
-    from proconsul.peering.port import PeerPort
+lazy from proconsul.app.server import Server
+lazy from proconsul.peering.port import PeerPort
 
 
 async def serve_peers(server: Server, leaves: LeafManager, shared: GrpcPorts) -> None:
@@ -33,8 +30,6 @@ async def serve_peers(server: Server, leaves: LeafManager, shared: GrpcPorts) ->
 
     async def load_port() -> PeerPort:
         await load("proconsul.peering.port")
-        from proconsul.peering.port import PeerPort
-
         return PeerPort(await server.peering.acceptor(), certificate.tls)
 
     async def serve(stream: PushStream) -> None:  # a refusal would tell the peer that it is unknown

@@ -20,6 +20,7 @@ from proconsul.domain.federation.machines import NEW_ENVOY, NEW_RELEASE, NEW_SET
 from proconsul.gossip.pool import GossipPool
 from proconsul.settings.agent import AgentConfig
 from proconsul.util.errors import ProconsulError
+lazy from proconsul.mesh.envoy_process.bootstrap import find_envoy, reported_version
 
 LOOK_S = 60.0
 _PACKAGE = Path(proconsul.__file__)
@@ -77,9 +78,6 @@ def installed_release(module: Path) -> object:
 
 def _installed_envoy() -> Version:
     """Returns the version that `connect envoy` would start, or () if there is none."""
-    # Only agents with Envoys need this module.
-    from proconsul.mesh.envoy_process.bootstrap import find_envoy
-
     try:
         binary = find_envoy()
         return _version_of(binary, Path(binary).stat().st_ctime_ns)
@@ -89,6 +87,4 @@ def _installed_envoy() -> Version:
 
 @lru_cache(maxsize=1)
 def _version_of(binary: str, _changed_ns: int) -> Version:
-    from proconsul.mesh.envoy_process.bootstrap import reported_version
-
     return tuple(int(number) for number in reported_version(binary).split(".") if number)

@@ -7,7 +7,7 @@ calls and run the routines of the leader. They get a `ServerContext`.
 import asyncio
 from collections.abc import Callable, Coroutine
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from proconsul.app.server_parts.cluster import ClusterParts
 from proconsul.app.server_parts.consensus import ConsensusParts
@@ -46,9 +46,7 @@ from proconsul.telemetry.metrics import Metrics
 from proconsul.telemetry.timing import Saturation
 from proconsul.util.errors import ProconsulError
 from proconsul.wire.raft import Suffrage
-
-if TYPE_CHECKING:
-    from proconsul.audit.calls import RpcAudit
+lazy from proconsul.audit.calls import RpcAudit
 
 MEASURE_S = 5.0
 

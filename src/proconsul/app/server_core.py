@@ -29,6 +29,7 @@ from proconsul.server.config import ServerConfig
 from proconsul.settings.agent import AgentConfig
 from proconsul.telemetry.metrics import Metrics
 from proconsul.util.errors import ProconsulError
+lazy from proconsul.federation.status.documents import open_choices
 
 
 class ServerCore:
@@ -142,8 +143,6 @@ class ServerCore:
         others = [row.datacenter for row in report.datacenters if row.has_peers and not row.local]
         fetch = self.server.peering.reporter.report_of
         remote = await gather_in_order(*(fetch(name, token, authorizer) for name in others))
-        from proconsul.federation.status.documents import open_choices  # It is rarely needed.
-
         context = self.server.context
         visible = (row for row in undecided(context) if authorizer.service_read(row[0]))
         report = report.with_peering(peering, *remote)

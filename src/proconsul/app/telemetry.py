@@ -1,16 +1,13 @@
 """The names of metrics, and the receivers to which they are sent (`telemetry`)."""
 
 import socket
-from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
 from proconsul.settings.telemetry import Telemetry
 from proconsul.telemetry.metric_names import MetricNames
 from proconsul.telemetry.metrics import Metrics
-
-if TYPE_CHECKING:
-    from proconsul.telemetry.metrics_push import MetricsPush
+lazy from proconsul.telemetry.metrics_push import MetricsPush, Style
 
 _RECEIVERS = ("statsd_address", "dogstatsd_addr", "statsite_address")
 _COUNTERS = (
@@ -62,11 +59,6 @@ def pushes(telemetry: Telemetry, metrics: Metrics) -> dict[str, MetricsPush]:
     """The configured senders, by setting."""
     if not _has_receivers(telemetry):
         return {}
-    from proconsul.telemetry.metrics_push import (
-        MetricsPush,
-        Style,
-    )  # only agents that push pay its memory
-
     names = metric_names(telemetry)
     style = Style(names)
     # DogStatsD adds the host's name by itself.

@@ -3,7 +3,7 @@
 from collections.abc import AsyncGenerator, Coroutine
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from msgspec.structs import replace
 
@@ -28,11 +28,12 @@ from proconsul.rpc.table import Method
 from proconsul.runtime.scope import TaskScope
 from proconsul.settings.agent import AgentConfig
 from proconsul.util.gocase import go_lower
-
-if TYPE_CHECKING:
-    from proconsul.app.server import Server
-    from proconsul.audit.calls import RpcAudit
-    from proconsul.mesh.dataplane.balancing import Balancer
+lazy from proconsul.app.audit import record_proxy
+lazy from proconsul.app.server import Server
+lazy from proconsul.audit.calls import RpcAudit
+lazy from proconsul.mesh.dataplane.balancing import Balancer
+lazy from proconsul.mesh.dataplane.catalog import CatalogSource
+lazy from proconsul.mesh.dataplane.common_reads import common_reads, read_as_server
 
 
 def start_xds(
@@ -48,8 +49,6 @@ def start_xds(
     settings = XdsConfig(acls=config.acl.enabled)
     own_reader: RpcCaller = partial(_read_as_agent, agent)
     if server is not None:
-        from proconsul.mesh.dataplane.common_reads import read_as_server
-
         own_reader = partial(read_as_server, environment.datacenter, server.forwarder)
     queries = ProxyQueries(
         environment.datacenter, agent.core.call, agent.connect.leaves, scope, own_reader=own_reader
@@ -64,9 +63,6 @@ def start_xds(
     members = SharedEnvoys(local, agent.local, agent.configured.in_force, scope)
     remote = None
     if server is not None and balancer is not None:
-        from proconsul.mesh.dataplane.catalog import CatalogSource
-        from proconsul.mesh.dataplane.common_reads import common_reads
-
         common = common_reads(queries.datacenter, server.routes, server.forwarder)
         shared = ProxyQueries(
             datacenter=queries.datacenter,
@@ -155,8 +151,6 @@ def _note_decision(
         if ports := agent.registrations.admin_ports:
             ports.note_envoy(call.metadata)
     if audit is not None:
-        from proconsul.app.audit import record_proxy
-
         record_proxy(audit.log, call, denial)
 
 

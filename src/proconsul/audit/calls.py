@@ -7,7 +7,7 @@ cannot be bypassed. Calls that a server makes by itself, such as those of replic
 import time
 from collections.abc import AsyncIterator
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from msgspec import Struct
 
@@ -26,9 +26,7 @@ from proconsul.rpc.snapshot_stream import SnapshotBody, SnapshotCaller
 from proconsul.rpc.table import REQUEST_BYTES_MAX, Method
 from proconsul.util.address import host_port
 from proconsul.util.errors import ProconsulError
-
-if TYPE_CHECKING:
-    from proconsul.state.store import Store
+lazy from proconsul.state.store import Store
 
 
 class _TxnErrors(GoStruct, frozen=True, gc=False):

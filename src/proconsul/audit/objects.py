@@ -7,7 +7,7 @@ accessors are taken only from responses and from the state.
 
 from contextlib import suppress
 from functools import cache
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from proconsul.domain.acl import requests as acl
 from proconsul.domain.acl import types as rows
@@ -46,9 +46,8 @@ from proconsul.domain.queries.types import PreparedQueryRequest
 from proconsul.rpc import methods as m
 from proconsul.rpc.table import Empty, Method
 from proconsul.util.errors import ProconsulError
-
-if TYPE_CHECKING:
-    from proconsul.state.store import Store
+lazy from proconsul.pki.agent_proofs import claims_of
+lazy from proconsul.state.store import Store
 
 _LINKS = "policies roles service_identities node_identities templated_policies"
 FIELDS: dict[type, str] = {
@@ -203,8 +202,6 @@ def of_response(method: Method, request: Any, response: Any) -> dict[str, Any]:
     elif method in _STRING_RESPONSES and response:
         fields[_STRING_RESPONSES[method]] = response
     elif method.request is agent_ca.SignedRequest:
-        from proconsul.pki.agent_proofs import claims_of  # only servers with a managed CA load it
-
         name = claims_of(request.certificate).name
         fields |= {"node": name.node, "target": name.datacenter}
     return fields

@@ -8,7 +8,7 @@ import time
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from http import HTTPStatus
-from typing import TYPE_CHECKING, Any, TypeAlias
+from typing import Any, TypeAlias
 
 from proconsul.cli.command import err, out, out_result, wants_json
 from proconsul.config.goflags import Flag, Parsed
@@ -16,9 +16,9 @@ from proconsul.util.command_errors import CommandError, UsageError
 from proconsul.util.defaults import ANONYMOUS_SECRET
 from proconsul.util.listing import some_names
 from proconsul.util.printable import printable
-
-if TYPE_CHECKING:
-    from proconsul.client import ApiError, Client
+lazy from proconsul.client import ApiError, Client
+lazy from proconsul.domain.errors import AclNotFoundError
+lazy from proconsul.util.goduration import parse_duration
 
 ENTRIES = "config-entries"
 INTENTIONS = "intentions"
@@ -43,8 +43,6 @@ Report: TypeAlias = dict[str, Any]
 
 
 def _parse_wait(text: str) -> float:
-    from proconsul.util.goduration import parse_duration
-
     if (wait_s := parse_duration(text)) < 0:
         raise ValueError("it must not be negative")
     return wait_s
@@ -115,8 +113,6 @@ def conclude_repeatable(
     is the first response, and is updated in place with the last confirmations. The wait counts from `began`,
     the value of `time.monotonic()` before the first write, because that write has waited, too.
     """
-    from proconsul.client import ApiError
-
     if not wants_json(parsed):
         out(text)
     deadline = began + parsed.given.get("wait", DEFAULT_WAIT_S)
@@ -184,9 +180,6 @@ def _query(parsed: Parsed, client: Client, kind: str) -> Report:
     The first request does not wait. Its `History` is the baseline by which a later response reveals a
     promotion, a recovery or a restore, any of which may have lost the write.
     """
-    from proconsul.client import ApiError
-    from proconsul.domain.errors import AclNotFoundError
-
     is_strict = is_demanded(parsed)
     deadline = time.monotonic() + parsed.given.get("wait", DEFAULT_WAIT_S)
     report: Report | None = None

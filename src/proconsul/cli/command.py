@@ -9,15 +9,17 @@ import sys
 import textwrap
 from collections.abc import Callable, Sequence
 from contextvars import ContextVar
-from typing import TYPE_CHECKING, NamedTuple, TextIO
+from typing import NamedTuple, TextIO
+lazy import json
 
 from proconsul.config.goflags import Flag, Parsed, bool_flag, parse, string_flag
 from proconsul.runtime import text_file
 from proconsul.util.command_errors import CommandError, UsageError, error_prefix, file_errors
 from proconsul.util.printable import escape_controls
-
-if TYPE_CHECKING:
-    from proconsul.client import Client
+lazy from proconsul.cli.connection import settings_from
+lazy from proconsul.cli.tokens import with_guarded_token, with_root_token, with_saved_token
+lazy from proconsul.client import Client
+lazy from proconsul.util.defaults import RECOVERY_TOKEN_FILE
 
 _gives_json: ContextVar[bool] = ContextVar("gives_json", default=False)
 """True while standard output is reserved for the JSON document of a command with `JSON_FLAG`."""
@@ -38,8 +40,6 @@ def out(text: str = "") -> None:
 def out_result(parsed: Parsed, document: object, text: str = "") -> None:
     """Prints the result of a command with `JSON_FLAG`: the document if JSON is wanted, or else the text."""
     if wants_json(parsed):
-        import json
-
         sys.stdout.write(json.dumps(document, indent=4) + "\n")
         sys.stdout.flush()
     elif text:
@@ -180,10 +180,6 @@ def connect(parsed: Parsed, *, as_root: bool = True) -> Client:
     Without a token, a person gets that of her sign-in, and otherwise root gets the machine's. Commands
     that pass their token on, delete it, or have the agent store it must turn `as_root` off.
     """
-    from proconsul.cli.connection import settings_from
-    from proconsul.cli.tokens import with_guarded_token, with_root_token, with_saved_token
-    from proconsul.client import Client
-
     settings = settings_from(parsed)
     if as_root and not (settings.token or parsed.given.keys() & {"token", "token-file"}):
         settings = with_saved_token(settings) or with_root_token(settings)
@@ -192,10 +188,6 @@ def connect(parsed: Parsed, *, as_root: bool = True) -> Client:
 
 def connect_to_own_agent(parsed: Parsed) -> Client:
     """Gives root the agent's recovery token if it has no other. Most machines lack the management token."""
-    from proconsul.cli.tokens import with_root_token
-    from proconsul.client import Client
-    from proconsul.util.defaults import RECOVERY_TOKEN_FILE
-
     client = connect(parsed)
     if client.settings.token or parsed.given.keys() & {"token", "token-file"}:
         return client

@@ -2,7 +2,6 @@
 
 import textwrap
 from collections.abc import Iterable, Iterator, Sequence
-from typing import TYPE_CHECKING
 
 import msgspec
 
@@ -11,11 +10,8 @@ from proconsul.config.goflags import Parsed
 from proconsul.util.command_errors import UsageError, error_prefix
 from proconsul.util.listing import some_names
 from proconsul.util.printable import printable
-
-if TYPE_CHECKING:
-    from proconsul.domain.diagnosis.findings import FindingRow
-    from proconsul.domain.federation.removal import Exposure
-
+lazy from proconsul.domain.diagnosis.findings import FindingRow
+lazy from proconsul.domain.federation.removal import Exposure
 
 LINE_CHARS = 100
 

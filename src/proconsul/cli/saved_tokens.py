@@ -10,8 +10,10 @@ import sys
 import time
 from contextlib import suppress
 from urllib.parse import quote
+lazy from pathlib import Path
 
 from proconsul.client import ConnectionSettings
+lazy from proconsul.runtime.atomic_file import replace
 
 
 def token_path(settings: ConnectionSettings) -> str:
@@ -23,10 +25,6 @@ def token_path(settings: ConnectionSettings) -> str:
 
 def save_token(settings: ConnectionSettings, secret: str, expires_s: int) -> None:
     """Replaces the token for this agent. `expires_s` is Unix time. Raises OSError."""
-    from pathlib import Path
-
-    from proconsul.runtime.atomic_file import replace
-
     path = Path(token_path(settings))
     path.parent.mkdir(0o700, parents=True, exist_ok=True)
     replace(path, f"{secret} {expires_s}\n")

@@ -8,9 +8,6 @@
 The names below and those in `proconsul.client.models` are public.
 """
 
-from importlib import import_module
-from typing import TYPE_CHECKING
-
 from proconsul.client.api import calls
 from proconsul.client.call import ApiCall, ApiResponse
 from proconsul.client.errors import (
@@ -25,6 +22,8 @@ from proconsul.client.errors import (
 )
 from proconsul.client.settings import ConnectionSettings
 from proconsul.client.sync import Client
+lazy from proconsul.client.asynchronous import AsyncClient
+lazy from proconsul.client.recipes.lock import HeldLock
 
 __all__ = [
     "AgentAbsentError",
@@ -43,15 +42,3 @@ __all__ = [
     "SettingsError",
     "calls",
 ]
-
-if TYPE_CHECKING:
-    from proconsul.client.asynchronous import AsyncClient
-    from proconsul.client.recipes.lock import HeldLock
-else:
-
-    def __getattr__(name: str) -> type:
-        """Imports a class on first use. asyncio takes longer to load than most commands run."""
-        modules = {"AsyncClient": "asynchronous", "HeldLock": "recipes.lock"}
-        if name not in modules:
-            raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-        return getattr(import_module(f"{__name__}.{modules[name]}"), name)

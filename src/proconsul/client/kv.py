@@ -1,14 +1,12 @@
 """The key-value store. It is not generated, because one route has a different result for each parameter."""
 
 import builtins
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from proconsul.client.call import ApiCall, ApiGroup, ApiResponse, flag, operation, raw_body
 from proconsul.client.errors import ApiError
 from proconsul.client.model import from_json
-
-if TYPE_CHECKING:
-    from proconsul.client.models import KVPair
+lazy from proconsul.client.models import KVPair
 
 
 class KvOperations[ClientT](ApiGroup[ClientT]):

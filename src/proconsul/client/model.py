@@ -139,7 +139,7 @@ class Model:
             raw = self.raw
             shown = (
                 f"{name}={'...' if self._is_secret(name) else repr(getattr(self, name))}"
-                for name, declared in vars(type(self)).items()
+                for name, declared in vars(type(self)).copy().items()
                 if isinstance(declared, _Field) and raw.get(declared.json_name)
             )
             return f"{type(self).__name__}({', '.join(shown)})"

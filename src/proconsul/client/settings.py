@@ -9,6 +9,7 @@ from proconsul.runtime import text_file
 from proconsul.util.defaults import HTTP_PORT
 from proconsul.util.gobool import parse_bool
 from proconsul.util.unsupported import PARTITIONS
+lazy from proconsul.runtime.listeners import is_port_of, is_socket_of
 
 DEFAULT_ADDRESS = f"127.0.0.1:{HTTP_PORT}"
 TIMEOUT_S = 60.0
@@ -53,8 +54,6 @@ class ConnectionSettings(NamedTuple):
         """Returns False if `listening_user` is set, and does not own the port or the connected socket."""
         if not self.listening_user:
             return True
-        from proconsul.runtime.listeners import is_port_of, is_socket_of
-
         if self.scheme == "unix":
             return connected is None or is_socket_of(self.listening_user, connected)
         return is_port_of(self.listening_user, int(self.address.rpartition(":")[2]))

@@ -3,7 +3,7 @@
 import time
 from collections.abc import Generator
 from contextlib import AbstractContextManager, closing, suppress
-from typing import IO, TYPE_CHECKING, Any, Self, TypeVar, Unpack
+from typing import IO, Any, Self, TypeVar, Unpack
 
 from proconsul.client.api import ApiGroups
 from proconsul.client.call import ApiCall, ApiResponse
@@ -16,11 +16,11 @@ from proconsul.client.settings import (
 )
 from proconsul.client.transport.messages import PreparedCall
 from proconsul.client.transport.sync import SyncTransport
-
-if TYPE_CHECKING:
-    from proconsul.client.recipes.lock import HeldLock, LockOptions
-    from proconsul.client.recipes.registration import RegistrationOptions
-    from proconsul.client.recipes.watch import ErrorHandler
+lazy from proconsul.client.recipes.lock import Contender, HeldLock, LockOptions
+lazy from proconsul.client.recipes.lock_layouts import MutexLayout, layout_below
+lazy from proconsul.client.recipes.registration import Registrant, RegistrationOptions
+lazy from proconsul.client.recipes.sync import changes, holding, registered
+lazy from proconsul.client.recipes.watch import ErrorHandler, Watcher
 
 T = TypeVar("T")
 
@@ -89,9 +89,6 @@ class Client(ApiGroups["Client"]):
         Outages are logged and retried with backoff. Permanent errors, such as a denial, are raised.
         With `on_error`, that function gets every error instead, and the watch continues unless it raises.
         """
-        from proconsul.client.recipes.sync import changes
-        from proconsul.client.recipes.watch import Watcher
-
         return changes(self, Watcher(call, time.monotonic, on_error))
 
     def lock(
@@ -106,10 +103,6 @@ class Client(ApiGroups["Client"]):
 
         If the lock is lost, its event `lost` is set, and the end of the block raises `LockLostError`.
         """
-        from proconsul.client.recipes.lock import Contender
-        from proconsul.client.recipes.lock_layouts import layout_below
-        from proconsul.client.recipes.sync import holding
-
         return holding(
             self, Contender(layout_below(prefix, limit, value), time.monotonic, **options)
         )
@@ -121,17 +114,10 @@ class Client(ApiGroups["Client"]):
 
         If the leadership is lost, its event `lost` is set, and the end of the block raises `LockLostError`.
         """
-        from proconsul.client.recipes.lock import Contender
-        from proconsul.client.recipes.lock_layouts import MutexLayout
-        from proconsul.client.recipes.sync import holding
-
         return holding(self, Contender(MutexLayout(key, candidate), time.monotonic, **options))
 
     def registration(
         self, name: str, **options: Unpack[RegistrationOptions]
     ) -> AbstractContextManager[str]:
         """Registers a service during a block, which gets its ID, and keeps a TTL check of it alive."""
-        from proconsul.client.recipes.registration import Registrant
-        from proconsul.client.recipes.sync import registered
-
         return registered(self, Registrant(name, self.settings.address, **options))

@@ -19,12 +19,11 @@ from proconsul.domain.errors import DomainError
 from proconsul.domain.federation.membership import Membership
 from proconsul.domain.federation.membership_rows import UNLISTED_KEYS
 from proconsul.util.defaults import AGENT_CERT_FILE
+lazy from proconsul.cluster.tls_files import LISTING_FILE
 
 
 def check_directory(data_dir: Path, datacenter: str) -> None:
     """Raises `DomainError` for such a directory of an agent with the managed CA. It blocks."""
-    from proconsul.cluster.tls_files import LISTING_FILE  # it loads the X.509 library
-
     record = membership_file.read(data_dir)
     is_damaged = record == Membership() and (data_dir / membership_file.NAME).exists()
     lacks_listing = (data_dir / AGENT_CERT_FILE).exists() and not (data_dir / LISTING_FILE).exists()

@@ -12,6 +12,7 @@ from proconsul.config.schema import SETTINGS
 from proconsul.settings.agent import AgentConfig
 from proconsul.settings.network import Addresses, ListenAddress, Ports
 from proconsul.util.address import Address
+lazy from proconsul.config import sockaddr_functions
 
 ANY_V4 = "0.0.0.0"
 ANY_V6 = "::"
@@ -50,8 +51,6 @@ class AddressBuilder(Struct, frozen=True):
     def _expand(self, key: str, text: str) -> str:
         if "{{" not in text:
             return text
-        from proconsul.config import sockaddr_functions  # it costs memory, and few agents need it
-
         try:
             return sockaddr_functions.expand(text, self.interfaces)
         except sockaddr_functions.TooFewInterfacesError as error:

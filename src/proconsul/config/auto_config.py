@@ -21,6 +21,7 @@ from proconsul.runtime import regular_file
 from proconsul.settings.agent import AgentConfig
 from proconsul.settings.enrolment import AutoConfigSection
 from proconsul.util.errors import ConfigError, ProconsulError
+lazy from proconsul.domain.filters.cache import compile_filter
 
 FILE = "auto-config-settings.json"
 _CONSUL_FILE = "auto-config.json"
@@ -93,8 +94,6 @@ def build(given: AutoConfigSection, merged: Merged) -> AutoConfigSection:
 
 
 def _rules(merged: Merged) -> IntroRules:
-    from proconsul.domain.filters.cache import compile_filter
-
     static = dict(merged.get(_STATIC, {}))
     if not static.pop("allow_reuse", True):
         key = f"{_STATIC}.allow_reuse"

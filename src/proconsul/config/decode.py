@@ -6,6 +6,7 @@ but durations become seconds (float).
 
 from collections.abc import Iterator, Mapping
 from typing import Any
+lazy import difflib
 
 from proconsul.config.errors import SettingError
 from proconsul.config.schema import CHECK, CHECK_ALIASES, ListOf, MapOf, Spec, ValueKind
@@ -91,8 +92,6 @@ def _section(raw: Mapping[str, Any], schema: Mapping[str, Any], source: str, pat
 def _unknown(
     path: str, name: str, schema: Mapping[str, Any], source: str, others: list[str]
 ) -> SettingError:
-    import difflib
-
     close = difflib.get_close_matches(name, schema, n=1, cutoff=0.75)
     parent = path[: len(path) - len(path.rpartition(".")[2])]
     remedy = f"Did you mean {parent + close[0]!r}?" if close else "Remove it"

@@ -16,9 +16,12 @@ from proconsul.domain.catalog.definitions import CheckType, DefinitionError, val
 from proconsul.domain.catalog.later_fields import without_later_fields
 from proconsul.domain.fields import declared_fields
 from proconsul.domain.golang.parse import GoDecodeError
+from proconsul.domain.golang.weak_decode import WeakDecodeError
 from proconsul.util.goduration import format_duration_ns
 from proconsul.util.naming import go_name
 from proconsul.util.refusal import Refusal
+lazy from proconsul.domain.mesh.config_entries.entry import ConfigEntryError, InvalidEntryError
+lazy from proconsul.domain.mesh.config_entries.forms import from_map
 
 _SPECIAL = {
     field.config_name: field.encode_name for field in declared_fields(CheckType) if not field.alias
@@ -147,10 +150,6 @@ def bootstrap_entries(raw: Sequence[Mapping[str, Any]], source: str) -> tuple[An
     """Returns the entries, normalised and validated. Raises SettingError with Consul's message."""
     if not raw:
         return ()
-    from proconsul.domain.golang.weak_decode import WeakDecodeError
-    from proconsul.domain.mesh.config_entries.entry import ConfigEntryError, InvalidEntryError
-    from proconsul.domain.mesh.config_entries.forms import from_map
-
     entries = []
     for at, raw_entry in enumerate(raw):
         try:

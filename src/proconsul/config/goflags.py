@@ -7,9 +7,11 @@ commands must start quickly.
 
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any, NamedTuple
+lazy import difflib
 
 from proconsul.util import gobool
 from proconsul.util.errors import ConfigError
+lazy from proconsul.util.goduration import parse_duration
 
 
 class FlagError(ConfigError):
@@ -81,8 +83,6 @@ def int_flag(name: str, usage: str, default: int = 0) -> Flag:
 
 def duration_flag(name: str, usage: str, default_s: float) -> Flag:
     """Creates a flag for a Go duration. Its value is in seconds."""
-    from proconsul.util.goduration import parse_duration  # most commands have no durations
-
     return Flag(name, usage, parse_duration, default_s, value_name="duration")
 
 
@@ -140,8 +140,6 @@ def parse(flags: Sequence[Flag], argv: Sequence[str], *, anywhere: bool = False)
 
 def _suggestion(name: str, known: Iterable[str]) -> str:
     """Returns a hint with the most similar flag; "" if none is similar."""
-    import difflib  # imported here, because commands must start quickly
-
     near = difflib.get_close_matches(name, known, n=1)
     return f" (did you mean -{near[0]}?)" if near else ""
 

@@ -2,6 +2,8 @@
 
 from proconsul.config.merge import Merged
 from proconsul.settings.agent import AgentConfig
+lazy from proconsul.cluster.discovery.provider import DiscoveryError
+lazy from proconsul.cluster.discovery.resolver import installed_discover
 
 
 def check_providers(config: AgentConfig, merged: Merged) -> None:
@@ -17,10 +19,6 @@ def check_providers(config: AgentConfig, merged: Merged) -> None:
 
 
 def _check(key: str, entry: str, merged: Merged) -> None:
-    # Imported here, because few configurations need it, and it loads all providers
-    from proconsul.cluster.discovery.provider import DiscoveryError
-    from proconsul.cluster.discovery.resolver import installed_discover
-
     try:
         installed_discover().provider(entry)
     except DiscoveryError as error:

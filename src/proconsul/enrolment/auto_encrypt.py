@@ -34,6 +34,7 @@ from proconsul.runtime.scope import TaskScope
 from proconsul.util.address import Address, host_port
 from proconsul.util.clock import Rng
 from proconsul.util.errors import ProconsulError
+lazy from proconsul.pki.certificates import authorities_of, facts_of
 
 log = logging.getLogger("proconsul.agent.auto-config")
 
@@ -187,12 +188,8 @@ def _pems(roots: IndexedCARoots) -> tuple[str, ...]:
 
 
 def _signers(cert: IssuedCert) -> list[str]:
-    from proconsul.pki.certificates import authorities_of
-
     return authorities_of(cert.cert_pem)
 
 
 def _is_invalid(pem: str) -> bool:
-    from proconsul.pki.certificates import facts_of
-
     return bool(facts_of(pem).validity.fault(time.time()))

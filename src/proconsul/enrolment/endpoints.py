@@ -2,10 +2,10 @@
 
 import asyncio
 from functools import partial
-from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
+from proconsul.cluster.router import Router
 from proconsul.domain.enrolment import invitations as inv
 from proconsul.domain.enrolment.auto_config import AutoConfigRequest, ClientSettings
 from proconsul.domain.enrolment.initial_config import InitialRequest, InitialResponse
@@ -27,17 +27,16 @@ from proconsul.enrolment.redemption import Redemption
 from proconsul.enrolment.refusals import RefusedMachines
 from proconsul.enrolment.sites import Sites
 from proconsul.enrolment.token_recovery.claims import TokenClaims
+from proconsul.net.tls_config import TlsContexts
+from proconsul.pki.pins import pinned_roots, renewed_pin
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Cost, Empty, Endpoint
 from proconsul.server.context import ServerContext
+from proconsul.server.peers.gossip import ServerGossip
 from proconsul.server.sites.branch_obstacles import check_federation
 from proconsul.server.sites.reachability_rules import check_reachability
 from proconsul.server.subsystem import Subsystem
-
-if TYPE_CHECKING:
-    from proconsul.cluster.router import Router
-    from proconsul.net.tls_config import TlsContexts
-    from proconsul.server.peers.gossip import ServerGossip
+lazy from proconsul.enrolment.auto_config import AutoConfig
 
 
 class _Endpoints:
@@ -57,10 +56,6 @@ class _Endpoints:
         self._lock = lock
         self._auto_config = None
         if rules := context.config.auto_config.rules:
-            from proconsul.enrolment.auto_config import (
-                AutoConfig,
-            )  # it loads the JOSE library
-
             self._auto_config = AutoConfig(context, sites, rules)
 
     async def request_settings(self, request: AutoConfigRequest, _call: Call) -> ClientSettings:
@@ -110,8 +105,6 @@ class _Endpoints:
         """
         if not (self._tls and self._context.config.agent_ca.enabled):
             return ""
-        from proconsul.pki.pins import pinned_roots, renewed_pin  # it loads the X.509 library
-
         record = self._context.membership.current
         renewed = [renewed_pin(root.certificate) for root in record.trust.roots]
         retired = "".join(record.known_roots()) if any(renewed) else ""

@@ -1,8 +1,8 @@
 """Finds out what enrolment needs to know about a datacenter, which may be new or unreachable."""
 
 import asyncio
-from typing import TYPE_CHECKING
 
+from proconsul.cluster.router import Router
 from proconsul.cluster.server_members import server_of
 from proconsul.domain.catalog.types import CRITICAL, SERF_CHECK_ID
 from proconsul.domain.enrolment.agent_ca import AGENTS
@@ -15,14 +15,11 @@ from proconsul.enrolment.gossip_keys import first_keys_of_branch, keys_of
 from proconsul.enrolment.validation import checked_site
 from proconsul.gossip.core.serf.member import MemberStatus
 from proconsul.rpc import methods
+from proconsul.server.context import ServerContext
+from proconsul.server.peers.gossip import ServerGossip
 from proconsul.util.address import Address, is_ip
 from proconsul.util.errors import ProconsulError
 from proconsul.util.printable import printable
-
-if TYPE_CHECKING:
-    from proconsul.cluster.router import Router
-    from proconsul.server.context import ServerContext
-    from proconsul.server.peers.gossip import ServerGossip
 
 LOOKUP_S = 3.0
 PROBLEM_CHARS_MAX = 500

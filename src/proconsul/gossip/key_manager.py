@@ -8,7 +8,6 @@ import asyncio
 import logging
 from collections import Counter
 from collections.abc import Set
-from typing import TYPE_CHECKING
 
 from msgspec import Struct, field
 
@@ -18,9 +17,7 @@ from proconsul.util import gobase64
 from proconsul.util.errors import WireError
 from proconsul.wire import serf as wire
 from proconsul.wire.serf_decode import decode_key_response
-
-if TYPE_CHECKING:
-    from proconsul.gossip.pool import GossipPool
+lazy from proconsul.gossip.pool import GossipPool
 
 log = logging.getLogger("proconsul.serf")
 

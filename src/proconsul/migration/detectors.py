@@ -24,6 +24,8 @@ from proconsul.state.table import AUTH_METHODS, BINDING_RULES, Table
 from proconsul.util.address import is_ip
 from proconsul.util.errors import ProconsulError
 from proconsul.util.steps import run_to_completion
+lazy from proconsul.domain.mesh.config_entries.extensions.kinds import parse_arguments
+lazy from proconsul.mesh.envoy.extensions.apply import check_arguments
 
 Detector: TypeAlias = Callable[[Findings], Iterable[str]]
 """Returns the names of the affected objects, without secrets."""
@@ -86,9 +88,6 @@ def unusable_extensions(findings: Findings) -> Iterable[str]:
     """Returns the entries with an extension that a proxy would leave out."""
 
     def is_unusable(extension: EnvoyExtension) -> bool:
-        from proconsul.domain.mesh.config_entries.extensions.kinds import parse_arguments
-        from proconsul.mesh.envoy.extensions.apply import check_arguments
-
         try:
             check_arguments(parse_arguments(extension))
         except ValueError:

@@ -6,14 +6,17 @@ It is for SRV records and for a particular name server. For plain host names, `d
 
 import asyncio
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Any
+from typing import Any
+
+lazy import dns.exception
+lazy import dns.resolver
+lazy from dns.asyncresolver import Resolver
+lazy from dns.exception import DNSException
+lazy from dns.nameserver import Do53Nameserver
 
 from proconsul.net.dns_exchange import DnsError
 from proconsul.runtime.workers import load
 from proconsul.util.address import Address
-
-if TYPE_CHECKING:
-    from dns.asyncresolver import Resolver
 
 RESOLV_CONF = "/etc/resolv.conf"
 TIMEOUT_S = 2.0
@@ -43,9 +46,6 @@ class StubResolver:
 
     async def _records(self, name: str, kind: str) -> list[Any]:
         await load("dns.asyncresolver")
-        import dns.exception
-        import dns.resolver
-
         resolver = await asyncio.to_thread(self._configure)
         problem = "no such host"
         for candidate in _candidates(name, resolver):
@@ -61,10 +61,6 @@ class StubResolver:
         raise DnsError(f"lookup {name.rstrip('.')}: {problem}")
 
     def _configure(self) -> Resolver:
-        from dns.asyncresolver import Resolver
-        from dns.exception import DNSException
-        from dns.nameserver import Do53Nameserver
-
         resolver = Resolver(configure=False)
         try:
             resolver.read_resolv_conf(RESOLV_CONF)

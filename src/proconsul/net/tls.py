@@ -28,6 +28,7 @@ from proconsul.net.tls_errors import (
 )
 from proconsul.net.tls_handshake import QUEUED_SHARE, HandshakeInput, handshake_step
 from proconsul.util.address import is_resolvable
+lazy from proconsul.pki import certificates
 
 RECORD_BYTES = 16384
 """The largest TLS record. One read never returns more."""
@@ -435,8 +436,6 @@ class TlsStream:
 
 def _key_id(der: bytes) -> str:
     """Returns "" unless a strict parser accepts the certificate. A lax one might find another key."""
-    from proconsul.pki import certificates  # loading it takes long
-
     try:
         certificate = certificates.load_certificate(ssl.DER_cert_to_PEM_cert(der))
         return certificates.key_id(certificates.public_key_of(certificate)).hex()

@@ -13,6 +13,7 @@ from datetime import UTC, datetime
 from typing import ClassVar
 
 from msgspec.structs import replace
+lazy from cryptography import x509
 
 from proconsul.domain.federation.server_names import MEMBERSHIP_PROTOCOL
 from proconsul.net import trust
@@ -294,8 +295,6 @@ def _refuse_expired(config: TlsConfig, in_use: str) -> None:
 
 
 def _expiry(pem: str) -> datetime:
-    from cryptography import x509  # loading it takes long
-
     return x509.load_pem_x509_certificate(pem.encode()).not_valid_after_utc
 
 

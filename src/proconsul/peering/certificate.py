@@ -16,6 +16,7 @@ from proconsul.rpc.blocking import next_change
 from proconsul.runtime.backoff import Backoff
 from proconsul.server.context import ServerContext
 from proconsul.util.errors import ProconsulError
+lazy from proconsul.pki.ca import chain
 
 log = logging.getLogger("proconsul.peering")
 
@@ -75,8 +76,6 @@ class ServerCertificate:
 
     def _chain(self, leaf_pem: str) -> str:
         """Adds the cross-signed certificates of earlier roots, for peers that have missed rotations."""
-        from proconsul.pki.ca import chain
-
         roots = self._context.store.connect.roots().value
         pems = (pem for root in roots for pem in root.intermediate_certs or ())
         return chain(leaf_pem, "", [pem for pem in pems if pem.strip() not in leaf_pem])

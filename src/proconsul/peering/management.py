@@ -35,6 +35,7 @@ from proconsul.runtime.workers import load
 from proconsul.server.context import ServerContext
 from proconsul.server.reads import refuse
 from proconsul.util.goquote import go_quote as quote
+lazy from proconsul.peering.dialer import exchange_secret
 
 CHANGES_MAX = 32
 """How many peerings can be changed concurrently. The changes of one peering are serialized."""
@@ -175,8 +176,6 @@ class Management:
 
     async def _establish(self, request: pr.EstablishRequest, token: t.PeeringToken) -> None:
         await load("proconsul.peering.dialer")
-        from proconsul.peering.dialer import exchange_secret
-
         async with self._changes.slot(request.peer_name):
             known = await self._live_peering(request.peer_name, is_dialer=True)
             peering = self._dialer_row(request, token, known)

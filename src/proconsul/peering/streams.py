@@ -15,7 +15,6 @@ import uuid
 from collections.abc import Iterator
 from contextlib import contextmanager
 from functools import partial
-from typing import TYPE_CHECKING
 
 from proconsul.compat.capabilities import Capability
 from proconsul.domain.log.messages import MessageType
@@ -28,9 +27,9 @@ from proconsul.runtime.workers import load
 from proconsul.server.context import ServerContext
 from proconsul.util.errors import ProconsulError
 from proconsul.util.throttle import TokenBucket
-
-if TYPE_CHECKING:
-    from proconsul.peering.session import PeeringSession
+lazy from proconsul.peering.dialer import keep_stream
+lazy from proconsul.peering.importer import remove_imported
+lazy from proconsul.peering.session import PeeringSession
 
 log = logging.getLogger("proconsul.peering")
 
@@ -155,8 +154,6 @@ class PeeringStreams:
 
     async def _dial(self, peering_id: str, secret: str) -> None:
         """Keeps a stream open, until the peering has ended or has another secret."""
-        from proconsul.peering.dialer import keep_stream
-
         async with TaskScope("peering") as scope:
             _ = scope.supervise("dialer", partial(keep_stream, self, peering_id, secret))
             while self._peerings.stream_secret(peering_id) == secret:
@@ -178,8 +175,6 @@ class PeeringStreams:
 
     async def _remove(self, peering: Peering) -> None:
         """A terminated row stays, so that the operator learns what has happened."""
-        from proconsul.peering.importer import remove_imported
-
         await self._session_ended(peering.id)
         await self.context.barrier()  # the session may have left a write in flight
         await remove_imported(self.context, peering)

@@ -1,38 +1,21 @@
 """Our protobuf schemas, and the classes that `make proto` generates from them (docs/design/rpc.md).
 
-Most agents never need protobuf's runtime. A module that every agent loads therefore writes
-`proto.peering_pb2.Peering`, which imports the generated module when it is first used (PEP 562).
+Most agents never need protobuf's runtime. A module that every agent loads therefore imports the
+generated classes with `lazy`.
 
 The classes are committed, so an installation needs no compiler. The lowest allowed version of protobuf
 follows that of `grpcio-tools`. Stored messages are encoded deterministically and keep their unknown fields,
 so every server writes the same bytes.
 """
 
-import importlib
-from types import ModuleType
-from typing import TYPE_CHECKING
+lazy from google.protobuf.message import DecodeError, Message
+lazy from google.protobuf.unknown_fields import UnknownFieldSet
 
 from proconsul.util.errors import WireError
 
-if TYPE_CHECKING:
-    from google.protobuf.message import Message
 
-    from proconsul.proto import auto_config_pb2, peering_pb2, profile_pb2, raft_pb2, resource_pb2
-
-    __all__ = ["auto_config_pb2", "peering_pb2", "profile_pb2", "raft_pb2", "resource_pb2"]
-else:
-
-    def __getattr__(name: str) -> ModuleType:
-        if not name.endswith("_pb2"):
-            raise AttributeError(name)
-        return importlib.import_module(f"{__name__}.{name}")
-
-
-def parse[M: "Message"](type_: type[M], data: bytes) -> M:
+def parse[M: Message](type_: type[M], data: bytes) -> M:
     """Decodes a message, and keeps its unknown fields. The caller limits the size. Raises `WireError`."""
-    from google.protobuf.message import DecodeError
-    from google.protobuf.unknown_fields import UnknownFieldSet
-
     try:
         message = type_.FromString(data)
     except DecodeError as error:

@@ -9,7 +9,7 @@ import asyncio
 import logging
 from collections import deque
 from collections.abc import Callable
-from typing import TYPE_CHECKING, BinaryIO
+from typing import BinaryIO
 
 from proconsul.raft.core.types import Diverged, LeadershipLost, RaftError
 from proconsul.raft.state_machine import (
@@ -21,11 +21,9 @@ from proconsul.raft.state_machine import (
     StateMachine,
 )
 from proconsul.runtime.loops import EventLoop, settle
-
-if TYPE_CHECKING:
-    from proconsul.raft.core.log import Log
-    from proconsul.raft.snapshots import Snapshot
-    from proconsul.telemetry.metrics import Metrics
+lazy from proconsul.raft.core.log import Log
+lazy from proconsul.raft.snapshots import Snapshot
+lazy from proconsul.telemetry.metrics import Metrics
 
 __all__ = ["Applier", "Replace", "ReplicatedFsm"]
 

@@ -12,16 +12,27 @@ from collections.abc import AsyncIterator, Callable, Coroutine, Sequence
 from contextlib import asynccontextmanager
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, BinaryIO, TypeVar
+from typing import Any, BinaryIO, TypeVar
 
 from msgspec import Struct, field
 
+from proconsul.domain.operator.lineage import Lineage
+from proconsul.domain.operator.standing import Position, StandingReport
 from proconsul.net.stream import PushStream
 from proconsul.raft import stats
 from proconsul.raft.applier import Applier
+from proconsul.raft.core.log import Log
 from proconsul.raft.core.machine import Raft
 from proconsul.raft.core.membership import ConfigurationChange
-from proconsul.raft.core.types import Config, LeadershipLost, NotLeader, RaftError, Role
+from proconsul.raft.core.types import (
+    Config,
+    HardState,
+    LeadershipLost,
+    NotLeader,
+    RaftError,
+    Role,
+    SnapshotMeta,
+)
 from proconsul.raft.engine import Engine, Hooks
 from proconsul.raft.errors import ApplyTimeout, WriteHeldUp
 from proconsul.raft.group_commit import GroupCommit
@@ -46,12 +57,6 @@ from proconsul.wire.raft import (
     RequestPreVoteRequest,
     RequestVoteRequest,
 )
-
-if TYPE_CHECKING:
-    from proconsul.domain.operator.lineage import Lineage
-    from proconsul.domain.operator.standing import Position, StandingReport
-    from proconsul.raft.core.log import Log
-    from proconsul.raft.core.types import HardState, SnapshotMeta
 
 T = TypeVar("T")
 

@@ -6,19 +6,16 @@ new members. Call it on a worker thread before a `RaftNode` is started, because 
 
 import logging
 from collections.abc import Iterable
-from typing import TYPE_CHECKING
 
+from proconsul.raft.core.log import Log
 from proconsul.raft.core.membership import check, of_entry
 from proconsul.raft.core.types import HardState, RaftError, RaftOutput, SnapshotMeta
 from proconsul.raft.errors import EntryNotApplied
 from proconsul.raft.loading import load
+from proconsul.raft.snapshots import FileSnapshotStore
+from proconsul.raft.store import RaftStore
 from proconsul.wire.raft import Configuration, LogType
-
-if TYPE_CHECKING:
-    from proconsul.raft.core.log import Log
-    from proconsul.raft.snapshots import FileSnapshotStore
-    from proconsul.raft.state_machine import ReplicatedFsm
-    from proconsul.raft.store import RaftStore
+lazy from proconsul.raft.state_machine import ReplicatedFsm
 
 log = logging.getLogger("proconsul.raft")
 

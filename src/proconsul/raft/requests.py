@@ -7,7 +7,7 @@ import asyncio
 import itertools
 from collections.abc import Sequence
 from heapq import heappop, heappush
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -19,11 +19,9 @@ from proconsul.raft.errors import ApplyTimeout
 from proconsul.runtime.loops import settle
 from proconsul.telemetry.timing import Saturation
 from proconsul.wire.raft import Configuration, LogType, RaftPeer, Suffrage
-
-if TYPE_CHECKING:
-    from proconsul.raft.core.membership import ConfigurationChange
-    from proconsul.raft.engine import Engine
-    from proconsul.telemetry.metrics import Metrics
+lazy from proconsul.raft.core.membership import ConfigurationChange
+lazy from proconsul.raft.engine import Engine
+lazy from proconsul.telemetry.metrics import Metrics
 
 _CHANGE_RETRY_S = 0.01
 

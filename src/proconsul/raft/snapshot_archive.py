@@ -14,6 +14,7 @@ import os
 import zlib
 from collections.abc import Iterator
 from typing import Any, BinaryIO
+lazy import tarfile
 
 from msgspec import Struct
 
@@ -112,8 +113,6 @@ def _put(tar: gzip.GzipFile, name: str, data: bytes, mtime: int) -> None:
 
 
 def _header(name: str, size: int, mtime: int) -> bytes:
-    import tarfile  # imported late, since it takes 400 KB
-
     info = tarfile.TarInfo(name)
     info.size = size
     info.mode = 0o600
@@ -298,8 +297,6 @@ def _entry(reader: _Reader) -> tuple[str, int] | None:
         if any(second):
             raise _Damage("failed reading snapshot: archive/tar: invalid tar header")
         return None
-    import tarfile
-
     try:
         info = tarfile.TarInfo.frombuf(block, "utf-8", "surrogateescape")
     except tarfile.HeaderError:

@@ -16,8 +16,9 @@ import shutil
 import tempfile
 import time
 import zlib
+from collections.abc import Iterator
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, BinaryIO, Protocol, override
+from typing import Any, BinaryIO, Protocol, override
 
 from msgspec import Struct
 
@@ -26,9 +27,6 @@ from proconsul.runtime import portable
 from proconsul.runtime.atomic_file import sync_directory
 from proconsul.util.errors import WireError
 from proconsul.wire.raft import decode_configuration, encode_configuration
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
 
 log = logging.getLogger("proconsul.snapshot")
 

@@ -4,7 +4,7 @@ import asyncio
 import logging
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
-from typing import TYPE_CHECKING, BinaryIO
+from typing import BinaryIO
 
 from proconsul.raft.core.types import LeadershipLost, RaftError, Role, Send, SnapshotMeta
 from proconsul.raft.snapshots import (
@@ -26,11 +26,9 @@ from proconsul.wire.raft import (
     encode_configuration,
     encode_peers,
 )
-
-if TYPE_CHECKING:
-    from proconsul.raft.applier import Replace
-    from proconsul.raft.engine import Engine
-    from proconsul.util.clock import Rng
+lazy from proconsul.raft.applier import Replace
+lazy from proconsul.raft.engine import Engine
+lazy from proconsul.util.clock import Rng
 
 log = logging.getLogger("proconsul.raft")
 

@@ -12,7 +12,7 @@ import asyncio
 import logging
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
-from typing import TYPE_CHECKING, BinaryIO, Protocol
+from typing import BinaryIO, Protocol
 
 from msgspec import Struct
 
@@ -22,11 +22,8 @@ from proconsul.raft.errors import EntryNotApplied
 from proconsul.runtime.loops import settle
 from proconsul.runtime.scheduler import SLICE_S
 from proconsul.runtime.workers import compute
-from proconsul.wire.raft import Configuration, LogType
-
-if TYPE_CHECKING:
-    from proconsul.telemetry.metrics import Metrics
-    from proconsul.wire.raft import Entry
+from proconsul.wire.raft import Configuration, Entry, LogType
+lazy from proconsul.telemetry.metrics import Metrics
 
 log = logging.getLogger("proconsul.raft")
 

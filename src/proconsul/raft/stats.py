@@ -1,7 +1,5 @@
 """The `Stats()` of hashicorp/raft, which Consul shows under `raft` in `info` and `/agent/self`."""
 
-from typing import TYPE_CHECKING
-
 from proconsul.raft.core.membership import voters
 from proconsul.util.goduration import format_duration
 from proconsul.wire.raft import (
@@ -10,10 +8,8 @@ from proconsul.wire.raft import (
     SNAPSHOT_VERSION,
     SNAPSHOT_VERSION_MIN,
 )
-
-if TYPE_CHECKING:
-    from proconsul.raft.applier import Applier
-    from proconsul.raft.core.state import RaftState
+lazy from proconsul.raft.applier import Applier
+lazy from proconsul.raft.core.state import RaftState
 
 
 def collect(state: RaftState, applier: Applier, last_contact_s: float | None) -> dict[str, str]:

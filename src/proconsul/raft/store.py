@@ -16,10 +16,10 @@ import os
 import shutil
 import struct
 import threading
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import Any, Protocol
 
 import lmdb
 
@@ -45,9 +45,6 @@ from proconsul.runtime import portable
 from proconsul.runtime.atomic_file import sync_directory
 from proconsul.util.errors import WireError
 from proconsul.wire.raft import Entry, decode_entry, encode_entry
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
 
 LOCK_FILE = "in-use.lock"
 """The lock by which a second agent on the same directory is refused."""

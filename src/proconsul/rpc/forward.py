@@ -13,7 +13,7 @@ import asyncio
 import sys
 from collections.abc import Awaitable, Callable, Coroutine, Hashable, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any, NoReturn, Protocol, TypeAlias, cast
+from typing import Any, NoReturn, Protocol, TypeAlias, cast
 
 import msgspec
 from msgspec import Struct
@@ -21,6 +21,7 @@ from msgspec import Struct
 from proconsul.domain import errors
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.base import encode
+from proconsul.net.stream import PeerInfo
 from proconsul.rpc.admission import Admission, Admit, Serve, decode_response
 from proconsul.rpc.dependencies import Dependencies, current
 from proconsul.rpc.dialer import Destination, HopError
@@ -51,13 +52,10 @@ from proconsul.runtime.clients import BusyError, client
 from proconsul.runtime.encoder import Encoder
 from proconsul.runtime.time_limit import TimeLimit, wait_for_event
 from proconsul.settings.limits import BlockingLimits, Limits, Performance
+from proconsul.telemetry.metrics import Metrics
+from proconsul.util.clock import Rng
 from proconsul.util.errors import ProconsulError
 from proconsul.util.synchronous import WOULD_WAIT, WouldWait, run_synchronously
-
-if TYPE_CHECKING:
-    from proconsul.net.stream import PeerInfo
-    from proconsul.telemetry.metrics import Metrics
-    from proconsul.util.clock import Rng
 
 SendBody: TypeAlias = Callable[[bytes], Awaitable[bytes]]
 Interceptor: TypeAlias = Callable[

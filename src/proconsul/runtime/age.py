@@ -7,6 +7,10 @@ load the library. No error quotes a key, since a private one may have been given
 from collections.abc import Iterable
 from typing import IO, Any
 
+lazy import pyrage
+lazy from cryptography.exceptions import UnsupportedAlgorithm
+lazy from cryptography.hazmat.primitives import serialization
+
 from proconsul.util.errors import ProconsulError
 
 _HEADERS = (b"age-encryption.org/", b"-----BEGIN AGE ENCRYPTED FILE-----")
@@ -46,8 +50,6 @@ class AgeRecipients:
 
     def encrypt(self, source: IO[bytes], target: IO[bytes]) -> None:
         """Encrypts the rest of `source` into a buffered file. Raises `AgeError` and `OSError`."""
-        import pyrage
-
         writer = _CheckedWriter(target)
         try:
             pyrage.encrypt_io(source, writer, self._keys)
@@ -59,8 +61,6 @@ class AgeRecipients:
 
 
 def _recipient(key: str, number: int) -> Any:
-    import pyrage
-
     if is_private_key(key):
         raise AgeError(f"key {number} is a private key")
     if "\n" in key:  # the library would take all further SSH keys for a comment
@@ -95,8 +95,6 @@ class AgeIdentities:
 
     def __init__(self, text: str) -> None:
         """Parses a file of `age-keygen` with one or more keys, or an SSH key. Raises `AgeError`."""
-        import pyrage
-
         self._ssh_key = text.encode() if text.startswith(_PEM) else None
         try:
             if self._ssh_key:
@@ -116,8 +114,6 @@ class AgeIdentities:
 
     def decrypt(self, source: IO[bytes]) -> bytes:
         """Returns the content once all of it is authenticated. Raises `AgeError` and `OSError`."""
-        import pyrage
-
         try:
             return bytes(pyrage.decrypt(source.read(), self._keys))
         except pyrage.DecryptError as error:
@@ -125,9 +121,6 @@ class AgeIdentities:
 
 
 def _ssh_public_key(private_key: bytes) -> str:
-    from cryptography.exceptions import UnsupportedAlgorithm
-    from cryptography.hazmat.primitives import serialization
-
     is_openssh = private_key.startswith(f"{_PEM}OPENSSH ".encode())
     load = serialization.load_ssh_private_key if is_openssh else serialization.load_pem_private_key
     try:

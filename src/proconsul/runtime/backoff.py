@@ -5,10 +5,9 @@ neither asyncio nor dataclasses.
 """
 
 import random
-from typing import TYPE_CHECKING
+lazy import asyncio
 
-if TYPE_CHECKING:
-    from proconsul.util.clock import Rng
+lazy from proconsul.util.clock import Rng
 
 RETRY_S_MIN = 0.25
 RETRY_S_MAX = 5.0
@@ -50,8 +49,6 @@ class Backoff:
 
     async def wait(self) -> None:
         """Counts a failure, and sleeps until the next attempt."""
-        import asyncio
-
         await asyncio.sleep(self.fail())
 
     def reset(self) -> None:
@@ -70,8 +67,6 @@ class RateLimiter:
 
     async def wait(self) -> None:
         """Returns when the next round may start."""
-        import asyncio
-
         now = asyncio.get_running_loop().time()
         self._tokens = min(self._burst, self._tokens + (now - self._at) * self._rate)
         self._at = now

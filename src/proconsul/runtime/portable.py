@@ -31,6 +31,9 @@ from contextlib import contextmanager, suppress
 from functools import cache
 from itertools import islice, takewhile
 from typing import IO
+lazy import tempfile
+lazy from ctypes import string_at
+lazy from pathlib import Path
 
 from proconsul.util.command_errors import CommandError
 
@@ -121,8 +124,6 @@ def _create_nameless_file() -> IO[bytes]:
         return open(os.memfd_create("proconsul"), "w+b")
     except AttributeError, OSError:
         # This happens on Linux too, if Python was built for an old glibc or a sandbox forbids the call.
-        import tempfile
-
         return tempfile.TemporaryFile(dir="/dev/shm" if os.access("/dev/shm", os.W_OK) else None)
 
 
@@ -137,8 +138,6 @@ def private_path(content: bytes) -> Iterator[str]:
         with memory_file(content) as descriptor:
             yield f"{PROC}/self/fd/{descriptor}"
         return
-    import tempfile
-
     with tempfile.NamedTemporaryFile(prefix="proconsul-") as file:
         file.write(content)
         file.flush()
@@ -215,8 +214,6 @@ def read_interface_address(address: int, netmask: int | None) -> tuple[bytes, in
 
     The arguments are the pointers to `struct sockaddr` in an entry of getifaddrs(3).
     """
-    from ctypes import string_at
-
     # On macOS, the first byte is the length of the structure, and a mask may omit its trailing zeros.
     (family,) = struct.unpack("xB" if IS_MACOS else "=H", string_at(address, 2))
     if family not in (socket.AF_INET, socket.AF_INET6):
@@ -287,8 +284,6 @@ def _read_proc(name: str) -> str:
 
 def memory_limit_bytes() -> int:
     """Returns the machine's memory, or the limit of this container if Linux reports a lower one."""
-    from pathlib import Path
-
     limits = [os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")]
     for name in ("memory.max", "memory/memory.limit_in_bytes"):
         with suppress(OSError, ValueError):  # Without a limit, the file has the word "max".

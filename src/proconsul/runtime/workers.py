@@ -139,7 +139,7 @@ async def compute[*Ts, T](call: Callable[[Unpack[Ts]], T], *args: *Ts) -> T:
 async def load(name: str) -> ModuleType:
     """Imports a large module on a thread, because that takes 0.1 s or more. Raises `ImportError`.
 
-    Afterwards, an `import` of it costs nothing. Small modules are simply imported where they are used.
+    Afterwards, the first use of a `lazy import` of it costs nothing. A small module needs only that import.
     """
     module = _start_import(name)
     try:

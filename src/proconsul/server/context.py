@@ -27,9 +27,11 @@ from proconsul.domain.system_metadata import (
     SystemMetadataRequest,
 )
 from proconsul.raft.errors import ApplyTimeout
+from proconsul.raft.node import RaftNode
 from proconsul.rpc.caller import RpcCaller
 from proconsul.rpc.table import Endpoint, Method, RequestT, ResponseT
 from proconsul.runtime.scheduler import FairSemaphore
+from proconsul.runtime.scope import TaskScope
 from proconsul.runtime.shield import WriteShield
 from proconsul.runtime.wakeup import Signal
 from proconsul.server.health.integrity_alerts import IntegrityAlerts
@@ -49,17 +51,15 @@ from proconsul.server.writes.in_flight import (
 from proconsul.server.writes.writers import Writers
 from proconsul.state import records
 from proconsul.state.errors import StateError
+from proconsul.state.store import Store
+from proconsul.telemetry.metrics import Metrics
 from proconsul.util.errors import WireError
+lazy from proconsul.audit.calls import RpcAudit
+lazy from proconsul.server.config import ServerConfig
+lazy from proconsul.server.health.readiness import Readiness
 
 if TYPE_CHECKING:
-    from proconsul.audit.calls import RpcAudit
-    from proconsul.raft.node import RaftNode
-    from proconsul.runtime.scope import TaskScope
     from proconsul.server.capabilities.replicas import ReplicaTracker
-    from proconsul.server.config import ServerConfig
-    from proconsul.server.health.readiness import Readiness
-    from proconsul.state.store import Store
-    from proconsul.telemetry.metrics import Metrics
 
 T = TypeVar("T")
 

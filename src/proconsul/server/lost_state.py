@@ -21,13 +21,14 @@ from proconsul.domain.enrolment.agent_ca import AGENT_CA
 from proconsul.domain.errors import NoLeaderError
 from proconsul.domain.federation.generations import latest_lineage
 from proconsul.raft.core.types import ConfigurationError
+from proconsul.runtime.scope import TaskScope
 from proconsul.server.context import ServerContext
 from proconsul.util.defaults import ANONYMOUS_SECRET, BOOTSTRAP_ONCE_FILE
+from proconsul.wire.raft import RaftPeer
+lazy from proconsul.cluster.tls_files import FIRST_CA_FILE
 
 if TYPE_CHECKING:
-    from proconsul.runtime.scope import TaskScope
     from proconsul.server.standing.keeper import Standing
-    from proconsul.wire.raft import RaftPeer
 
 log = logging.getLogger("proconsul.server")
 
@@ -123,8 +124,6 @@ async def is_empty_primary(context: ServerContext) -> bool:
 
 
 async def _is_first_server(context: ServerContext) -> bool:
-    from proconsul.cluster.tls_files import FIRST_CA_FILE  # it loads the X.509 library
-
     directory = context.config.state_dir
     return directory is None or await asyncio.to_thread((directory / FIRST_CA_FILE).exists)
 

@@ -3,7 +3,6 @@
 import logging
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
-from typing import TYPE_CHECKING
 
 from proconsul.domain.errors import NoLeaderError, PermissionDeniedError
 from proconsul.net.stream import PeerCheck, PushStream
@@ -34,9 +33,7 @@ from proconsul.server.routes import ServerRoutes
 from proconsul.server.streaming.publisher import EventPublisher
 from proconsul.util.address import bind_hint, host_port
 from proconsul.util.errors import ListenError
-
-if TYPE_CHECKING:
-    from proconsul.rpc.grpc.service import GrpcMethod
+lazy from proconsul.rpc.grpc.service import GrpcMethod
 
 log = logging.getLogger("proconsul.server")
 

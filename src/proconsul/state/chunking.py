@@ -15,6 +15,7 @@ from proconsul.domain.log.batch import BatchPart
 from proconsul.domain.log.messages import CHUNKS_MAX
 from proconsul.state.errors import FsmError
 from proconsul.util.errors import WireError
+lazy from proconsul.proto import raft_pb2
 
 
 class _Chunk(GoStruct, frozen=True, gc=False):
@@ -108,7 +109,7 @@ class ChunkAssembler:
 
 def _parse(extensions: bytes) -> tuple[int, int, int]:
     try:
-        chunk = proto.parse(proto.raft_pb2.ChunkInfo, extensions)
+        chunk = proto.parse(raft_pb2.ChunkInfo, extensions)
     except WireError as error:
         raise FsmError(f"chunk information is truncated or invalid: {error}") from error
     return chunk.operation, chunk.sequence, chunk.count

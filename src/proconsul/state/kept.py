@@ -8,9 +8,9 @@ See docs/design/compatibility.md.
 """
 
 from collections.abc import Callable, Hashable, Iterator
-from typing import TYPE_CHECKING
 
-from proconsul import proto
+lazy from google.protobuf.message import Message
+
 from proconsul.domain.codec.decoding import decode_large
 from proconsul.domain.log.messages import MessageType
 from proconsul.domain.mesh.config_entries import kinds as c
@@ -21,19 +21,15 @@ from proconsul.state.errors import StateError
 from proconsul.state.tables import CONFIG_ENTRIES, Tables
 from proconsul.state.transaction import Transaction
 from proconsul.wire import msgpack
-
-if TYPE_CHECKING:
-    from google.protobuf.message import Message
+lazy from proconsul.proto import resource_pb2
 
 
-def _resource_key(identity: proto.resource_pb2.ResourceId) -> Hashable:
+def _resource_key(identity: resource_pb2.ResourceId) -> Hashable:
     return identity.type.group, identity.type.kind, identity.name, identity.tenancy
 
 
 _KEYS: dict[MessageType, Callable[[bytes], Hashable]] = {
-    MessageType.RESOURCE_OPERATION: lambda row: _resource_key(
-        parse(proto.resource_pb2.Resource, row).id
-    ),
+    MessageType.RESOURCE_OPERATION: lambda row: _resource_key(parse(resource_pb2.Resource, row).id),
 }
 """These records are protobuf in a byte field of msgpack."""
 TYPES = frozenset({*_KEYS, MessageType.CENSUS, MessageType.FEATURE_GATES})
@@ -70,11 +66,11 @@ def put(tx: Transaction, type_: MessageType, message: Message) -> None:
 def apply_resource(tx: Transaction, body: bytes) -> None:
     """Writes or deletes a resource if its UID and version match (`internal/storage/raft`)."""
     type_ = MessageType.RESOURCE_OPERATION
-    request = parse(proto.resource_pb2.Operation, body)
+    request = parse(resource_pb2.Operation, body)
     is_write = request.write.HasField("resource")
     subject = request.write.resource if is_write else request.delete
     key = _resource_key(subject.id)
-    stored = parse(proto.resource_pb2.Resource, get(tx.t, type_, key))
+    stored = parse(resource_pb2.Resource, get(tx.t, type_, key))
     if subject.version != stored.version or (stored.version and subject.id.uid != stored.id.uid):
         raise StateError("the resource has another version or UID")
     if is_write:

@@ -21,6 +21,7 @@ from proconsul.util.gocase import go_lower
 from proconsul.util.goquote import go_quote as quote
 from proconsul.wire import msgpack
 from proconsul.wire.gotime import encode_time
+lazy from proconsul.domain.peering.protobuf import decode_stored, encode_stored
 
 T = TypeVar("T")
 
@@ -217,8 +218,6 @@ COMMANDS: dict[int, Callable[[Transaction, Any], None]] = {
 
 def restore(tx: Transaction, type_: MessageType, body: memoryview) -> None:
     """Inserts the row of a snapshot's record. Raises `WireError`."""
-    from proconsul.domain.peering.protobuf import decode_stored
-
     insert(tx, decode_stored(msgpack.as_bytes(msgpack.unpack(body)), ROW_TYPES[type_]))
 
 
@@ -245,8 +244,6 @@ def dump(t: Tables) -> Iterator[tuple[MessageType, bytes]]:
 
 
 def _record(row: GoStruct) -> bytes:
-    from proconsul.domain.peering.protobuf import encode_stored
-
     return msgpack.pack(encode_stored(row))
 
 

@@ -66,6 +66,7 @@ from proconsul.util.errors import ProconsulError
 from proconsul.util.refusal import Refusal
 from proconsul.util.steps import Steps, run_to_completion
 from proconsul.wire.msgpack_depth import cut_deep_values
+lazy from proconsul.domain.mesh.config_entries.extensions.kinds import extension_problems
 
 UNKNOWN = "proconsul does not know these kinds or fields, which a later version of Consul wrote"
 DROPPED = "proconsul would drop these fields, which a later version of Consul wrote"
@@ -176,8 +177,6 @@ def _unsupported_values(t: Tables, row: Any) -> Iterator[tuple[str, str]]:
         case ConfigEntry(KIND="jwt-provider") if problem := next(row.problems(), ""):
             yield unsupported.JWT_SETTINGS, problem
         case ProxyConfigEntry() | ServiceConfigEntry() if row.envoy_extensions:
-            from proconsul.domain.mesh.config_entries.extensions.kinds import extension_problems
-
             if any(each.name == unsupported.LAMBDA_EXTENSION for each in row.envoy_extensions):
                 yield unsupported.LAMBDA, "EnvoyExtensions"
             elif problem := next(extension_problems(row.envoy_extensions), ""):

@@ -11,15 +11,12 @@ import gc
 import sys
 import time
 from contextvars import Context
-from typing import TYPE_CHECKING
 
 from proconsul import CONSUL_VERSION
 from proconsul.runtime import portable
 from proconsul.runtime.memory import Trimmer, system_heap
 from proconsul.runtime.scope import task_count
-
-if TYPE_CHECKING:
-    from proconsul.telemetry.metrics import Metrics
+lazy from proconsul.telemetry.metrics import Metrics
 
 INTERVAL_S = 10.0
 

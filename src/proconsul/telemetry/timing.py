@@ -4,10 +4,8 @@ import asyncio
 import contextlib
 import time
 from collections.abc import Iterator
-from typing import TYPE_CHECKING
 
-if TYPE_CHECKING:
-    from proconsul.telemetry.metrics import Metrics
+lazy from proconsul.telemetry.metrics import Metrics
 
 
 @contextlib.contextmanager

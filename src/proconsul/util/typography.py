@@ -1,6 +1,7 @@
 """Explains the characters that word processors, e-mail programs and web pages put into copied text."""
 
 import re
+lazy import unicodedata
 
 _REMEDIES = {
     "[\u2018-\u201f\u00ab\u00bb\u2033]": 'Replace it with a plain "',
@@ -12,8 +13,6 @@ _REMEDIES = {
 
 def hint(text: str) -> str:
     """Returns the end of a syntax error's message if `text` has such a character, and otherwise ""."""
-    import unicodedata
-
     for characters, remedy in _REMEDIES.items():
         if found := re.search(characters, text):
             return (

@@ -7,14 +7,13 @@ pads the plaintext with PKCS#7, version 1 does not. For streams, the 5-byte head
 import hashlib
 import hmac
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, override
+from typing import override
+
+lazy from cryptography.exceptions import InvalidTag
+lazy from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
 from proconsul.util.errors import ConfigError, WireError
 from proconsul.util.steps import Steps, run_to_completion
-
-if TYPE_CHECKING:
-    # Loaded only with the first key, since it takes 7 MiB and only encryption needs it.
-    from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
 NONCE_BYTES = 12
 _TAG_BYTES = 16
@@ -77,8 +76,6 @@ class Keyring:
             return
         if len(self._ring) >= _KEYS_MAX:
             raise ConfigError(f"more than {_KEYS_MAX} keys in the keyring")
-        from cryptography.hazmat.primitives.ciphers.aead import AESGCM
-
         self._ring.append((key, AESGCM(key)))
 
     def use(self, key: bytes) -> None:
@@ -117,8 +114,6 @@ class Keyring:
     def open_steps(self, sealed: memoryview, header: bytes) -> Steps[bytes]:
         """Does the same as `open`, one key in each step, because anybody may send megabytes of noise."""
         version = _version_of(sealed)
-        from cryptography.exceptions import InvalidTag
-
         nonce = sealed[1 : 1 + NONCE_BYTES]
         ciphertext = sealed[1 + NONCE_BYTES :]
         for _, cipher in self._ring.copy():

@@ -2,8 +2,10 @@
 
 from collections.abc import Iterable, Mapping
 from typing import NamedTuple, TypeVar
+lazy import gzip
 
 from proconsul import proto
+lazy from proconsul.proto import profile_pb2
 
 T = TypeVar("T")
 
@@ -32,9 +34,7 @@ def encode_profile(
 
     `kinds` are the (type, unit) of each sample's values; `period` has the last.
     """
-    import gzip  # idle agents do not load it
-
-    profile = proto.profile_pb2.Profile(unix_ns=unix_ns, duration_ns=duration_ns, period=period)
+    profile = profile_pb2.Profile(unix_ns=unix_ns, duration_ns=duration_ns, period=period)
     strings = _Ids[str]()
     functions = _Ids[tuple[int, int]]()
     locations = _Ids[Frame]()

@@ -3,14 +3,12 @@
 import re
 from collections.abc import Collection
 from math import inf
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 from tests.support.histories.copies import raft_of, voters_of
 from tests.support.histories.generator import DATACENTERS, FAULTS
-
-if TYPE_CHECKING:
-    from tests.support.histories.ledger import Ledger
-    from tests.support.simulation.machine import Machine
+lazy from tests.support.histories.ledger import Ledger
+lazy from tests.support.simulation.machine import Machine
 
 RECENT_S = 30
 DETECTION_S = 10

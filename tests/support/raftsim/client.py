@@ -1,13 +1,10 @@
 """Clients of the simulated servers. Their operations and results are the history to be checked."""
 
 from functools import partial
-from typing import TYPE_CHECKING
 
 from tests.support.linearizability import Operation, OperationKind
 from tests.support.raftsim.server import ClientResult, SimServer
-
-if TYPE_CHECKING:
-    from tests.support.raftsim.world import SimWorld
+lazy from tests.support.raftsim.world import SimWorld
 
 RETRY_S = 0.05
 

@@ -6,14 +6,11 @@ comes from FoundationDB: servers are cut off one by one, and reconnected in anot
 
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import TYPE_CHECKING
 
 from proconsul.raft.core.membership import ConfigurationChange
 from proconsul.raft.core.types import RaftError
-
-if TYPE_CHECKING:
-    from tests.support.raftsim.server import SimServer
-    from tests.support.raftsim.world import SimWorld
+lazy from tests.support.raftsim.server import SimServer
+lazy from tests.support.raftsim.world import SimWorld
 
 
 class SimFaults:

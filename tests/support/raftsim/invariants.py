@@ -7,7 +7,7 @@ before it. So the newest committed entry shows whether a leader has all of them.
 
 from collections import defaultdict
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 from proconsul.domain.operator.standing import COPIED, INTACT, Position, StandingReport
 from proconsul.raft.core.log import Compacted
@@ -24,11 +24,9 @@ from proconsul.wire.raft import (
     RequestVoteRequest,
     RequestVoteResponse,
 )
-
-if TYPE_CHECKING:
-    from proconsul.server.standing.rules import Proof
-    from tests.support.raftsim.disk import Image
-    from tests.support.raftsim.server import SimServer
+lazy from proconsul.server.standing.rules import Proof
+lazy from tests.support.raftsim.disk import Image
+lazy from tests.support.raftsim.server import SimServer
 
 
 class Violation(AssertionError):

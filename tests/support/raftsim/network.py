@@ -2,7 +2,6 @@
 
 from collections.abc import Callable, Iterable
 from functools import partial
-from typing import TYPE_CHECKING
 
 from proconsul.raft.core.pre_vote import liveness_probe
 from proconsul.raft.core.types import Reply, Role, Send, SendMode
@@ -14,12 +13,10 @@ from proconsul.wire.raft import (
     encode_configuration,
 )
 from tests.support.raftsim.clock import Life, Timeline
-
-if TYPE_CHECKING:
-    from proconsul.util.clock import Rng
-    from tests.support.raftsim.disk import Image
-    from tests.support.raftsim.invariants import Invariants
-    from tests.support.raftsim.server import SimServer
+lazy from proconsul.util.clock import Rng
+lazy from tests.support.raftsim.disk import Image
+lazy from tests.support.raftsim.invariants import Invariants
+lazy from tests.support.raftsim.server import SimServer
 
 
 class _Call:

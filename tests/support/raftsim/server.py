@@ -6,7 +6,6 @@ committed entries, and answers clients.
 
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
@@ -35,9 +34,7 @@ from proconsul.wire.raft import (
 from tests.support.raftsim.clock import Life
 from tests.support.raftsim.disk import Image, SimDisk
 from tests.support.raftsim.standing import SimStanding
-
-if TYPE_CHECKING:
-    from tests.support.raftsim.world import SimWorld
+lazy from tests.support.raftsim.world import SimWorld
 
 
 @dataclass(frozen=True, slots=True)

@@ -8,16 +8,13 @@ See docs/design/consensus.md.
 
 from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING
 
 from proconsul.domain.operator.lineage import Lineage
 from proconsul.domain.operator.standing import INTACT, ListedServer, Position, StandingReport
 from proconsul.raft.gate import HOLD_S
 from proconsul.server.standing import rules
 from proconsul.wire.raft import Configuration, Suffrage
-
-if TYPE_CHECKING:
-    from tests.support.raftsim.server import SimServer
+lazy from tests.support.raftsim.server import SimServer
 
 POLL_S = 0.1
 DEFERENCE_S = 3.0

@@ -4,15 +4,11 @@ It leaves out what no server can survive or detect: the loss of a whole quorum's
 looks intact because it was reverted block by block.
 """
 
-from typing import TYPE_CHECKING
-
 from proconsul.domain.operator.standing import EMPTY, INTACT
 from proconsul.raft.core.membership import quorum, voters
 from tests.support.raftsim.disk import SimDisk
-
-if TYPE_CHECKING:
-    from tests.support.raftsim.server import SimServer
-    from tests.support.raftsim.world import SimWorld
+lazy from tests.support.raftsim.server import SimServer
+lazy from tests.support.raftsim.world import SimWorld
 
 KINDS = ("emptied disk", "old disk", "copied disk")
 """A world has these faults only if its `focus` names them."""

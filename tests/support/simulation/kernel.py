@@ -13,15 +13,13 @@ from contextlib import ExitStack, suppress
 from contextvars import Context, copy_context
 from heapq import heappop, heappush
 from itertools import count
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from greenlet import getcurrent, greenlet
 
 from tests.support.simulation.safety import SafetyViolation
-
-if TYPE_CHECKING:
-    from proconsul.raft.store import LmdbStore
-    from tests.support.simulation.network import Host
+lazy from proconsul.raft.store import LmdbStore
+lazy from tests.support.simulation.network import Host
 
 log = logging.getLogger("proconsul.simulation")
 

@@ -16,7 +16,7 @@ from collections.abc import Coroutine, Mapping
 from copy import deepcopy
 from dataclasses import dataclass
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import dns.message
 import dns.rcode
@@ -28,9 +28,7 @@ from tests.support.simulation.commands import Result, run_blocking, run_command
 from tests.support.simulation.disks import DiskImage
 from tests.support.simulation.kernel import Process
 from tests.support.simulation.network import Host
-
-if TYPE_CHECKING:
-    from tests.support.simulation.federation import Federation
+lazy from tests.support.simulation.federation import Federation
 
 log = logging.getLogger("proconsul.simulation")
 

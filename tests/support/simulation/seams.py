@@ -257,7 +257,8 @@ def _sockets(patch: pytest.MonkeyPatch) -> None:
         _replace(patch, socket.socket, name, refuse)
     _replace(patch, socket, "create_connection", lambda _, *args: BlockingSocket(*args))
     _replace(patch, socket, "getaddrinfo", lambda process, *a, **_: process.host.resolve(*a))
-    patch.setattr("proconsul.host.system.check_port", _nothing)
+    for module in ("proconsul.cli.acl.ssh_command", "proconsul.host.system"):
+        patch.setattr(f"{module}.check_port", _nothing)
     # A simulated machine has neither Unix sockets nor other users, so its commands use the ports.
     patch.setattr("proconsul.host.setup.startup._plan_sockets", lambda *_: ())
     patch.setattr("proconsul.host.installed.Installed.lacks_sockets", _nothing)
@@ -362,7 +363,7 @@ def _programs(patch: pytest.MonkeyPatch) -> None:
             return list(worker.work(job, archive))[-1]
 
     patch.setattr("proconsul.server.scheduled_snapshots.schedule.run_job", run_snapshot_job)
-    patch.setattr(agent, "run", run_agent)
+    patch.setattr("proconsul.cli.agent.run.run_agent", run_agent)
     patch.setattr(XdsServer, "__init__", serve_xds)
     patch.setattr("proconsul.telemetry.logs.set_level", _nothing)
     _replace(patch, sign_of_life, "memory_directory", lambda process: process.host.directory.parent)

@@ -12,7 +12,7 @@ from cryptography.hazmat.primitives import serialization as s
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from proconsul.cli import arrival
-from proconsul.cli.acl import login, ssh_command
+from proconsul.cli.acl import ssh_command
 from proconsul.cli.command import out
 from proconsul.cli.main import main
 from proconsul.client.models import ACLToken
@@ -103,7 +103,7 @@ def hub(
         monkeypatch.setattr(sshd, "find_sshd", lambda: "sshd")
         monkeypatch.setattr(lifecycle, "check_machine", lambda: None)
         monkeypatch.setattr(system, "run", found.run_program)
-        monkeypatch.setattr(system, "check_port", lambda *_: None)
+        monkeypatch.setattr(ssh_command, "check_port", lambda *_: None)
         monkeypatch.setattr(pwd, "getpwnam", found.user)
         monkeypatch.setattr(arrival, "conclude", lambda *arguments: out(arguments[-1]))
         yield found
@@ -269,7 +269,7 @@ def test_a_sign_in_is_kept_only_if_it_is_hers(
     token_file = read_account("carl").token_file
     token_file.write_text("old")
     token = ACLToken(secret_id="new", description=f"person {person}")
-    monkeypatch.setattr(login, "sign_in", lambda *_: token)
+    monkeypatch.setattr(ssh_command, "sign_in", lambda *_: token)
     monkeypatch.setattr(ssh_command, "_end_with_session", lambda: None)
     monkeypatch.setenv("SSH_ORIGINAL_COMMAND", "login")
     assert hub.run("ssh-command", "carl", "61001").startswith("failed") == (person != "carl")

@@ -425,7 +425,7 @@ def test_a_proxy_calls_what_dial_calls_and_uses_roots_token(
     monkeypatch.setattr("proconsul.mesh.builtin_proxy.process.run", serve)
     monkeypatch.setattr("proconsul.telemetry.logs.setup", lambda _: None)
     monkeypatch.setattr(
-        "proconsul.cli.tokens.with_root_token", lambda settings: settings._replace(token="root's")
+        "proconsul.cli.command.with_root_token", lambda settings: settings._replace(token="root's")
     )
     status = main(["connect", "dial", "-service", "admin", name])
     assert main(["connect", "proxy", "-service", "admin", "-upstream", f"{name}:5432"]) == status

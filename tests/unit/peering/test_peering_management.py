@@ -17,7 +17,7 @@ from proconsul.domain.mesh.config_entries.forms import from_map
 from proconsul.domain.peering import types as p
 from proconsul.domain.peering.requests import EstablishRequest
 from proconsul.domain.peering.token import PeeringToken, decode_token, encode_token
-from proconsul.peering import dialer, listing
+from proconsul.peering import listing
 from proconsul.peering.tracker import PeerError, StreamFault
 from proconsul.pki.certs import create_ca
 from proconsul.rpc import methods
@@ -80,7 +80,7 @@ async def site(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Site]:
     async with leading_server(peering_port=8503) as server:
         await until(lambda: server.context.store.connect.roots().value)
         site = Site(server)
-        monkeypatch.setattr(dialer, "exchange_secret", site.exchange)
+        monkeypatch.setattr("proconsul.peering.management.exchange_secret", site.exchange)
         yield site
 
 

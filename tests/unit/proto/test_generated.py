@@ -6,6 +6,7 @@ from pathlib import Path
 import pytest
 
 from proconsul import proto
+from proconsul.proto import raft_pb2
 from proconsul.util.errors import WireError
 from scripts.proto import GENERATED, ROOT, generate
 from tests.support.protobuf_wire import field
@@ -24,7 +25,7 @@ def test_generated_files_are_current(tmp_path: Path) -> None:
 
 
 def test_the_oldest_allowed_protobuf_can_load_the_generated_classes() -> None:
-    (needed,) = re.findall(r"Python Version: (\S+)", Path(proto.raft_pb2.__file__).read_text())
+    (needed,) = re.findall(r"Python Version: (\S+)", Path(raft_pb2.__file__).read_text())
     assert f'"protobuf>={needed}"' in (ROOT / "pyproject.toml").read_text()
 
 
@@ -35,4 +36,4 @@ def test_the_oldest_allowed_protobuf_can_load_the_generated_classes() -> None:
 )
 def test_a_malformed_message_is_a_wire_error(data: bytes) -> None:
     with pytest.raises(WireError):
-        proto.parse(proto.raft_pb2.TransferLeaderRequest, data)
+        proto.parse(raft_pb2.TransferLeaderRequest, data)

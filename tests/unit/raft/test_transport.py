@@ -3,8 +3,9 @@
 import asyncio
 import tracemalloc
 from types import SimpleNamespace
-from typing import TYPE_CHECKING, cast, override
+from typing import cast, override
 from unittest.mock import Mock
+lazy from collections.abc import AsyncIterator
 
 import pytest
 
@@ -43,12 +44,8 @@ from tests.support.memory_stream import MemoryStream, memory_pair
 from tests.support.scheduling import use_clock
 from tests.support.waiting import until
 from tests.unit.raft.raft_support import soon
-
-if TYPE_CHECKING:
-    from collections.abc import AsyncIterator
-
-    from proconsul.raft.applier import Applier
-    from proconsul.raft.core.machine import Raft
+lazy from proconsul.raft.applier import Applier
+lazy from proconsul.raft.core.machine import Raft
 
 
 class _Handler:

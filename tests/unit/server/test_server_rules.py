@@ -13,6 +13,7 @@ from proconsul.cluster.tags import client_tags, is_agent, lan_merge, wan_merge
 from proconsul.domain.catalog import types as c
 from proconsul.domain.log.messages import MessageType, encode_command
 from proconsul.gossip.core.serf import Member, MemberStatus
+from proconsul.server import fsm as module
 from proconsul.server.fsm import RaftFsm
 from proconsul.server.lifecycle.bootstrap import first_configuration, may_bootstrap
 from proconsul.server.peers.tags import server_tags
@@ -133,8 +134,6 @@ def test_the_wan_is_for_servers() -> None:
 
 
 async def test_large_restores_are_frozen(monkeypatch: pytest.MonkeyPatch) -> None:
-    from proconsul.server import fsm as module
-
     frozen: list[int] = []
     monkeypatch.setattr(module.gc, "freeze", lambda: frozen.append(1))
     state = _State()

@@ -10,6 +10,7 @@ from proconsul.agent.checks.network import ProbeError
 from proconsul.agent.checks.scripts import ScriptResult, captured
 from proconsul.net.http.limits import RESPONSE_BYTES_MAX
 from proconsul.runtime.workers import load
+lazy from proconsul.net.http.client import send_request
 
 DEFAULT_HOST = "unix:///var/run/docker.sock"
 
@@ -89,8 +90,6 @@ def _field(body: bytes, name: str, default: Any, action: str, container: str) ->
 async def _request(host: DockerHost, path: str, body: object) -> tuple[int, bytes]:
     """Sends a POST, or a GET if `body` is None. Returns status and body. Raises OSError, ValueError."""
     await load("proconsul.net.http.client")
-    from proconsul.net.http.client import send_request
-
     if host.socket:
         reader, writer = await asyncio.open_unix_connection(host.socket)
     else:

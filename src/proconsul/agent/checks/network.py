@@ -9,7 +9,6 @@ import socket
 import ssl
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
-from typing import TYPE_CHECKING
 from urllib.parse import urlsplit
 
 from proconsul.mesh.admin_ports import HARMLESS_PATHS, REFUSAL, AdminPorts
@@ -24,9 +23,7 @@ from proconsul.util.address import host_port
 from proconsul.util.errors import ProconsulError
 from proconsul.util.gourl import Url, is_downgrade, parse_url
 from proconsul.util.redact import redact_password
-
-if TYPE_CHECKING:
-    from proconsul.net.http.client import ClientResponse
+lazy from proconsul.net.http.client import ClientResponse
 
 PROXY_REACTION_S = 10.0
 """How long a proxy may take to react. This exceeds its callers' timeouts, so a busy proxy stays in use."""

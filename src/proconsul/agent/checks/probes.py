@@ -35,6 +35,7 @@ from proconsul.util.address import parse_target
 from proconsul.util.errors import ConfigError
 from proconsul.util.goduration import format_duration
 from proconsul.util.redact import redact_password
+lazy from proconsul.agent.checks.grpc_health import probe
 
 TIMEOUT_S = 10.0
 SCRIPT_TIMEOUT_S = 30.0
@@ -198,8 +199,6 @@ class Probes:
 
     async def _grpc_health(self, spec: CheckSpec) -> tuple[str, str]:
         await load("proconsul.agent.checks.grpc_health")
-        from proconsul.agent.checks.grpc_health import probe
-
         context = await self._context(spec, ALPN) if spec.how.grpc_use_tls else None
         await probe(spec.how.grpc, spec.timeout_s or TIMEOUT_S, context, self._server_name(spec))
         return PASSING, f"gRPC check {spec.how.grpc}: success"

@@ -5,7 +5,6 @@ import random
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from proconsul.app.build import raft_config
 from proconsul.app.server_parts.cycles import Cycles
@@ -13,6 +12,7 @@ from proconsul.cluster.router import Router
 from proconsul.cluster.versions import may_vote
 from proconsul.domain.operator.lineage import Lineage
 from proconsul.federation.primary.fence import WriteFence
+from proconsul.net.stream import PushStream
 from proconsul.net.tls_config import TlsContexts
 from proconsul.raft.node import NodeConfig, RaftNode
 from proconsul.raft.recovery import has_state
@@ -36,9 +36,6 @@ from proconsul.server.standing.poll import ServerPoll
 from proconsul.telemetry.metrics import Metrics
 from proconsul.util.address import host_port, parse_host_port
 from proconsul.util.errors import ConfigError
-
-if TYPE_CHECKING:
-    from proconsul.net.stream import PushStream
 
 
 class ConsensusParts:

@@ -6,7 +6,6 @@
 import asyncio
 from collections.abc import Iterator
 from functools import partial
-from typing import TYPE_CHECKING
 
 from proconsul.app.server_parts.cluster import ClusterParts
 from proconsul.app.server_parts.consensus import ConsensusParts
@@ -42,10 +41,9 @@ from proconsul.server.scheduled_snapshots.schedule import ScheduledSnapshots
 from proconsul.server.streaming.publisher import EventPublisher
 from proconsul.server.subsystem import findings_of, replicators_of
 from proconsul.state.amendment import Amendment
-
-if TYPE_CHECKING:
-    from proconsul.peering.acceptor import Acceptor
-    from proconsul.rpc.grpc.service import GrpcMethod
+lazy from proconsul.mesh.ca.restore import mesh_amendment
+lazy from proconsul.peering.acceptor import Acceptor
+lazy from proconsul.rpc.grpc.service import GrpcMethod
 
 
 class FederationParts:
@@ -149,8 +147,6 @@ class PeeringParts:
     async def acceptor(self) -> Acceptor:
         """Returns the methods that peers call. It loads protobuf."""
         await load("proconsul.peering.acceptor")
-        from proconsul.peering.acceptor import Acceptor
-
         return Acceptor(self.streams, self._routes.leader, self._direct, self._gate)
 
     async def forwarded_methods(self) -> list[GrpcMethod]:
@@ -191,7 +187,5 @@ def _amendments(context: ServerContext) -> Iterator[Amendment | None]:
     # The order matters: the first two recognise our own snapshots by the rows that later ones replace.
     yield peering_amendment(context.store, context.unix_ns())
     if context.config.connect.enabled:
-        from proconsul.mesh.ca.restore import mesh_amendment  # it loads the X.509 library
-
         yield mesh_amendment(context)
     yield amendment(context)

@@ -2,6 +2,8 @@
 
 from contextlib import suppress
 from pathlib import Path
+lazy import secrets
+lazy from datetime import datetime
 
 from proconsul.cli import arrival
 from proconsul.cli.acl import support as s
@@ -21,6 +23,8 @@ from proconsul.client import Client, calls, models
 from proconsul.config.goflags import Parsed, bool_flag, string_flag, strings_flag
 from proconsul.domain.errors import AclNotFoundError
 from proconsul.util.command_errors import CommandError, UsageError, error_prefix, file_errors
+lazy from proconsul.cli.acl.browser import Redirects
+lazy from proconsul.runtime.atomic_file import write
 
 _CALLBACK_FLAG = "oidc-callback-listen-addr"
 CALLBACK_ADDRESS = "localhost:8550"
@@ -90,10 +94,6 @@ def _sign_in(parsed: Parsed, client: Client) -> models.ACLToken:
 
 def sign_in(client: Client, method: str, callback: str, listen: tuple[str, int]) -> models.ACLToken:
     """Returns her token. The provider sends her browser to `callback`, which leads to `listen`."""
-    import secrets
-
-    from proconsul.cli.acl.browser import Redirects
-
     nonce = secrets.token_urlsafe()
     back = f"http://{callback}/oidc/callback"
     with error_prefix("Error signing in"):
@@ -107,10 +107,6 @@ def sign_in(client: Client, method: str, callback: str, listen: tuple[str, int])
 
 def _keep(token: models.ACLToken, sink: str, client: Client) -> None:
     """Writes the secret to the sink file. Without a sink, it saves the token for later commands."""
-    from datetime import datetime
-
-    from proconsul.runtime.atomic_file import write
-
     if sink:
         with file_errors("Error writing token to file sink", Path(sink)):
             write(Path(sink), token.secret_id)

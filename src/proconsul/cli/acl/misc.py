@@ -6,6 +6,8 @@ from proconsul.client import Client, calls
 from proconsul.config.goflags import Parsed, bool_flag
 from proconsul.util.command_errors import CommandError, error_prefix
 from proconsul.util.goquote import go_quote
+lazy from proconsul.domain.acl.rules import RulesError
+lazy from proconsul.domain.acl.translate import translate_legacy_rules
 
 _KINDS = {
     "default": "default",
@@ -85,9 +87,6 @@ def legacy_rules(client: Client, part: str, *, is_secret: bool) -> str:
 
 def translated(rules: str) -> str:
     """Returns rules in the present syntax. Raises CommandError."""
-    from proconsul.domain.acl.rules import RulesError
-    from proconsul.domain.acl.translate import translate_legacy_rules
-
     try:
         return translate_legacy_rules(rules)
     except RulesError as error:

@@ -18,6 +18,7 @@ from proconsul.domain.acl.parsing import parse_rules
 from proconsul.domain.acl.rules import RulesError
 from proconsul.util.command_errors import CommandError, UsageError, error_prefix
 from proconsul.util.goquote import go_quote
+lazy from proconsul.cli.acl.misc import legacy_rules, translated
 
 _FIELDS = (
     "ID", "Name", "Description", "Rules", "Datacenters!", "Hash!", "CreateIndex", "ModifyIndex",
@@ -102,8 +103,6 @@ def _rules(client: Client, parsed: Parsed) -> str:
         return _given_rules(parsed)
     if parsed["rules"]:
         raise CommandError("Cannot specify both -rules and -from-token")
-    from proconsul.cli.acl.misc import legacy_rules, translated
-
     with error_prefix("Invalid -from-token value"):
         token = load_text(parsed["from-token"], "").strip()
     return translated(legacy_rules(client, token, is_secret=parsed["token-secret"]))

@@ -18,6 +18,7 @@ from proconsul.util.command_errors import (
     file_errors,
     os_reason,
 )
+lazy from proconsul.host.ssh_accounts import lifecycle, sshd
 
 SSH_FLAGS = (
     string_flag(
@@ -53,8 +54,6 @@ def open_account(
     parsed: Parsed, client: Client, person: str, expires_ns: int, create_token: Callable[[], str]
 ) -> None:
     """Gives her an account, and prints how she uses it. `create_token` runs once sshd confines her."""
-    from proconsul.host.ssh_accounts import lifecycle, sshd
-
     path = parsed["ssh-key"]
     with file_errors("cannot read -ssh-key", path):
         text = text_file.read_argument(path, lossy=True)
@@ -104,8 +103,6 @@ def note_unchanged_account(person: str) -> None:
 
 def close_account(person: str) -> Iterator[str]:
     """Closes her account if this machine has one, and yields what has happened."""
-    from proconsul.host.ssh_accounts import lifecycle
-
     try:
         if account := lifecycle.close_account(person):
             yield f"Her SSH account {account.user} on this machine is closed."

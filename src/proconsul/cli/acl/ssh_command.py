@@ -31,6 +31,13 @@ from proconsul.mesh.builtin_proxy.routes import CalledService
 from proconsul.mesh.builtin_proxy.single_call import SingleCall
 from proconsul.runtime import text_file
 from proconsul.util.command_errors import CommandError, UsageError, error_prefix, file_errors
+lazy from proconsul.cli.acl.login import CALLBACK_ADDRESS, sign_in
+lazy from proconsul.host.system import check_port
+lazy from proconsul.mesh.builtin_proxy import process
+lazy from proconsul.mesh.builtin_proxy.config import ProxyConfig, UpstreamListener
+lazy from proconsul.runtime.atomic_file import replace
+lazy from proconsul.settings.telemetry import Logging
+lazy from proconsul.telemetry import logs
 
 _INPUT, _OUTPUT, _ERRORS = range(3)
 _REQUEST_S = 30.0
@@ -117,12 +124,6 @@ def _close(descriptor: int) -> None:
 
 def _forward(account: SshAccount, callee: CalledService) -> None:
     """The proxy admits only her own Unix user, as which sshd connects for her."""
-    from proconsul.host.system import check_port
-    from proconsul.mesh.builtin_proxy import process
-    from proconsul.mesh.builtin_proxy.config import ProxyConfig, UpstreamListener
-    from proconsul.settings.telemetry import Logging
-    from proconsul.telemetry import logs
-
     address = LOOPBACK, account.port
     check_port(
         address,
@@ -167,9 +168,6 @@ def _end_with_session() -> None:
 
 def _log_in(account: SshAccount) -> None:
     """Her browser brings the code through her own port, so that no other port of the machine is used."""
-    from proconsul.cli.acl.login import CALLBACK_ADDRESS, sign_in
-    from proconsul.runtime.atomic_file import replace
-
     if not account.auth_method:
         raise CommandError("This account has a token from an administrator, and needs no sign-in.")
     _end_with_session()

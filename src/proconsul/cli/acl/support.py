@@ -18,6 +18,7 @@ from proconsul.config.goflags import Flag, Parsed, bool_flag, string_flag, strin
 from proconsul.util import defaults
 from proconsul.util.command_errors import CommandError, UsageError, error_prefix
 from proconsul.util.goquote import go_quote
+lazy from proconsul.domain.errors import AclNotFoundError
 
 LinkKind = Literal["policy", "role"]
 
@@ -206,8 +207,6 @@ def attempt[T](client: Client, call: ApiCall[T], failure: str) -> T:
 def kind_of_token(parsed: Parsed, client: Client, read: ApiCall[ACLToken]) -> str | None:
     """Returns what `-wait` has to wait for after a token's deletion, or None for a local token."""
     if arrival.is_demanded(parsed):
-        from proconsul.domain.errors import AclNotFoundError
-
         with suppress(AclNotFoundError):  # A global token may not have reached this datacenter.
             if client.execute(read).local:
                 return None

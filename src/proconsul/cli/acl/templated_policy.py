@@ -15,6 +15,8 @@ from proconsul.client.models import (
 from proconsul.config.goflags import Flag, Parsed, bool_flag, string_flag, strings_flag
 from proconsul.util.command_errors import CommandError, UsageError, error_prefix
 from proconsul.util.goquote import go_quote
+lazy from proconsul.config.errors import SettingError
+lazy from proconsul.config.sources import parse_object
 
 VAR_FLAG = strings_flag("var", "A variable of the templated policy, as name:VALUE")
 _NAME = string_flag("name", "The name of the templated policy")
@@ -76,9 +78,6 @@ def _policies(name: str, variables: list[str], path: str) -> list[ACLTemplatedPo
 
 def _read_file(path: str) -> list[tuple[str, Any]]:
     """Reads blocks such as `TemplatedPolicy "builtin/service" { Name = "web" }`, as HCL or JSON."""
-    from proconsul.config.errors import SettingError
-    from proconsul.config.sources import parse_object
-
     malformed = CommandError(
         f'{path} must have only blocks like TemplatedPolicy "builtin/dns" {{}}'
     )

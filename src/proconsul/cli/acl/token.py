@@ -25,6 +25,7 @@ from proconsul.config.goflags import Flag, Parsed, bool_flag, string_flag, strin
 from proconsul.util.command_errors import CommandError, error_prefix
 from proconsul.util.goduration import parse_duration_ns
 from proconsul.util.goquote import go_quote
+lazy from proconsul.cli.acl.expanded import expanded_lines
 
 _FIELDS = (
     "CreateIndex", "ModifyIndex", "Name", "AccessorID", "SecretID", "Description", "Policies", "Roles",
@@ -204,8 +205,6 @@ def read(parsed: Parsed) -> None:
 
 
 def _read_expanded(client: Client, parsed: Parsed) -> None:
-    from proconsul.cli.acl.expanded import expanded_lines
-
     if parsed["self"] or not parsed["id"]:
         raise CommandError("-expanded needs -accessor-id, and cannot be used with -self")
     if parsed["branch"]:

@@ -3,6 +3,7 @@
 from proconsul.cli.command import CLIENT_FLAGS, command, connect, node_name, out
 from proconsul.config.goflags import Parsed, string_flag
 from proconsul.util.command_errors import CommandError, UsageError, error_prefix
+lazy from proconsul.domain.golang.regexp import RegexpError, compile_regexp
 
 FILTER_FLAGS = (
     string_flag("node", "Regular expression that the node's name has to match."),
@@ -13,8 +14,6 @@ FILTER_FLAGS = (
 
 def check_filters(parsed: Parsed) -> dict[str, str]:
     """Returns the filters as query parameters. Raises `CommandError`."""
-    from proconsul.domain.golang.regexp import RegexpError, compile_regexp
-
     for name in ("node", "service", "tag"):
         with error_prefix(f"Failed to compile {name} filter regexp", RegexpError):
             compile_regexp(parsed[name])

@@ -11,6 +11,8 @@ from proconsul.client import Client
 from proconsul.config.goflags import Parsed, bool_flag, string_flag
 from proconsul.util.command_errors import CommandError, error_prefix
 from proconsul.util.goquote import go_quote
+lazy from proconsul.host.installed import Installed
+lazy from proconsul.host.services.proxies import maintenance_client
 
 
 @command(
@@ -67,9 +69,6 @@ def _connect(parsed: Parsed) -> Client:
     has_token = client.settings.token and not parsed["dir"]
     if has_token or not (parsed["disable"] and addresses_own_machine(parsed, client.settings)):
         return client
-    from proconsul.host.installed import Installed  # These take long to load.
-    from proconsul.host.services.proxies import maintenance_client
-
     with machine_errors("Error reading this machine"):
         return maintenance_client(Installed.load(directory_of(parsed)), parsed["service"])
 

@@ -18,6 +18,7 @@ from proconsul.runtime import systemd
 from proconsul.settings.agent import AgentConfig
 from proconsul.util.command_errors import CommandError, error_prefix
 from proconsul.util.errors import ConfigError
+lazy from proconsul.app.agent import run as run_agent
 
 
 @command(*agent_flags())
@@ -47,9 +48,7 @@ def run(parsed: Parsed) -> int:
 
     # The start creates many objects that stay. `app.agent` turns collection on again afterwards.
     gc.disable()
-    # This import loads most of the program, so it comes after the help and the first lines.
-    from proconsul.app.agent import run as run_agent
-
+    # This loads most of the program, so it comes after the help and the first lines.
     return run_agent(replace(config, node_id=node_id), warnings, fallback)
 
 

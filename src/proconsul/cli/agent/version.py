@@ -1,5 +1,7 @@
 """`version`: the version of this program, and that of the Consul that it follows."""
 
+lazy import json
+
 from proconsul import CONSUL_VERSION, VERSION
 from proconsul.cli.command import FORMAT_FLAG, command, out, wants_json
 from proconsul.config.goflags import Parsed
@@ -14,8 +16,6 @@ def run(parsed: Parsed) -> None:
     """
     # The first line is the same as Consul's, since programs parse it.
     if wants_json(parsed):
-        import json
-
         rpc = {"Default": 2, "Min": 2, "Max": 3}
         fields = {"Version": CONSUL_VERSION, "Revision": "", "Prerelease": "", "RPC": rpc}
         out(json.dumps({**fields, "Proconsul": VERSION}, indent=4))

@@ -9,6 +9,7 @@ from proconsul.config.goflags import Parsed, bool_flag
 from proconsul.util.command_errors import CommandError, UsageError, error_prefix
 from proconsul.util.gocase import equal_fold
 from proconsul.util.goquote import go_quote
+lazy from proconsul.gossip.core.serf.coordinate import VivaldiCoordinate
 
 Pair = tuple[Coordinate | None, Coordinate | None]
 
@@ -82,8 +83,6 @@ def _lan(client: Client, nodes: list[str]) -> Pair:
 
 
 def _distance_ms(views: Iterable[Coordinate]) -> float:
-    from proconsul.gossip.core.serf.coordinate import VivaldiCoordinate
-
     first, second = (
         VivaldiCoordinate(tuple(view.vec), view.error, view.adjustment, view.height)
         for view in views

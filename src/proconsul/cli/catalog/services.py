@@ -8,12 +8,11 @@ from proconsul.client.models import ServiceAddress, ServiceDefinition
 from proconsul.config.goflags import Parsed, int_flag, string_flag, strings_flag
 from proconsul.util.address import is_ip
 from proconsul.util.command_errors import CommandError, error_prefix
+from proconsul.util.errors import ConfigError
+lazy from proconsul.config.load import load_config
 
 
 def _from_files(paths: Sequence[str]) -> list[ServiceDefinition]:
-    from proconsul.config.load import load_config
-    from proconsul.util.errors import ConfigError
-
     flags = [part for path in paths for part in ("-config-file", path)]
     with error_prefix("Error", ConfigError):
         loaded = load_config(["-dev", *flags])

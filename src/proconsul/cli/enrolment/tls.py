@@ -1,15 +1,13 @@
 """`tls ca create` and `tls cert create`. Files have Consul's names, and keys have the mode 0600."""
 
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from proconsul.cli.command import command, out
 from proconsul.config.goflags import Parsed, bool_flag, int_flag, string_flag, strings_flag
 from proconsul.runtime import text_file
 from proconsul.util.command_errors import CommandError, error_prefix, file_errors
-
-if TYPE_CHECKING:
-    from proconsul.pki.certs import KeyPair
+lazy from proconsul.pki import certs
+lazy from proconsul.pki.certs import KeyPair
 
 _MAX_NUMBERED_FILES = 10_000
 _WARNING = """==> WARNING: Server Certificates grants authority to become a
@@ -40,8 +38,6 @@ def ca_create(parsed: Parsed) -> None:
     ==> Saved consul-agent-ca.pem
     ==> Saved consul-agent-ca-key.pem
     """
-    from proconsul.pki import certs
-
     domain = parsed["domain"]
     days = _days(parsed)
     certificate = Path(f"{domain}-agent-ca.pem")
@@ -68,8 +64,6 @@ def _days(parsed: Parsed) -> int:
 
 
 def _save(pair: KeyPair, certificate: Path, key: Path) -> None:
-    from proconsul.pki import certs
-
     for path, data, secret in ((certificate, pair.certificate, False), (key, pair.key, True)):
         try:
             certs.write_new(path, data, secret=secret)
@@ -115,8 +109,6 @@ def cert_create(parsed: Parsed) -> None:
     $ proconsul tls cert create -client -dc dc1
     $ proconsul tls cert create -cli
     """
-    from proconsul.pki import certs
-
     for name in ("ca", "key"):
         if not parsed[name]:
             raise CommandError(f"Please provide the {name}")

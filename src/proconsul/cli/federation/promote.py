@@ -1,7 +1,6 @@
 """`federation promote` and `federation conflicts`: change the primary, and show what a forced change cost."""
 
 import time
-from typing import TYPE_CHECKING
 
 from proconsul.cli.command import (
     CLIENT_FLAGS,
@@ -18,9 +17,7 @@ from proconsul.client.model import to_json
 from proconsul.config.goflags import Flag, Parsed, bool_flag
 from proconsul.util.command_errors import CommandError, UsageError, error_prefix
 from proconsul.util.printable import printable
-
-if TYPE_CHECKING:
-    from proconsul.client import Client
+lazy from proconsul.client import Client
 
 FOLLOW_S = 90.0
 POLL_S = 0.2

@@ -32,6 +32,7 @@ from proconsul.peering.status.report import DEGRADED, PeeringReport, health_of
 from proconsul.util.command_errors import error_prefix
 from proconsul.util.listing import TABULATED_MAX, some_names
 from proconsul.util.printable import printable
+lazy from proconsul.cli.federation.matrix import show_matrix
 
 ALIKE_MAX = 3
 """More findings with one cause are folded into a line that names their places."""
@@ -75,8 +76,6 @@ def show(parsed: Parsed) -> int:
     one of them.
     """
     if parsed["matrix"]:
-        from proconsul.cli.federation.matrix import show_matrix  # It loads asyncio.
-
         return show_matrix(parsed)
     if parsed.args:
         return show_site(parsed, connect(parsed))

@@ -12,6 +12,7 @@ from proconsul.client import Client
 from proconsul.config.goflags import Parsed, string_flag
 from proconsul.util import gobase64, json_text
 from proconsul.util.command_errors import CommandError, error_prefix
+lazy from proconsul.domain.golang.json import to_json
 
 _UINT64_MAX = 2**64 - 1
 _USUAL_VALUE_BYTES_MAX = 512 * 1024
@@ -53,8 +54,6 @@ def export(parsed: Parsed) -> None:
     prefix = key_argument(parsed)
     with error_prefix("Error querying Consul agent"):
         found = connect(parsed).kv.list(prefix)
-    from proconsul.domain.golang.json import to_json
-
     entries = [
         _Entry(
             entry.key, entry.flags, b64encode(entry.value).decode(), entry.raw.get("Namespace", "")

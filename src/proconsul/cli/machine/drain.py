@@ -14,6 +14,9 @@ from proconsul.domain.mesh.shared_envoy import SHARED_ID
 from proconsul.host.drain import hooks, maintenance, waiting
 from proconsul.host.drain.instance import ProxiedInstance
 from proconsul.util.command_errors import UsageError
+lazy from proconsul.host.installed import Installed
+lazy from proconsul.host.services import proxies
+lazy from proconsul.host.services.proxies import locate
 
 REQUEST_S = 10.0
 _FLAGS = (
@@ -115,10 +118,6 @@ def _name(parsed: Parsed) -> str:
 
 
 def _shared_hook(parsed: Parsed, *, is_stop: bool) -> None:
-    # The hooks of other units do not need these modules, which take long to load.
-    from proconsul.host.installed import Installed
-    from proconsul.host.services import proxies
-
     with machine_errors("Error in the hook of the shared Envoy"):
         machine = Installed.load(directory_of(parsed))
         hook = proxies.before_shared_stop if is_stop else proxies.after_shared_start
@@ -135,10 +134,6 @@ def _locate(parsed: Parsed, name: str) -> tuple[ProxiedInstance, str]:
     agent = _connect(parsed)
     if not addresses_own_machine(parsed, agent.settings):
         return ProxiedInstance.find(agent, name), parsed["admin-addr"]
-    # The hooks of units do not need these modules, which take long to load.
-    from proconsul.host.installed import Installed
-    from proconsul.host.services.proxies import locate
-
     with machine_errors(f"Error finding {name}"):
         machine = Installed.load(directory_of(parsed))
         instance, address = locate(machine, name, agent.settings.token)

@@ -12,6 +12,9 @@ from proconsul.util import json_text
 from proconsul.util.command_errors import CommandError, error_prefix, file_errors
 from proconsul.util.goduration import format_duration
 from proconsul.util.validity import WARN_BEFORE
+lazy from proconsul.domain.mesh.ca.config import parse_lenient
+lazy from proconsul.pki.certificates import key_pem_of
+lazy from proconsul.pki.mesh_keys import generate
 
 _SET_CONFIG = "`proconsul connect ca set-config`"
 _SHOWN = ("Provider", "Config", "State", "CreateIndex", "ModifyIndex")
@@ -72,10 +75,6 @@ def rotate(parsed: Parsed) -> None:
 
     $ proconsul connect ca rotate
     """
-    from proconsul.domain.mesh.ca.config import parse_lenient
-    from proconsul.pki.certificates import key_pem_of
-    from proconsul.pki.mesh_keys import generate
-
     client = connect(parsed)
     with error_prefix("Error rotating the root"):
         datacenter = _owner_of_root(client)

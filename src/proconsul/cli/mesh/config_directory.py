@@ -18,6 +18,23 @@ from proconsul.config.goflags import Parsed, bool_flag, string_flag
 from proconsul.util.command_errors import CommandError
 from proconsul.util.listing import some_names
 from proconsul.util.printable import printable
+lazy from proconsul.cli.mesh.directory.report import advise, announce, json_report, shown_changes
+lazy from proconsul.cli.mesh.directory.sides import (
+    changed_protocols,
+    compare_sides,
+    entries_around,
+    pruning_of_copy,
+    read_sides,
+)
+lazy from proconsul.cli.mesh.directory.transaction import (
+    commit_changes,
+    record_commit,
+    update_manifest,
+)
+lazy from proconsul.cli.mesh.directory.validation import validate_changes
+lazy from proconsul.cli.mesh.protocols import describe
+lazy from proconsul.gitops.changes import PlannedChange
+lazy from proconsul.gitops.export import export as export_to
 
 _COMMON = (
     string_flag("owner", "The ID for a directory that has no file .directory yet."),
@@ -53,9 +70,6 @@ def export(parsed: Parsed) -> None:
 
     $ proconsul config export policy
     """
-    from proconsul.cli.mesh.directory.sides import read_sides
-    from proconsul.gitops.export import export as export_to
-
     _, directory, state, ownership, _ = read_sides(parsed, creates=True)
     is_new = not (directory.has_manifest or ownership.record.revision)
     is_complete = is_new or directory.manifest.complete or parsed["complete"] or parsed["all"]
@@ -94,18 +108,6 @@ def diff(parsed: Parsed) -> int:
 
     $ proconsul config diff -prune policy
     """
-    from proconsul.cli.mesh.directory.report import announce, json_report, shown_changes
-    from proconsul.cli.mesh.directory.sides import (
-        changed_protocols,
-        compare_sides,
-        entries_around,
-        pruning_of_copy,
-        read_sides,
-    )
-    from proconsul.cli.mesh.directory.validation import validate_changes
-    from proconsul.cli.mesh.protocols import describe
-    from proconsul.gitops.changes import PlannedChange
-
     sides = read_sides(parsed)
     if sides.state.records is None:
         err(f"Warning: {_NO_RECORDS}, so it is unknown who has changed an entry")
@@ -157,14 +159,6 @@ def apply(parsed: Parsed) -> int:
 
     $ proconsul config apply -prune policy
     """
-    from proconsul.cli.mesh.directory.report import advise, announce, json_report, shown_changes
-    from proconsul.cli.mesh.directory.sides import compare_sides, read_sides
-    from proconsul.cli.mesh.directory.transaction import (
-        commit_changes,
-        record_commit,
-        update_manifest,
-    )
-
     for _ in range(_ATTEMPTS):
         sides = read_sides(parsed)
         if sides.state.records is None:

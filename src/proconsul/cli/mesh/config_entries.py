@@ -3,7 +3,10 @@
 import json
 from collections.abc import Iterable
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any
+from typing import Any
+
+lazy import msgspec
+lazy from msgspec import UNSET
 
 from proconsul.cli import arrival
 from proconsul.cli.command import NAMESPACED_FLAGS, command, connect, err, load_file, out
@@ -18,9 +21,18 @@ from proconsul.domain.error_decoder import ProtocolConflictError
 from proconsul.util.command_errors import CommandError, error_prefix
 from proconsul.util.errors import ProconsulError
 from proconsul.util.printable import printable
-
-if TYPE_CHECKING:
-    from proconsul.domain.mesh.config_entries.kinds import ConfigEntry
+lazy from proconsul.cli.mesh.protocols import changes_by_write
+lazy from proconsul.config.entry_text import parse_entry_text
+lazy from proconsul.config.errors import SettingError
+lazy from proconsul.domain.codec.json_view import json_view
+lazy from proconsul.domain.fields import declared_fields
+lazy from proconsul.domain.golang.json import to_json
+lazy from proconsul.domain.golang.weak_decode import WeakDecodeError, weak_decode
+lazy from proconsul.domain.mesh.config_entries.entry import ConfigEntryError
+lazy from proconsul.domain.mesh.config_entries.forms import from_map, make
+lazy from proconsul.domain.mesh.config_entries.kinds import LOCAL_KINDS, ConfigEntry
+lazy from proconsul.publishing.changes import StoredEntries
+lazy from proconsul.publishing.side_effects import open_path_warnings
 
 _OMITTED = frozenset({"Protocol", "Config", "Routes", "Splits", "Services"})
 """Fields that Consul's client omits if they are empty, although its servers return them."""
@@ -53,9 +65,6 @@ def write(parsed: Parsed) -> int:
             "Must provide exactly one positional argument to specify the config entry to write"
         )
     entry = _load(parsed.args[0])
-    from proconsul.cli.mesh.protocols import changes_by_write
-    from proconsul.domain.golang.json import to_json
-
     named = f"{entry.kind}/{'global' if entry.kind == 'proxy-defaults' else entry.name}"
     cas = parsed["modify-index"] if parsed["cas"] else None
     with error_prefix(f"Error writing config entry {named}"):
@@ -85,16 +94,11 @@ def write(parsed: Parsed) -> int:
 
 def replicated_kind(kinds: Iterable[str]) -> str | None:
     """Returns what other datacenters copy after a change of such entries, or None if all are local."""
-    from proconsul.domain.mesh.config_entries.kinds import LOCAL_KINDS
-
     return None if LOCAL_KINDS.issuperset(kinds) else arrival.ENTRIES
 
 
 def warn_of_open_paths(client: Client, routes: list[str]) -> None:
     """Warns if one of these routes leaves a part of a protected path open, or has such a part."""
-    from proconsul.publishing.changes import StoredEntries
-    from proconsul.publishing.side_effects import open_path_warnings
-
     # The write itself has succeeded, and `status` has the same warning.
     with suppress(CommandError, ProconsulError):
         for warning in open_path_warnings(StoredEntries(in_primary(client)), routes):
@@ -103,11 +107,6 @@ def warn_of_open_paths(client: Client, routes: list[str]) -> None:
 
 def _view(entry: ConfigEntry) -> dict[str, Any]:
     """Returns the JSON without the empty objects of unset fields, which Consul 1.8 would refuse."""
-    from msgspec import UNSET
-
-    from proconsul.domain.codec.json_view import json_view
-    from proconsul.domain.fields import declared_fields
-
     fields = declared_fields(type(entry))
     unset = {field.encode_name for field in fields if getattr(entry, field.name) is UNSET}
     return {key: value for key, value in json_view(entry).items() if key not in unset}
@@ -115,12 +114,6 @@ def _view(entry: ConfigEntry) -> dict[str, Any]:
 
 def _load(path: str) -> ConfigEntry:
     """Reads a file in HCL or JSON, which Consul treats as a dialect of HCL."""
-    from proconsul.config.entry_text import parse_entry_text
-    from proconsul.config.errors import SettingError
-    from proconsul.domain.golang.weak_decode import WeakDecodeError
-    from proconsul.domain.mesh.config_entries.entry import ConfigEntryError
-    from proconsul.domain.mesh.config_entries.forms import from_map
-
     failed = "Failed to decode config entry input"
     with error_prefix(f"{failed}: {path}", SettingError):
         raw = parse_entry_text(load_file(path), "it")
@@ -150,9 +143,6 @@ def read(parsed: Parsed) -> None:
 
 
 def _empty(kind: str) -> ConfigEntry:
-    from proconsul.domain.mesh.config_entries.entry import ConfigEntryError
-    from proconsul.domain.mesh.config_entries.forms import make
-
     try:
         return make(kind, "")
     except ConfigEntryError as error:
@@ -164,11 +154,6 @@ def _shown(response: dict[str, Any]) -> str:
 
     It omits fields that it does not know, and some that are empty.
     """
-    import msgspec
-
-    from proconsul.domain.golang.json import to_json
-    from proconsul.domain.golang.weak_decode import WeakDecodeError, weak_decode
-
     try:
         entry, _ = weak_decode(response, type(_empty(response.get("Kind", ""))))
     except WeakDecodeError as error:
@@ -216,8 +201,6 @@ def delete(parsed: Parsed) -> int:
 
     $ proconsul config delete -kind service-defaults -name web
     """
-    from proconsul.cli.mesh.protocols import changes_by_write
-
     if not parsed["filename"]:
         kind, name = _named(parsed)
     elif parsed["kind"] or parsed["name"]:

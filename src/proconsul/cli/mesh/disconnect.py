@@ -16,6 +16,10 @@ from proconsul.domain.mesh.destination_names import Scope, scope_of, with_scope
 from proconsul.domain.mesh.source_names import with_datacenter
 from proconsul.util.command_errors import CommandError
 from proconsul.util.printable import printable
+lazy from proconsul.domain.codec.json_view import json_view
+lazy from proconsul.domain.mesh.config_entries import disconnects
+lazy from proconsul.domain.mesh.config_entries.forms import from_map
+lazy from proconsul.domain.mesh.config_entries.mesh import MESH, MeshConfigEntry
 
 _FOR_SITES = "SiteDisconnects"
 
@@ -24,11 +28,6 @@ def request_disconnect(
     client: Client, peer: str, source: str, destination: str, scope: Scope
 ) -> None:
     """Adds a request to the entry `mesh`, with check-and-set. Raises `CommandError`."""
-    from proconsul.domain.codec.json_view import json_view
-    from proconsul.domain.mesh.config_entries import disconnects
-    from proconsul.domain.mesh.config_entries.forms import from_map
-    from proconsul.domain.mesh.config_entries.mesh import MESH, MeshConfigEntry
-
     primary = in_primary(client)
     entry: dict[str, Any] = next(iter(primary.config.list(MESH)), {}) | {"Kind": MESH}
     meta = entry.get("Meta") or {}

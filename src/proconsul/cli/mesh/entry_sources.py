@@ -12,6 +12,7 @@ from proconsul.client.models import Intention, ServiceIntentionsConfigEntry, Sou
 from proconsul.domain.mesh.destination_names import Scope, scope_of
 from proconsul.util.command_errors import CommandError
 from proconsul.util.gocase import go_lower
+lazy from proconsul.domain.federation.remedies import command_word
 
 _KIND = "service-intentions"
 
@@ -46,8 +47,6 @@ def allow(primary: Client, intentions: list[Intention]) -> None:
     A source may exist already, but a denial or a source with permissions is never overwritten. Nor is it
     outranked by a source that differs only in naming its called datacenter.
     """
-    from proconsul.domain.federation.remedies import command_word
-
     entry, _ = _read(primary, intentions[0])
     known = set(map(_key, entry.sources))
     added = []

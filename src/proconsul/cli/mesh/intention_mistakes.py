@@ -4,7 +4,6 @@ The API accepts that one, as Consul's does.
 """
 
 from collections.abc import Iterable
-from typing import TYPE_CHECKING
 
 from proconsul.cli.mesh.intention_names import Finder, destination_of, source_of
 from proconsul.cli.mesh.primary import in_primary
@@ -13,9 +12,9 @@ from proconsul.client.models import Intention, ServiceIntentionsConfigEntry
 from proconsul.util.command_errors import CommandError
 from proconsul.util.invisible import hidden_characters
 from proconsul.util.printable import printable
-
-if TYPE_CHECKING:
-    from proconsul.domain.mesh.config_entries.kinds import ConfigEntry
+lazy from proconsul.domain.mesh.config_entries import kinds
+lazy from proconsul.domain.mesh.config_entries.kinds import ConfigEntry
+lazy from proconsul.domain.mesh.intentions.added_names import added_destination, added_sources
 
 _NAMES_PER_REQUEST = 32
 _NOT_FOUND = 404
@@ -62,8 +61,6 @@ def refuse_mistakes_in_rule(
 
 def refuse_mistakes_in_write(client: Client, entry: ConfigEntry) -> None:
     """Checks an entry of any kind that is about to replace the stored one."""
-    from proconsul.domain.mesh.config_entries import kinds
-
     if not isinstance(entry, kinds.ServiceIntentionsConfigEntry):
         return
     if any("." in row.name for row in (entry, *(entry.sources or ()))):
@@ -80,8 +77,6 @@ def refuse_mistakes_in_entries(
     client: Client, changes: Iterable[tuple[ConfigEntry, ConfigEntry | None]]
 ) -> None:
     """Checks the names that each new entry adds to its stored version. A peer's names are not ours."""
-    from proconsul.domain.mesh.intentions.added_names import added_destination, added_sources
-
     pairs = list(changes)
     sources = (row.name for pair in pairs for row in added_sources(*pair) if not row.peer)
     refuse_mistakes(client, sources, (added_destination(*pair) for pair in pairs), in_entry=True)

@@ -2,7 +2,6 @@
 
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
-from typing import TYPE_CHECKING
 
 from proconsul.cli.command import err, out
 from proconsul.cli.mesh.intention_names import destination_of, shown, source_of
@@ -10,10 +9,16 @@ from proconsul.cli.mesh.primary import in_primary
 from proconsul.client import ApiError, Client
 from proconsul.client.models import Intention
 from proconsul.domain.mesh.destination_names import scope_of
-
-if TYPE_CHECKING:
-    from proconsul.domain.mesh.config_entries.keys import EntryKey
-    from proconsul.domain.mesh.config_entries.kinds import ConfigEntry
+lazy from proconsul.domain.federation.remedies import command_word
+lazy from proconsul.domain.mesh.called_sites import group_effects, with_coverage
+lazy from proconsul.domain.mesh.config_entries import kinds
+lazy from proconsul.domain.mesh.config_entries.keys import EntryKey, key_of
+lazy from proconsul.domain.mesh.config_entries.kinds import (
+    ConfigEntry,
+    ServiceIntentionsConfigEntry,
+)
+lazy from proconsul.domain.mesh.intentions import types as ixn
+lazy from proconsul.domain.mesh.intentions.entries import intentions_of
 
 
 def sites_of(intention: Intention) -> str:
@@ -36,16 +41,12 @@ def note_groups(client: Client, service: str, groups: Iterable[str]) -> None:
 
 def note_groups_of(client: Client, entry: ConfigEntry) -> None:
     """Prints the members of the groups that a written entry names, if it has intentions."""
-    from proconsul.domain.mesh.config_entries.kinds import ServiceIntentionsConfigEntry
-
     if isinstance(entry, ServiceIntentionsConfigEntry):
         note_groups(client, entry.name, entry.normalize().named_groups())
 
 
 def note_exceptions(client: Client, changed: Intention, *, is_deleted: bool = False) -> None:
     """Warns if a caller that was denied or deleted may still call the service in some sites."""
-    from proconsul.domain.federation.remedies import command_word
-
     rows = stored_for(in_primary(client), changed.destination_name)
     sides = source_of(changed), destination_of(changed)
     own = next((row for row in rows if (source_of(row), destination_of(row)) == sides), changed)
@@ -107,12 +108,6 @@ def describe_groups(
 
     Both mappings have all config entries. Raises `ApiError`.
     """
-    from proconsul.domain.mesh.called_sites import group_effects, with_coverage
-    from proconsul.domain.mesh.config_entries import kinds
-    from proconsul.domain.mesh.config_entries.keys import key_of
-    from proconsul.domain.mesh.intentions import types as ixn
-    from proconsul.domain.mesh.intentions.entries import intentions_of
-
     entries = [row for row in after.values() if isinstance(row, kinds.ServiceIntentionsConfigEntry)]
     if not any(entry.named_groups() for entry in entries):
         return

@@ -11,6 +11,8 @@ from proconsul.runtime import portable
 from proconsul.util.command_errors import CommandError, os_reason
 from proconsul.util.defaults import DATACENTER
 from proconsul.util.errors import ProconsulError
+lazy from proconsul.cli.setup import own_ca, this_machine
+lazy from proconsul.host.changes.executor import Executor
 
 _FOR_OTHER_MACHINES = {"server", "client", "output"}
 
@@ -147,9 +149,6 @@ def run(parsed: Parsed) -> None:
     $ proconsul setup -server s1=10.0.0.1 -server s2=10.0.0.2 -server s3=10.0.0.3 \
         -client web1=10.0.0.11
     """
-    from proconsul.cli.setup import own_ca, this_machine
-    from proconsul.host.changes.executor import Executor
-
     _check_flags(parsed)
     if not _FOR_OTHER_MACHINES & parsed.given.keys():
         portable.require_linux("Setting a machine up")

@@ -2,7 +2,7 @@
 
 import sys
 from pathlib import Path
-from typing import TYPE_CHECKING, BinaryIO
+from typing import BinaryIO
 
 from proconsul.cli.command import API_FLAGS, columnize, command, connect, out
 from proconsul.cli.snapshot.keys import DECRYPT_FLAG
@@ -13,9 +13,8 @@ from proconsul.domain.errors import AccessChoiceError
 from proconsul.domain.operator.restore import KEEP, RESTORE
 from proconsul.util.command_errors import CommandError, error_prefix
 from proconsul.util.printable import printable
-
-if TYPE_CHECKING:
-    from proconsul.client.models import RestoreReport
+lazy from proconsul.client.models import RestoreReport
+lazy from proconsul.domain.operator.scheduled_snapshots import parse_name
 
 _CHOICES = (
     f"    -access={KEEP}      keeps the present ACLs, intentions and config entries, and restores the rest\n"
@@ -88,8 +87,6 @@ class _ChoiceNeededError(Exception):
 
 def _check_datacenter(path: Path, client: Client) -> None:
     """Refuses a scheduled snapshot of another datacenter, which is easily picked from a shared bucket."""
-    from proconsul.domain.operator.scheduled_snapshots import parse_name
-
     if name := parse_name(path.name):
         with error_prefix("Error finding the agent's datacenter (-datacenter names it)"):
             target = client.settings.datacenter or client.agent.info().config.datacenter

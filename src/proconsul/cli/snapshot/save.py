@@ -12,6 +12,8 @@ from proconsul.config.goflags import Parsed, string_flag
 from proconsul.runtime import portable
 from proconsul.runtime.age import AgeError
 from proconsul.util.command_errors import CommandError, error_prefix, os_reason
+lazy from proconsul.raft.snapshot_archive import ArchiveError, read_archive
+lazy from proconsul.runtime.atomic_file import sync_directory
 
 
 def _with_details(path: Path, wanted: set[str], client: Client) -> Path:
@@ -57,9 +59,6 @@ def save(parsed: Parsed) -> None:
 
     $ proconsul snapshot save -stale backup.snap
     """
-    from proconsul.raft.snapshot_archive import ArchiveError, read_archive
-    from proconsul.runtime.atomic_file import sync_directory
-
     path = file_argument(parsed)
     recipients = read_recipients(parsed)
     if path.suffix == ".age" and not recipients:

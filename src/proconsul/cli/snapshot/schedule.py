@@ -21,6 +21,9 @@ from proconsul.domain.diagnosis.findings import Component
 from proconsul.server.scheduled_snapshots.locations import locate
 from proconsul.util.command_errors import CommandError, UsageError, error_prefix
 from proconsul.util.goduration import format_duration
+lazy from proconsul.diagnostics.overview.server_rows import Overview
+lazy from proconsul.server.scheduled_snapshots.stores import StoreError
+lazy from proconsul.server.scheduled_snapshots.worker import open_store
 
 
 @command(JSON_FLAG, *(flag for flag in API_FLAGS if flag.name != "stale"))
@@ -32,8 +35,6 @@ def status(parsed: Parsed) -> int:
 
     $ proconsul snapshot status
     """
-    from proconsul.diagnostics.overview.server_rows import Overview
-
     if parsed.args:
         raise UsageError(f"Too many arguments (expected 0, got {len(parsed.args)})")
     with error_prefix("Error querying the servers"):
@@ -76,9 +77,6 @@ def list_all(parsed: Parsed) -> None:
 
     $ proconsul snapshot list -aws-s3-region eu-west-1 s3://backups/consul-snapshot
     """
-    from proconsul.server.scheduled_snapshots.stores import StoreError
-    from proconsul.server.scheduled_snapshots.worker import open_store
-
     if len(parsed.args) > 1:
         raise UsageError(f"Too many arguments (expected at most 1, got {len(parsed.args)})")
     schedule = locate("".join(parsed.args), store_options(parsed))

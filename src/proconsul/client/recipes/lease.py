@@ -1,15 +1,12 @@
 """A session with a TTL, and the time until which the servers are certain to keep it."""
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING
 
 from proconsul.client.api import calls
 from proconsul.client.call import ApiCall
 from proconsul.client.errors import ApiError
 from proconsul.client.recipes.routine import Routine, new_backoff, result_of, warn
-
-if TYPE_CHECKING:
-    from proconsul.client.models import WrittenID
+lazy from proconsul.client.models import WrittenID
 
 RENEWALS_PER_TTL = 5
 """At this rate, a session outlasts an outage of two thirds of its TTL, such as an election."""

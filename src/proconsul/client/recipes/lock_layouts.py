@@ -5,15 +5,12 @@
 
 import base64
 import json
-from typing import TYPE_CHECKING
 
 from proconsul.client.api import calls
 from proconsul.client.call import ApiCall
 from proconsul.client.errors import LockConflictError
 from proconsul.client.recipes.routine import Routine, result_of
-
-if TYPE_CHECKING:
-    from proconsul.client.models import KVPair
+lazy from proconsul.client.models import KVPair
 
 LOCK_FLAG = 0x2DDCCBC058A50C18
 SEMAPHORE_FLAG = 0xE0F69A2BAA414DE0

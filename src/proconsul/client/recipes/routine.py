@@ -2,12 +2,14 @@
 
 from collections.abc import Callable, Generator
 from typing import Any, TypeVar
+lazy import logging
 
 from proconsul.client.call import ApiCall, ApiResponse
 from proconsul.client.errors import ApiError, NoResponseError
 from proconsul.runtime.backoff import Backoff
 from proconsul.util.defaults import QUERY_RETRY_S
 from proconsul.util.printable import printable
+lazy from proconsul.domain import error_decoder, errors
 
 T = TypeVar("T")
 
@@ -58,8 +60,6 @@ def is_temporary(error: ApiError, *, has_succeeded: bool = True) -> bool:
     Agents also respond with 500 to mistakes such as an invalid filter or an unknown datacenter. So an
     unknown 500 counts as temporary only for a call that has succeeded before.
     """
-    from proconsul.domain import error_decoder, errors
-
     outages = (
         NoResponseError, errors.NoLeaderError, errors.NoServersError, errors.DeposedError,
         errors.DatacenterNotAvailableError, errors.NotReadyForConsistentReadsError,
@@ -73,6 +73,4 @@ def is_temporary(error: ApiError, *, has_succeeded: bool = True) -> bool:
 
 def warn(activity: str, error: Exception) -> None:
     """Logs an error that is not raised."""
-    import logging
-
     logging.getLogger("proconsul.client").warning("cannot %s: %s", activity, printable(str(error)))

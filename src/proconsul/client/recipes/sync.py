@@ -12,12 +12,12 @@ from typing import TYPE_CHECKING
 
 from proconsul.client.call import ApiCall
 from proconsul.client.errors import ApiError, ClientClosedError
+lazy from proconsul.client.recipes.lock import Contender, HeldLock
+lazy from proconsul.client.recipes.registration import Registrant
+lazy from proconsul.client.recipes.routine import Routine
+lazy from proconsul.client.recipes.watch import Watcher
 
 if TYPE_CHECKING:
-    from proconsul.client.recipes.lock import Contender, HeldLock
-    from proconsul.client.recipes.registration import Registrant
-    from proconsul.client.recipes.routine import Routine
-    from proconsul.client.recipes.watch import Watcher
     from proconsul.client.sync import Client
 
 

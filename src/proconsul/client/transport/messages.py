@@ -16,6 +16,8 @@ from proconsul.util.command_errors import os_reason
 from proconsul.util.defaults import CONFIG_DIRECTORY
 from proconsul.util.errors import ConfigError
 from proconsul.util.gourl import parse_url, proxy_for
+lazy from proconsul.domain.error_decoder import decode_error
+lazy from proconsul.net import trust
 
 CHUNK_BYTES = 256 * 1024
 _WAIT_JITTER = 1 / 16
@@ -89,8 +91,6 @@ class PreparedCall:
         has_result = status == 404 or response.body[:1] in {b"", b"{", b"["}
         if status == 200 or (status in self.call.accepts and has_result):
             return
-        from proconsul.domain.error_decoder import decode_error
-
         body = response.body.decode("utf-8", "replace")
         error = decode_error(body, errors.ApiError)
         text = f"Unexpected response code: {status} ({body})"
@@ -119,8 +119,6 @@ class PreparedCall:
 
 def tls_context(settings: ConnectionSettings) -> ssl.SSLContext:
     """Reads the files for a new connection, so that rotated ones are used. Raises `SettingsError`."""
-    from proconsul.net import trust
-
     try:
         names = ("-ca-file", "-ca-path")
         authorities = trust.read_authorities(settings.ca_file, settings.ca_path, names)

@@ -5,6 +5,7 @@ import socket
 from collections.abc import Generator
 from contextlib import suppress
 from typing import Any
+lazy import weakref
 
 from proconsul.client.call import ApiResponse
 from proconsul.client.transport.messages import CHUNK_BYTES, PreparedCall, tls_context
@@ -71,8 +72,6 @@ class SyncTransport:
     def __init__(self, *, keep_alive: bool) -> None:
         self.pool: KeepAlivePool[_Connection] = KeepAlivePool()
         if keep_alive:
-            import weakref
-
             # Scripts need not close their client, and may still use it in an exit handler.
             weakref.finalize(self, self.pool.close).atexit = False
 

@@ -3,6 +3,7 @@
 import asyncio
 import logging
 from collections.abc import Iterable, Mapping, Sequence
+lazy from importlib.metadata import entry_points
 
 from proconsul.cluster.discovery.args import ArgsError, describe, parse
 from proconsul.cluster.discovery.dns import DnsProvider, SrvProvider
@@ -11,6 +12,7 @@ from proconsul.cluster.retry_join import GATEWAY_PORT_DEFAULT
 from proconsul.net.dns_exchange import DnsError, lookup_host
 from proconsul.runtime.scope import run_concurrently
 from proconsul.util.address import Address, is_ip
+lazy from proconsul.cluster.discovery.cloud import CLOUD_PROVIDERS
 
 log = logging.getLogger("proconsul.agent")
 
@@ -21,8 +23,6 @@ ADDRESSES_MAX = 1024
 
 def default_providers() -> list[Provider]:
     """Returns the built-in providers. Those for clouds load the extra `cloud` when they are used."""
-    from proconsul.cluster.discovery.cloud import CLOUD_PROVIDERS
-
     return [DnsProvider(), SrvProvider(), *(make() for make in CLOUD_PROVIDERS)]
 
 
@@ -84,8 +84,6 @@ class Discover:
 
 def installed_discover() -> Discover:
     """Returns a `Discover` with the built-in providers and those of plugins."""
-    from importlib.metadata import entry_points
-
     plugins = [point.load()() for point in entry_points(group=ENTRY_POINTS)]
     return Discover([*default_providers(), *plugins])
 

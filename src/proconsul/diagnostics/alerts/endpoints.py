@@ -2,7 +2,6 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING
 
 from proconsul.domain.diagnosis.alert_test import AlertTestReport, AlertTestRequest, ReceiverResult
 from proconsul.rpc import methods
@@ -10,10 +9,8 @@ from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.runtime.workers import load
 from proconsul.server.context import ServerContext
 from proconsul.server.subsystem import Subsystem
-
-if TYPE_CHECKING:
-    from proconsul.diagnostics.alerts.notifier import Notifier
-    from proconsul.diagnostics.alerts.problems import Sites
+lazy from proconsul.diagnostics.alerts.notifier import Notifier, try_receivers
+lazy from proconsul.diagnostics.alerts.problems import Sites
 
 SETTINGS_S = 5.0
 """How often a leader without receivers checks whether a reload has added some."""
@@ -29,8 +26,6 @@ def alerts(context: ServerContext, look: Callable[[], Awaitable[Sites]]) -> Subs
             while not context.config.alerts.is_enabled:  # noqa: ASYNC110 - a reload has no signal
                 await asyncio.sleep(SETTINGS_S)
             await load(_NOTIFIER)
-            from proconsul.diagnostics.alerts.notifier import Notifier
-
             running.append(notifier := Notifier(context, look))
             try:
                 await notifier.run()
@@ -42,8 +37,6 @@ def alerts(context: ServerContext, look: Callable[[], Awaitable[Sites]]) -> Subs
         results: tuple[ReceiverResult, ...] = ()
         if context.config.alerts.is_enabled:
             await load(_NOTIFIER)
-            from proconsul.diagnostics.alerts.notifier import try_receivers
-
             results = await try_receivers(context)
         identity = context.config.identity
         return AlertTestReport(

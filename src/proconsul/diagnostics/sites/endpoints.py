@@ -1,7 +1,6 @@
 """The endpoints for the findings of sites and their history. The code behind them is loaded when needed."""
 
 import asyncio
-from typing import TYPE_CHECKING
 
 from proconsul.diagnostics.alerts.endpoints import alerts
 from proconsul.diagnostics.sites.parts import SiteParts
@@ -23,11 +22,10 @@ from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.runtime.workers import load
 from proconsul.server.subsystem import Subsystem
 from proconsul.util.defaults import ANONYMOUS_SECRET
-
-if TYPE_CHECKING:
-    from proconsul.diagnostics.alerts.problems import Sites
-    from proconsul.diagnostics.sites.collector import SiteCollector
-    from proconsul.diagnostics.sites.history.keeper import HistoryKeeper
+lazy from proconsul.diagnostics.alerts.problems import Sites
+lazy from proconsul.diagnostics.sites.collector import SiteCollector
+lazy from proconsul.diagnostics.sites.history.keeper import HistoryKeeper
+lazy from proconsul.diagnostics.sites.history.reading import read_history
 
 START_S = 15.0
 """The history begins so long after a server's start, which would otherwise be recorded as faults."""
@@ -40,16 +38,12 @@ def site_findings(parts: SiteParts) -> list[Subsystem]:
 
     async def collector() -> SiteCollector:
         await load("proconsul.diagnostics.sites.collector")
-        from proconsul.diagnostics.sites.collector import SiteCollector
-
         if not created.done():
             created.set_result(SiteCollector(parts))
         return created.result()
 
     async def keeper() -> HistoryKeeper:
         await load("proconsul.diagnostics.sites.history.reading")
-        from proconsul.diagnostics.sites.history.keeper import HistoryKeeper
-
         if not keepers:
             keepers.append(HistoryKeeper(parts, collector))
         await keepers[0].loaded
@@ -67,8 +61,6 @@ def site_findings(parts: SiteParts) -> list[Subsystem]:
             method = methods.FEDERATION_FINDING_HISTORY
             return await parts.context.call_datacenter(method, identity.primary_datacenter, request)
         source = await keeper()
-        from proconsul.diagnostics.sites.history.reading import read_history
-
         return await read_history(parts, source, request, call.authorizer)
 
     async def keep_history() -> None:

@@ -17,6 +17,7 @@ from proconsul.domain.acl.rules import (
 )
 from proconsul.domain.acl.types import MANAGEMENT_RULES
 from proconsul.util.goquote import go_quote
+lazy from proconsul.domain.acl.rules_text import read_rules
 
 _GARBLED = re.compile("[\ud800-\udfff\ufffd]")
 """Bytes that are not UTF-8, and the character by which Go's clients and agents replace them."""
@@ -29,9 +30,6 @@ def parse_rules(text: str, syntax: Syntax = Syntax.CURRENT) -> PolicyRules:
     """Parses and checks rules. A megabyte takes a second or more. Raises `RulesError`."""
     if not text:
         return NO_RULES
-    # Imported here, because servers without ACLs never need HCL
-    from proconsul.domain.acl.rules_text import read_rules
-
     rules = read_rules(text, syntax)
     _validate(rules, syntax)
     if text == MANAGEMENT_RULES:  # the text is that of Consul 1.8, which lacks these two rules

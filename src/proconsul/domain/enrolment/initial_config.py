@@ -13,6 +13,8 @@ from proconsul.domain.enrolment.auto_config import ClientSettings
 from proconsul.domain.mesh.ca.types import SignedResponse
 from proconsul.util.errors import WireError
 from proconsul.wire.msgpack import unpack_text
+lazy from proconsul.proto import auto_config_pb2
+lazy from proconsul.wire.proto_rows import fill
 
 _ACL_SETTINGS = (
     "policy_ttl", "role_ttl", "token_ttl", "down_policy", "default_policy", "enabled",
@@ -30,12 +32,12 @@ class InitialRequest(SelfMarshalled, frozen=True, gc=False):
     @override
     def to_wire(self) -> bytes:
         fields = {name: proto.valid_utf8(value) for name, value in asdict(self).items()}
-        return bytes(raw_bytes(proto.auto_config_pb2.Request(**fields).SerializeToString()))
+        return bytes(raw_bytes(auto_config_pb2.Request(**fields).SerializeToString()))
 
     @classmethod
     @override
     def from_wire(cls, data: bytes | memoryview) -> Self:
-        message = proto.parse(proto.auto_config_pb2.Request, bytes(view_of(data)))
+        message = proto.parse(auto_config_pb2.Request, bytes(view_of(data)))
         if message.segment or message.partition not in ("", "default"):
             raise WireError("Segments and partitions are a Consul Enterprise feature")
         return cls(
@@ -54,10 +56,8 @@ class InitialResponse(SelfMarshalled, frozen=True, gc=False):
 
     @override
     def to_wire(self) -> bytes:
-        from proconsul.wire.proto_rows import fill  # most agents never load protobuf
-
         settings = self.settings
-        message = proto.auto_config_pb2.Response()
+        message = auto_config_pb2.Response()
         fill(message, unpack_text(encode(self.signed or {})))
         config = message.config
         encryption = message.config.gossip.encryption
@@ -77,7 +77,7 @@ class InitialResponse(SelfMarshalled, frozen=True, gc=False):
     @classmethod
     @override
     def from_wire(cls, data: bytes | memoryview) -> Self:
-        config = proto.parse(proto.auto_config_pb2.Response, bytes(view_of(data))).config
+        config = proto.parse(auto_config_pb2.Response, bytes(view_of(data))).config
         settings = ClientSettings(
             primary_datacenter=config.primary_datacenter,
             retry_join=tuple(config.gossip.retry_join),

@@ -5,6 +5,7 @@ from functools import lru_cache
 import msgspec
 
 from proconsul.domain.filters.filter import EVERYTHING, Filter, FilterError
+lazy from proconsul.domain.filters.compiler import build_filter
 
 SHORT_CHARS_MAX = 512
 """An expression of this length is parsed in a few milliseconds."""
@@ -22,8 +23,6 @@ def compile_filter(expression: str, row: type[msgspec.Struct], *, lenient: bool 
 
 
 def _compile(expression: str, row: type[msgspec.Struct], lenient: bool) -> Filter:
-    from proconsul.domain.filters.compiler import build_filter
-
     try:
         return build_filter(expression, row, lenient)
     except FilterError as error:

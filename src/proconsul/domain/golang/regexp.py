@@ -10,6 +10,8 @@ import re
 from collections.abc import Iterable
 from functools import lru_cache
 
+lazy import re2
+
 from proconsul.domain.errors import DomainError
 
 SIZE_MAX = 4096
@@ -65,8 +67,6 @@ class Regexp:
     """A compiled expression. `compile_regexp` creates it. Check `cost` before each search."""
 
     def __init__(self, source: str, size_max: int, *, captures: bool) -> None:
-        import re2
-
         size = _estimate_size(source)
         if size > size_max:
             raise RegexpError(_TOO_LARGE, source[:64])

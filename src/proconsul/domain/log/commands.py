@@ -48,6 +48,7 @@ from proconsul.domain.peering import types as peering
 from proconsul.domain.queries.types import PreparedQueryRequest
 from proconsul.domain.system_metadata import SystemMetadataEntry, SystemMetadataRequest
 from proconsul.util.errors import WireError
+lazy from proconsul.domain.peering.protobuf import decode_stored
 
 _FLOAT32_MAX = 3.4e38
 
@@ -109,8 +110,6 @@ COMMAND_NEEDS: dict[int, Requirement] = {
 def decode_command(type_: int, body: bytes) -> Any:
     """Returns the request of a command, without the fields that we lack. Raises `WireError`."""
     if type_ in PEERING_COMMANDS:
-        from proconsul.domain.peering.protobuf import decode_stored
-
         return decode_stored(body, COMMAND_TYPES[type_])
     return decode(body, COMMAND_TYPES[type_])
 

@@ -4,6 +4,7 @@ from enum import IntEnum
 from typing import Any
 
 from proconsul.domain.base import encode
+lazy from proconsul.domain.peering.protobuf import encode_stored
 
 IGNORE_UNKNOWN_TYPE_FLAG = 128
 """Set on types that servers may skip if they do not know them."""
@@ -85,8 +86,6 @@ PEERING_COMMANDS = range(MessageType.PEERING_WRITE, MessageType.PEERING_SECRETS_
 def encode_command(type_: MessageType, request: Any) -> bytes:
     """Returns a Raft log entry: the type's byte and the request."""
     if type_ in PEERING_COMMANDS:
-        from proconsul.domain.peering.protobuf import encode_stored
-
         return bytes((type_,)) + encode_stored(request)
     return bytes((type_,)) + encode(request)
 

@@ -1,21 +1,25 @@
 """The subsystem of the agents' CA. Without `agent_ca.enabled`, it runs nothing and refuses every call."""
 
 from functools import partial
-from typing import TYPE_CHECKING, NoReturn
+from typing import NoReturn
 
 from msgspec.structs import replace
 
+from proconsul.domain.diagnosis.findings import Finding
 from proconsul.domain.enrolment.agent_ca import SignedRequest, UnmanagedError
 from proconsul.rpc import methods as m
 from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.server.subsystem import Subsystem
-
-if TYPE_CHECKING:
-    from proconsul.domain.diagnosis.findings import Finding
-    from proconsul.net.tls_config import TlsContexts
-    from proconsul.raft.node import RaftNode
-    from proconsul.server.context import ServerContext
-    from proconsul.server.network import ServerNetwork
+lazy from proconsul.enrolment.agent_ca import readmission
+lazy from proconsul.enrolment.agent_ca.expiry import root_warnings
+lazy from proconsul.enrolment.agent_ca.following import TrustFollower
+lazy from proconsul.enrolment.agent_ca.renewal import AgentRegistry
+lazy from proconsul.enrolment.agent_ca.rotation import Rotation
+lazy from proconsul.enrolment.agent_ca.signers import Signers
+lazy from proconsul.net.tls_config import TlsContexts
+lazy from proconsul.raft.node import RaftNode
+lazy from proconsul.server.context import ServerContext
+lazy from proconsul.server.network import ServerNetwork
 
 
 def agent_ca(
@@ -25,12 +29,6 @@ def agent_ca(
     data_dir = context.config.state_dir
     if not context.config.agent_ca.enabled or tls is None or data_dir is None:
         return replace(_disabled(context), findings=partial(_warnings, context, tls))
-    # These load the X.509 library.
-    from proconsul.enrolment.agent_ca import readmission
-    from proconsul.enrolment.agent_ca.following import TrustFollower
-    from proconsul.enrolment.agent_ca.renewal import AgentRegistry
-    from proconsul.enrolment.agent_ca.rotation import Rotation
-    from proconsul.enrolment.agent_ca.signers import Signers
 
     def stay_here(request: SignedRequest) -> SignedRequest:
         """Callers without a certificate must not reach other datacenters."""
@@ -73,8 +71,6 @@ def agent_ca(
 def _warnings(context: ServerContext, tls: TlsContexts | None) -> list[Finding]:
     if tls is None:
         return []
-    from proconsul.enrolment.agent_ca.expiry import root_warnings  # It loads the X.509 library.
-
     return root_warnings(context, tls)
 
 

@@ -36,6 +36,7 @@ from proconsul.domain.federation.server_names import server_name
 from proconsul.domain.federation.trust_policy import TrustPolicy
 from proconsul.federation.membership.protocol import Hello
 from proconsul.net.stream import PeerInfo
+lazy from proconsul.pki.agent_listings import verify_signatures
 
 
 def check_server_name(policy: TrustPolicy, peer: PeerInfo, datacenter: str) -> None:
@@ -62,8 +63,6 @@ def proven_updates(
     A server of a branch also needs the new primary's endorsement, which is a signed copy of the roles. A
     promotion that `Roles.is_void` rejects proves nothing.
     """
-    from proconsul.pki.agent_listings import verify_signatures  # it loads the X.509 library
-
     primary = policy.primary_datacenter
     rows = hello.proofs
     claimed = hello.federation.roles
@@ -114,8 +113,6 @@ def authorized_updates(
         return Membership()
     if not policy.has_managed_ca:
         return Membership(datacenters=updates.datacenters)
-    from proconsul.pki.agent_listings import verify_signatures  # it loads the X.509 library
-
     issuers = record.roles.issuers(policy.primary_datacenter)
     if sender in issuers or sender == policy.datacenter:
         return updates

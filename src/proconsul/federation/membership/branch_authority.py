@@ -12,6 +12,7 @@ from collections.abc import Container, Mapping
 from itertools import islice
 
 from proconsul.domain.federation.membership import Membership
+lazy from proconsul.pki.agent_listings import verify_signatures
 
 VERIFIED_ROWS_MAX = 128
 """How many rows of each kind are verified in one message."""
@@ -24,8 +25,6 @@ def signed_updates(
 
     `well_formed` checks the signatures of the generations.
     """
-    from proconsul.pki.agent_listings import verify_signatures  # it loads the X.509 library
-
     machines = {
         key: row
         for key, row in updates.machines.items()

@@ -6,18 +6,15 @@ Branches are excluded from the WAN pool, and their own one has only their server
 
 import logging
 from functools import partial
-from typing import TYPE_CHECKING
 
 from proconsul.cluster.peer_admission import PeerAdmission
 from proconsul.domain.federation.membership import Membership
 from proconsul.domain.federation.membership_changes import may_revoke
-
-if TYPE_CHECKING:
-    from proconsul.federation.transport.gateway_federation import Federation
-    from proconsul.net.tls_config import TlsContexts
-    from proconsul.server.context import ServerContext
-    from proconsul.server.network import ServerNetwork
-    from proconsul.server.port import ServerPort
+lazy from proconsul.federation.transport.gateway_federation import Federation
+lazy from proconsul.net.tls_config import TlsContexts
+lazy from proconsul.server.context import ServerContext
+lazy from proconsul.server.network import ServerNetwork
+lazy from proconsul.server.port import ServerPort
 
 log = logging.getLogger("proconsul.federation")
 

@@ -30,6 +30,7 @@ from proconsul.net.stream import PeerInfo
 from proconsul.server.context import ServerContext
 from proconsul.util.throttle import LogDeduplicator
 from proconsul.wire.memberlist_crypto import Keyring
+lazy from proconsul.pki.agent_listings import listed_by_branch
 
 log = logging.getLogger("proconsul.federation")
 
@@ -171,8 +172,6 @@ class ExchangeGate:
 
     def _learn_local_enrolment(self, hello: Hello) -> None:
         """Lists a server that its own branch has enrolled."""
-        from proconsul.pki.agent_listings import listed_by_branch  # it loads the X.509 library
-
         sender = hello.datacenter
         rows = listed_by_branch(self._membership.current, hello.proofs, sender)
         if sender == self._context.datacenter:

@@ -24,6 +24,7 @@ from proconsul.raft.node import RaftNode
 from proconsul.server.context import ServerContext
 from proconsul.server.standing.keeper import Standing
 from proconsul.server.subsystem import Subsystem
+lazy from proconsul.pki.agent_listings import sign_own_row
 
 # A lineage changes without a restart only when its cluster gets an ID, or when an empty server joins.
 UNNAMED_RECHECK_S = 2.0
@@ -45,8 +46,6 @@ def generations(
 
 async def _publish(context: ServerContext, raft: RaftNode, tls: TlsContexts) -> None:
     """A leader adds a row only if no present server has, so elections cause no traffic."""
-    from proconsul.pki.agent_listings import sign_own_row  # it loads the X.509 library
-
     name = context.datacenter
     node = context.config.identity.node_name.lower()
     while True:

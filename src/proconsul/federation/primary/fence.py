@@ -3,7 +3,7 @@
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from proconsul.domain.errors import DomainError
 from proconsul.domain.federation.promotion import HANDOVER, Handover
@@ -12,9 +12,7 @@ from proconsul.rpc.gate import enforce
 from proconsul.rpc.methods.streams import SHARED_WRITE
 from proconsul.rpc.policy import CallSender, CallStage, ServerCondition, Wait
 from proconsul.rpc.table import Call, Endpoint, Routing
-
-if TYPE_CHECKING:
-    from proconsul.server.context import ServerContext
+lazy from proconsul.server.context import ServerContext
 
 
 def open_handover(context: ServerContext) -> Handover | None:

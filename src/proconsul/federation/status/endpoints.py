@@ -42,6 +42,7 @@ from proconsul.server.routes import ServerRoutes
 from proconsul.server.scheduled_snapshots.schedule import ScheduledSnapshots
 from proconsul.server.subsystem import Subsystem
 from proconsul.util.defaults import STATUS_CONCURRENCY
+lazy from proconsul.federation.status import documents
 
 FRESH_S = 1.0
 CHOICES_FRESH_S = 5.0
@@ -152,8 +153,6 @@ class _ProbeReports:
 
     async def for_caller(self, request: ServerReportRequest, call: Call) -> ServerReport:
         """Returns the probe report, with only the services and open choices that the caller may read."""
-        from proconsul.federation.status import documents
-
         here = self._context.datacenter
         shared = await self._reports[self._prepare(request)]
         report = await compute(documents.decoded, shared)
@@ -184,8 +183,6 @@ class _ProbeReports:
         return coverage
 
     async def _probe(self, coverage: Coverage) -> ServerReport:
-        from proconsul.federation.status import documents
-
         running = {} if self._context.config.identity.is_primary else self._replicators
         probe = partial(self._reporter.probe, coverage, is_quiet=True)
         async with self._route_slots if coverage.towards else nullcontext():
@@ -198,13 +195,9 @@ class _ProbeReports:
         return documents.encoded(found)
 
     async def _find_choices(self) -> list[Finding]:
-        from proconsul.federation.status import documents
-
         return documents.open_choices(self._undecided())
 
     async def _extract_links(self, coverage: Coverage) -> ServerReport:
-        from proconsul.federation.status import documents
-
         return await compute(documents.only_links, await self._reports[coverage])
 
 
@@ -235,16 +228,12 @@ def reports(
 
     async def whole_status(request: DCSpecificRequest, call: Call) -> ServerReport:
         """A client gets exactly what `federation status` would show on this server."""
-        from proconsul.federation.status import documents
-
         call.authorizer.require("operator:read")
         if reporter.agent_report is None:
             raise RequestError("this server is still starting, so try again")
         return await compute(documents.encoded, await reporter.agent_report(request.token))
 
     async def make_details() -> ServerReport:
-        from proconsul.federation.status import documents
-
         found = await documents.details(context, raft, views, snapshots.report(), reporter.standing)
         return documents.encoded(found)
 

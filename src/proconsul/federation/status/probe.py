@@ -5,7 +5,7 @@ import time
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, Any, cast
+from typing import Any, cast
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -34,7 +34,7 @@ from proconsul.federation.transport.locator import Gateway, GatewaySource
 from proconsul.federation.transport.routes import trace_route
 from proconsul.net.egress import DIRECT, Egress
 from proconsul.net.gateway_probes import is_refused, read_banner
-from proconsul.net.stream import PeerInfo, PushStream
+from proconsul.net.stream import PeerInfo, PushStream, Stream
 from proconsul.rpc import methods
 from proconsul.rpc.caller import RpcCaller
 from proconsul.rpc.client.connection import RpcClientStream
@@ -44,9 +44,6 @@ from proconsul.runtime.scope import TaskScope, run_concurrently
 from proconsul.util.address import host_port
 from proconsul.util.errors import ProconsulError, RemoteError
 from proconsul.util.printable import plain_name
-
-if TYPE_CHECKING:
-    from proconsul.net.stream import Stream
 
 PROBE_S = 3.0
 """Time limit of one probe, including connection and TLS."""

@@ -6,7 +6,6 @@
 import asyncio
 from collections.abc import Awaitable, Callable, Iterator, Mapping
 from functools import cache, cached_property
-from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
@@ -29,6 +28,7 @@ from proconsul.federation.states.anti_entropy import FederationStateAntiEntropy
 from proconsul.federation.status.coverage import EVERYWHERE, Coverage, neighbours
 from proconsul.federation.status.obstacles import TunnelObstacles
 from proconsul.federation.status.probed_route import FoundBy
+from proconsul.federation.status.reports import Inspection
 from proconsul.federation.status.status_report import FederationStatus
 from proconsul.federation.status.vantage import Vantage, WanServer
 from proconsul.federation.transport.gateway_connect import GatewayConnect, GatewayTraffic
@@ -48,10 +48,9 @@ from proconsul.server.routes import ServerRoutes
 from proconsul.server.standing.keeper import Standing
 from proconsul.util.defaults import STATUS_S
 from proconsul.util.errors import ProconsulError
-
-if TYPE_CHECKING:
-    from proconsul.federation.status.health.inspection import Inspector
-    from proconsul.federation.status.reports import Inspection
+lazy from proconsul.federation.status.collector import dial_back, gather
+lazy from proconsul.federation.status.health.inspection import Inspector
+lazy from proconsul.federation.status.kubernetes import Clusters
 
 _INSPECTION = "proconsul.federation.status.health.inspection"
 DIAL_BACK_FRESH_S = 1.0
@@ -123,9 +122,6 @@ class StatusReporter:
         deadline = asyncio.get_running_loop().time() + STATUS_S
         await load(_INSPECTION)
         await load("proconsul.federation.status.collector")
-        from proconsul.federation.status.collector import gather
-        from proconsul.federation.status.kubernetes import Clusters
-
         vantage = self._vantage(coverage, is_quiet=is_quiet)
         wan = self._network.gossip.wan
         report = await gather(vantage, list(self._servers()), deadline)
@@ -173,8 +169,6 @@ class StatusReporter:
 
     @cached_property
     def _inspector(self) -> Inspector:
-        from proconsul.federation.status.health.inspection import Inspector
-
         locator = self._federation.locator if self._federation else None
         return Inspector(
             self._context, self._network, locator, self._replicators, self._findings, self.standing
@@ -186,8 +180,6 @@ class StatusReporter:
         Callers need no token. Only known servers are dialled, each at most once a second.
         """
         await load("proconsul.federation.status.collector")
-        from proconsul.federation.status.collector import dial_back
-
         datacenter = request.source_datacenter
         key = datacenter, request.source_node
         federation = self._federation

@@ -10,17 +10,15 @@ import asyncio
 import itertools
 import logging
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from typing import TYPE_CHECKING, cast
+from typing import cast
 
 from proconsul.domain.federation.server_names import server_name
 from proconsul.federation.transport.locator import Gateway, GatewayLocator
 from proconsul.federation.transport.names import ANY_NODE
+from proconsul.net.stream import PushStream
 from proconsul.rpc.dialer import Destination, Dialer, DialStage, HopError, Purpose
 from proconsul.runtime.scope import TaskScope
 from proconsul.telemetry.metrics import Metrics
-
-if TYPE_CHECKING:
-    from proconsul.net.stream import PushStream
 
 log = logging.getLogger("proconsul.gateway_locator")
 

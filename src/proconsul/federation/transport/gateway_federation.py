@@ -7,7 +7,6 @@ import random
 import time
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import TYPE_CHECKING
 
 from proconsul.cluster.retry_join import Resolver
 from proconsul.domain.federation.roles import ROLES
@@ -24,22 +23,20 @@ from proconsul.federation.transport.wan_transport import WanTransport
 from proconsul.gossip.core.serf import Member, MemberStatus
 from proconsul.net.egress import Egress
 from proconsul.net.http_proxy import read_proxy
+from proconsul.net.stream import PushStream
+from proconsul.net.tls_config import TlsContexts
 from proconsul.rpc.blocking import next_change
 from proconsul.rpc.dialer import Destination, Dialer, DialStage, HopError, Purpose
 from proconsul.runtime.loops import EventLoop
 from proconsul.runtime.scope import TaskScope
 from proconsul.runtime.wakeup import Signal
+from proconsul.server.context import ServerContext
 from proconsul.util.address import host_port
-
-if TYPE_CHECKING:
-    from proconsul.gossip.transport import SocketTransport
-    from proconsul.net.stream import PushStream
-    from proconsul.net.tls_config import TlsContexts
-    from proconsul.rpc.client.direct_dialer import DirectDialer
-    from proconsul.rpc.client.pool import ConnectionPool
-    from proconsul.rpc.limits import ConnectionLimiter
-    from proconsul.server.context import ServerContext
-    from proconsul.server.peers.gossip import ServerGossip
+lazy from proconsul.gossip.transport import SocketTransport
+lazy from proconsul.rpc.client.direct_dialer import DirectDialer
+lazy from proconsul.rpc.client.pool import ConnectionPool
+lazy from proconsul.rpc.limits import ConnectionLimiter
+lazy from proconsul.server.peers.gossip import ServerGossip
 
 log = logging.getLogger("proconsul.server")
 

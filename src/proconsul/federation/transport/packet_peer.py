@@ -12,16 +12,13 @@ import struct
 from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
-from typing import TYPE_CHECKING
 
 from proconsul.net.stream import Stream, StreamError
 from proconsul.rpc.dialer import Destination, Dialer, Purpose
 from proconsul.runtime.channel import Channel, Overflow
 from proconsul.runtime.scope import TaskScope
 from proconsul.util.errors import ProconsulError
-
-if TYPE_CHECKING:
-    from proconsul.telemetry.metrics import Metrics
+lazy from proconsul.telemetry.metrics import Metrics
 
 log = logging.getLogger("proconsul.wanfed")
 

@@ -12,17 +12,14 @@ See docs/design/tunnels.md.
 """
 
 import asyncio
-from typing import TYPE_CHECKING
 
 from proconsul.domain.catalog.kubernetes import HOST_TAG, NAMESPACE_TAG
 from proconsul.domain.federation.states import SOURCES_TAG
 from proconsul.net.local_addresses import is_routable, parse_ip
 from proconsul.runtime.loops import EventLoop
-
-if TYPE_CHECKING:
-    from proconsul.federation.transport.locator import GatewayLocator
-    from proconsul.gossip.pool import GossipPool
-    from proconsul.util.address import Address
+from proconsul.util.address import Address
+lazy from proconsul.federation.transport.locator import GatewayLocator
+lazy from proconsul.gossip.pool import GossipPool
 
 SOURCES_MAX = 2
 """All tags of a member share 512 bytes."""

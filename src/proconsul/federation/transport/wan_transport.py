@@ -10,7 +10,6 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable
 from operator import countOf
-from typing import TYPE_CHECKING
 
 from proconsul.federation.transport.names import NodeNameError, split_wan_name
 from proconsul.federation.transport.packet_peer import ACK, IDLE_S, LENGTH, WRITE_S, PacketPeer
@@ -20,11 +19,9 @@ from proconsul.runtime.scope import TaskScope
 from proconsul.util.address import Address
 from proconsul.util.throttle import Throttle
 from proconsul.wire.memberlist_packet import PACKET_BYTES_MAX
-
-if TYPE_CHECKING:
-    from proconsul.federation.transport.routed import RoutedDatacenters
-    from proconsul.gossip.transport import GossipTransport
-    from proconsul.telemetry.metrics import Metrics
+lazy from proconsul.federation.transport.routed import RoutedDatacenters
+lazy from proconsul.gossip.transport import GossipTransport
+lazy from proconsul.telemetry.metrics import Metrics
 
 log = logging.getLogger("proconsul.wanfed")
 

@@ -1,7 +1,7 @@
 """The actions that obtain a machine's credentials. No others change anything in the cluster."""
 
 from dataclasses import dataclass, field, replace
-from typing import TYPE_CHECKING, override
+from typing import override
 
 from proconsul.client import ApiError
 from proconsul.domain.enrolment.invitations import InvitationLine
@@ -19,9 +19,7 @@ from proconsul.host.texts import PENDING_KEY_FILE
 from proconsul.server.scheduled_snapshots.locations import StoreOptions, open_location
 from proconsul.settings.agent import AgentConfig
 from proconsul.util.command_errors import CommandError
-
-if TYPE_CHECKING:
-    from proconsul.host.setup.from_snapshot import Rebuild
+lazy from proconsul.host.setup.from_snapshot import Rebuild
 
 
 @dataclass(frozen=True)
@@ -167,8 +165,6 @@ class RebuildFromSnapshot(HostAction):
             executor.report(f"{advice}\nThe command would ask, or need -access=restore.")
 
     def _read(self, executor: Executor) -> Rebuild:
-        from proconsul.host.setup.from_snapshot import Rebuild  # It loads the whole state store.
-
         with open_location(
             self.spec.snapshot, StoreOptions(), self.spec.snapshot_identities
         ) as archive:

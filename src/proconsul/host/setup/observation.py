@@ -28,6 +28,7 @@ from proconsul.settings.agent import AgentConfig
 from proconsul.util import defaults
 from proconsul.util.errors import ConfigError
 from proconsul.util.refusal import Refusal
+lazy from proconsul.host import raft_log
 
 RAFT_DIRECTORY = "raft"
 NODE_ID_FILE = "node-id"
@@ -197,8 +198,6 @@ def _secrets_fault(spec: MachineSpec) -> Refusal | None:
 
 
 def _has_raft_state(spec: MachineSpec, *, is_dry_run: bool) -> bool:
-    from proconsul.host import raft_log  # LMDB and Raft take long to load.
-
     with host.as_owner(spec.directory):
         return raft_log.has_state(spec.data / RAFT_DIRECTORY, is_read_only=is_dry_run)
 

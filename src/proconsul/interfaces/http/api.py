@@ -8,7 +8,7 @@ import logging
 import time
 from collections.abc import Callable, Coroutine, Hashable, Mapping
 from functools import cached_property, lru_cache, partial
-from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar
+from typing import Any, TypeAlias, TypeVar
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -61,10 +61,8 @@ from proconsul.runtime.workers import compute
 from proconsul.telemetry.metrics import Labels
 from proconsul.util.errors import ProconsulError
 from proconsul.util.nesting import VALUE_BYTES, VALUES_MAX
-
-if TYPE_CHECKING:
-    from proconsul.diagnostics.inventory.service_list import ServiceLists
-    from proconsul.diagnostics.overview.viewers import Viewers
+lazy from proconsul.diagnostics.inventory.service_list import ServiceLists
+lazy from proconsul.diagnostics.overview.viewers import Viewers
 
 log = logging.getLogger("proconsul.http")
 
@@ -224,15 +222,11 @@ class HttpApi:
     @cached_property
     def service_lists(self) -> ServiceLists:
         """The services of all datacenters. Most agents never load this code."""
-        from proconsul.diagnostics.inventory.service_list import ServiceLists
-
         return ServiceLists(self.config.datacenter, self.agent.rpc, self.agent.scope)
 
     @cached_property
     def viewers(self) -> Viewers:
         """The probe results that each token has seen. Most agents never load this code."""
-        from proconsul.diagnostics.overview.viewers import Viewers
-
         return Viewers(self.config.datacenter, self.agent.rpc, self.agent.scope.spawn)
 
     def token(self, req: ApiRequest) -> str:

@@ -37,6 +37,7 @@ from proconsul.net.http import Response
 from proconsul.rpc import methods
 from proconsul.runtime.workers import compute
 from proconsul.util.errors import ProconsulError
+lazy from proconsul.pki.anchors import bundle, local_bundle
 
 TARGET_CHARS_MAX = 512
 REPORT_S = 1.0
@@ -123,8 +124,6 @@ async def anchors(api: HttpApi, req: ApiRequest) -> Response:
 
 
 def _anchor_bundle(found: MeshAnchors) -> TrustAnchorBundle:
-    from proconsul.pki.anchors import bundle, local_bundle  # it loads the X.509 library
-
     branches = {name: bundle(own) for name, own in found.branches.items()}
     return TrustAnchorBundle(local_bundle(found), found.cutoffs.of_any_source(), branches)
 

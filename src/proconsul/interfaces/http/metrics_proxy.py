@@ -8,7 +8,6 @@ time, and each may take 20 s and return 16 MiB.
 """
 
 import asyncio
-from typing import TYPE_CHECKING
 from urllib.parse import urlsplit
 
 from proconsul.config.ui_metrics import is_plain_path
@@ -22,9 +21,7 @@ from proconsul.net.http.fetch import fetch
 from proconsul.net.http.message import STATUS_LINES
 from proconsul.settings.http import UiMetrics
 from proconsul.util.gourl import parse_url
-
-if TYPE_CHECKING:
-    from proconsul.net.http.client import ClientResponse
+lazy from proconsul.net.http.client import ClientResponse
 
 TIMEOUT_S = 20.0
 """It includes the wait for a free slot."""

@@ -3,6 +3,7 @@
 import hashlib
 import re
 from urllib.parse import quote
+lazy from html import escape
 
 from proconsul.domain.options import CatalogMeta, QueryMeta
 from proconsul.interfaces.http.query import LIST_CHARS_MAX, ApiRequest
@@ -109,8 +110,6 @@ def cache_key(req: ApiRequest) -> object:
 
 def redirect(path: str, query: bytes, request: Request) -> Response:
     """Returns a 301 to another path of this agent, in the form of Go's ServeMux."""
-    from html import escape
-
     location = quote(path.encode("utf-8", "surrogateescape"), safe="/$&+,:;=@!'()*~")
     if query:
         location += "?" + query.decode("latin-1")

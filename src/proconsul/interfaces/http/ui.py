@@ -34,6 +34,7 @@ from proconsul.runtime.scheduler import run_steps
 from proconsul.runtime.workers import load
 from proconsul.settings.limits import BlockingLimits
 from proconsul.util.steps import Steps
+lazy from proconsul.diagnostics.inventory.service_list import FederatedServices
 
 EXTERNAL_SOURCE = "external-source"
 """The key of an instance's metadata that tells from which system it was synchronised."""
@@ -99,8 +100,6 @@ async def services_everywhere(api: HttpApi, req: ApiRequest) -> Response:
     token = api.token(req) if api.config.acl.enabled else ""
     authorizer = await api.agent.access.authorizer(token)
     await load("proconsul.diagnostics.inventory.service_list")
-    from proconsul.diagnostics.inventory.service_list import FederatedServices
-
     listing = await api.service_lists.get(token, authorizer, seen, waiting_s)
     # The token may have lost permissions during the wait.
     if (present := await api.agent.access.authorizer(token)) is not authorizer:

@@ -21,6 +21,7 @@ from proconsul.client.models import DiscoveryTarget, MeshGatewayConfig, ServiceE
 from proconsul.mesh.builtin_proxy.certificates import Certificates
 from proconsul.util.address import Address
 from proconsul.util.command_errors import CommandError
+lazy from proconsul.mesh.builtin_proxy.query_gateways import check_selection
 
 T = TypeVar("T")
 
@@ -139,9 +140,6 @@ class RouteLookup:
             return route
         if result.ignores_labels:
             return through_gateways
-        # `connect dial` starts for each connection, and would load all config entries.
-        from proconsul.mesh.builtin_proxy.query_gateways import check_selection
-
         await check_selection(self._agent.execute, result.nodes, result.service, datacenter)
         return through_gateways
 

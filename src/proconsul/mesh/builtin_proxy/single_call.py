@@ -31,6 +31,8 @@ from proconsul.runtime.scope import TaskScope
 from proconsul.runtime.workers import WorkerPool
 from proconsul.util.command_errors import CommandError, error_prefix, os_reason
 from proconsul.util.refusal import Refusal
+lazy from proconsul.domain.mesh.caller_sites import CallerSite
+lazy from proconsul.mesh.builtin_proxy.inbound import as_stored
 
 T = TypeVar("T")
 
@@ -303,9 +305,6 @@ class SingleCall:
 
     async def _is_probably_allowed(self, route: DialRoute) -> bool:
         """Returns True if the intentions that this branch has would admit its call in another datacenter."""
-        from proconsul.domain.mesh.caller_sites import CallerSite
-        from proconsul.mesh.builtin_proxy.inbound import as_stored
-
         site = CallerSite(self._certificates.datacenter, is_branch=True, is_confined=True)
         with suppress(ApiError):
             call = calls.intention.match(by="destination", name=[route.service], stale=True)

@@ -18,6 +18,10 @@ from proconsul.domain.mesh.ca.spiffe import (
     SpiffeServiceId,
 )
 from proconsul.domain.mesh.ca.stream_names import server_name
+lazy from proconsul.pki.anchors import markers_in
+lazy from proconsul.pki.ca import LeafSubject, leaf_request
+lazy from proconsul.pki.certificates import authorities_in, facts_of, key_pem_of, load_chain
+lazy from proconsul.pki.mesh_keys import generate
 
 LOCAL_NAMES = ("localhost",)
 LOCAL_ADDRESSES = (IPv4Address("127.0.0.1"), IPv6Address("::1"))
@@ -53,8 +57,6 @@ class LeafRequest:
 
 def key_ids(pems: tuple[str, ...]) -> frozenset[str]:
     """The key IDs of certificates."""
-    from proconsul.pki.certificates import facts_of
-
     return frozenset(facts_of(pem).subject_key_id for pem in pems)
 
 
@@ -67,19 +69,12 @@ class ChainFacts(NamedTuple):
 
 def read_chain(chain_pem: str) -> ChainFacts:
     """Parses the chain of a new leaf. Raises `CertificateError`."""
-    from proconsul.pki.anchors import markers_in
-    from proconsul.pki.certificates import authorities_in, load_chain
-
     chain = load_chain(chain_pem)
     return ChainFacts(authorities_in(chain), markers_in(chain[0]))
 
 
 def signing_request(request: LeafRequest, trust_domain: str) -> tuple[str, str]:
     """A new private key and the signing request for it, in PEM."""
-    from proconsul.pki.ca import LeafSubject, leaf_request
-    from proconsul.pki.certificates import key_pem_of
-    from proconsul.pki.mesh_keys import generate
-
     identity = request.identity(trust_domain)
     names = request.dns_names
     addresses = request.addresses

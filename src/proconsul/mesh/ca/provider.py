@@ -44,10 +44,10 @@ from proconsul.pki.certificates import (
     utc,
 )
 from proconsul.pki.mesh_keys import compact_id, generate
+lazy from proconsul.server.context import ServerContext
 
 if TYPE_CHECKING:
     from proconsul.mesh.ca.vault_keys import VaultKeys
-    from proconsul.server.context import ServerContext
 
 
 PROVIDER = "consul"
@@ -78,7 +78,7 @@ class SigningRequest(NamedTuple):
 class CaProvider(Struct, frozen=True):
     """The provider for one configuration. `trust` is the trust domain of the mesh."""
 
-    context: ServerContext
+    context: "ServerContext"  # noqa: UP037 - the import stays lazy
     config: AuthorityConfig
     trust: SigningId
     has_own_root: bool

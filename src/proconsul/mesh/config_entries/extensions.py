@@ -25,6 +25,12 @@ from proconsul.runtime.workers import compute
 from proconsul.server.context import ServerContext
 from proconsul.server.reads import refuse
 from proconsul.state.store import Store
+lazy from proconsul.domain.mesh.config_entries.extensions.kinds import (
+    describe_invalid,
+    parse_arguments,
+)
+lazy from proconsul.domain.mesh.config_entries.extensions.programs import WasmArguments
+lazy from proconsul.mesh.envoy.extensions.apply import check_arguments
 
 
 def may_lose_extensions(entry: c.ConfigEntry, authorizer: Authorizer) -> bool:
@@ -85,13 +91,6 @@ async def check_extension_support(context: ServerContext, entry: c.ConfigEntry) 
 
 
 def _check_with_envoy_types(extensions: Sequence[EnvoyExtension], service: str | None) -> None:
-    from proconsul.domain.mesh.config_entries.extensions.kinds import (
-        describe_invalid,
-        parse_arguments,
-    )
-    from proconsul.domain.mesh.config_entries.extensions.programs import WasmArguments
-    from proconsul.mesh.envoy.extensions.apply import check_arguments
-
     for index, extension in enumerate(extensions):
         try:
             arguments = parse_arguments(extension)

@@ -4,13 +4,11 @@ They are the keys `external_*` of the proxy's `config`, which Consul does not ha
 """
 
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from proconsul.mesh.envoy.settings import Settings
 from proconsul.util.address import HOST_CHARS_MAX, host_port
-
-if TYPE_CHECKING:
-    from proconsul.domain.catalog.types import NodeService
+lazy from proconsul.domain.catalog.types import NodeService
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -9,12 +9,9 @@ import hashlib
 import re
 from collections.abc import Iterable
 from itertools import islice
-from typing import TYPE_CHECKING
 
 from proconsul.domain.federation.server_names import server_name
-
-if TYPE_CHECKING:  # `connect dial` starts for each connection, and would load all config entries.
-    from proconsul.domain.mesh.discovery_chain.types import CompiledDiscoveryChain
+lazy from proconsul.domain.mesh.discovery_chain.types import CompiledDiscoveryChain
 
 _TRUST_DOMAIN = re.compile(r"\.(?:internal|query)\.([0-9a-f-]{36}\.consul)$")
 _LABELS = re.compile(r"(?:[!-)+-\-0-~]{1,63}\.)+")

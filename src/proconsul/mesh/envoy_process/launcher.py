@@ -47,6 +47,7 @@ from proconsul.net import trust
 from proconsul.runtime import portable
 from proconsul.util.address import Address, host_port
 from proconsul.util.command_errors import CommandError, error_prefix
+lazy from proconsul.mesh.envoy.access_logs import access_log_json
 
 _API = "api-gateway"
 _INGRESS = "ingress-gateway"
@@ -298,6 +299,4 @@ def _admin_logger(logs: AccessLogs | None) -> Mapping[str, Any] | None:
     """Returns the logger for a proxy's access logs. Only then are Envoy's messages loaded."""
     if logs is None or not logs.enabled:
         return None
-    from proconsul.mesh.envoy.access_logs import access_log_json
-
     return access_log_json(logs.raw)

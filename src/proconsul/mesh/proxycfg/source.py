@@ -10,7 +10,7 @@ from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping
 from contextlib import aclosing
 from dataclasses import dataclass, replace
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from msgspec import msgpack
 
@@ -56,9 +56,9 @@ from proconsul.runtime.scheduler import checkpoint, run_steps
 from proconsul.runtime.time_limit import wait_for_event
 from proconsul.runtime.workers import compute
 from proconsul.util.steps import Steps
-
-if TYPE_CHECKING:
-    from proconsul.mesh.envoy.extensions.plan import ExtensionPlan
+lazy from proconsul.mesh.envoy.extensions.apply import apply_extensions
+lazy from proconsul.mesh.envoy.extensions.plan import ExtensionPlan
+lazy from proconsul.mesh.proxycfg.extensions import plan_extensions
 
 log = logging.getLogger("proconsul.proxycfg")
 
@@ -122,8 +122,6 @@ def _collect(
         return None
     plan = None
     if is_extensible and (central.extensions or proxy.proxy.envoy_extensions):
-        from proconsul.mesh.proxycfg.extensions import plan_extensions
-
         plan = yield from plan_extensions(proxy, service, central, agent, inputs)
     return snapshot, ProxyOptions.of(proxy, mesh, inputs.envoy_version), plan
 
@@ -178,8 +176,6 @@ class _Builder:
         return keep() if size <= SMALL_SNAPSHOT_BYTES else await compute(keep)
 
     def _extend(self, built: ResourceSet, plan: ExtensionPlan) -> ResourceSet:
-        from proconsul.mesh.envoy.extensions.apply import apply_extensions
-
         parts = self._parts_with_extensions = self._parts_with_extensions or Assembly()
         return apply_extensions(built, self.snapshot, plan, self.options, parts)
 

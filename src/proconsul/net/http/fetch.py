@@ -7,7 +7,6 @@ import os
 import ssl
 from collections.abc import Mapping, Sequence
 from functools import partial
-from typing import TYPE_CHECKING
 from urllib.parse import urljoin
 
 from proconsul.net.http.limits import RESPONSE_BYTES_MAX
@@ -16,9 +15,7 @@ from proconsul.runtime.scheduler import checkpoint
 from proconsul.runtime.workers import load
 from proconsul.util.address import excess_in_target
 from proconsul.util.gourl import Url, proxy_for
-
-if TYPE_CHECKING:
-    from proconsul.net.http.client import ClientResponse
+lazy from proconsul.net.http.client import ClientResponse, send_request
 
 REDIRECTS = frozenset({301, 302, 303, 307, 308})
 
@@ -39,8 +36,6 @@ async def fetch(
     Without `tls`, an https:// URL is verified by the system's authorities. Raises OSError and ValueError.
     """
     await load("proconsul.net.http.client")
-    from proconsul.net.http.client import send_request
-
     await checkpoint()  # thousands of checks may have waited for the import
     tls = (tls or await tls_context(False)) if url.scheme == "https" else None
     usual = {"Host": url.authority, "User-Agent": "proconsul", "Authorization": url.authorization}

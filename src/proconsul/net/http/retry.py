@@ -8,12 +8,9 @@ import ssl
 import time
 from collections.abc import Awaitable, Callable, Collection
 from email.utils import parsedate_to_datetime
-from typing import TYPE_CHECKING
 
 from proconsul.runtime.backoff import remote_backoff
-
-if TYPE_CHECKING:
-    from proconsul.net.http.client import ClientResponse
+lazy from proconsul.net.http.client import ClientResponse
 
 THROTTLED = frozenset({429})
 """The service has not acted on the request, so any request may be repeated."""

@@ -9,7 +9,6 @@ import time
 from collections import Counter
 from collections.abc import Callable, Collection
 from functools import partial
-from typing import TYPE_CHECKING
 
 from proconsul.net.dual_stack import BACKLOG, bound_address, listen_tcp
 from proconsul.net.http.limits import HttpLimits
@@ -26,9 +25,7 @@ from proconsul.runtime.time_limit import wait_for_event
 from proconsul.runtime.workers import load
 from proconsul.telemetry.metrics import Metrics
 from proconsul.util.address import Address
-
-if TYPE_CHECKING:
-    from proconsul.net.http.streams import StreamSession
+lazy from proconsul.net.http.streams import StreamSession
 
 log = logging.getLogger("proconsul.http")
 
@@ -128,8 +125,6 @@ class HttpServer:
 
     async def _serve_http2(self, stream: TlsStream) -> None:
         await load("proconsul.net.http.streams")
-        from proconsul.net.http.streams import StreamSession
-
         await StreamSession(self, stream).serve()
 
     async def listen_unix(

@@ -4,8 +4,6 @@ Follows `appendEntries`, `requestVote` and `installSnapshot` of hashicorp/raft 1
 `requestPreVote` of its version 1.7.
 """
 
-from typing import TYPE_CHECKING
-
 from proconsul.raft.core.log import Compacted
 from proconsul.raft.core.types import Forked, HardState, Role
 from proconsul.wire.raft import (
@@ -18,9 +16,7 @@ from proconsul.wire.raft import (
     RequestVoteRequest,
     RequestVoteResponse,
 )
-
-if TYPE_CHECKING:
-    from proconsul.raft.core.state import RaftState
+lazy from proconsul.raft.core.state import RaftState
 
 HINT_ENTRIES_MAX = 4096
 """How many entries are searched, from the end, for the place where a leader's log may agree."""

@@ -4,8 +4,8 @@ Follows the leader loop of hashicorp/raft 1.1.2, with two differences: no timer 
 heartbeats, and a single voter needs no timer. `replication` talks to the followers.
 """
 
+from collections.abc import Sequence
 from math import inf
-from typing import TYPE_CHECKING
 
 from msgspec import Struct
 
@@ -22,13 +22,15 @@ from proconsul.raft.core.types import (
     Transferred,
     Verified,
 )
-from proconsul.wire.raft import Entry, LogType, TimeoutNowRequest, encode_configuration
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-
-    from proconsul.raft.core.state import RaftState
-    from proconsul.wire.raft import RaftPeer, RaftResponse
+from proconsul.wire.raft import (
+    Entry,
+    LogType,
+    RaftPeer,
+    RaftResponse,
+    TimeoutNowRequest,
+    encode_configuration,
+)
+lazy from proconsul.raft.core.state import RaftState
 
 
 class _Transfer(Struct):

@@ -5,14 +5,11 @@ too, so that replication and the state machine rarely need the store.
 """
 
 from collections import deque
-from typing import TYPE_CHECKING, Protocol
+from collections.abc import Iterable, Iterator, Sequence
+from typing import Protocol
 
 from proconsul.raft.core.types import REFETCH, RaftError
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator, Sequence
-
-    from proconsul.wire.raft import Entry
+lazy from proconsul.wire.raft import Entry
 
 CACHE_ENTRIES_MAX = 512
 CACHE_BYTES_MAX = 8 << 20

@@ -8,17 +8,26 @@ Every change of role happens in this file. Protocol and behaviour are those of h
 protocol version 3, plus the pre-votes of its version 1.7 (`pre_vote`).
 """
 
-from collections.abc import Callable
-from typing import TYPE_CHECKING
+from collections.abc import Callable, Sequence
 
 from msgspec import Struct, field
 
 from proconsul.raft.core import follower
 from proconsul.raft.core.leader import Leadership, not_leader
+from proconsul.raft.core.log import Log
 from proconsul.raft.core.membership import ConfigurationChange, check, has_vote, quorum, voters
 from proconsul.raft.core.pre_vote import PreVote
 from proconsul.raft.core.state import RaftState
-from proconsul.raft.core.types import ConfigurationError, HardState, Role, RoleChanged, SendMode
+from proconsul.raft.core.types import (
+    Config,
+    ConfigurationError,
+    HardState,
+    RaftOutput,
+    Role,
+    RoleChanged,
+    SendMode,
+    SnapshotMeta,
+)
 from proconsul.wire.raft import (
     PROTOCOL_VERSION,
     UNSUPPORTED_PROTOCOL,
@@ -28,6 +37,8 @@ from proconsul.wire.raft import (
     Entry,
     InstallSnapshotRequest,
     LogType,
+    RaftRequest,
+    RaftResponse,
     RequestPreVoteRequest,
     RequestPreVoteResponse,
     RequestVoteRequest,
@@ -36,14 +47,7 @@ from proconsul.wire.raft import (
     TimeoutNowResponse,
     encode_configuration,
 )
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-
-    from proconsul.raft.core.log import Log
-    from proconsul.raft.core.types import Config, RaftOutput, SnapshotMeta
-    from proconsul.util.clock import Rng
-    from proconsul.wire.raft import RaftRequest, RaftResponse
+lazy from proconsul.util.clock import Rng
 
 ORPHANED_FRACTION = 0.1
 """After the leader's death, followers begin elections one after the other, at this fraction of the heartbeat

@@ -25,20 +25,16 @@ The deadline is a tenth of the heartbeat timeout after the requests were sent. I
 follows a leader the time to refuse.
 """
 
-from typing import TYPE_CHECKING
-
 from proconsul.raft.core.membership import quorum, voters
 from proconsul.raft.core.types import SendMode
 from proconsul.wire.raft import (
+    RaftResponse,
     RequestPreVoteRequest,
     RequestPreVoteResponse,
     RequestVoteRequest,
     RequestVoteResponse,
 )
-
-if TYPE_CHECKING:
-    from proconsul.raft.core.state import RaftState
-    from proconsul.wire.raft import RaftResponse
+lazy from proconsul.raft.core.state import RaftState
 
 REFUSAL_FRACTION = 0.1
 """A fraction of the heartbeat timeout. Refusals may arrive within this time, before agreement is assumed."""

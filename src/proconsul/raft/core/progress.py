@@ -1,14 +1,11 @@
 """A leader's knowledge about its followers, and which entries a quorum has."""
 
 from enum import Enum, auto
-from typing import TYPE_CHECKING
 
 from msgspec import Struct, field
 
 from proconsul.raft.core.membership import voters
-
-if TYPE_CHECKING:
-    from proconsul.wire.raft import Configuration, RaftPeer
+from proconsul.wire.raft import Configuration, RaftPeer
 
 BACKOFF_S_MIN = 0.01
 BACKOFF_S_MAX = 2.0

@@ -10,7 +10,6 @@ the follower lacks, the leader sends a snapshot that contains its effect instead
 
 from itertools import takewhile
 from math import inf
-from typing import TYPE_CHECKING
 
 from msgspec import Struct
 
@@ -18,11 +17,8 @@ from proconsul.raft.core.log import Compacted
 from proconsul.raft.core.membership import voters
 from proconsul.raft.core.progress import Commitment, Flow, FollowerProgress
 from proconsul.raft.core.types import SendMode
-from proconsul.wire.raft import AppendEntriesRequest, AppendEntriesResponse
-
-if TYPE_CHECKING:
-    from proconsul.raft.core.state import RaftState
-    from proconsul.wire.raft import Entry, RaftResponse
+from proconsul.wire.raft import AppendEntriesRequest, AppendEntriesResponse, Entry, RaftResponse
+lazy from proconsul.raft.core.state import RaftState
 
 REFUSALS_MAX = 4
 """A follower that refused this many appends gets a snapshot, if there is one that goes beyond its log."""

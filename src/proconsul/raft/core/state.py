@@ -1,8 +1,8 @@
 """The state that all roles share. Every change of term, vote, log or role happens in this file."""
 
 from collections import deque
+from collections.abc import Sequence
 from math import inf
-from typing import TYPE_CHECKING
 
 from proconsul.raft.core.membership import RaftMembership
 from proconsul.raft.core.types import (
@@ -18,14 +18,9 @@ from proconsul.raft.core.types import (
     SendMode,
     SnapshotMeta,
 )
-from proconsul.wire.raft import Configuration
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-
-    from proconsul.raft.core.log import Log
-    from proconsul.util.clock import Rng
-    from proconsul.wire.raft import Entry, RaftPeer, RaftRequest, RaftResponse
+from proconsul.wire.raft import Configuration, Entry, RaftPeer, RaftRequest, RaftResponse
+lazy from proconsul.raft.core.log import Log
+lazy from proconsul.util.clock import Rng
 
 
 class RaftState:

@@ -6,15 +6,12 @@ modelled on etcd-io/raft's `Ready`.
 
 from collections.abc import Callable
 from enum import Enum
-from typing import TYPE_CHECKING
 
 from msgspec import Struct, field
 
 from proconsul.settings.raft import RaftSection
 from proconsul.util.errors import ProconsulError
-
-if TYPE_CHECKING:
-    from proconsul.wire.raft import Configuration, Entry, RaftRequest, RaftResponse
+lazy from proconsul.wire.raft import Configuration, Entry, RaftRequest, RaftResponse
 
 REFETCH = (
     "move the raft directory away and keep it, to let this server fetch its state from the other servers."
@@ -129,7 +126,7 @@ class SnapshotMeta(Struct, frozen=True):
 
     index: int
     term: int
-    configuration: Configuration
+    configuration: "Configuration"  # noqa: UP037 - the import stays lazy
     configuration_index: int
 
 
@@ -151,7 +148,7 @@ class Send(Struct, frozen=True):
     rid: int
     server_id: str
     address: str
-    request: RaftRequest | None
+    request: "RaftRequest | None"  # noqa: UP037 - the import stays lazy
     channel: SendMode
     covers: int = 0
 
@@ -160,7 +157,7 @@ class Reply(Struct, frozen=True):
     """The response to a request from another server, which was handed in with this token."""
 
     token: object
-    response: RaftResponse | None
+    response: "RaftResponse | None"  # noqa: UP037 - the import stays lazy
     error: str = ""
 
 
@@ -234,7 +231,7 @@ class RaftOutput(Struct):
     seq: int
     hard_state: HardState | None = None
     truncate_from: int = 0
-    append: list[Entry] = field(default_factory=list)
+    append: "list[Entry]" = field(default_factory=list)  # noqa: UP037 - the import stays lazy
     delete_to: int = 0
     send: list[Send | Reply] = field(default_factory=list)
     send_durable: list[Send | Reply] = field(default_factory=list)

@@ -9,7 +9,7 @@ import logging
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, TypeAlias, cast
+from typing import TypeAlias, cast
 
 from proconsul.compat.releases import has_peering_service
 from proconsul.domain.error_decoder import remote_error
@@ -33,9 +33,7 @@ from proconsul.runtime.workers import load
 from proconsul.telemetry.metrics import Metrics
 from proconsul.util.errors import ProconsulError, RemoteError
 from proconsul.wire.netrpc import TooLargeError
-
-if TYPE_CHECKING:
-    from proconsul.rpc.grpc.consul_servers import ConsulServers
+lazy from proconsul.rpc.grpc.consul_servers import ConsulServers
 
 log = logging.getLogger("proconsul.rpc")
 

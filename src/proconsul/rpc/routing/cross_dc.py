@@ -7,7 +7,7 @@ there, and `rpc.routing.outages` knows which datacenters are silent.
 import asyncio
 import logging
 from contextlib import nullcontext, suppress
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import Any, Protocol
 
 from msgspec import MsgspecError, Raw, msgpack
 
@@ -24,9 +24,7 @@ from proconsul.settings.limits import BlockingLimits
 from proconsul.util.errors import ProconsulError, RemoteError
 from proconsul.util.redact import HIDDEN, SECRET_CHARS_MIN
 from proconsul.util.throttle import LogDeduplicator
-
-if TYPE_CHECKING:
-    from proconsul.telemetry.metrics import Metrics
+lazy from proconsul.telemetry.metrics import Metrics
 
 log = logging.getLogger("proconsul.rpc")
 

@@ -24,7 +24,7 @@ See docs/design/branches.md.
 """
 
 from collections.abc import Iterable
-from typing import TYPE_CHECKING, TypeVar
+from typing import TypeVar
 
 from msgspec import UNSET
 from msgspec.structs import replace
@@ -37,11 +37,9 @@ from proconsul.domain.errors import DomainError, PermissionDeniedError
 from proconsul.rpc.to_branch.requests import TokenTranslation
 from proconsul.state.table import POLICIES, ROLES
 from proconsul.util.goquote import go_quote
-
-if TYPE_CHECKING:
-    from proconsul.domain.federation.token_ledger import TokenLedger
-    from proconsul.server.context import ServerContext
-    from proconsul.state.acl_queries import AclQueries
+lazy from proconsul.domain.federation.token_ledger import TokenLedger
+lazy from proconsul.server.context import ServerContext
+lazy from proconsul.state.acl_queries import AclQueries
 
 GranteeT = TypeVar("GranteeT", t.ACLToken, t.ACLRole)
 ScopedT = TypeVar("ScopedT", t.ACLPolicy, t.ACLServiceIdentity, t.ACLTemplatedPolicy)

@@ -21,7 +21,7 @@ See docs/design/certificates.md.
 """
 
 import uuid
-from typing import TYPE_CHECKING, cast
+from typing import cast
 
 from msgspec.structs import replace
 
@@ -42,9 +42,7 @@ from proconsul.server.acl.system import AclSystem
 from proconsul.server.acl.tokens import Tokens
 from proconsul.server.reads import RequestError
 from proconsul.state.table import AUTH_METHODS
-
-if TYPE_CHECKING:
-    from proconsul.acl.auth.oidc_validator import OidcValidator
+lazy from proconsul.acl.auth.oidc_validator import OidcValidator
 
 
 class SignIns:

@@ -1,14 +1,10 @@
 """Keeps the validator of each auth method, and with it the keys of its issuer."""
 
-from typing import TYPE_CHECKING
-
 from proconsul.domain.acl.types import ACLAuthMethod
 from proconsul.runtime.workers import compute, load
 from proconsul.server.context import ServerContext
 from proconsul.state.table import AUTH_METHODS
-
-if TYPE_CHECKING:
-    from proconsul.acl.auth.validators import Validator
+lazy from proconsul.acl.auth.validators import Validator, build_validator
 
 
 class ValidatorCache:
@@ -21,8 +17,6 @@ class ValidatorCache:
     async def build(self, method: ACLAuthMethod) -> Validator:
         """Returns a new validator without caching it. Raises `DomainError` if the method is invalid."""
         await load("proconsul.acl.auth.validators")
-        from proconsul.acl.auth.validators import build_validator
-
         return await compute(build_validator, method, self._context.spawn)
 
     async def get(self, method: ACLAuthMethod) -> Validator:

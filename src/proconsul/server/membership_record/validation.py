@@ -35,6 +35,10 @@ from proconsul.domain.federation.tombstones import FINGERPRINT_BYTES, TombstoneB
 from proconsul.domain.federation.topology import RELAYS_MAX, Topology
 from proconsul.domain.federation.trust_policy import TrustPolicy
 from proconsul.util.gocase import go_lower
+lazy from proconsul.pki.agent_ca import oldest_generation
+lazy from proconsul.pki.agent_listings import signer_of
+lazy from proconsul.pki.anchors import is_safe_anchor
+lazy from proconsul.pki.certificates import CertificateError, facts_of, load_certificate, pem_of
 
 log = logging.getLogger("proconsul.federation")
 
@@ -73,8 +77,6 @@ def valid_generations(record: Membership, rows: Membership, now_ns: int) -> dict
     """Returns the generations in `rows` that a machine of their own datacenter has signed."""
     if not rows.generations:
         return {}
-    from proconsul.pki.agent_listings import signer_of  # it loads the X.509 library
-
     # The limit grows with time, so that the greatest accepted numbers soon have successors.
     limit = (1 << 48) + now_ns // 1000
     return _where(
@@ -94,7 +96,6 @@ def valid_declarations(record: Membership, rows: Membership) -> dict[str, Declar
     """Returns the declarations in `rows` that are well-formed, and signed by their own listed machine."""
     if not rows.declarations:
         return {}
-    from proconsul.pki.agent_listings import signer_of  # it loads the X.509 library
 
     def is_valid(row: Declarations) -> bool:
         machine = record.machines.get(row.id) or rows.machines.get(row.id)
@@ -200,8 +201,6 @@ class _Validator:
         )
 
     def _are_valid_roots(self, row: BranchRoots, roles: Roles) -> bool:
-        from proconsul.pki.anchors import is_safe_anchor  # it loads the X.509 library
-
         pems = row.certificates
         return (
             _has_existed(row.datacenter, row.incarnation, roles)
@@ -281,8 +280,6 @@ def _is_valid_batch(batch: TombstoneBatch, roles: Roles) -> bool:
 
 
 def _is_certificate(pem: str) -> bool:
-    from proconsul.pki.certificates import CertificateError, facts_of  # it loads the X.509 library
-
     try:
         facts_of(pem)
     except CertificateError:
@@ -292,10 +289,6 @@ def _is_certificate(pem: str) -> bool:
 
 def _is_readable(root: Root) -> bool:
     """Returns True if the root is exactly one certificate, of its generation."""
-    # These load the X.509 library.
-    from proconsul.pki.agent_ca import oldest_generation
-    from proconsul.pki.certificates import CertificateError, load_certificate, pem_of
-
     try:
         is_single = pem_of(load_certificate(root.certificate)) == root.certificate
         return is_single and oldest_generation(root.certificate) == root.generation

@@ -68,10 +68,10 @@ from proconsul.util.errors import ProconsulError
 from proconsul.util.refusal import Refusal
 from proconsul.util.steps import run_to_completion
 from proconsul.wire.raft import SNAPSHOT_VERSION
+lazy from proconsul.raft.snapshot_archive import ArchiveError, ArchiveMeta, read_archive
+lazy from proconsul.server.context import ServerContext
 
 if TYPE_CHECKING:
-    from proconsul.raft.snapshot_archive import ArchiveMeta
-    from proconsul.server.context import ServerContext
     from proconsul.server.leadership.leader import ServerLeadership
 
 log = logging.getLogger("proconsul.server.snapshot")
@@ -88,7 +88,7 @@ LOGGED_MAX = 1000
 
 
 class _CheckedSnapshot(NamedTuple):
-    meta: ArchiveMeta
+    meta: "ArchiveMeta"  # noqa: UP037 - the import stays lazy
     state: BinaryIO
     tables: Tables
     """The state without its keys."""
@@ -270,8 +270,6 @@ class Restorer:
 async def _unpack(body: AsyncIterator[bytes], files: ExitStack) -> tuple[ArchiveMeta, BinaryIO]:
     """Returns an archive's metadata and a file with its state, which `files` closes."""
     await load(ARCHIVE_MODULE)
-    from proconsul.raft.snapshot_archive import ArchiveError, read_archive
-
     spool = tempfile.SpooledTemporaryFile(SPOOL_MEMORY_BYTES)  # noqa: SIM115 - the next line closes it
     with closing_on_thread(spool):
         async for chunk in body:

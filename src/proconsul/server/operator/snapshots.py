@@ -9,7 +9,7 @@ import io
 import time
 from collections.abc import AsyncIterator
 from contextlib import ExitStack, asynccontextmanager
-from typing import IO, TYPE_CHECKING, BinaryIO, cast
+from typing import IO, BinaryIO, cast
 
 from proconsul.domain import errors
 from proconsul.domain.errors import DomainError
@@ -36,12 +36,10 @@ from proconsul.server.operator.archive_files import (
     temporary_file,
 )
 from proconsul.util.errors import ProconsulError
-
-if TYPE_CHECKING:
-    from proconsul.raft.snapshot_archive import ArchiveMeta
-    from proconsul.server.context import ServerContext
-    from proconsul.server.operator.restore import Restorer
-    from proconsul.server.routes import ServerRoutes
+lazy from proconsul.raft.snapshot_archive import ArchiveError, ArchiveMeta, write_archive
+lazy from proconsul.server.context import ServerContext
+lazy from proconsul.server.operator.restore import Restorer
+lazy from proconsul.server.routes import ServerRoutes
 
 SAVES_MAX = 2
 """The most archives at a time, until their last byte is read. Each one needs a file and threads."""
@@ -162,8 +160,6 @@ class Snapshots:
     async def _archive(self, request: SnapshotRequest, archive: IO[bytes]) -> SnapshotResponse:
         """Fills `archive`, and rewinds it."""
         await load(ARCHIVE_MODULE)
-        from proconsul.raft.snapshot_archive import ArchiveError, write_archive
-
         if not request.allow_stale:
             await self._context.consistent_read()
         known_leader, last_contact_ns = self._context.contact()
@@ -189,8 +185,6 @@ class Snapshots:
 
 
 def _meta(snapshot: Snapshot) -> ArchiveMeta:
-    from proconsul.raft.snapshot_archive import ArchiveMeta
-
     meta = snapshot.meta
     return ArchiveMeta(
         id=snapshot.path.name,

@@ -6,15 +6,19 @@ import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from typing import TYPE_CHECKING, BinaryIO, NamedTuple
+from typing import BinaryIO, NamedTuple
+
+lazy from msgspec.structs import replace
 
 from proconsul.runtime.age import AgeError, AgeIdentities, is_encrypted
 from proconsul.util.command_errors import CommandError, error_prefix, file_errors
 from proconsul.util.defaults import CONFIG_DIRECTORY
 from proconsul.util.errors import ProconsulError
-
-if TYPE_CHECKING:
-    from proconsul.settings.snapshots import S3Settings, SnapshotSchedule
+lazy from proconsul.config import snapshot_agent
+lazy from proconsul.config.merge import merge
+lazy from proconsul.config.sources import read_paths
+lazy from proconsul.server.scheduled_snapshots.s3 import S3Store
+lazy from proconsul.settings.snapshots import S3Settings, SnapshotSchedule
 
 
 class StoreOptions(NamedTuple):
@@ -37,8 +41,6 @@ def open_location(
         file = tempfile.TemporaryFile() if is_remote else Path(location).open("rb")  # noqa: SIM115 - closed below
     with file:
         if is_remote:
-            from proconsul.server.scheduled_snapshots.s3 import S3Store
-
             folder, _, name = location.rpartition("/")
             if not name or not folder.startswith("s3://"):
                 raise CommandError("Name one snapshot. `proconsul snapshot list` shows them")
@@ -73,8 +75,6 @@ def decrypted(file: BinaryIO, identities: AgeIdentities | None) -> BinaryIO:
 
 def locate(location: str, options: StoreOptions) -> SnapshotSchedule:
     """Returns the settings for a directory or S3 URL. "" is the configured one. Raises `CommandError`."""
-    from proconsul.settings.snapshots import SnapshotSchedule
-
     if not location:
         if (configured := _configured(options)) is None:
             raise CommandError(
@@ -89,10 +89,6 @@ def locate(location: str, options: StoreOptions) -> SnapshotSchedule:
 
 def _bucket(options: StoreOptions, url: str) -> S3Settings:
     """The configured endpoint and keys apply only to the configured bucket."""
-    from msgspec.structs import replace
-
-    from proconsul.settings.snapshots import S3Settings
-
     bucket, _, prefix = url.removeprefix("s3://").partition("/")
     configured = _configured(options)
     s3 = configured.s3 if configured else None
@@ -107,10 +103,6 @@ def _bucket(options: StoreOptions, url: str) -> S3Settings:
 
 
 def _configured(options: StoreOptions) -> SnapshotSchedule | None:
-    from proconsul.config import snapshot_agent
-    from proconsul.config.merge import merge
-    from proconsul.config.sources import read_paths
-
     paths = list(options.config_paths)
     if not paths and os.access(CONFIG_DIRECTORY, os.R_OK):
         paths = [CONFIG_DIRECTORY]

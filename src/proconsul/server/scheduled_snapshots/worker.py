@@ -27,6 +27,7 @@ from proconsul.server.scheduled_snapshots.stores import (
     sha256_of,
 )
 from proconsul.settings.snapshots import SnapshotSchedule
+lazy from proconsul.server.scheduled_snapshots.s3 import S3Store
 
 _DAMAGED_MAX = 10
 _ORPHAN_GRACE_S = 5
@@ -36,8 +37,6 @@ def open_store(schedule: SnapshotSchedule, data_dir: str = "") -> SnapshotStore:
     """Returns the configured store. Raises `StoreError`."""
     if schedule.s3 is None:
         return DirectoryStore(Path(schedule.path), data_dir)
-    from proconsul.server.scheduled_snapshots.s3 import S3Store
-
     return S3Store(schedule.s3, is_pruned=bool(schedule.retain))
 
 

@@ -30,7 +30,7 @@ def peering_response(**changes: object) -> ServerReport:
 
 
 def test_every_type_of_the_api_with_a_cause_or_a_remedy_has_the_fields_of_a_finding() -> None:
-    fields = {name: set(getattr(models, name).__annotations__) for name in models._MODULES}
+    fields = {name: set(getattr(models, name).__annotations__) for name in models.__all__}
     others = [
         name
         for name, own in fields.items()

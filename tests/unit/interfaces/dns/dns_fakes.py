@@ -1,5 +1,6 @@
 """An agent that answers DNS's calls from a list, and questions put to it."""
 
+import dataclasses
 import random
 from collections.abc import Callable
 from types import SimpleNamespace
@@ -126,8 +127,6 @@ class DnsHarness:
     """A DNS server before a fake agent. Keyword arguments are its settings."""
 
     def __init__(self, agent: FakeAgent, exchange: Any = None, **settings: Any) -> None:
-        import dataclasses
-
         self.agent = agent
         self.now = 0.0
         self.token = "token"

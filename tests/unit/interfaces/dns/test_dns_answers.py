@@ -8,7 +8,7 @@ import dnslib
 import pytest
 from msgspec.structs import replace
 
-from proconsul.domain.catalog.types import CheckServiceNode, IndexedNodes
+from proconsul.domain.catalog.types import CheckServiceNode, IndexedNodes, ServiceAddress, Weights
 from proconsul.domain.errors import NoLeaderError, NoPathToDatacenterError
 from proconsul.domain.queries.types import InAnyOrder
 from proconsul.interfaces.dns import answer_cache, parents, preparation, resolver
@@ -350,8 +350,6 @@ def test_ttls() -> None:
 
 
 def test_weights_and_addresses_of_srv_records() -> None:
-    from proconsul.domain.catalog.types import Weights
-
     rows = [
         instance("a", "10.0.0.1", weights=Weights(5, 2)),
         instance("b", "10.0.0.2", weights=Weights(5, 2), status="warning", own="2001:db8::1"),
@@ -579,10 +577,6 @@ def test_reverse_addresses() -> None:
 
 
 def test_far_away_instances_are_shown_by_their_wan_address() -> None:
-    from msgspec.structs import replace
-
-    from proconsul.domain.catalog.types import ServiceAddress
-
     row = instance("a", "10.0.0.1", own="10.9.9.9")
     row = replace(
         row,

@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 from cryptography import x509
+from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from msgspec.structs import replace
 
@@ -156,8 +157,6 @@ async def test_leaves_that_nobody_may_have(
 
 
 async def _request_for(primary: Datacenter, *uris: str, more: tuple[Any, ...] = ()) -> None:
-    from cryptography.hazmat.primitives import hashes, serialization
-
     names = x509.SubjectAlternativeName(
         [*(x509.UniformResourceIdentifier(uri) for uri in uris), *more]
     )

@@ -7,16 +7,19 @@ import pytest
 from proconsul.net.stream import Holder, PeerInfo, PushStream, hold_unfinished
 from proconsul.net.tcp import connect
 from proconsul.rpc.client.connection import PooledConnection, RpcClientStream
+from proconsul.rpc.client.pool import ConnectionPool
 from proconsul.rpc.dialer import Purpose
 from proconsul.rpc.limits import SharedLimits
 from proconsul.rpc.server.listener import RpcListener
 from proconsul.rpc.table import REQUEST_BYTES_MAX
 from proconsul.rpc.yamux import progress
 from proconsul.runtime.budget import ByteBudget
+from proconsul.telemetry.metrics import Metrics
 from proconsul.util.errors import RemoteError
 from proconsul.wire.netrpc import encode_request, response_decoder
 from tests.support.rpc_support import Service, soon
 from tests.support.waiting import until
+from tests.unit.rpc.client.test_pool import S1, MemoryDialer
 
 pytestmark = pytest.mark.deadline(60)
 
@@ -112,10 +115,6 @@ async def test_a_message_that_does_not_end_is_given_up(monkeypatch: pytest.Monke
 
 
 async def test_our_own_calls_are_refused_before_they_are_sent() -> None:
-    from proconsul.rpc.client.pool import ConnectionPool
-    from proconsul.telemetry.metrics import Metrics
-    from tests.unit.rpc.client.test_pool import S1, MemoryDialer
-
     pool = ConnectionPool(MemoryDialer(Service()), Metrics())
     with pytest.raises(RemoteError, match="larger than 1048576 bytes"):
         await pool.rpc(S1, "Status.Leader", bytes(REQUEST_BYTES_MAX + 1), soon())

@@ -167,7 +167,7 @@ async def test_only_a_few_archives_are_held_concurrently(monkeypatch: pytest.Mon
         await held[0].aclose()
         assert b"".join([chunk async for chunk in held[1]])
         with monkeypatch.context() as broken:
-            broken.setattr("proconsul.raft.snapshot_archive.write_archive", no_space)
+            broken.setattr("proconsul.server.operator.snapshots.write_archive", no_space)
             for _ in range(3):
                 with pytest.raises(DomainError, match="failed to write snapshot file"):
                     await server.snapshots.snapshot(request, nothing())

@@ -13,7 +13,7 @@ from proconsul.domain.catalog import coordinate as co
 from proconsul.domain.catalog import types as c
 from proconsul.domain.errors import PermissionDeniedError, QueryNotFoundError
 from proconsul.domain.kv.session import Session, SessionRequest
-from proconsul.domain.log.messages import MessageType
+from proconsul.domain.log.messages import MessageType, encode_command
 from proconsul.domain.queries import types as q
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call, EndpointTable, Method
@@ -136,8 +136,6 @@ def test_instances_near_a_node_come_first(server: QueryServerInMemory) -> None:
         coord = co.Coordinate([place], 0.1, 0.0, 0.001)
         row = co.NodeCoordinate(node=f"ok-{number}", coord=coord)
         server.index += 1
-        from proconsul.domain.log.messages import encode_command
-
         data = encode_command(MessageType.COORDINATE_BATCH_UPDATE, [row])
         server.fsm.apply(server.index, data)
     server.create(name="x", service=q.ServiceQuery(service="ok-web", near="ok-4"))

@@ -5,17 +5,19 @@ from functools import partial
 from itertools import islice
 from typing import Any
 
+lazy from botocore.config import Config
+lazy from botocore.exceptions import BotoCoreError, ClientError
+
 from proconsul.cluster.discovery.cloud import base
 from proconsul.cluster.discovery.cloud.base import ApiEndpoint, Args, CloudProvider, Secrets
 from proconsul.cluster.discovery.cloud.metadata import aws_region
 from proconsul.cluster.discovery.provider import DiscoveryError
+lazy from proconsul.net.aws import open_session, trusted_authorities
 
 PAGE_INSTANCES = 1000
 
 
 def _look_up(args: Args, endpoint: ApiEndpoint | None, secrets: Secrets) -> list[str]:
-    from botocore.exceptions import BotoCoreError, ClientError
-
     if args.get("service", "ec2") == "ecs":
         raise DiscoveryError("service ecs is not supported, use ec2")
     filters = [
@@ -39,10 +41,6 @@ def _look_up(args: Args, endpoint: ApiEndpoint | None, secrets: Secrets) -> list
 
 
 def _client(args: Args, endpoint: ApiEndpoint | None, secrets: Secrets) -> Any:
-    from botocore.config import Config
-
-    from proconsul.net.aws import open_session, trusted_authorities
-
     region = args.get("region") or aws_region()
     session = open_session(
         key_id=args.get("access_key_id", ""),

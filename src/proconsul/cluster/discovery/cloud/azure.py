@@ -10,6 +10,9 @@ from functools import partial
 from typing import Any
 from urllib.parse import parse_qsl, urlencode, urlsplit
 
+lazy from libcloud.common.azure_arm import AzureBaseDriver, AzureResourceManagementConnection
+lazy from libcloud.http import LibcloudConnection
+
 from proconsul.cluster.discovery.cloud.base import (
     PAGES_MAX,
     REQUEST_S_MAX,
@@ -69,9 +72,6 @@ def _look_up(args: Args, endpoint: ApiEndpoint | None, secrets: Secrets) -> list
 
 def _connect(args: Args, endpoint: ApiEndpoint | None, secrets: Secrets) -> Any:
     """Returns a connected libcloud connection. Raises libcloud's errors if the credentials are refused."""
-    from libcloud.common.azure_arm import AzureBaseDriver, AzureResourceManagementConnection
-    from libcloud.http import LibcloudConnection
-
     base: Any = AzureResourceManagementConnection
     plain: Any = LibcloudConnection
 

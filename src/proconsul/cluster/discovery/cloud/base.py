@@ -8,6 +8,11 @@ from typing import Any
 from urllib.parse import urlsplit
 
 from msgspec import Struct, field
+lazy from libcloud import security
+lazy from libcloud.common.exceptions import BaseHTTPError
+lazy from libcloud.common.types import InvalidCredsError, LibcloudError, MalformedResponseError
+lazy from libcloud.compute.providers import get_driver
+lazy from urllib3.util import ssl_  # deptry: ignore[DEP003]
 
 from proconsul.cluster.discovery.args import is_secret
 from proconsul.cluster.discovery.provider import DiscoveryError
@@ -100,14 +105,14 @@ class CloudProvider(Struct, frozen=True):
 
 def _load_libcloud(endpoint: ApiEndpoint | None) -> None:
     try:
-        from libcloud import security
+        tls_settings = security  # The first use imports the library.
     except ImportError:
         raise DiscoveryError(
             "apache-libcloud is not installed: install the extra `cloud` (pip install apache-libcloud)"
         ) from None
     _verify_certificates_like_go()
     if (endpoint is None or endpoint.is_secure) and (system := trust.system_authorities()):
-        security.CA_CERTS_PATH = trust.authorities_file(system)
+        tls_settings.CA_CERTS_PATH = trust.authorities_file(system)
 
 
 def _verify_certificates_like_go() -> None:
@@ -116,17 +121,12 @@ def _verify_certificates_like_go() -> None:
     That profile refuses private CAs that Consul and our other clients accept. Chains, dates and names are
     still verified. libcloud takes no `SSLContext`, so this replaces the flag that urllib3 would add.
     """
-    from urllib3.util import ssl_  # deptry: ignore[DEP003]
-
     vars(ssl_)["VERIFY_X509_STRICT"] = 0
 
 
 def _explain(error: Exception) -> str:
     """Describes a failed request in one line, always the same for the same failure, so that it is
     logged only when it changes."""
-    from libcloud.common.exceptions import BaseHTTPError
-    from libcloud.common.types import InvalidCredsError, LibcloudError, MalformedResponseError
-
     if isinstance(error, BaseHTTPError):
         return f"HTTP status {error.code}: {_line(error.message) or 'no explanation'}"
     if isinstance(error, InvalidCredsError):
@@ -181,8 +181,6 @@ def driver(kind: str, endpoint: ApiEndpoint | None, *args: Any, **options: Any) 
 
     Works only for drivers that send nothing when they are created.
     """
-    from libcloud.compute.providers import get_driver
-
     made: Any = get_driver(kind)(*args, **options)
     connection: Any = made.connection
     connection.timeout = REQUEST_S_MAX

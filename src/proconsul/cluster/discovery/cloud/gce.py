@@ -12,6 +12,8 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
+lazy from libcloud.compute.drivers.gce import GCEConnection, GCENodeDriver
+
 from proconsul.cluster.discovery.cloud.base import (
     PAGES_MAX,
     ApiEndpoint,
@@ -51,8 +53,6 @@ def _look_up(args: Args, endpoint: ApiEndpoint | None, secrets: Secrets) -> list
 def _connect(
     project: str, account: dict[str, Any] | None, endpoint: ApiEndpoint | None, secrets: Secrets
 ) -> Any:
-    from libcloud.compute.drivers.gce import GCEConnection, GCENodeDriver
-
     with tempfile.TemporaryDirectory() as cache:  # libcloud keeps access tokens in a file
         file = Path(cache) / "token"
         if account is None:

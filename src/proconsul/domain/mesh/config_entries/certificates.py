@@ -14,6 +14,7 @@ from proconsul.domain.mesh.config_entries.match_checks import (
     string_problems,
 )
 from proconsul.domain.mesh.config_entries.status import EdgeEntry
+lazy from proconsul.domain.mesh.config_entries.key_pairs import key_pair_problems
 
 INLINE_CERTIFICATE = "inline-certificate"
 FILE_SYSTEM_CERTIFICATE = "file-system-certificate"
@@ -36,9 +37,6 @@ class InlineCertificateConfigEntry(EdgeEntry, frozen=True, gc=False):
 
     @override
     def problems(self) -> Iterator[str]:
-        # It loads the X.509 library.
-        from proconsul.domain.mesh.config_entries.key_pairs import key_pair_problems
-
         yield from name_problems("Name", self.name)
         yield from super().problems()
         yield from key_pair_problems(self.certificate, self.private_key)

@@ -21,6 +21,7 @@ from proconsul.domain.codec.json_view import object_view
 from proconsul.domain.fields import Later, Tag, ToJson
 from proconsul.domain.mesh.config_entries.entry import ConfigEntry, ConfigEntryError, unset_if_empty
 from proconsul.util.goquote import go_quote as quote
+lazy from proconsul.domain.mesh.config_entries.extensions.kinds import extension_problems
 
 PROXY_DEFAULTS = "proxy-defaults"
 PROXY_CONFIG_GLOBAL = "global"
@@ -64,8 +65,6 @@ class ProxyConfigEntry(ConfigEntry, frozen=True, gc=False):
         if self.access_logs:
             yield from self.access_logs.problems()
         if self.envoy_extensions:
-            from proconsul.domain.mesh.config_entries.extensions.kinds import extension_problems
-
             yield from extension_problems(self.envoy_extensions)
 
     @override

@@ -27,6 +27,7 @@ from proconsul.domain.mesh.config_entries.upstream_config import (
     balance_problems,
 )
 from proconsul.util.gocase import go_lower
+lazy from proconsul.domain.mesh.config_entries.extensions.kinds import extension_problems
 
 SERVICE_DEFAULTS = "service-defaults"
 _PROXY_SETTINGS = (
@@ -101,8 +102,6 @@ class ServiceConfigEntry(ConfigEntry, frozen=True, gc=False):
         if self.upstream_config:
             yield from self.upstream_config.problems()
         if self.envoy_extensions:
-            from proconsul.domain.mesh.config_entries.extensions.kinds import extension_problems
-
             yield from extension_problems(self.envoy_extensions)
 
     @override

@@ -16,6 +16,7 @@ from proconsul.domain.mesh.config_entries.load_balancer import LoadBalancer
 from proconsul.util.goduration import format_duration_ns
 from proconsul.util.goquote import go_quote as quote
 from proconsul.util.refusal import Refusal
+lazy from proconsul.domain.filters.grammar import parse
 
 SERVICE_RESOLVER = "service-resolver"
 _SUBSET = re.compile(r"[a-z0-9]([a-z0-9-]*[a-z0-9])?")
@@ -201,8 +202,6 @@ def _subset_problem(name: str) -> Refusal | None:
 
 def _filter_problem(expression: str) -> Refusal | None:
     """As in Consul, only the syntax is checked, and not the selectors."""
-    from proconsul.domain.filters.grammar import parse
-
     try:
         parse(expression)
     except FilterError as error:

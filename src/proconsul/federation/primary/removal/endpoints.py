@@ -3,7 +3,6 @@
 import logging
 from collections.abc import Container, Iterable
 from functools import partial
-from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
@@ -28,15 +27,13 @@ from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Cost, Endpoint, Method, RequestT, ResponseT
 from proconsul.runtime.scope import run_concurrently
 from proconsul.runtime.workers import compute
+from proconsul.server.context import ServerContext
+from proconsul.server.peers.gossip import ServerGossip
 from proconsul.server.subsystem import Subsystem
 from proconsul.util.errors import ProconsulError
 from proconsul.util.refusal import Refusal
-
-if TYPE_CHECKING:
-    from proconsul.federation.primary.exchange import RoleExchange
-    from proconsul.federation.transport.sites import SiteRoster
-    from proconsul.server.context import ServerContext
-    from proconsul.server.peers.gossip import ServerGossip
+lazy from proconsul.federation.primary.exchange import RoleExchange
+lazy from proconsul.federation.transport.sites import SiteRoster
 
 log = logging.getLogger("proconsul.federation")
 

@@ -5,7 +5,6 @@ server, a new leader, a new primary and a datacenter that was cut off all reach 
 """
 
 import logging
-from typing import TYPE_CHECKING
 
 from proconsul.domain.acl import requests as r
 from proconsul.domain.catalog.kubernetes import cluster_of
@@ -18,9 +17,7 @@ from proconsul.domain.log.messages import MessageType
 from proconsul.runtime.scheduler import run_steps
 from proconsul.state.table import AUTH_METHODS, TOKENS
 from proconsul.util.errors import ProconsulError
-
-if TYPE_CHECKING:
-    from proconsul.server.context import ServerContext
+lazy from proconsul.server.context import ServerContext
 
 log = logging.getLogger("proconsul.federation")
 

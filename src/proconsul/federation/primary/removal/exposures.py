@@ -13,6 +13,7 @@ from proconsul.domain.federation.removal import Exposure
 from proconsul.domain.mesh.config_entries.acme_certificate import ACME_CERTIFICATE
 from proconsul.domain.mesh.config_entries.kinds import INLINE_CERTIFICATE
 from proconsul.server.context import ServerContext
+lazy from proconsul.pki.agent_listings import signer_of
 
 MACHINES_NAMED_MAX = 20
 _AGENT_SIGNER = "A signing key of the agents' CA, which can make certificates for any datacenter."
@@ -106,8 +107,6 @@ def listed_by(record: Membership, datacenter: str) -> list[Exposure]:
     primaries = {*record.roles.primaries, *(row.primary for row in record.roles.history)}
     if datacenter not in primaries or not record.machines:
         return []
-    from proconsul.pki.agent_listings import signer_of  # it loads the X.509 library
-
     own = {signer.key_id for signer in record.trust.signers if signer.datacenter == datacenter}
     others = {signer.key_id for signer in record.trust.signers} - own - {""}
     rows = (machine for machine in record.members() if machine.datacenter != datacenter)

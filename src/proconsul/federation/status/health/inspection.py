@@ -5,7 +5,6 @@ Only servers may ask. They need no token, because the diagnosis has to work whil
 
 import hashlib
 from collections.abc import Callable, Iterator, Mapping
-from typing import TYPE_CHECKING
 
 from proconsul.cluster.server_members import servers_of
 from proconsul.domain.diagnosis.causes import health, storage
@@ -31,6 +30,7 @@ from proconsul.federation.status.health.outdated import outdated_agents
 from proconsul.federation.status.health.roll_call import roll_call
 from proconsul.federation.status.health.signer import signer_faults
 from proconsul.federation.status.reports import Beliefs, Inspection, TrustedKeys, health_row
+from proconsul.federation.transport.locator import GatewayLocator
 from proconsul.mesh.ca.authority import CertificateAuthority
 from proconsul.mesh.edge.inspection.endpoints import edge_warnings
 from proconsul.pki.certificates import facts_of
@@ -38,16 +38,13 @@ from proconsul.runtime.scope import gather_in_order
 from proconsul.runtime.single_flight import SingleFlight
 from proconsul.server.context import ServerContext
 from proconsul.server.health.stall import DISK_FULL, QUARANTINED
+from proconsul.server.network import ServerNetwork
 from proconsul.server.operator.census import AGENTS_PER_S
 from proconsul.server.replication.fingerprint import federation_fingerprint
 from proconsul.server.replication.replicator import Replicator
 from proconsul.server.sites.branch_obstacles import local_obstacles
 from proconsul.server.standing.keeper import Standing
 from proconsul.util.address import host_port
-
-if TYPE_CHECKING:
-    from proconsul.federation.transport.locator import GatewayLocator
-    from proconsul.server.network import ServerNetwork
 
 QUIET_FRESH_S = 10.0
 """The matrix is made every second, and accepts a roll call of this age."""

@@ -18,9 +18,9 @@ from proconsul.wire import serf as wire
 from proconsul.wire import serf_decode as decode
 from proconsul.wire.memberlist import NodeRow, NodeState
 from proconsul.wire.serf_state import decode_state, encode_state
+lazy from proconsul.gossip.core.memberlist.broadcast import BroadcastQueue
 
 if TYPE_CHECKING:
-    from proconsul.gossip.core.memberlist.broadcast import BroadcastQueue
     from proconsul.gossip.core.serf.node import SerfNode
 
 

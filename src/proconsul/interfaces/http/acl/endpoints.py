@@ -28,6 +28,7 @@ from proconsul.rpc.from_branch.rules import misdirected_write
 from proconsul.rpc.table import Method, RequestT, ResponseT
 from proconsul.runtime.workers import compute
 from proconsul.util.errors import ProconsulError
+lazy from proconsul.domain.acl.translate import translate_legacy_rules
 
 
 def required_id(req: ApiRequest, noun: str) -> str:
@@ -236,8 +237,6 @@ async def set_role(api: HttpApi, req: ApiRequest) -> Response:
 async def translate_rules(api: HttpApi, req: ApiRequest) -> Response:
     """Converts legacy rules to the present syntax."""
     (await api.agent.access.authorizer(api.token(req))).require("acl:read")
-    from proconsul.domain.acl.translate import translate_legacy_rules
-
     with refusing(RulesError), refusing(GoDecodeError):
         rules = decode_text(req.request.body)
         return text_response(200, await compute(translate_legacy_rules, rules))
@@ -255,8 +254,6 @@ async def translate_token(api: HttpApi, req: ApiRequest) -> Response:
     if not out.token.rules:
         text = "The specified token does not have any rules set"
         raise HttpError(500, text, api.meta(out))
-    from proconsul.domain.acl.translate import translate_legacy_rules
-
     try:
         translated = await compute(translate_legacy_rules, out.token.rules)
         return text_response(200, translated, api.meta(out))

@@ -2,16 +2,15 @@
 
 from collections.abc import Callable
 from datetime import UTC, datetime
-from typing import TYPE_CHECKING
 
 from proconsul.interfaces.http.api import HttpApi
 from proconsul.interfaces.http.errors import refused
 from proconsul.interfaces.http.query import ApiRequest
 from proconsul.net.http import Response
 from proconsul.runtime.workers import load
-
-if TYPE_CHECKING:
-    from proconsul.diagnostics.explanation.facts import Facts, MeshCall
+lazy from proconsul.diagnostics.explanation.collector import explain
+lazy from proconsul.diagnostics.explanation.facts import Dial, Facts, MeshCall
+lazy from proconsul.diagnostics.explanation.names import split_name
 
 NAME_CHARS_MAX = 256
 """The report repeats the names in every path."""
@@ -20,9 +19,6 @@ NAME_CHARS_MAX = 256
 async def why(api: HttpApi, req: ApiRequest) -> Response:
     """Explains how a call travels, or why it fails."""
     await load("proconsul.diagnostics.explanation.collector")
-    from proconsul.diagnostics.explanation.collector import explain
-    from proconsul.diagnostics.explanation.facts import Dial, MeshCall
-
     datacenter = api.datacenter(req)
     places = req.first("upstream-dc"), req.first("peer"), req.first("source-peer")
     call = MeshCall(req.first("source"), req.first("destination"), datacenter, *places)
@@ -44,9 +40,6 @@ async def facts_of(api: HttpApi, token: str, call: MeshCall) -> Callable[[MeshCa
 
     They include the permissions of this agent's sidecars at our end of `call`.
     """
-    from proconsul.diagnostics.explanation.facts import Facts
-    from proconsul.diagnostics.explanation.names import split_name
-
     ours = call.destination if call.source_peer or split_name(call.source).peer else call.source
     names = {ours, split_name(ours).service} - {""}
     await api.agent.require_verifiable(token)

@@ -18,6 +18,13 @@ from proconsul.interfaces.http.query import ApiRequest
 from proconsul.net.http import Response
 from proconsul.rpc import methods
 from proconsul.runtime.workers import load
+lazy from proconsul.diagnostics.client import SiteClient
+lazy from proconsul.diagnostics.explanation.facts import MeshCall
+lazy from proconsul.diagnostics.overview.matrix import MatrixReport
+lazy from proconsul.diagnostics.paths.ends import End
+lazy from proconsul.diagnostics.paths.runner import PathTest
+lazy from proconsul.federation.status.reports import ProbeReport
+lazy from proconsul.peering.status.report import PeeringReport
 
 
 async def matrix(api: HttpApi, req: ApiRequest) -> Response:
@@ -25,8 +32,6 @@ async def matrix(api: HttpApi, req: ApiRequest) -> Response:
     wait_ns, seen_index = wait_options(req)
     token = await _operator_token(api, req)
     await load("proconsul.diagnostics.overview.viewers")
-    from proconsul.diagnostics.overview.matrix import MatrixReport
-
     with api.viewers.of(token) as viewer:
         index, found = await viewer.matrix.get(seen_index, wait_ns / 1e9)
     await _operator_token(api, req)  # it may have lost its permissions during the wait
@@ -63,8 +68,6 @@ async def links(api: HttpApi, req: ApiRequest) -> Response:
     )
     response = await api.agent.rpc(methods.INTERNAL_FEDERATION_LINKS, request)
     await load("proconsul.federation.status.reports")
-    from proconsul.federation.status.reports import ProbeReport
-
     with _decoding():
         report = json.decode(response.document, type=ProbeReport)
     return api.json(req, report)
@@ -86,8 +89,6 @@ async def peering_status(api: HttpApi, req: ApiRequest) -> Response:
     request = DCSpecificRequest(datacenter=api.datacenter(req), token=api.token(req))
     response = await api.agent.rpc(methods.INTERNAL_PEERING_STATUS, request)
     await load("proconsul.peering.status.report")
-    from proconsul.peering.status.report import PeeringReport
-
     with _decoding():
         return api.json(req, PeeringReport.decoded(response))
 
@@ -95,11 +96,6 @@ async def peering_status(api: HttpApi, req: ApiRequest) -> Response:
 async def path(api: HttpApi, req: ApiRequest) -> Response:
     """Tests one path, hop by hop."""
     await load("proconsul.diagnostics.paths.runner")
-    from proconsul.diagnostics.client import SiteClient
-    from proconsul.diagnostics.explanation.facts import MeshCall
-    from proconsul.diagnostics.paths.ends import End
-    from proconsul.diagnostics.paths.runner import PathTest
-
     try:
         source = End.parse(_name(req, "from"))
         to = End.parse(_name(req, "to"))

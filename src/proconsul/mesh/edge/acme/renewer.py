@@ -12,7 +12,6 @@ certificate is ordered after the backoff.
 import asyncio
 import logging
 from collections.abc import Callable
-from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
@@ -38,9 +37,7 @@ from proconsul.pki.certificates import CertificateError
 from proconsul.rpc.blocking import next_change
 from proconsul.runtime.workers import compute
 from proconsul.server.context import ServerContext
-
-if TYPE_CHECKING:
-    from proconsul.mesh.edge.acme.client import AcmeClient
+lazy from proconsul.mesh.edge.acme.client import AcmeClient
 
 log = logging.getLogger("proconsul.acme")
 

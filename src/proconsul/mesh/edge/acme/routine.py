@@ -18,6 +18,7 @@ from proconsul.runtime.workers import load
 from proconsul.server.context import ServerContext
 from proconsul.server.subsystem import Subsystem
 from proconsul.util.clock import parse_rfc3339
+lazy from proconsul.mesh.edge.acme.client import AcmeClient
 
 CONVERSATIONS_MAX = 16
 """The limit for each directory, so that a CA that hangs delays no other. A conversation takes a thread."""
@@ -52,8 +53,6 @@ class _Renewers:
 
     async def _renew(self, entry: AcmeCertificateConfigEntry, account_key_pem: str) -> None:
         await load("proconsul.mesh.edge.acme.client")
-        from proconsul.mesh.edge.acme.client import AcmeClient
-
         client = AcmeClient(entry, account_key_pem)
         await Renewer(self._context, entry, client, self._slots[entry.directory]).run()
 

@@ -11,7 +11,7 @@ import asyncio
 import ssl
 from functools import partial
 from io import BytesIO
-from typing import TYPE_CHECKING, Any, override
+from typing import Any, override
 
 from requests import PreparedRequest, Response
 from requests.adapters import BaseAdapter
@@ -21,9 +21,7 @@ from proconsul.net.http.fetch import fetch, without
 from proconsul.net.http.retry import NO_RESPONSE, TRANSIENT, retry_after_s, with_retries
 from proconsul.runtime.scope import TaskScope
 from proconsul.util.gourl import parse_url
-
-if TYPE_CHECKING:
-    from proconsul.net.http.client import ClientResponse
+lazy from proconsul.net.http.client import ClientResponse
 
 REQUEST_S = 30.0
 RESPONSE_BYTES_MAX = 256 * 1024

@@ -1,6 +1,7 @@
 """What becomes of clouds' refusals, garbage and silence: one clear line, no secret, no thread that
 holds anything up."""
 
+import asyncio
 import json
 import threading
 from pathlib import Path
@@ -123,8 +124,6 @@ async def test_calls_that_hang_are_counted_and_left_behind(monkeypatch: pytest.M
     with Api(respond).serving() as url:
         entry = f"provider=linode tag_name=gw api_token=t0k3n endpoint={url}"
         discovering = Discover(default_providers())
-        import asyncio
-
         for _ in range(base.CALLS_MAX):
             call = asyncio.create_task(discovering.addrs(entry))
             # A call that is cancelled before its thread starts is dropped, and does not count.
