@@ -15,15 +15,13 @@ from collections.abc import Callable
 from enum import Flag, auto
 from functools import cache, reduce
 from operator import or_
-from typing import Annotated, Any, NamedTuple, TypeAlias, TypeVar, cast, get_args, get_origin
+from typing import Annotated, Any, NamedTuple, cast, get_args, get_origin
 
 import msgspec
 
 from proconsul.compat.capabilities import Capability
 from proconsul.compat.releases import CONSUL_1_8
-
-T = TypeVar("T")
-S = TypeVar("S", bound=msgspec.Struct)
+from proconsul.util.type_aliases import expand_aliases
 
 RAFT_INDEXES = ("create_index", "modify_index")
 BYTE_FIELDS = ("raw_value", "raw_hash")
@@ -64,11 +62,11 @@ class Tag(Flag):
     """We store and return what Consul's agents or imports write. Our API and files cannot set the field."""
 
 
-Later: TypeAlias = Annotated[T | msgspec.UnsetType | None, Tag.OMIT_EMPTY, Capability.SCHEMA_1_16]
+type Later[T] = Annotated[T | msgspec.UnsetType | None, Tag.OMIT_EMPTY, Capability.SCHEMA_1_16]
 """An optional field that Consul 1.8 lacks. With the default `UNSET`, msgpack omits it too."""
-Imported: TypeAlias = Annotated[T | msgspec.UnsetType | None, Tag.KEPT, Capability.SCHEMA_1_16]
+type Imported[T] = Annotated[T | msgspec.UnsetType | None, Tag.KEPT, Capability.SCHEMA_1_16]
 """A later field that only the rows of peers have. Filters can select it, and registrations cannot set it."""
-Kept: TypeAlias = Annotated[Imported[T], Tag.NO_FILTER]
+type Kept[T] = Annotated[Imported[T], Tag.NO_FILTER]
 """An `Imported` field that filters cannot select, mostly of a feature that we lack. Default: `UNSET`."""
 
 
@@ -91,7 +89,7 @@ class Field(NamedTuple):
     encode_name: str
     """Go's name, for msgpack, JSON and filters."""
     type: Any
-    """The annotation without our tags. It keeps msgspec's constraints."""
+    """The annotation without our tags and without aliases. It keeps msgspec's constraints."""
     default: Any
     tags: Tag
     to_json: Callable[[Any], Any] | None
@@ -125,7 +123,8 @@ def _read_fields(struct: Any) -> tuple[Field, ...]:
 
 
 def _read_field(field: msgspec.structs.FieldInfo, common: Tag) -> Field:
-    type_, *extras = get_args(field.type) if get_origin(field.type) is Annotated else (field.type,)
+    annotation = expand_aliases(field.type)
+    type_, *extras = get_args(annotation) if get_origin(annotation) is Annotated else (annotation,)
     tags = reduce(or_, (extra for extra in extras if isinstance(extra, Tag)), common)
     if Tag.KEEP_EMPTY in tags:
         tags &= ~Tag.OMIT_EMPTY
@@ -148,7 +147,7 @@ def _read_field(field: msgspec.structs.FieldInfo, common: Tag) -> Field:
         tags=tags,
         to_json=to_json,
         alias=alias,
-        annotation=field.type,
+        annotation=annotation,
         needs=needs,
         has_default=not field.required,
     )
@@ -164,7 +163,7 @@ def untagged(struct: type, tag: Tag) -> list[Field]:
     return [field for field in declared_fields(struct) if tag not in field.tags]
 
 
-def with_fields(fields: list[Field]) -> Callable[[type[S]], type[S]]:
+def with_fields[S: msgspec.Struct](fields: list[Field]) -> Callable[[type[S]], type[S]]:
     """Returns a class decorator that appends fields of another struct, unless the class declares them itself.
 
     Type checkers see only the fields that the class declares.
