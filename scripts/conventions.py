@@ -127,6 +127,8 @@ def _check_statement(statement: ast.stmt, *, in_package: bool) -> Iterator[str]:
         yield "bind one name in each statement, unless it swaps values"
     if isinstance(statement, ast.ImportFrom) and statement.module == "__future__":
         yield "delete this import: annotations are evaluated lazily without it"
+    if _declares_type_variable(statement):
+        yield "declare the type parameter in the brackets of its function, class or alias"
     if not in_package:
         return
     if isinstance(statement, Function) and _returns_failure_as_string(statement):
@@ -134,6 +136,14 @@ def _check_statement(statement: ast.stmt, *, in_package: bool) -> Iterator[str]:
     for word in _WORD.findall(_defined_name(statement)):
         if standard := STANDARD_TERMS.get(word.lower()):
             yield f'write "{standard}" instead of "{word}"'
+
+
+def _declares_type_variable(statement: ast.stmt) -> bool:
+    """A variable with an explicit variance is allowed, because brackets cannot state one."""
+    match statement:
+        case ast.Assign(value=ast.Call(ast.Name("TypeVar" | "TypeVarTuple" | "ParamSpec")) as call):
+            return not any(str(keyword.arg).endswith("variant") for keyword in call.keywords)
+    return False
 
 
 def _is_packed(statement: ast.stmt) -> bool:

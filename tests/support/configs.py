@@ -8,14 +8,14 @@ from msgspec.structs import asdict, replace
 
 from proconsul.cluster.identity import Identity
 from proconsul.config.runtime import RuntimeConfig
-from proconsul.settings.declare import Group, SettingGroup
+from proconsul.settings.declare import SettingGroup
 from proconsul.settings.network import Addresses
 from proconsul.settings.services import Connect
 
 _GROUPS = SettingGroup | Addresses
 
 
-def changed(config: Group, **values: Any) -> Group:
+def changed[Group: SettingGroup](config: Group, **values: Any) -> Group:
     """Returns `config` with other values, also in nested groups.
 
     A name is that of a field. If several groups have it, it begins with the group's, as in `acl_enabled`.

@@ -9,10 +9,8 @@ import asyncio
 import selectors
 from collections.abc import Callable
 from concurrent.futures import Executor
-from typing import Any, TypeVar, TypeVarTuple, Unpack, override
+from typing import Any, override
 
-T = TypeVar("T")
-Ts = TypeVarTuple("Ts")
 THREAD_POLL_S = 0.01
 
 
@@ -47,8 +45,8 @@ class VirtualTimeLoop(asyncio.SelectorEventLoop):
         return self._virtual.now
 
     @override
-    def run_in_executor(
-        self, executor: Executor | None, func: Callable[[Unpack[Ts]], T], *args: *Ts
+    def run_in_executor[*Ts, T](
+        self, executor: Executor | None, func: Callable[[*Ts], T], *args: *Ts
     ) -> asyncio.Future[T]:
         running = super().run_in_executor(executor, func, *args)
         self._virtual.threads_at_work += 1

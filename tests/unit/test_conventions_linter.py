@@ -30,6 +30,7 @@ def messages(*texts: str, folder: str = "src/proconsul/cli") -> list[str]:
         ("row.cause in ('denied', 'offline')", "a view decides nothing"),
         ("from __future__ import annotations", "evaluated lazily"),
         ("lazy from x509 import Name\nclass Row(Struct):\n  name: Name | None", "quote"),
+        ("T = TypeVar('T', bound=Struct)", "in the brackets"),
         ("PATIENCE_S = 3", '"timeout"'),
         ("client.get(f'/v1/kv/{key}')", "proconsul.client"),
     ],

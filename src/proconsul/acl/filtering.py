@@ -1,7 +1,6 @@
 """What a token may see of the catalog (the filters of agent/consul/acl.go)."""
 
 from collections.abc import Callable, Collection, Iterable
-from typing import TypeVar
 
 from msgspec import UNSET, UnsetType
 from msgspec.structs import replace
@@ -9,12 +8,10 @@ from msgspec.structs import replace
 from proconsul.domain.acl.authorizer import CATALOG, Authorizer, Listed
 from proconsul.domain.catalog import types as c
 from proconsul.domain.errors import MissingPermissionError, PermissionDeniedError
-from proconsul.rpc.table import ResultT
+from proconsul.domain.options import QueryMeta
 from proconsul.state.tables import NO_SERVICE
 from proconsul.state.watch import QueryResult, Watch
 from proconsul.util.steps import Steps, filter_rows
-
-T = TypeVar("T")
 
 
 def require(allowed: bool, permission: str = "", name: str = "") -> None:
@@ -60,7 +57,9 @@ class AclFilter:
         """The value for `QueryMeta`."""
         return (self.reports and self.has_hidden) or UNSET
 
-    def result(self, index: int, response: ResultT, watch: Watch) -> QueryResult[ResultT]:
+    def result[ResultT: QueryMeta](
+        self, index: int, response: ResultT, watch: Watch
+    ) -> QueryResult[ResultT]:
         """Returns the result of a scan, with `is_filtered` set in its response."""
         return QueryResult(index, replace(response, is_filtered=self.is_filtered), watch)
 
@@ -69,7 +68,7 @@ class AclFilter:
         self.has_hidden |= not is_visible
         return is_visible
 
-    def rows(
+    def rows[T](
         self, rows: Collection[T], visible: Callable[[T], bool], *resources: Listed
     ) -> Steps[list[T]]:
         """Returns the `visible` rows.

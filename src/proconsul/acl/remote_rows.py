@@ -10,7 +10,7 @@ import asyncio
 import logging
 import math
 from collections.abc import Callable, Coroutine, Iterable, Sequence
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from proconsul.domain import errors
 from proconsul.domain.acl.requests import (
@@ -32,7 +32,6 @@ from proconsul.util.errors import ProconsulError
 
 log = logging.getLogger("proconsul.acl")
 
-T = TypeVar("T")
 
 TOKENS_MAX = 10_240
 ROWS_MAX = 1024
@@ -266,7 +265,7 @@ class RemoteRows:
 
     # -- policies and roles ----------------------------------------------------------------
 
-    async def linked(
+    async def linked[T](
         self, cache: RowCache[T], token: ACLToken, ids: Iterable[str], until: Until
     ) -> list[T]:
         """The `policies` or `roles` (given by their `cache`) of a token that exist.
@@ -300,7 +299,7 @@ class RemoteRows:
         fetched: list[T] = await _result(call)
         return found + fetched
 
-    async def _fetch_linked(
+    async def _fetch_linked[T](
         self, cache: RowCache[T], secret: str, ids: list[str], old: dict[str, T | None]
     ) -> list[T]:
         options: dict[str, Any] = {

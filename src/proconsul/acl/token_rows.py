@@ -7,7 +7,7 @@ come from different versions of the state, but none is older than the beginning 
 
 import logging
 from collections.abc import Awaitable, Callable
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from proconsul.acl.remote_rows import Environment, RemoteRows, RowCache, TokenChanged, Until
 from proconsul.domain import errors
@@ -22,7 +22,6 @@ from proconsul.domain.error_decoder import wrap_error
 
 log = logging.getLogger("proconsul.acl")
 
-T = TypeVar("T")
 
 ATTEMPTS_MAX = 5
 """How often a token is looked up that changes while its policies are asked for."""
@@ -80,7 +79,7 @@ class TokenRows:
         self._remote = remote
         self._env = environment
 
-    async def with_token(
+    async def with_token[T](
         self, secret: str, until: Until, find: Callable[[ACLToken, Until], Awaitable[T]]
     ) -> tuple[ACLToken, T]:
         """A token that has not expired, and what `find` finds for it.
@@ -135,7 +134,7 @@ class TokenRows:
             look=self._source.role, cache=self._remote.roles, token=token, ids=ids, until=until
         )
 
-    async def _linked(
+    async def _linked[T](
         self,
         look: Callable[[str], tuple[bool, T | None]],
         cache: RowCache[T],

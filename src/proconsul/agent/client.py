@@ -53,7 +53,7 @@ from proconsul.rpc.dependencies import Dependencies
 from proconsul.rpc.dialer import Destination, HopError
 from proconsul.rpc.etag import ConditionalReader
 from proconsul.rpc.snapshot_stream import SnapshotBody, SnapshotRelay
-from proconsul.rpc.table import Method, RequestT, ResponseT
+from proconsul.rpc.table import Method
 from proconsul.runtime.loops import LoopThread
 from proconsul.runtime.scope import TaskScope
 from proconsul.runtime.workers import load
@@ -329,7 +329,7 @@ class ClientCore:
                     await self.lan.update_tags({CLIENT_TAG: cluster})
                 await asyncio.sleep(RETAG_S)
 
-    def call(
+    def call[RequestT, ResponseT](
         self, method: Method[RequestT, ResponseT], request: RequestT
     ) -> Coroutine[Any, Any, ResponseT]:
         """Returns the response from a view if the request allows that, or else from a server."""
@@ -337,7 +337,7 @@ class ClientCore:
             return cast("Coroutine[Any, Any, ResponseT]", self.views.read(cast("Any", request)))
         return self._query_servers(method, request)
 
-    async def _query_servers(
+    async def _query_servers[RequestT, ResponseT](
         self, method: Method[RequestT, ResponseT], request: RequestT
     ) -> ResponseT:
         """Returns the response of a server. Tries others for as long as `rpc_hold_timeout`.
@@ -355,13 +355,15 @@ class ClientCore:
             return await self._call(method, with_options(request, min_query_index=0))
         return response
 
-    def rpc(
+    def rpc[RequestT, ResponseT](
         self, method: Method[RequestT, ResponseT], request: RequestT
     ) -> Coroutine[Any, Any, ResponseT]:
         """Does the same as `call`, which counts every call against `limits.rpc_rate`."""
         return self.call(method, request)
 
-    def try_rpc(self, method: Method[RequestT, ResponseT], request: RequestT) -> ResponseT | None:
+    def try_rpc[RequestT, ResponseT](
+        self, method: Method[RequestT, ResponseT], request: RequestT
+    ) -> ResponseT | None:
         """Returns the response if a current view has it."""
         if self.views is None or method is not _HEALTH:
             return None

@@ -21,7 +21,7 @@ from proconsul.rpc.client.pool import ConnectionPool
 from proconsul.rpc.dependencies import Dependencies
 from proconsul.rpc.etag import ConditionalReader
 from proconsul.rpc.snapshot_stream import SnapshotBody
-from proconsul.rpc.table import Method, RequestT, ResponseT
+from proconsul.rpc.table import Method
 from proconsul.settings.agent import AgentConfig
 lazy from proconsul.federation.status.status_report import FederationStatus
 lazy from proconsul.federation.transport.gateway_federation import Federation
@@ -62,15 +62,21 @@ class AgentCore(Protocol):
         """Stop everything immediately. Idempotent."""
         ...
 
-    async def call(self, method: Method[RequestT, ResponseT], request: RequestT) -> ResponseT:
+    async def call[RequestT, ResponseT](
+        self, method: Method[RequestT, ResponseT], request: RequestT
+    ) -> ResponseT:
         """A call that the agent makes for itself. Raises `ProconsulError`."""
         ...
 
-    async def rpc(self, method: Method[RequestT, ResponseT], request: RequestT) -> ResponseT:
+    async def rpc[RequestT, ResponseT](
+        self, method: Method[RequestT, ResponseT], request: RequestT
+    ) -> ResponseT:
         """A call that an HTTP or DNS client causes. It is subject to all limits."""
         ...
 
-    def try_rpc(self, method: Method[RequestT, ResponseT], request: RequestT) -> ResponseT | None:
+    def try_rpc[RequestT, ResponseT](
+        self, method: Method[RequestT, ResponseT], request: RequestT
+    ) -> ResponseT | None:
         """The response of `rpc` if it is known here without waiting, else None.
 
         None is always allowed. This saves hot reads a task.

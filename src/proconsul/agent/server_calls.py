@@ -18,6 +18,7 @@ from proconsul.cluster.server_meta import ServerMeta
 from proconsul.config.runtime import RuntimeConfig
 from proconsul.domain import errors
 from proconsul.domain.base import decode, encode
+from proconsul.domain.options import QueryOptions
 from proconsul.reads.leader_route import LeaderRoute
 from proconsul.rpc import methods
 from proconsul.rpc.admission import decode_response
@@ -26,7 +27,7 @@ from proconsul.rpc.client.pool import ConnectionPool, Finish
 from proconsul.rpc.etag import Revalidated, TaggedRead, etag_of, report
 from proconsul.rpc.routing.cross_dc import CALL_S, deadline_of
 from proconsul.rpc.routing.outcome import error_for_caller, may_repeat
-from proconsul.rpc.table import Method, QueryT, RequestT, ResponseT, Routing
+from proconsul.rpc.table import Method, Routing
 from proconsul.runtime.clients import BusyError
 from proconsul.runtime.scheduler import throttle
 from proconsul.runtime.scope import TaskScope
@@ -69,13 +70,15 @@ class ServerCalls:
         self._rng = random.SystemRandom()
         self.leader = leader
 
-    async def call(self, method: Method[RequestT, ResponseT], request: RequestT) -> ResponseT:
+    async def call[RequestT, ResponseT](
+        self, method: Method[RequestT, ResponseT], request: RequestT
+    ) -> ResponseT:
         """Returns the response of a server. Raises `ProconsulError`."""
         self._admit(method)
         response = await self._send(method, request, encode(request), self._clock())
         return await decode_response(method, response, request)
 
-    async def fetch(
+    async def fetch[QueryT: QueryOptions, ResponseT](
         self, method: Method[QueryT, ResponseT], request: QueryT, body: bytes
     ) -> tuple[ResponseT, bytes]:
         self._admit(method)

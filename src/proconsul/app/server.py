@@ -22,7 +22,7 @@ from proconsul.diagnostics.sites.history import timeline
 from proconsul.domain.federation.generations import latest_lineage
 from proconsul.federation.membership.enforcement import admit_by, keep_out
 from proconsul.gossip.pool import PoolEvent
-from proconsul.rpc.table import Method, RequestT, ResponseT
+from proconsul.rpc.table import Method
 from proconsul.server import lost_state
 from proconsul.server.capabilities.downgrade import (
     drain_before_stop,
@@ -238,7 +238,7 @@ class Server:
         await self.raft.aclose()
         await self._consensus.protocols.stop()
 
-    def call(
+    def call[RequestT, ResponseT](
         self, method: Method[RequestT, ResponseT], request: RequestT
     ) -> Coroutine[Any, Any, ResponseT]:
         """Returns the response of the responsible server, which may be this one. Raises `ProconsulError`."""

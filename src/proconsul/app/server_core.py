@@ -23,7 +23,7 @@ from proconsul.reads.views.health import HealthViews
 from proconsul.rpc import methods
 from proconsul.rpc.dependencies import Dependencies
 from proconsul.rpc.etag import ConditionalReader
-from proconsul.rpc.table import Method, RequestT, ResponseT
+from proconsul.rpc.table import Method
 from proconsul.runtime.scope import gather_in_order
 from proconsul.server.config import ServerConfig
 from proconsul.settings.agent import AgentConfig
@@ -67,7 +67,7 @@ class ServerCore:
         if not is_wan:
             self.on_lan_event(event)
 
-    def rpc(
+    def rpc[RequestT, ResponseT](
         self, method: Method[RequestT, ResponseT], request: RequestT
     ) -> Coroutine[Any, Any, ResponseT]:
         """Does the same as `call`, but refuses calls above the limits for clients."""
@@ -75,7 +75,9 @@ class ServerCore:
         self._request_limits.admit(method)
         return self.server.call(method, request)
 
-    def try_rpc(self, method: Method[RequestT, ResponseT], request: RequestT) -> ResponseT | None:
+    def try_rpc[RequestT, ResponseT](
+        self, method: Method[RequestT, ResponseT], request: RequestT
+    ) -> ResponseT | None:
         """Returns the response if this server can give it without waiting."""
         if self._request_limits.enabled:  # a refusal has to come before the work
             return None

@@ -5,7 +5,7 @@ from collections.abc import AsyncGenerator, Mapping
 from contextlib import AbstractAsyncContextManager, aclosing, suppress
 from inspect import iscoroutinefunction
 from time import monotonic  # for locks: the time of uvloop stands still while a task blocks it
-from typing import IO, Any, Self, TypeVar, Unpack
+from typing import IO, Any, Self, Unpack
 
 from proconsul.client.api import ApiGroups
 from proconsul.client.call import ApiCall, ApiResponse
@@ -23,8 +23,6 @@ from proconsul.client.settings import (
 )
 from proconsul.client.transport.asynchronous import AsyncTransport
 from proconsul.client.transport.messages import PreparedCall
-
-T = TypeVar("T")
 
 
 class AsyncClient(ApiGroups["AsyncClient"]):
@@ -57,11 +55,11 @@ class AsyncClient(ApiGroups["AsyncClient"]):
         client._transport = self._transport  # noqa: SLF001 - it is of the same class
         return client
 
-    async def execute(self, call: ApiCall[T]) -> T:
+    async def execute[T](self, call: ApiCall[T]) -> T:
         """Sends a call, and returns its result."""
         return (await self.send(call)).result()
 
-    async def send(self, call: ApiCall[T], *, into: IO[bytes] | None = None) -> ApiResponse[T]:
+    async def send[T](self, call: ApiCall[T], *, into: IO[bytes] | None = None) -> ApiResponse[T]:
         """Sends a call, and returns the response with its index and headers. `into` takes a large body."""
         async with aclosing(self._transport.exchange(PreparedCall(call, self.settings))) as parts:
             response: ApiResponse[T] = await anext(parts)
@@ -86,7 +84,9 @@ class AsyncClient(ApiGroups["AsyncClient"]):
             if rest:
                 yield rest.decode(errors="replace")  # noqa: ASYNC119 - closing never waits
 
-    def watch(self, call: ApiCall[T], *, on_error: ErrorHandler | None = None) -> AsyncGenerator[T]:
+    def watch[T](
+        self, call: ApiCall[T], *, on_error: ErrorHandler | None = None
+    ) -> AsyncGenerator[T]:
         """Yields the result of a read such as `calls.kv.get("a")`, and then each result that differs.
 
         Outages are logged and retried with backoff. Permanent errors, such as a denial, are raised.

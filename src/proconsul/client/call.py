@@ -4,7 +4,7 @@ import json
 from collections.abc import Callable, Coroutine, Mapping
 from functools import wraps
 from types import MethodType
-from typing import IO, TYPE_CHECKING, Any, Concatenate, Self, TypeVar, overload
+from typing import IO, TYPE_CHECKING, Any, Concatenate, Self, overload
 
 from proconsul.client.errors import ApiError
 from proconsul.client.model import Model, from_json, to_json
@@ -14,7 +14,6 @@ if TYPE_CHECKING:
     from proconsul.client.asynchronous import AsyncClient
     from proconsul.client.sync import Client
 
-U = TypeVar("U")
 
 WAIT_S = 50.0
 """The default wait of a blocking query. It bounds how long a dead connection goes unnoticed, and is below the
@@ -81,7 +80,7 @@ class ApiCall[T]:
         """Returns the same call with this limit, unless the call or the client has a shorter one."""
         return self._replace(timeout_s_max=timeout_s)
 
-    def returning(self, returns: str | Callable[[ApiResponse[Any]], U]) -> ApiCall[U]:
+    def returning[U](self, returns: str | Callable[[ApiResponse[Any]], U]) -> ApiCall[U]:
         """Returns the same call with another annotation or function for its result."""
         call: ApiCall[Any] = self._replace(returns=returns)
         return call

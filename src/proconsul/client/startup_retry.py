@@ -6,14 +6,11 @@ refuses tokens until it has copied them from the primary. Commands that people t
 
 import time
 from collections.abc import Callable
-from typing import TypeVar
 
 from proconsul.client.errors import AgentAbsentError
 from proconsul.domain import errors
 from proconsul.domain.error_decoder import GroupNameError
 from proconsul.util.command_errors import CommandError
-
-T = TypeVar("T")
 
 PAUSE_S = 0.5
 
@@ -47,7 +44,7 @@ class StartupRetry:
         self._reported = ""
         self._permissions_may_come = permissions_may_come
 
-    def call(self, request: Callable[[], T]) -> T:
+    def call[T](self, request: Callable[[], T]) -> T:
         """Returns the request's result. Raises its `CommandError` if it is final or the time is up.
 
         After the errors that are repeated, nothing has been done. So writes may be repeated, too.
@@ -60,7 +57,7 @@ class StartupRetry:
                 if not missing or not self.wait_for(missing, str(error)):
                     raise
 
-    def until(self, request: Callable[[], T], missing: str) -> T:
+    def until[T](self, request: Callable[[], T], missing: str) -> T:
         """Returns the first result that is not empty, or the last one if the time is up.
 
         Raises like `call`.

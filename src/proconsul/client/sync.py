@@ -3,7 +3,7 @@
 import time
 from collections.abc import Generator
 from contextlib import AbstractContextManager, closing, suppress
-from typing import IO, Any, Self, TypeVar, Unpack
+from typing import IO, Any, Self, Unpack
 
 from proconsul.client.api import ApiGroups
 from proconsul.client.call import ApiCall, ApiResponse
@@ -21,8 +21,6 @@ lazy from proconsul.client.recipes.lock_layouts import MutexLayout, layout_below
 lazy from proconsul.client.recipes.registration import Registrant, RegistrationOptions
 lazy from proconsul.client.recipes.sync import changes, holding, registered
 lazy from proconsul.client.recipes.watch import ErrorHandler, Watcher
-
-T = TypeVar("T")
 
 
 class Client(ApiGroups["Client"]):
@@ -54,11 +52,11 @@ class Client(ApiGroups["Client"]):
         client._transport = self._transport  # noqa: SLF001 - it is of the same class
         return client
 
-    def execute(self, call: ApiCall[T]) -> T:
+    def execute[T](self, call: ApiCall[T]) -> T:
         """Sends a call, and returns its result."""
         return self.send(call).result()
 
-    def send(self, call: ApiCall[T], *, into: IO[bytes] | None = None) -> ApiResponse[T]:
+    def send[T](self, call: ApiCall[T], *, into: IO[bytes] | None = None) -> ApiResponse[T]:
         """Sends a call, and returns the response with its index and headers. `into` takes a large body."""
         with closing(self._transport.exchange(PreparedCall(call, self.settings))) as parts:
             response: ApiResponse[T] = next(parts)
@@ -83,7 +81,7 @@ class Client(ApiGroups["Client"]):
             if rest:
                 yield rest.decode(errors="replace")
 
-    def watch(self, call: ApiCall[T], *, on_error: ErrorHandler | None = None) -> Generator[T]:
+    def watch[T](self, call: ApiCall[T], *, on_error: ErrorHandler | None = None) -> Generator[T]:
         """Yields the result of a read such as `calls.kv.get("a")`, and then each result that differs.
 
         Outages are logged and retried with backoff. Permanent errors, such as a denial, are raised.

@@ -11,7 +11,7 @@ from proconsul.config.decode import Tree
 from proconsul.config.errors import SettingError
 from proconsul.config.schema import ROOT, SETTINGS, split_key
 from proconsul.config.sources import ConfigSource
-from proconsul.settings.declare import Declaration, Group, declarations
+from proconsul.settings.declare import Declaration, SettingGroup, declarations
 from proconsul.settings.rules import InvalidValueError
 
 
@@ -42,7 +42,7 @@ class Merged:
         """Returns True if a source has this setting, also under an older key."""
         return any(name in self._origins for name in SETTINGS[key].keys)
 
-    def read(
+    def read[Group: SettingGroup](
         self,
         group: type[Group],
         keys: Callable[[Declaration], Iterable[str]] = lambda field: field.keys,

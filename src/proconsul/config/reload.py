@@ -4,7 +4,7 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from proconsul.settings.declare import Group, SettingGroup, declarations
+from proconsul.settings.declare import SettingGroup, declarations
 
 _FIRST_START = {"acl.initial_tokens", "agent_ca.invitation"}
 """These settings are used only once, and may be deleted afterwards, as `setup` does."""
@@ -38,7 +38,7 @@ def reloadable(old: SettingGroup, new: SettingGroup, prefix: str = "") -> Change
     return changes
 
 
-def with_reloaded(running: Group, new: SettingGroup) -> Group:
+def with_reloaded[Group: SettingGroup](running: Group, new: SettingGroup) -> Group:
     """Returns the configuration that is in effect after a reload. Other changes wait for a restart."""
     changes = {}
     for field in declarations(type(new)):

@@ -8,14 +8,12 @@ import http.client
 import json
 import socket
 from collections.abc import Callable, Mapping
-from typing import Any, TypeVar, override
+from typing import Any, override
 from urllib.parse import urlencode
 
 from proconsul.client import ApiCall, ApiResponse, ConnectionSettings, calls
 from proconsul.client.call import required
 from proconsul.client.transport.messages import PreparedCall
-
-T = TypeVar("T")
 
 SocketFactory = Callable[[float], socket.socket]
 """Opens a connection to the agent, within the given number of seconds."""
@@ -93,7 +91,7 @@ class Api:
         """Returns the value of a key. Raises HttpStatusError (404 if there is no such key), OSError."""
         return self.execute(required(calls.kv.text(key)), **params)
 
-    def execute(self, call: ApiCall[T], **params: object) -> T:
+    def execute[T](self, call: ApiCall[T], **params: object) -> T:
         """Returns the result of one of the client's `calls`, with further parameters. Raises OSError."""
         target = PreparedCall(call, ConnectionSettings()).target
         if params:

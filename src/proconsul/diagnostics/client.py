@@ -7,7 +7,6 @@ collects the failures of one report as gaps. It is not for the calls between ser
 
 import asyncio
 from dataclasses import dataclass
-from typing import TypeVar
 
 import msgspec
 
@@ -23,11 +22,9 @@ from proconsul.federation.status.coverage import EVERYWHERE, SERVERS_MAX, Covera
 from proconsul.federation.status.reports import ProbeReport, ServerDetails
 from proconsul.rpc import methods
 from proconsul.rpc.caller import RpcCaller, with_options
-from proconsul.rpc.table import Method, RequestT, ResponseT
+from proconsul.rpc.table import Method
 from proconsul.util.defaults import STATUS_S
 from proconsul.util.errors import ProconsulError
-
-T = TypeVar("T")
 
 RESPONSE_TIMEOUT_S = 3.0
 PROBE_REPORT_TIMEOUT_S = STATUS_S + 2
@@ -55,7 +52,7 @@ class SiteClient:
         self.token = token
         self.home = home
 
-    async def call(
+    async def call[RequestT, ResponseT](
         self,
         method: Method[RequestT, ResponseT],
         request: RequestT,
@@ -77,7 +74,7 @@ class SiteClient:
         request = DatacentersRequest(for_reports=True)
         return await self._query(methods.CATALOG_LIST_DATACENTERS, request, self.home)
 
-    async def read(
+    async def read[T](
         self, method: Method[DCSpecificRequest, T], datacenter: str, *, stale: bool = True
     ) -> SiteResponse[T]:
         """Makes a call without arguments."""
@@ -130,7 +127,7 @@ class SiteClient:
         request = LastKnownRequest(about=about)
         return await self._query(methods.FEDERATION_LAST_KNOWN, request, self.home, timeout_s)
 
-    async def _report(
+    async def _report[T](
         self,
         method: Method[ServerReportRequest, ServerReport],
         datacenter: str,
@@ -156,7 +153,7 @@ class SiteClient:
             finding = requests.CANNOT_PROBE.found(reason, remedy=requests.USE_SAME_VERSION)
             return SiteResponse(problem=FindingRow.of(finding))
 
-    async def _query(
+    async def _query[RequestT, ResponseT](
         self,
         method: Method[RequestT, ResponseT],
         request: RequestT,

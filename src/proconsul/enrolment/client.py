@@ -36,7 +36,7 @@ from proconsul.rpc import methods
 from proconsul.rpc.admission import decode_response
 from proconsul.rpc.client.connection import RpcClientStream
 from proconsul.rpc.server.enrolment import ALPN, CALL_S
-from proconsul.rpc.table import Empty, Method, RequestT, ResponseT
+from proconsul.rpc.table import Empty, Method
 from proconsul.runtime.scope import TaskScope
 from proconsul.util.address import Address, host_port
 from proconsul.util.errors import ProconsulError, RemoteError
@@ -162,7 +162,7 @@ async def _fetch_roots(contact: _Contact, pins: Sequence[bytes]) -> tuple[str, .
     return roots
 
 
-async def _call(
+async def _call[RequestT, ResponseT](
     contact: _Contact,
     roots: tuple[str, ...],
     method: Method[RequestT, ResponseT],

@@ -6,7 +6,7 @@ a Raft barrier when a state or a list of services has changed, and these reads r
 
 from collections.abc import Callable
 from functools import partial
-from typing import NoReturn, TypeVar
+from typing import NoReturn
 
 from proconsul.domain.peering import requests as pr
 from proconsul.domain.peering.types import Peering
@@ -18,8 +18,6 @@ from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.server.context import ServerContext
 from proconsul.server.reads import read
 from proconsul.state.watch import QueryResult
-
-T = TypeVar("T")
 
 COMPARE_INTERVAL_S = 1.0
 """How often the streams are compared. This also limits the entries that a flapping peer adds to the log."""
@@ -75,7 +73,7 @@ class PeeringReads:
         require_enabled(self._context)
         call.authorizer.require("peering:read")
 
-    def _with_streams(self, query: Callable[[], QueryResult[T]]) -> QueryResult[T]:
+    def _with_streams[T](self, query: Callable[[], QueryResult[T]]) -> QueryResult[T]:
         (index, value, watch) = query()
         streams = self._peerings.streams_version()
         return QueryResult(max(index, streams.index), value, watch.merged(streams.watch))

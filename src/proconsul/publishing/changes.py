@@ -4,7 +4,7 @@ import hashlib
 from collections.abc import Iterator, Sequence
 from copy import copy
 from dataclasses import dataclass
-from typing import NamedTuple, TypeAlias, TypeVar
+from typing import NamedTuple, TypeAlias
 
 from msgspec.structs import replace
 
@@ -23,8 +23,6 @@ from proconsul.util.gocase import go_lower
 
 ALL_PATHS = PathSet("prefix", "/")
 _WRITTEN_BY_SERVERS = ("CreateIndex", "ModifyIndex", "Status", "Issuance")
-
-EntryT = TypeVar("EntryT", bound=kinds.ConfigEntry)
 
 
 class StoredEntries:
@@ -47,11 +45,11 @@ class StoredEntries:
             self._entries[key] = _decode(body) if body else None
         return self._entries.get(key)
 
-    def get(self, type_: type[EntryT], name: str) -> EntryT | None:
+    def get[EntryT: kinds.ConfigEntry](self, type_: type[EntryT], name: str) -> EntryT | None:
         entry = self.find(type_.KIND, name)
         return entry if isinstance(entry, type_) else None
 
-    def all(self, type_: type[EntryT]) -> list[EntryT]:
+    def all[EntryT: kinds.ConfigEntry](self, type_: type[EntryT]) -> list[EntryT]:
         if type_.KIND not in self._listed:
             for entry in map(_decode, self._primary.config.list(type_.KIND)):
                 self._entries.setdefault((type_.KIND, go_lower(entry.name)), entry)

@@ -12,7 +12,7 @@ from collections.abc import AsyncIterator, Callable, Coroutine, Sequence
 from contextlib import asynccontextmanager
 from functools import partial
 from pathlib import Path
-from typing import Any, BinaryIO, TypeVar
+from typing import Any, BinaryIO
 
 from msgspec import Struct, field
 
@@ -57,8 +57,6 @@ from proconsul.wire.raft import (
     RequestPreVoteRequest,
     RequestVoteRequest,
 )
-
-T = TypeVar("T")
 
 USUAL_LAG_S = 1.0
 """A state that is younger than this counts as current, so that a busy follower is not taken for stale."""
@@ -509,10 +507,10 @@ class RaftNode:
 
     # -- proposals
 
-    def _future(self) -> asyncio.Future[T]:
+    def _future[T](self) -> asyncio.Future[T]:
         return self._loop.create_future()
 
-    async def _wait(self, future: asyncio.Future[T], deadline: float, what: str) -> T:
+    async def _wait[T](self, future: asyncio.Future[T], deadline: float, what: str) -> T:
         self._deadlines.add(future, deadline, what)
         return await future
 

@@ -11,7 +11,7 @@ from proconsul.domain.base import encode
 from proconsul.domain.options import QueryOptions
 from proconsul.rpc.admission import decode_response
 from proconsul.rpc.etag import ConditionalReader, TaggedRead, etag_of
-from proconsul.rpc.table import Method, QueryT, ResponseT
+from proconsul.rpc.table import Method
 from proconsul.util.errors import ProconsulError
 
 Prefetched: TypeAlias = tuple[TaggedRead, bytes | ProconsulError]
@@ -39,7 +39,9 @@ class Exchange:
         self.is_open = False  # callbacks and tasks may have copied the context
         _current.reset(self._token)
 
-    async def call(self, method: Method[QueryT, ResponseT], request: QueryT) -> ResponseT:
+    async def call[QueryT: QueryOptions, ResponseT](
+        self, method: Method[QueryT, ResponseT], request: QueryT
+    ) -> ResponseT:
         """Returns the result of the read, and notes its tag. Raises `ProconsulError`."""
         assert self.reader is not None
         body = encode(request)

@@ -10,7 +10,7 @@ bound the cost of many watchers. Waking 1,000 equal queries at one agent takes a
 
 from collections.abc import Callable, Generator
 from functools import partial
-from typing import Any, TypeAlias
+from typing import Any
 
 from msgspec import Struct
 from msgspec.structs import astuple, replace
@@ -18,15 +18,16 @@ from msgspec.structs import astuple, replace
 from proconsul.acl.filtering import AclFilter
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.base import encode
-from proconsul.domain.options import QueryOptions
-from proconsul.rpc.table import ResultT
+from proconsul.domain.options import QueryMeta, QueryOptions
 from proconsul.runtime.single_flight import SingleFlight
 from proconsul.runtime.sweeper import Sweeper
 from proconsul.state.store import Store
 from proconsul.state.watch import QueryResult
 from proconsul.util.steps import Steps
 
-Scan: TypeAlias = Callable[[AclFilter], QueryResult[ResultT] | Steps[QueryResult[ResultT]]]
+type Scan[ResultT: QueryMeta] = Callable[
+    [AclFilter], QueryResult[ResultT] | Steps[QueryResult[ResultT]]
+]
 """Each evaluation gets a new filter for the caller."""
 
 ENTRIES_MAX = 512
@@ -52,7 +53,7 @@ class QueryCache:
     def __len__(self) -> int:
         return len(self._flights)
 
-    def get(
+    def get[ResultT: QueryMeta](
         self, method: str, request: QueryOptions, authorizer: Authorizer, query: Scan[ResultT]
     ) -> SingleFlight[QueryResult[ResultT]]:
         """Returns an evaluation of `query` on the present state or a later one. Awaiting it starts it."""
@@ -75,7 +76,9 @@ class QueryCache:
         self._rows = 0
         self._version = self._store.version
 
-    def _evaluate(self, query: Scan[ResultT], acl: AclFilter) -> Steps[QueryResult[ResultT]]:
+    def _evaluate[ResultT: QueryMeta](
+        self, query: Scan[ResultT], acl: AclFilter
+    ) -> Steps[QueryResult[ResultT]]:
         result = query(acl)
         if isinstance(result, Generator):
             result = yield from result

@@ -14,6 +14,7 @@ from functools import partial
 from typing import Any, cast
 
 from proconsul.domain.base import decode
+from proconsul.domain.options import QueryOptions
 from proconsul.net.stream import PeerInfo
 from proconsul.reads.cache import CachedRead, ValidatedCache
 from proconsul.rpc import etag as tags
@@ -24,7 +25,7 @@ from proconsul.rpc.etag import NOT_MODIFIED, ConditionalBody, Revalidated, Tagge
 from proconsul.rpc.forward import Forwarder
 from proconsul.rpc.limits import RequestLimits
 from proconsul.rpc.methods import policy_of
-from proconsul.rpc.table import Method, QueryT, ResponseT
+from proconsul.rpc.table import Method
 from proconsul.runtime.scheduler import checkpoint, throttle
 from proconsul.runtime.scope import TaskScope
 from proconsul.telemetry.metrics import Metrics
@@ -77,7 +78,7 @@ class ConditionalReads:
             return self._compare(name, body, peer)
         return self._forwarder.dispatch(name, bytes(body), peer)
 
-    async def fetch(
+    async def fetch[QueryT: QueryOptions, ResponseT](
         self, method: Method[QueryT, ResponseT], request: QueryT, body: bytes
     ) -> tuple[ResponseT, bytes]:
         with collecting() as dependencies, record_metrics() as counted:

@@ -6,7 +6,7 @@ Small messages are not counted. They need less memory than their streams, which 
 
 from collections.abc import Awaitable, Callable, Hashable, Iterator
 from contextlib import contextmanager
-from typing import Any, TypeAlias, TypeVar, cast
+from typing import Any, TypeAlias, cast
 
 import msgspec
 
@@ -26,14 +26,13 @@ from proconsul.domain.codec.decoding import (
 from proconsul.domain.log.loose_fields import check_loose_fields
 from proconsul.domain.mesh.config_entries.messages import ConfigEntryRequest, count_request_values
 from proconsul.rpc.methods import policy_of
-from proconsul.rpc.table import REQUEST_BYTES_MAX, Method, ResponseT
+from proconsul.rpc.table import REQUEST_BYTES_MAX, Method
 from proconsul.runtime.budget import REQUESTS_BYTES_MAX, Account, ByteBudget, charge
 from proconsul.runtime.clients import caller, client, set_if_changed
 from proconsul.runtime.workers import compute
 from proconsul.util.nesting import VALUE_BYTES
 from proconsul.wire.msgpack_depth import count_values, is_shallow
 
-T = TypeVar("T")
 Respond: TypeAlias = Callable[[Any, bytes], Awaitable[list[bytes]]]
 """Takes a request and its encoding, and returns the encoded response in parts."""
 Serve: TypeAlias = Callable[[Any, bytes], Awaitable[Any]]
@@ -89,7 +88,7 @@ class Admission:
         self._waiting = ByteBudget[Hashable](WAITING_BYTES_MAX)
         self._unidentified = ByteBudget[Hashable](UNIDENTIFIED_BYTES_MAX)
 
-    async def admit(
+    async def admit[T](
         self, method: Method, body: bytes, host: str, respond: Callable[[Any, bytes], Awaitable[T]]
     ) -> T:
         """Returns `respond(request, body)`, and counts the request's memory until then.
@@ -177,7 +176,7 @@ def charge_response(method: str, size: int) -> None:
         charge(size)
 
 
-async def decode_response(
+async def decode_response[ResponseT](
     method: Method[Any, ResponseT], response: bytes, request: object = None
 ) -> ResponseT:
     """Decodes the response of another server. Raises `WireError`, and `BusyError` if it is that of a read.

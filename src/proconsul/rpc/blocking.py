@@ -10,15 +10,13 @@ before a restore, and the caller would miss all changes until the new state reac
 
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from proconsul.runtime.clients import client
 from proconsul.runtime.scheduler import Ticket, running_scheduler
 from proconsul.runtime.time_limit import wait_for_event
 from proconsul.settings.limits import BlockingLimits
 from proconsul.util.clock import Rng
-
-T = TypeVar("T")
 
 JITTER_FRACTION = 16
 AHEAD_S = 1.0
@@ -38,7 +36,7 @@ class Watchable(Protocol):
     def cancel(self, callback: Callable[[], object]) -> None: ...
 
 
-BlockingQuery = Callable[[], Awaitable[tuple[int, T, Watchable]]]
+type BlockingQuery[T] = Callable[[], Awaitable[tuple[int, T, Watchable]]]
 """Evaluates to (index, value, watch), for the state when it is awaited or a later one. Callers with the
 same query may get the same objects until the next commit."""
 

@@ -11,7 +11,8 @@ from typing import Protocol, Self, TypeAlias
 
 from msgspec import Struct
 
-from proconsul.rpc.table import Method, QueryT, ResponseT
+from proconsul.domain.options import QueryOptions
+from proconsul.rpc.table import Method
 from proconsul.util.errors import ProconsulError
 
 ETAG_BYTES = 16
@@ -73,7 +74,7 @@ class TaggedRead(Struct, frozen=True, gc=False):
 class ConditionalReader(Protocol):
     """Makes reads that neither block nor allow stale data. Use it only while no rate limit counts calls."""
 
-    async def fetch(
+    async def fetch[QueryT: QueryOptions, ResponseT](
         self, method: Method[QueryT, ResponseT], request: QueryT, body: bytes, /
     ) -> tuple[ResponseT, bytes]:
         """Returns the response and its tag, if any. `body` is `request` encoded. Raises `ProconsulError`."""

@@ -41,8 +41,6 @@ from proconsul.rpc.table import (
     EndpointTable,
     Method,
     Owner,
-    RequestT,
-    ResponseT,
     Routing,
     options_of,
     token_of,
@@ -251,7 +249,7 @@ class Forwarder:
             return await self._encoders[method](request, parts, branch)
         return parts
 
-    def call(
+    def call[RequestT, ResponseT](
         self, method: Method[RequestT, ResponseT], request: RequestT, *, is_own: bool = False
     ) -> Coroutine[Any, Any, ResponseT]:
         """Handles a call from this process. Returns the decoded response. Raises `ProconsulError`.
@@ -267,7 +265,7 @@ class Forwarder:
         prepared = self._prepare(endpoint, request)
         return self._route(endpoint, prepared, body if prepared is request else b"", None)
 
-    async def read_as(
+    async def read_as[RequestT, ResponseT](
         self, authorizer: Authorizer, method: Method[RequestT, ResponseT], request: RequestT
     ) -> ResponseT:
         """Reads this server's state with given permissions. Raises `NoLeaderError` instead of forwarding."""
@@ -280,7 +278,9 @@ class Forwarder:
             "ResponseT", await self._local.handle(endpoint, request, Call(authorizer, None))
         )
 
-    def try_call(self, method: Method[RequestT, ResponseT], request: RequestT) -> ResponseT | None:
+    def try_call[RequestT, ResponseT](
+        self, method: Method[RequestT, ResponseT], request: RequestT
+    ) -> ResponseT | None:
         """Returns the response to a read if this server can give it synchronously; None if it has to wait.
 
         The handler runs without suspending, so frequent reads need no task.
@@ -333,7 +333,7 @@ class Forwarder:
             return True
         return server.is_leader and server.is_whole() and not server.is_leaving
 
-    async def call_datacenter(
+    async def call_datacenter[RequestT, ResponseT](
         self, method: Method[RequestT, ResponseT], datacenter: str, request: RequestT
     ) -> ResponseT:
         """Sends the request to a server of `datacenter`, regardless of the method's route."""

@@ -6,7 +6,7 @@ handler itself asks the caller's authorizer for the permissions that a request n
 
 from collections.abc import Awaitable, Callable, Iterable, Iterator
 from enum import Enum, auto
-from typing import Any, Generic, Protocol, TypeForm, TypeVar, override
+from typing import Any, Protocol, TypeForm, override
 
 from msgspec import Struct
 
@@ -14,15 +14,8 @@ from proconsul.compat.capabilities import Capability
 from proconsul.domain.acl.authorizer import NOBODY, UNPRIVILEGED_BYTES_MAX, Authorizer
 from proconsul.domain.base import GoStruct
 from proconsul.domain.errors import IllFormedMethodError, UnknownMethodError
-from proconsul.domain.options import QueryMeta, QueryOptions
+from proconsul.domain.options import QueryOptions
 from proconsul.net.stream import PeerInfo
-
-RequestT = TypeVar("RequestT", default=Any)
-ResponseT = TypeVar("ResponseT", default=Any)
-QueryT = TypeVar("QueryT", bound=QueryOptions)
-"""The request of a read, which has the options for consistency and blocking."""
-ResultT = TypeVar("ResultT", bound=QueryMeta)
-"""The response to a read that can block, which has an index."""
 
 REQUEST_BYTES_MAX = 1 << 20
 """The limit for most requests, which rarely have a kilobyte."""
@@ -128,7 +121,7 @@ class Empty(GoStruct, frozen=True, gc=False):
     """Go's `struct{}`."""
 
 
-class Method(Struct, Generic[RequestT, ResponseT], frozen=True, eq=False):
+class Method[RequestT = Any, ResponseT = Any](Struct, frozen=True, eq=False):
     """The signature and the policy of an RPC. The defaults are those of a read; use `write` for others.
 
     `rpc.methods` has all instances, and mypy checks calls against them.
@@ -219,7 +212,7 @@ def peer_of(request: object) -> str:
     return getattr(request, "peer_name", "") or ""
 
 
-def write(
+def write[RequestT, ResponseT](
     name: str,
     request: TypeForm[RequestT],
     response: TypeForm[ResponseT],
@@ -252,7 +245,7 @@ class Endpoint:
     Only the constructor is generic. In a list of `Endpoint[Any, Any]`, mypy would accept any handler.
     """
 
-    def __init__(
+    def __init__[RequestT, ResponseT](
         self,
         method: Method[RequestT, ResponseT],
         cost: Cost,

@@ -19,11 +19,9 @@ import logging
 import sys
 import threading
 from collections.abc import Callable, Coroutine
-from typing import Any, TypeVar, override
+from typing import Any, override
 
 import uvloop
-
-T = TypeVar("T")
 
 log = logging.getLogger("proconsul.agent")
 
@@ -57,7 +55,7 @@ class EventLoop:
         except RuntimeError:
             log.debug("not calling %r, because the event loop has ended", call)
 
-    async def run(self, work: Coroutine[Any, Any, T]) -> T:
+    async def run[T](self, work: Coroutine[Any, Any, T]) -> T:
         """Runs `work` on that loop and returns its result.
 
         If the caller is cancelled, `work` is cancelled, too, and the caller waits for its end. Then
@@ -123,7 +121,7 @@ class LoopThread(EventLoop):
         super().post(call, *arguments)
 
     @override
-    async def run(self, work: Coroutine[Any, Any, T]) -> T:
+    async def run[T](self, work: Coroutine[Any, Any, T]) -> T:
         self._start()
         return await super().run(work)
 

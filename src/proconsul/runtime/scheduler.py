@@ -19,14 +19,12 @@ from contextvars import Context, ContextVar, copy_context
 from functools import partial
 from heapq import heappop, heappush
 from itertools import count
-from typing import Any, Self, TypeVar, override
+from typing import Any, Self, override
 from weakref import WeakKeyDictionary, WeakValueDictionary, proxy
 
 from proconsul.domain.errors import OverBudgetError
 from proconsul.runtime.clients import BusyError, client
 from proconsul.util.steps import Steps
-
-T = TypeVar("T")
 
 SLICE_S = 0.002
 """The time for new work in one loop iteration. Queued work gets as much again."""
@@ -212,7 +210,7 @@ class Ticket(asyncio.Future[None]):
         self._context.run(resume, self)
 
 
-class _Throttled(Coroutine[Any, Any, T]):
+class _Throttled[T](Coroutine[Any, Any, T]):
     __slots__ = ("_error", "_has_begun", "_has_waited", "_host", "_scheduler", "cr_await")
 
     def __init__(self, coroutine: Coroutine[Any, Any, T], host: str) -> None:

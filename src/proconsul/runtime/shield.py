@@ -9,7 +9,6 @@ import logging
 from collections.abc import Awaitable, Callable, Hashable
 from contextvars import ContextVar
 from functools import partial
-from typing import TypeVar
 
 from proconsul.domain.errors import OutcomeUnknownError
 from proconsul.runtime.scheduler import throttle
@@ -17,7 +16,6 @@ from proconsul.runtime.scope import TaskScope
 from proconsul.runtime.wakeup import Signal
 from proconsul.util.errors import ProconsulError
 
-T = TypeVar("T")
 log = logging.getLogger("proconsul.supervisor")
 
 ABANDONED_MAX = 256
@@ -36,7 +34,7 @@ class WriteShield:
         """The number of running writes without a caller, for each client that has any."""
         self._abandoned_ended = Signal()
 
-    async def run(self, write: Callable[[], Awaitable[T]], owner: Hashable, host: str = "") -> T:
+    async def run[T](self, write: Callable[[], Awaitable[T]], owner: Hashable, host: str = "") -> T:
         """Returns or raises what `write()` does, for the client `owner` at the address `host`.
 
         A cancelled caller ends immediately, and `write` then runs either to its end or not at all.

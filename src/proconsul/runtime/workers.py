@@ -16,15 +16,11 @@ from concurrent.futures import Executor, Future
 from functools import cache, partial
 from queue import Empty, SimpleQueue
 from types import ModuleType
-from typing import Any, ParamSpec, TypeVar, TypeVarTuple, Unpack, override
+from typing import Any, override
 from weakref import WeakKeyDictionary
 
 from proconsul.runtime.clients import PoolFullError
 from proconsul.runtime.scheduler import FairSemaphore
-
-T = TypeVar("T")
-Ts = TypeVarTuple("Ts")
-P = ParamSpec("P")
 
 IDLE_S = 1.0
 """A thread exits after this time without calls."""
@@ -62,12 +58,14 @@ class WorkerPool(Executor):
             self._calls.put(call)
 
     @override
-    def submit(self, call: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
+    def submit[**P, T](
+        self, call: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs
+    ) -> Future[T]:
         result: Future[T] = Future()
         self.post(partial(_report, partial(call, *args, **kwargs), result))
         return result
 
-    def run(self, call: Callable[[Unpack[Ts]], T], *args: *Ts) -> asyncio.Future[T]:
+    def run[*Ts, T](self, call: Callable[[*Ts], T], *args: *Ts) -> asyncio.Future[T]:
         """Returns a future of `call(*args)`. Cancelling it drops the call, unless that has started."""
         return asyncio.get_running_loop().run_in_executor(self, call, *args)
 
@@ -105,7 +103,7 @@ def _report(call: Callable[[], object], result: Future[Any]) -> None:
 _OF_LOOPS = WeakKeyDictionary[asyncio.AbstractEventLoop, tuple[WorkerPool, FairSemaphore]]()
 
 
-async def compute[*Ts, T](call: Callable[[Unpack[Ts]], T], *args: *Ts) -> T:
+async def compute[*Ts, T](call: Callable[[*Ts], T], *args: *Ts) -> T:
     """Returns or raises what `call(*args)` does on a thread. Each client runs one call at a time.
 
     It is for plain functions that may take tens of milliseconds or more, such as parsing a large policy. The

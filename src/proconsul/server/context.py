@@ -10,7 +10,7 @@ import time
 import uuid
 from collections.abc import Callable, Hashable
 from contextlib import AbstractAsyncContextManager, nullcontext
-from typing import TYPE_CHECKING, Any, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, Protocol
 
 from proconsul.compat.capabilities import Capability
 from proconsul.compat.servers import Requirement, ServerSet
@@ -29,7 +29,7 @@ from proconsul.domain.system_metadata import (
 from proconsul.raft.errors import ApplyTimeout
 from proconsul.raft.node import RaftNode
 from proconsul.rpc.caller import RpcCaller
-from proconsul.rpc.table import Endpoint, Method, RequestT, ResponseT
+from proconsul.rpc.table import Endpoint, Method
 from proconsul.runtime.scheduler import FairSemaphore
 from proconsul.runtime.scope import TaskScope
 from proconsul.runtime.shield import WriteShield
@@ -61,7 +61,6 @@ lazy from proconsul.server.health.readiness import Readiness
 if TYPE_CHECKING:
     from proconsul.server.capabilities.replicas import ReplicaTracker
 
-T = TypeVar("T")
 
 APPLY_S = 30.0
 COMMAND_BYTES_MAX = 8 << 20
@@ -75,7 +74,7 @@ LARGE_WRITES_MAX = 2
 class CallDatacenter(Protocol):
     """Sends a request to a server of a datacenter, regardless of the method's route."""
 
-    async def __call__(
+    async def __call__[RequestT, ResponseT](
         self, method: Method[RequestT, ResponseT], datacenter: str, request: RequestT, /
     ) -> ResponseT: ...
 
@@ -246,7 +245,7 @@ class ServerContext:
             self._in_flight.doubt()
         return self._in_flight.exclusively(key)
 
-    async def update_record(
+    async def update_record[T](
         self, record: Record[T], change: Callable[[T | None], T | None], record_id: str = ""
     ) -> T | None:
         """Replaces a record atomically by `change(record)`, and returns the result. None deletes it.
@@ -263,7 +262,7 @@ class ServerContext:
             await self.put_record(record, result, record_id)
         return result
 
-    async def put_record(self, record: Record[T], value: T | None, record_id: str = "") -> None:
+    async def put_record[T](self, record: Record[T], value: T | None, record_id: str = "") -> None:
         """Writes a record, whatever its present value is. None deletes it.
 
         Raises Raft's errors, and `DomainError` if a server lacks one of its fields. The first record that is

@@ -2,7 +2,7 @@
 
 from collections.abc import Awaitable, Callable, Collection, Coroutine
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 from msgspec.structs import replace
 
@@ -19,8 +19,6 @@ from proconsul.server.context import ServerContext
 from proconsul.state.watch import QueryResult, Watch
 from proconsul.util.refusal import Refusal
 from proconsul.util.steps import Steps
-
-M = TypeVar("M", bound=QueryMeta)
 
 
 class RequestError(DomainError):
@@ -102,7 +100,7 @@ class Scanner:
         self._context = context
         self._cache = QueryCache(context.store)
 
-    def scan(
+    def scan[M: QueryMeta](
         self,
         method: str,
         request: QueryOptions,

@@ -15,13 +15,14 @@ A key outside of any block is listed under the last comment "# Topic: ..." above
 
 from collections.abc import Callable, Iterator
 from functools import cache
-from typing import Annotated, Any, ClassVar, NamedTuple, TypeVar, get_args, get_origin, override
+from typing import Annotated, Any, ClassVar, NamedTuple, get_args, get_origin, override
 
 from msgspec import Struct
 from msgspec.structs import replace
 
 from proconsul.settings.rules import Rule
 from proconsul.util.naming import go_name
+from proconsul.util.type_aliases import expand_aliases
 
 
 class Block(NamedTuple):
@@ -77,9 +78,6 @@ class SettingGroup(Struct, frozen=True):
         return f"{type(self).__name__}({values})"
 
 
-Group = TypeVar("Group", bound=SettingGroup)
-
-
 class Declaration(NamedTuple):
     """A field, with the options of its block applied."""
 
@@ -114,7 +112,9 @@ def declarations(group: type[SettingGroup]) -> tuple[Declaration, ...]:
     hints: dict[str, Any] = {}
     for base in reversed(group.__mro__):
         hints |= getattr(base, "__annotations__", {})
-    return tuple(_declaration(group, name, hints[name]) for name in group.__struct_fields__)
+    return tuple(
+        _declaration(group, name, expand_aliases(hints[name])) for name in group.__struct_fields__
+    )
 
 
 def _declaration(group: type[SettingGroup], name: str, hint: Any) -> Declaration:

@@ -6,7 +6,7 @@ would differ. Unlike Consul, we do not rewrite rules in the syntax of before 0.8
 """
 
 from collections.abc import Callable
-from typing import Any, TypeVar
+from typing import Any
 
 from msgspec.structs import replace
 
@@ -24,8 +24,6 @@ from proconsul.state.transaction import Transaction
 from proconsul.util.gocase import go_lower
 from proconsul.util.goquote import go_quote
 from proconsul.wire.gotime import ZERO_TIME_NS, decode_time
-
-Named = TypeVar("Named", t.ACLPolicy, t.ACLRole)
 
 BOOTSTRAP = "acl-token-bootstrap"
 """Index of the last bootstrap."""

@@ -6,23 +6,21 @@ Links in the results show the present names of what they lead to. Links that lea
 from bisect import bisect_left
 from collections.abc import Callable, Iterable
 from operator import itemgetter
-from typing import Any, TypeVar
+from typing import Any
 
 from msgspec.structs import replace
 
-from proconsul.domain.acl.types import ACLLink, ACLRole, ACLToken
+from proconsul.domain.acl.types import ACLLink, ACLPolicy, ACLRole, ACLToken
 from proconsul.domain.kv.session import id_problem
 from proconsul.domain.log.messages import MessageType
-from proconsul.state.acl import BOOTSTRAP, Named
+from proconsul.state.acl import BOOTSTRAP
 from proconsul.state.errors import StateError
 from proconsul.state.keys import uuid_key
-from proconsul.state.table import POLICIES, ROLES, TOKENS, Row, Table
+from proconsul.state.table import POLICIES, ROLES, TOKENS, Table, TableRow
 from proconsul.state.tables import Tables
 from proconsul.state.watch import QueryResult, Watch, WatchRegistry
 from proconsul.util.gocase import go_lower
 from proconsul.util.steps import ROWS_PER_STEP, Steps, filter_rows, map_rows
-
-T = TypeVar("T")
 
 _LINKED = {TOKENS.index: (POLICIES.index, ROLES.index), ROLES.index: (POLICIES.index,)}
 """A row shows the names of the rows that it links to, so its queries also depend on their tables."""
@@ -69,13 +67,15 @@ class AclQueries:
 
     # -- policies, roles, auth methods and binding rules -----------------------------------
 
-    def by_id(self, table: Table[Row], row_id: str) -> QueryResult[Row | None]:
+    def by_id[Row: TableRow](self, table: Table[Row], row_id: str) -> QueryResult[Row | None]:
         _check_id(row_id, table)
         return self._result(
             table, self._fresh(table, table.rows(self._tables()).get(uuid_key(row_id)))
         )
 
-    def by_ids(self, table: Table[Row], ids: Iterable[str]) -> Steps[QueryResult[list[Row]]]:
+    def by_ids[Row: TableRow](
+        self, table: Table[Row], ids: Iterable[str]
+    ) -> Steps[QueryResult[list[Row]]]:
         """The rows that exist, each once. Tokens are found by their accessors, expired or not."""
         result = self._result(table, list[Row]())
         seen: set[str] = set()
@@ -92,18 +92,20 @@ class AclQueries:
                 yield
         return result._replace(value=(yield from map_rows(result.value, self.refresher(table))))
 
-    def by_name(self, table: Table[Row], name: str) -> QueryResult[Row | None]:
+    def by_name[Row: TableRow](self, table: Table[Row], name: str) -> QueryResult[Row | None]:
         return self._result(table, self._fresh(table, table.named(self._tables(), go_lower(name))))
 
-    def stored(self, table: Table[Named], row_id: str) -> Named | None:
+    def stored[Named: (ACLPolicy, ACLRole)](self, table: Table[Named], row_id: str) -> Named | None:
         """Returns a row cheaply: the ID is not checked, and the links are not brought up to date."""
         return table.rows(self._tables()).get(uuid_key(row_id))
 
-    def stored_by_name(self, table: Table[Named], name: str) -> Named | None:
+    def stored_by_name[Named: (ACLPolicy, ACLRole)](
+        self, table: Table[Named], name: str
+    ) -> Named | None:
         """Returns a row cheaply: the links are not brought up to date."""
         return table.named(self._tables(), go_lower(name))
 
-    def all(
+    def all[Row: TableRow](
         self, table: Table[Row], wanted: Callable[[Row], bool] | None = None, *, link_id: str = ""
     ) -> Steps[QueryResult[list[Row]]]:
         """All rows that are `wanted`, by their keys: ids, names of methods, secrets of tokens.
@@ -117,7 +119,7 @@ class AclQueries:
         found = (yield from filter_rows(result.value, wanted)) if wanted else result.value
         return result._replace(value=(yield from map_rows(found, self.refresher(table))))
 
-    def _result(self, table: Table[Any], value: T) -> QueryResult[T]:
+    def _result[T](self, table: Table[Any], value: T) -> QueryResult[T]:
         names = (table.index, *_LINKED.get(table.index, ()))
         index = self._tables().max_index(*names) if self.was_written(table) else 1
         return QueryResult(index, value, Watch(self._watches, names))
@@ -188,11 +190,11 @@ class AclQueries:
 
     # -- links -----------------------------------------------------------------------------
 
-    def refresher(self, table: Table[Row]) -> Callable[[Row], Row]:
+    def refresher[Row: TableRow](self, table: Table[Row]) -> Callable[[Row], Row]:
         """Returns a function that brings the links of a row up to date."""
         return self._refresh.get(table.record, lambda row: row)
 
-    def _fresh(self, table: Table[Row], row: Row | None) -> Row | None:
+    def _fresh[Row: TableRow](self, table: Table[Row], row: Row | None) -> Row | None:
         return None if row is None else self.refresher(table)(row)
 
     def _refreshed_token(self, token: ACLToken) -> ACLToken:
@@ -206,7 +208,9 @@ class AclQueries:
         policies = role.policies and self._linked(role.policies, POLICIES)
         return role if policies is role.policies else replace(role, policies=policies)
 
-    def _linked(self, links: list[ACLLink], table: Table[Named]) -> list[ACLLink]:
+    def _linked[Named: (ACLPolicy, ACLRole)](
+        self, links: list[ACLLink], table: Table[Named]
+    ) -> list[ACLLink]:
         """The links that lead somewhere, with today's names; the same list if nothing changed."""
         rows = table.rows(self._tables())
         found = [

@@ -6,7 +6,7 @@ the table of the services behind them.
 
 from collections.abc import Callable, Iterator, Sequence
 from itertools import chain
-from typing import TypeAlias, TypeVar, cast
+from typing import TypeAlias, cast
 
 from msgspec.structs import replace
 
@@ -53,9 +53,6 @@ from proconsul.util.gocase import go_lower
 from proconsul.util.goquote import go_quote
 from proconsul.util.steps import Steps, run_to_completion
 from proconsul.util.unsupported import KINDS as UNSUPPORTED_KINDS
-
-T = TypeVar("T")
-E = TypeVar("E", bound=c.ConfigEntry)
 
 _OF_KIND = "config-entries-of-kind"
 _RECORD = MessageType.CONFIG_ENTRY
@@ -311,7 +308,7 @@ class ConfigEntryQueries:
         keys = t.config_kinds.get(kind, ()) if kind else chain(*t.config_kinds.values())
         return self._result(kind, [t.config_entries[key] for key in sorted(keys)])
 
-    def all_of_type(self, type_: type[E]) -> QueryResult[list[E]]:
+    def all_of_type[E: c.ConfigEntry](self, type_: type[E]) -> QueryResult[list[E]]:
         """Returns the entries of one kind, with a watch for only that kind."""
         index, entries, _ = self.all(type_.KIND)
         watch = Watch(self._watches, ((_OF_KIND, type_.KIND),))
@@ -361,7 +358,7 @@ class ConfigEntryQueries:
             else None
         )
 
-    def read(self, compute: Callable[[Find], T], kind: str = "") -> QueryResult[T]:
+    def read[T](self, compute: Callable[[Find], T], kind: str = "") -> QueryResult[T]:
         """Returns `compute(find)`, with a watch for only the names that it has looked up.
 
         The index is that of all entries, as in Consul, or that of intentions if they are the `kind`.
@@ -397,11 +394,11 @@ class ConfigEntryQueries:
             seen.update(new)
         return found
 
-    def of_type(self, type_: type[E], name: str) -> QueryResult[E | None]:
+    def of_type[E: c.ConfigEntry](self, type_: type[E], name: str) -> QueryResult[E | None]:
         """Returns one entry, given its struct."""
         return cast("QueryResult[E | None]", self.get(type_.KIND, name))
 
-    def _result(self, kind: str, value: T) -> QueryResult[T]:
+    def _result[T](self, kind: str, value: T) -> QueryResult[T]:
         t = self._tables()
         is_intentions = kind == c.SERVICE_INTENTIONS
         keys = (INTENTION_ENTRIES, INTENTIONS.index) if is_intentions else (CONFIG_ENTRIES,)

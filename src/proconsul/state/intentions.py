@@ -4,7 +4,7 @@ See docs/design/envoy.md.
 """
 
 from collections.abc import Callable, Hashable, Iterable
-from typing import NamedTuple, TypeVar, cast
+from typing import NamedTuple, cast
 
 from msgspec.structs import replace
 
@@ -43,8 +43,6 @@ from proconsul.state.transaction import Transaction
 from proconsul.state.watch import QueryResult, Watch, WatchRegistry
 from proconsul.util.gocase import go_lower
 from proconsul.util.steps import Steps
-
-T = TypeVar("T")
 
 _INDEXES = (INTENTIONS.index, INTENTION_ENTRIES)
 
@@ -260,7 +258,7 @@ class IntentionQueries:
         """Returns one row by its ID. The case of letters does not matter."""
         return self._result(INTENTIONS.rows(self._tables()).get(uuid_key(intention_id)))
 
-    def _result(self, value: T, keys: tuple[Hashable, ...] = _INDEXES) -> QueryResult[T]:
+    def _result[T](self, value: T, keys: tuple[Hashable, ...] = _INDEXES) -> QueryResult[T]:
         # Consul maintains only the index of all config entries, and its snapshots have only that one.
         names = (*_INDEXES, CONFIG_ENTRIES) if self.is_migrated else _INDEXES
         index = max(self._tables().max_index(*names), 1)

@@ -4,7 +4,7 @@ The imported catalogs are in `Tables.imported`, and `state.exports` computes wha
 """
 
 from collections.abc import Callable, Hashable, Iterator
-from typing import Any, TypeVar
+from typing import Any
 
 from msgspec import UNSET
 from msgspec.structs import replace
@@ -22,8 +22,6 @@ from proconsul.util.goquote import go_quote as quote
 from proconsul.wire import msgpack
 from proconsul.wire.gotime import encode_time
 lazy from proconsul.domain.peering.protobuf import decode_stored, encode_stored
-
-T = TypeVar("T")
 
 ROW_TYPES: dict[MessageType, type[p.Peering | p.TrustBundle | p.Secrets]] = {
     MessageType.PEERING_WRITE: p.Peering,
@@ -305,6 +303,6 @@ class PeeringQueries:
         self._streams_index = index
         self._watches.fire({_STREAMS})
 
-    def _result(self, value: T) -> QueryResult[T]:
+    def _result[T](self, value: T) -> QueryResult[T]:
         index = max(self._tables().max_index(PEERINGS, TRUST_BUNDLES), 1)
         return QueryResult(index, value, Watch(self._watches, (PEERINGS, TRUST_BUNDLES)))

@@ -2,7 +2,7 @@
 
 from collections import Counter
 from collections.abc import Callable
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from proconsul.domain.catalog.validate import is_uuid
 from proconsul.domain.codec.unknown_fields import decode_whole
@@ -23,8 +23,6 @@ from proconsul.state.tables import Tables
 from proconsul.state.transaction import Transaction
 from proconsul.state.watch import QueryResult, Watch, WatchRegistry
 from proconsul.util.gocase import go_lower
-
-T = TypeVar("T")
 
 _BY_ID = "prepared query templates can only be resolved up by name, not by ID"
 
@@ -131,7 +129,7 @@ class PreparedQueries:
         rows = QUERIES.rows(self._tables())
         return self._result([rows[key] for key in sorted(rows)])
 
-    def _result(self, value: T) -> QueryResult[T]:
+    def _result[T](self, value: T) -> QueryResult[T]:
         watch = Watch(self._watches, (QUERIES.index,))
         return QueryResult(max(self._tables().max_index(QUERIES.index), 1), value, watch)
 

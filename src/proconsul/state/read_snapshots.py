@@ -7,10 +7,8 @@ whose services and checks are changed in place.
 
 import weakref
 from collections.abc import Callable
-from typing import TypeVar
 
-V = TypeVar("V")
-Get = Callable[[str], V | None]
+type Get[V] = Callable[[str], V | None]
 
 
 class ReadSnapshot[V]:

@@ -9,7 +9,6 @@ rows are copied immediately.
 from collections.abc import Iterable, Iterator
 from itertools import accumulate, chain
 from operator import itemgetter
-from typing import TypeVar
 
 from msgspec import UNSET
 from msgspec.structs import astuple, replace
@@ -30,8 +29,6 @@ from proconsul.state.intention_migration import adapt_records, hide_from_consul,
 from proconsul.state.read_snapshots import ReadSnapshot
 from proconsul.state.sorted_rows import SortedRows
 from proconsul.state.tables import NodeRows, Tables
-
-T = TypeVar("T")
 
 _CHUNK_BYTES = 64 << 10
 _REPEATED_BYTES_MAX = 1024
@@ -58,7 +55,7 @@ class _GuardCollector:
     def __init__(self) -> None:
         self._needs = Capability.NONE
 
-    def note(self, row: T) -> T:
+    def note[T](self, row: T) -> T:
         """Adds the needs of a row, and returns that row."""
         if may_be_guarded(type(row)) and (found := guarded_requirements(row)):
             self._needs |= guarded_needs(found)

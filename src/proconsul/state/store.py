@@ -5,7 +5,6 @@ value and watch. Everything runs on one thread, so a result is consistent in its
 """
 
 from collections.abc import Callable, Collection
-from typing import TypeVar
 
 from proconsul.compat.capabilities import Capability
 from proconsul.domain.kv.txn import TxnOp
@@ -31,8 +30,6 @@ from proconsul.state.transaction import Transaction
 from proconsul.state.watch import QueryResult, Watch, WatchRegistry
 from proconsul.util.gocase import go_lower
 from proconsul.util.steps import Steps
-
-T = TypeVar("T")
 
 _ONLY = ""
 
@@ -122,7 +119,7 @@ class Store:
         index = max(self._tables.max_index(GUARDED_COMMANDS), 1)
         return QueryResult(index, self._tables.needed, Watch(self._watches, (GUARDED_COMMANDS,)))
 
-    def write(self, index: int, change: Callable[[Transaction], T]) -> T:
+    def write[T](self, index: int, change: Callable[[Transaction], T]) -> T:
         """Runs a command's `change` and wakes the readers. If it raises, nothing changes."""
         tx = Transaction(self._tables, index)
         try:

@@ -1,7 +1,6 @@
 """The command and the queries for records in the table of system metadata."""
 
 from collections.abc import Callable
-from typing import TypeVar
 
 from proconsul.domain.system_metadata import (
     DELETE,
@@ -19,8 +18,6 @@ from proconsul.state.tables import Tables
 from proconsul.state.transaction import Transaction
 from proconsul.state.watch import QueryResult, Watch, WatchRegistry
 from proconsul.util.gocase import go_lower
-
-T = TypeVar("T")
 
 
 def compare_and_set(tx: Transaction, entry: SystemMetadataEntry) -> bool:
@@ -60,16 +57,16 @@ class MetadataQueries:
         self._keys: dict[str, tuple[int, list[str]]] = {}
         """By prefix: a version of the store, and the sorted keys that it had."""
 
-    def get(self, record: Record[T], record_id: str = "") -> QueryResult[T | None]:
+    def get[T](self, record: Record[T], record_id: str = "") -> QueryResult[T | None]:
         """Returns one record, or None."""
         value = self.row(record.key(record_id)).value
         return self._result(record.decode(value) if value else None)
 
-    def watch(self, record: Record[T]) -> Watch:
+    def watch[T](self, record: Record[T]) -> Watch:
         """Returns a watch for a single record that has no ID and is not portable."""
         return Watch(self._watches, ((METADATA.index, go_lower(record.key())),))
 
-    def all(self, record: Record[T]) -> QueryResult[list[T]]:
+    def all[T](self, record: Record[T]) -> QueryResult[list[T]]:
         """Returns all records of a kind, ordered by ID."""
         rows = METADATA.rows(self._tables())
         prefix = record.key()
@@ -107,6 +104,6 @@ class MetadataQueries:
         """Returns the index of the last change of any record, or 0 if there never was one."""
         return self._tables().max_index(METADATA.index)
 
-    def _result(self, value: T) -> QueryResult[T]:
+    def _result[T](self, value: T) -> QueryResult[T]:
         index = max(self.last_write(), 1)
         return QueryResult(index, value, Watch(self._watches, (METADATA.index,)))

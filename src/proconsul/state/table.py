@@ -9,11 +9,11 @@ lacks are kept in `Tables.unknown` under the row's key. Readers never see them. 
     for policy, rest in each_with_unknown(request.policies, unknown, b"Policies"):
         POLICIES.put(tx, policy, rest)
 
-To keep another type of rows, add a `Table` here and its type to `Row`.
+To keep another type of rows, add a `Table` here and its type to `TableRow`.
 """
 
 from collections.abc import Callable, Iterator
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from msgspec import Struct
 
@@ -37,20 +37,19 @@ from proconsul.state.transaction import Transaction
 from proconsul.util.errors import WireError
 from proconsul.util.gocase import go_lower
 
-Row = TypeVar(
-    "Row",
-    ACLToken,
-    ACLPolicy,
-    ACLRole,
-    ACLBindingRule,
-    ACLAuthMethod,
-    Intention,
-    PreparedQuery,
-    SystemMetadataEntry,
+type TableRow = (
+    ACLToken
+    | ACLPolicy
+    | ACLRole
+    | ACLBindingRule
+    | ACLAuthMethod
+    | Intention
+    | PreparedQuery
+    | SystemMetadataEntry
 )
 
 
-class Table(Struct, Generic[Row], frozen=True):  # noqa: UP046 - other modules share `Row`
+class Table[Row: TableRow](Struct, frozen=True):
     """How the rows of one type are kept. The rows themselves are in `Tables`."""
 
     record: MessageType

@@ -4,7 +4,7 @@ Every change goes through `Transaction`, which keeps an undo log and collects th
 """
 
 from collections.abc import Callable, Collection, Hashable
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 from msgspec import UnsetType
 from msgspec.structs import replace
@@ -14,9 +14,6 @@ from proconsul.state.catalog_watches import key_in, local_index_key
 from proconsul.state.sorted_rows import SortedRows
 from proconsul.state.tables import Tables
 from proconsul.util.gocase import go_lower
-
-K = TypeVar("K", bound=Hashable)
-V = TypeVar("V")
 
 
 class Transaction:
@@ -77,7 +74,7 @@ class Transaction:
 
     # -- tables that are dicts
 
-    def put(self, table: dict[K, V], key: K, row: V) -> None:
+    def put[K: Hashable, V](self, table: dict[K, V], key: K, row: V) -> None:
         """Inserts or replaces a row."""
         if key in table:
             self._undo.append((table.__setitem__, (key, table[key])))
@@ -85,17 +82,17 @@ class Transaction:
             self._undo.append((table.pop, (key,)))
         table[key] = row
 
-    def remove(self, table: dict[K, V], key: K) -> None:
+    def remove[K: Hashable, V](self, table: dict[K, V], key: K) -> None:
         """Deletes a row, which must exist."""
         self._undo.append((table.__setitem__, (key, table.pop(key))))
 
-    def group(self, table: dict[K, dict[Any, V]], key: K) -> dict[Any, V]:
+    def group[K: Hashable, V](self, table: dict[K, dict[Any, V]], key: K) -> dict[Any, V]:
         """Returns the inner table `key`, for `put` and `remove`. It is created if it is missing."""
         if key not in table:
             self.put(table, key, {})
         return table[key]
 
-    def ungroup(self, table: dict[K, dict[Any, V]], key: K, member: Any) -> None:
+    def ungroup[K: Hashable, V](self, table: dict[K, dict[Any, V]], key: K, member: Any) -> None:
         """Removes `member` from the inner table `key` if it is there, and that table if it is then empty."""
         inner = table.get(key)
         if inner is None or member not in inner:
@@ -105,7 +102,7 @@ class Transaction:
         else:
             self.remove(inner, member)
 
-    def reindex(
+    def reindex[K: Hashable](
         self, index: dict[K, dict[Any, None]], member: Any, old: Collection[K], new: Collection[K]
     ) -> None:
         """Moves `member` from the groups `old` of an index to the groups `new`."""
@@ -117,16 +114,16 @@ class Transaction:
 
     # -- sorted tables
 
-    def put_sorted(self, table: SortedRows[V], key: str, row: V) -> None:
+    def put_sorted[V](self, table: SortedRows[V], key: str, row: V) -> None:
         """Inserts or replaces a row."""
         before = table.put(key, row)
         self._undo.append((table.pop, (key,)) if before is None else (table.put, (key, before)))
 
-    def remove_sorted(self, table: SortedRows[V], key: str) -> None:
+    def remove_sorted[V](self, table: SortedRows[V], key: str) -> None:
         """Deletes a row, which must exist."""
         self._undo.append((table.put, (key, table.pop(key))))
 
-    def remove_tree(self, table: SortedRows[V], prefix: str) -> SortedRows[V]:
+    def remove_tree[V](self, table: SortedRows[V], prefix: str) -> SortedRows[V]:
         """Deletes and returns the rows whose keys start with `prefix`."""
         tree = table.cut(prefix)
         if tree:
@@ -135,7 +132,7 @@ class Transaction:
 
     # -- indexes and watches
 
-    def stamp(self, row: V, existing: Any) -> V:
+    def stamp[V](self, row: V, existing: Any) -> V:
         """Returns a row with this command's indexes. It inherits the create index of `existing`, if any."""
         created = self.index if existing is None else existing.create_index
         return cast("V", replace(cast("Any", row), create_index=created, modify_index=self.index))

@@ -14,12 +14,11 @@ from collections.abc import Callable, Iterable
 from contextlib import AbstractContextManager, nullcontext
 from datetime import UTC, datetime
 from functools import partial
-from typing import Any, TypeAlias, TypeVar
+from typing import Any, TypeAlias
 
 from proconsul.telemetry import recording
 from proconsul.telemetry.metric_names import MetricNames
 
-T = TypeVar("T")
 Labels: TypeAlias = recording.Labels
 _Key: TypeAlias = str | tuple[str, Labels]
 
@@ -258,7 +257,7 @@ class Metrics:
             if series.updated_at >= oldest or isinstance(key, str)
         }
 
-    def _render(
+    def _render[T](
         self,
         series: dict[_Key, Any],
         show: Callable[[str, Labels, Any], T],

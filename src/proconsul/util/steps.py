@@ -7,11 +7,8 @@ Only loops that grow with the state are written in this way. Everything else is 
 
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from itertools import islice
-from typing import TypeAlias, TypeVar
 
-T = TypeVar("T")
-
-Steps: TypeAlias = Generator[None, None, T]
+type Steps[T] = Generator[None, None, T]
 
 ROWS_PER_STEP = 64
 """For rows that cost a few microseconds each."""

@@ -1,13 +1,11 @@
 """Encodes profiles for `go tool pprof`: gzipped protobuf, `profile.proto` of google/pprof."""
 
 from collections.abc import Iterable, Mapping
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 lazy import gzip
 
 from proconsul import proto
 lazy from proconsul.proto import profile_pb2
-
-T = TypeVar("T")
 
 
 class Frame(NamedTuple):
@@ -52,7 +50,7 @@ def encode_profile(
     return gzip.compress(profile.SerializeToString(), compresslevel=1, mtime=0)
 
 
-class _Ids(dict[T, int]):
+class _Ids[T](dict[T, int]):
     """Numbers its keys from 1, in the order of their first use."""
 
     def __missing__(self, key: T) -> int:

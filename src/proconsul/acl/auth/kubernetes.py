@@ -7,7 +7,6 @@ import asyncio
 import logging
 import math
 import re
-from typing import TypeVar
 
 from msgspec import Struct, field
 
@@ -23,7 +22,6 @@ from proconsul.util.provider_errors import quoted
 
 log = logging.getLogger("proconsul.acl")
 
-T = TypeVar("T")
 
 CONNECTIONS_MAX = 8
 NAME_ANNOTATION = "consul.hashicorp.com/service-name"
@@ -159,7 +157,7 @@ class KubernetesValidator:
         name = (account.metadata.annotations or {}).get(NAME_ANNOTATION, name)
         return _Account(namespace, name, status.user.uid)
 
-    async def _call(
+    async def _call[T](
         self, path: str, result: type[T], token: str, deadline: float, body: object = None
     ) -> T:
         """Any request may be repeated, because a review stores nothing."""

@@ -4,7 +4,7 @@ from collections.abc import Coroutine
 from typing import TYPE_CHECKING, Any
 
 from proconsul.rpc.forward import Forwarder
-from proconsul.rpc.table import Method, RequestT, ResponseT
+from proconsul.rpc.table import Method
 from proconsul.server.peers.gossip import ServerGossip
 from proconsul.server.subsystem import Subsystem
 from proconsul.util.late import Late
@@ -26,19 +26,19 @@ class Cycles:
         self.events: Late[ServerEvents] = Late("events")
         """Raft and gossip notify the parts that are built on them."""
 
-    def call(
+    def call[RequestT, ResponseT](
         self, method: Method[RequestT, ResponseT], request: RequestT
     ) -> Coroutine[Any, Any, ResponseT]:
         """Returns the response of the responsible server, which may be this one. Raises `ProconsulError`."""
         return self.forwarder.get().call(method, request, is_own=True)
 
-    def call_as_client(
+    def call_as_client[RequestT, ResponseT](
         self, method: Method[RequestT, ResponseT], request: RequestT
     ) -> Coroutine[Any, Any, ResponseT]:
         """Makes a call without this server's privileges. In a branch, it cannot use servers' methods."""
         return self.forwarder.get().call(method, request)
 
-    def call_datacenter(
+    def call_datacenter[RequestT, ResponseT](
         self, method: Method[RequestT, ResponseT], datacenter: str, request: RequestT
     ) -> Coroutine[Any, Any, ResponseT]:
         """Asks a server of that datacenter, even if the request names another one."""

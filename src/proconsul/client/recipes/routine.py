@@ -1,7 +1,7 @@
 """The type of a routine, and the rule for which errors a routine retries."""
 
 from collections.abc import Callable, Generator
-from typing import Any, TypeVar
+from typing import Any
 lazy import logging
 
 from proconsul.client.call import ApiCall, ApiResponse
@@ -11,9 +11,7 @@ from proconsul.util.defaults import QUERY_RETRY_S
 from proconsul.util.printable import printable
 lazy from proconsul.domain import error_decoder, errors
 
-T = TypeVar("T")
-
-Routine = Generator[ApiCall[Any] | float, Any, T]
+type Routine[T] = Generator[ApiCall[Any] | float, Any, T]
 
 FIRST_RETRY_S = 0.25
 TIMEOUT_S_MIN = 5.0

@@ -23,7 +23,7 @@ from proconsul.domain.errors import AccessDeniedError
 from proconsul.domain.federation.remedies import Clause
 from proconsul.domain.options import DCSpecificRequest, ServiceSpecificRequest
 from proconsul.rpc import methods
-from proconsul.rpc.table import Method, RequestT
+from proconsul.rpc.table import Method
 from proconsul.util.quoting import escape_marks
 
 CATALOG_PERMISSIONS = "service:read and node:read on all names"
@@ -102,7 +102,7 @@ class Facts:
     missing: dict[str, tuple[Method | None, Any]] = field(default_factory=dict)
     """Methods and requests, by the key that their response gets in `known`. Handshakes have no method."""
 
-    def get(self, method: Method[RequestT], request: RequestT) -> Fact:
+    def get[RequestT](self, method: Method[RequestT], request: RequestT) -> Fact:
         """Returns the response to a read."""
         return self._lookup(method, request)
 

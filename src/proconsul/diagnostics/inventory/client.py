@@ -3,7 +3,7 @@
 import asyncio
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
-from typing import Any, TypeVar
+from typing import Any
 
 from msgspec.structs import replace
 
@@ -17,10 +17,8 @@ from proconsul.domain.federation.remedies import Clause
 from proconsul.domain.options import DatacentersRequest, DCSpecificRequest
 from proconsul.rpc import methods
 from proconsul.rpc.caller import RpcCaller
-from proconsul.rpc.table import Method, RequestT, ResponseT
+from proconsul.rpc.table import Method
 from proconsul.runtime.scope import run_concurrently
-
-T = TypeVar("T")
 
 PING_S = 2.0
 RESPONSE_TIMEOUT_S = 15.0
@@ -48,7 +46,7 @@ class InventoryClient:
         self.offline: set[str] = set()
         """The often-offline datacenters that `everywhere` has found to be away."""
 
-    async def call(
+    async def call[RequestT, ResponseT](
         self,
         method: Method[RequestT, ResponseT],
         request: RequestT,
@@ -74,7 +72,7 @@ class InventoryClient:
         """Returns what a server of our datacenter remembers of another; nothing if it cannot be asked."""
         return (await self._client.last_known(about, PING_S)).value or LastKnown()
 
-    async def optional(
+    async def optional[RequestT, ResponseT](
         self,
         noun: str,
         method: Method[RequestT, ResponseT],
@@ -109,7 +107,7 @@ class InventoryClient:
         )
         self.gaps.append(replace(FindingRow.of(finding), kind=resource))
 
-    async def everywhere(
+    async def everywhere[T](
         self, collect: Callable[[str], Coroutine[Any, Any, T]], skipped: str = ""
     ) -> dict[str, T | None]:
         """Runs `collect` for all datacenters concurrently. A datacenter that fails gets None and a gap."""

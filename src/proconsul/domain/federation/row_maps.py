@@ -5,19 +5,16 @@ hash tables, which takes about 10 ns for each row. Any thread may read a map.
 """
 
 from collections.abc import Callable, Hashable, Iterable, Mapping
-from typing import TypeAlias, TypeVar
 
-T = TypeVar("T")
-
-Index: TypeAlias = Callable[[T], Hashable]
+type Index[T] = Callable[[T], Hashable]
 """Returns the value by which a row is found. It identifies the index, so it must be a module's function."""
-_Groups: TypeAlias = dict[Hashable, dict[str, T]]
+type _Groups[T] = dict[Hashable, dict[str, T]]
 
 UPDATES_KEPT = 64
 """Two versions that are further apart are compared row by row."""
 
 
-class _RowMap(dict[str, T]):
+class _RowMap[T](dict[str, T]):
     __slots__ = ("indexes", "updates")
 
     indexes: dict[Index[T], _Groups[T]]

@@ -12,7 +12,7 @@ in a map. The work is the product of the expression and the rows, so it is limit
 
 from collections.abc import Callable, Iterable
 from functools import lru_cache
-from typing import Any, TypeAlias, TypeVar
+from typing import Any, TypeAlias
 
 import msgspec
 
@@ -27,8 +27,6 @@ COST_MAX = 1_000_000_000
 _STEP_COST = 5000
 _RESULTS_MAX = 16_384
 
-T = TypeVar("T")
-K = TypeVar("K")
 Test: TypeAlias = "Callable[[Any, Meter], bool]"
 
 
@@ -76,7 +74,7 @@ class Filter(msgspec.Struct, frozen=True):
     problem: str = ""
     """An error in the expression that is reported only if there are rows."""
 
-    def select(self, rows: list[T], values: Iterable[object] | None = None) -> Steps[list[T]]:
+    def select[T](self, rows: list[T], values: Iterable[object] | None = None) -> Steps[list[T]]:
         """Returns the rows that match, or those whose `values` do. Raises `FilterError`."""
         if not self.expression or not rows:
             return rows
@@ -96,7 +94,7 @@ class Filter(msgspec.Struct, frozen=True):
                 yield
         return found
 
-    def select_values(self, rows: dict[K, T]) -> Steps[dict[K, T]]:
+    def select_values[K, T](self, rows: dict[K, T]) -> Steps[dict[K, T]]:
         """Returns the items whose values match. Raises `FilterError`."""
         if not self.expression:
             return rows

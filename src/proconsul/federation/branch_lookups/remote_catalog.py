@@ -21,12 +21,13 @@ from proconsul.domain.catalog.branch_view import BranchLookupRequest
 from proconsul.domain.catalog.matching import has_meta, has_tags
 from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.mesh.rules import is_terminating
+from proconsul.domain.options import QueryMeta
 from proconsul.domain.queries import types as q
 from proconsul.domain.queries.selector import Selector
 from proconsul.rpc import methods
 from proconsul.rpc.filters import load_filter
 from proconsul.rpc.from_branch.rules import refusal
-from proconsul.rpc.table import Call, Cost, Endpoint, ResultT
+from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.runtime.clients import client, counted
 from proconsul.runtime.scheduler import run_steps
 from proconsul.runtime.single_flight import SingleFlight
@@ -186,7 +187,7 @@ class RemoteCatalog:
         return refusal(identity.datacenter, action, identity.primary_datacenter)
 
 
-def _with_meta(response: ResultT, found: o.QueryMeta) -> ResultT:
+def _with_meta[ResultT: QueryMeta](response: ResultT, found: o.QueryMeta) -> ResultT:
     return replace(
         response, **{name: getattr(found, name) for name in o.QueryMeta.__struct_fields__}
     )

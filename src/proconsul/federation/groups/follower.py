@@ -29,7 +29,7 @@ from proconsul.rpc.caller import RpcCaller
 from proconsul.rpc.errors import TransportError
 from proconsul.rpc.follow import FIRST_RETRY_S
 from proconsul.rpc.routing.outages import Outages
-from proconsul.rpc.table import Method, ResponseT
+from proconsul.rpc.table import Method
 from proconsul.runtime.backoff import Backoff
 from proconsul.runtime.budget import ByteBudget
 from proconsul.runtime.clients import BusyError, client
@@ -121,7 +121,7 @@ class MemberLink:
     async def wait_for_server(self, _deadline: float) -> None:
         await asyncio.sleep(REDIAL_S)
 
-    async def send(
+    async def send[ResponseT](
         self, method: Method[ChannelRequest, ResponseT], request: ChannelRequest, deadline: float
     ) -> ResponseT:
         """Makes one call of a channel. A missed heartbeat makes the server probe the member."""

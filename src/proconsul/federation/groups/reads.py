@@ -13,7 +13,7 @@ that moment, those rows become the last known ones.
 import asyncio
 from collections.abc import Callable, Hashable, Mapping
 from functools import partial
-from typing import Any, TypeAlias
+from typing import Any
 
 from msgspec import UNSET
 from msgspec.structs import replace
@@ -22,6 +22,7 @@ from proconsul.acl.remote_rows import AclRemoteError
 from proconsul.acl.resolver import TokenResolver
 from proconsul.domain.base import encode
 from proconsul.domain.errors import AccessDeniedError, DatacenterNotAvailableError
+from proconsul.domain.options import QueryMeta
 from proconsul.federation.groups.follower import MemberRoutes
 from proconsul.federation.groups.rows import (
     Contribution,
@@ -35,7 +36,6 @@ from proconsul.federation.groups.views import Grants, GroupMember, GroupView, Gr
 from proconsul.reads.query_cache import REQUEST_BYTES_MAX
 from proconsul.rpc.blocking import wait_s
 from proconsul.rpc.forward import Forwarding
-from proconsul.rpc.table import ResultT
 from proconsul.runtime.scheduler import FairSemaphore, run_steps
 from proconsul.runtime.scope import run_concurrently
 from proconsul.runtime.single_flight import SingleFlight
@@ -57,7 +57,7 @@ CONSISTENT_MAX = 256
 CONSISTENT_OF_CLIENT_MAX = 8
 """The limits for the consistent reads in flight, each of which calls every member. Further ones wait."""
 
-Merge: TypeAlias = Callable[[list[Contribution]], Steps[ResultT]]
+type Merge[ResultT: QueryMeta] = Callable[[list[Contribution]], Steps[ResultT]]
 """Returns the response, given the contributions in the order of the members' names."""
 
 
@@ -81,7 +81,7 @@ class GroupReads:
         self._sweeper = Sweeper(self._forget_merged)
         self._asking = FairSemaphore(CONSISTENT_MAX, of_client=CONSISTENT_OF_CLIENT_MAX)
 
-    async def read(
+    async def read[ResultT: QueryMeta](
         self, name: str, subject: GroupSubject, request: Any, merge: Merge[ResultT]
     ) -> ResultT:
         """Returns the merged response. Raises `ProconsulError`.
@@ -123,7 +123,9 @@ class GroupReads:
             view = await current()
         return view
 
-    async def _consistent(self, view: GroupView, request: Any, merge: Merge[ResultT]) -> ResultT:
+    async def _consistent[ResultT: QueryMeta](
+        self, view: GroupView, request: Any, merge: Merge[ResultT]
+    ) -> ResultT:
         """Asks the leader of every member.
 
         If their rows differ from those of the view, the response gets an index that the view never has. The
@@ -228,7 +230,7 @@ def _contribution(
     return Contribution(member.name, rows, found.is_filtered, failure)
 
 
-def _merged(
+def _merged[ResultT: QueryMeta](
     merge: Merge[ResultT], parts: list[Contribution], failures: Mapping[str, Exception], index: int
 ) -> Steps[ResultT]:
     return replace(

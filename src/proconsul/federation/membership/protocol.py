@@ -7,7 +7,7 @@ Each message is JSON after a 4-byte big-endian length.
 """
 
 from collections.abc import Callable
-from typing import Annotated, TypeVar
+from typing import Annotated
 
 import msgspec
 
@@ -18,8 +18,6 @@ from proconsul.domain.federation.unrelated_branches import with_signatures
 from proconsul.federation.membership.summary import BUCKETS, Summary
 from proconsul.net.stream import Stream
 from proconsul.util.errors import WireError
-
-T = TypeVar("T")
 
 HELLO_BYTES_MAX = 256 << 10
 """It is read before the sender is known to be listed."""
@@ -121,7 +119,7 @@ class ExchangeSession:
         missing = with_signatures(missing, record or own.record)
         await self._swap(missing, dict[str, str], lambda rows: learn(Membership.decode(rows)))
 
-    async def _swap(
+    async def _swap[T](
         self, own: T, kind: type[T], handle: Callable[[T], None], bytes_max: int = MESSAGE_BYTES_MAX
     ) -> T:
         """The called side responds only after `handle` has returned."""
@@ -133,7 +131,7 @@ class ExchangeSession:
             await self.send(own)
         return theirs
 
-    async def receive(self, kind: type[T], bytes_max: int) -> T:
+    async def receive[T](self, kind: type[T], bytes_max: int) -> T:
         """Returns the next message."""
         size = int.from_bytes(await self._stream.read_exactly(4))
         if size > bytes_max:

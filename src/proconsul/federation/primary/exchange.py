@@ -25,7 +25,7 @@ from proconsul.rpc import methods
 from proconsul.rpc.admission import decode_response
 from proconsul.rpc.dialer import Destination
 from proconsul.rpc.errors import complete_by
-from proconsul.rpc.table import Call, Method, RequestT, ResponseT
+from proconsul.rpc.table import Call, Method
 from proconsul.runtime.scope import run_concurrently
 from proconsul.server.context import ServerContext
 from proconsul.server.network import ServerNetwork
@@ -51,7 +51,7 @@ class RoleExchange:
         self._membership = context.membership
         self.hints = RoleHints(self.fetch)
 
-    async def call(
+    async def call[RequestT, ResponseT](
         self, to: Destination, method: Method[RequestT, ResponseT], request: RequestT
     ) -> ResponseT:
         """Calls one particular server. Raises `ProconsulError`, or `TimeoutError` after `FETCH_S`."""

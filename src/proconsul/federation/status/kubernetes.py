@@ -5,7 +5,7 @@ other servers, and while a cluster is unreachable.
 """
 
 from collections.abc import Iterable, Iterator, Mapping
-from typing import Any, NamedTuple, TypeVar, cast
+from typing import Any, NamedTuple, cast
 
 from msgspec import Struct
 from msgspec.structs import asdict, replace
@@ -21,8 +21,6 @@ from proconsul.domain.federation.remedies import (
 )
 from proconsul.domain.federation.states import FederationState
 from proconsul.gossip.core.serf import Member
-
-T = TypeVar("T")
 
 
 class Clusters(NamedTuple):
@@ -49,7 +47,7 @@ class Clusters(NamedTuple):
             ),
         )
 
-    def adapt(self, report: T) -> T:
+    def adapt[T](self, report: T) -> T:
         """Returns a report, or any part of one, with new `steps` and `remedy` wherever it has both."""
         if not self.namespaces:
             return report

@@ -39,7 +39,7 @@ from proconsul.rpc import methods
 from proconsul.rpc.caller import RpcCaller
 from proconsul.rpc.client.connection import RpcClientStream
 from proconsul.rpc.dialer import Destination, Dialer, Purpose
-from proconsul.rpc.table import Method, RequestT, ResponseT
+from proconsul.rpc.table import Method
 from proconsul.runtime.scope import TaskScope, run_concurrently
 from proconsul.util.address import host_port
 from proconsul.util.errors import ProconsulError, RemoteError
@@ -242,7 +242,7 @@ class FederationProber:
             except ProconsulError, OSError, ValueError:
                 return ""
 
-    async def timed(
+    async def timed[RequestT, ResponseT](
         self, call: RpcCaller, method: Method[RequestT, ResponseT], request: RequestT
     ) -> tuple[ResponseT | None, ProbeOutcome]:
         """Makes a normal call. Returns its response (None after a failure), and how long it took."""

@@ -47,7 +47,7 @@ from proconsul.rpc import methods
 from proconsul.rpc.admission import decode_response
 from proconsul.rpc.client.connection import RpcClientStream
 from proconsul.rpc.dialer import HopError, Purpose
-from proconsul.rpc.table import Empty, Method, ResponseT
+from proconsul.rpc.table import Empty, Method
 from proconsul.runtime.scope import run_concurrently
 from proconsul.server.membership_record.validation import valid_declarations, valid_generations
 from proconsul.util.address import Address, host_port
@@ -199,7 +199,9 @@ class Search:
                 await session.reconcile(Summary(sent), copies.append)
             return Survivor(route, stream.peer.key_id, _verified(copies[0]) if copies else None)
 
-    async def _call(self, route: SurvivorRoute, method: Method[Any, ResponseT]) -> ResponseT:
+    async def _call[ResponseT](
+        self, route: SurvivorRoute, method: Method[Any, ResponseT]
+    ) -> ResponseT:
         async with (
             aclosing(await self._dial(route, Purpose.RPC_SINGLE)) as stream,
             asyncio.timeout(CONNECT_S),

@@ -10,6 +10,7 @@ from proconsul.agent.agent import Agent
 from proconsul.domain import options as o
 from proconsul.domain.catalog import types as c
 from proconsul.domain.errors import NoPathToDatacenterError, QueryNotFoundError
+from proconsul.domain.options import QueryMeta, QueryOptions
 from proconsul.domain.queries.types import (
     IndexedPreparedQueries,
     PreparedQueryExecuteRequest,
@@ -32,7 +33,7 @@ from proconsul.reads.agent_cache.types import (
 from proconsul.reads.views.health import ViewResponse
 from proconsul.rpc import methods
 from proconsul.rpc.dependencies import Dependencies, collecting
-from proconsul.rpc.table import Method, QueryT, ResponseT, ResultT
+from proconsul.rpc.table import Method
 from proconsul.runtime.scheduler import checkpoint
 from proconsul.util.errors import ProconsulError
 from proconsul.wire import dns
@@ -54,7 +55,9 @@ class Calls:
         self.agent = agent
         self._in_flight: dict[tuple[Method, bytes], asyncio.Future[Any]] = {}
 
-    async def call(self, method: Method[QueryT, ResponseT], request: QueryT) -> ResponseT:
+    async def call[QueryT: QueryOptions, ResponseT](
+        self, method: Method[QueryT, ResponseT], request: QueryT
+    ) -> ResponseT:
         """Makes the RPC, or waits for an equal one. Raises `ProconsulError`, `TimeoutError`."""
         if not request.allow_stale:
             return await self.agent.rpc(method, request)
@@ -222,7 +225,9 @@ class Lookups:
         out = await self._call(methods.CATALOG_SERVICE_NODES, request)
         return [row for row in out.service_nodes or () if row.service_address == address]
 
-    async def _fresh(self, kind: CacheType[QueryT, ResultT], request: QueryT) -> ResultT:
+    async def _fresh[QueryT: QueryOptions, ResultT: QueryMeta](
+        self, kind: CacheType[QueryT, ResultT], request: QueryT
+    ) -> ResultT:
         if self._settings.options.use_cache:
             if self.now:
                 raise MustWait
@@ -243,7 +248,9 @@ class Lookups:
                 self._agent.metrics.incr("consul.dns.stale_queries")
         return out
 
-    def _try_call(self, method: Method[QueryT, ResponseT], request: QueryT) -> ResponseT | None:
+    def _try_call[QueryT: QueryOptions, ResponseT](
+        self, method: Method[QueryT, ResponseT], request: QueryT
+    ) -> ResponseT | None:
         if self._agent.state_version() is not None:
             return self._agent.try_rpc(method, request)
         with collecting() as dependencies:
@@ -252,7 +259,9 @@ class Lookups:
             self.dependencies.append(dependencies)
         return out
 
-    async def _call(self, method: Method[QueryT, ResponseT], request: QueryT) -> ResponseT:
+    async def _call[QueryT: QueryOptions, ResponseT](
+        self, method: Method[QueryT, ResponseT], request: QueryT
+    ) -> ResponseT:
         out = self._try_call(method, request)
         if out is not None:
             return out

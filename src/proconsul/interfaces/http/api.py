@@ -8,7 +8,7 @@ import logging
 import time
 from collections.abc import Callable, Coroutine, Hashable, Mapping
 from functools import cached_property, lru_cache, partial
-from typing import Any, TypeAlias, TypeVar
+from typing import Any, TypeAlias
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -23,6 +23,7 @@ from proconsul.domain.acl.authorizer import (
 from proconsul.domain.errors import MissingPermissionError, PermissionDeniedError
 from proconsul.domain.golang.json import to_json
 from proconsul.domain.golang.parse import estimate_values
+from proconsul.domain.options import QueryOptions
 from proconsul.interfaces.http.compression import Compressor
 from proconsul.interfaces.http.cross_origin import READS_WITH_EFFECTS, refuse_cross_origin
 from proconsul.interfaces.http.errors import HttpError, method_not_allowed, translate
@@ -51,7 +52,7 @@ from proconsul.net.http.protocol import COUNTED_BYTES_MIN
 from proconsul.reads.agent_cache.types import CacheType
 from proconsul.reads.exchange import announce_read
 from proconsul.rpc.filters import UNPRIVILEGED_FILTER_CHARS_MAX, require_for_long_filter
-from proconsul.rpc.table import Cost, Method, QueryT, ResponseT
+from proconsul.rpc.table import Cost, Method
 from proconsul.runtime.budget import REQUESTS_BYTES_MAX, Account, ByteBudget, charge
 from proconsul.runtime.clients import ANONYMOUS, caller, client, set_if_changed
 from proconsul.runtime.encoder import Chunks, Encoder
@@ -66,7 +67,6 @@ lazy from proconsul.diagnostics.overview.viewers import Viewers
 
 log = logging.getLogger("proconsul.http")
 
-T = TypeVar("T")
 HandlerResult: TypeAlias = Response | Coroutine[Any, Any, Response]
 Handler: TypeAlias = Callable[["HttpApi", ApiRequest], HandlerResult]
 
@@ -241,7 +241,7 @@ class HttpApi:
         """Returns the datacenter and the token, as keyword arguments for an RPC request."""
         return {"datacenter": self.datacenter(req), "token": self.token(req)}
 
-    async def decode(self, read: Callable[[bytes], T], body: bytes) -> T:
+    async def decode[T](self, read: Callable[[bytes], T], body: bytes) -> T:
         """Returns or raises what the pure function `read` does. A large JSON body is read on a thread."""
         is_small = (
             len(body) <= UNPRIVILEGED_BYTES_MAX and estimate_values(body) <= INLINE_VALUES_MAX
@@ -275,7 +275,7 @@ class HttpApi:
             return Response(status, head=head, chunks=body)
         return _PendingResponse(status, head, body)
 
-    def query(
+    def query[QueryT: QueryOptions, ResponseT](
         self,
         method: Method[QueryT, ResponseT],
         request: QueryT,
@@ -303,7 +303,7 @@ class HttpApi:
         """Returns True if the request has `?cached` and the configuration allows it."""
         return bool(request.use_cache) and self.config.http.use_cache
 
-    async def cached(
+    async def cached[QueryT: QueryOptions, ResponseT](
         self,
         kind: CacheType[QueryT, ResponseT],
         request: QueryT,
@@ -316,7 +316,7 @@ class HttpApi:
         response.head += head.encode("ascii")
         return response
 
-    async def _query_later(
+    async def _query_later[QueryT: QueryOptions, ResponseT](
         self,
         call: Callable[[Method[QueryT, ResponseT], QueryT], Coroutine[Any, Any, ResponseT]],
         method: Method[QueryT, ResponseT],
@@ -328,7 +328,7 @@ class HttpApi:
         out = await call(method, request)
         return render(await self.within_max_stale(method, request, out) if heed_max_stale else out)
 
-    async def within_max_stale(
+    async def within_max_stale[QueryT: QueryOptions, ResponseT](
         self, method: Method[QueryT, ResponseT], request: QueryT, out: ResponseT
     ) -> ResponseT:
         """Returns `out`, or the leader's response if `out` is older than the request allows."""

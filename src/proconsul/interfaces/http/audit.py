@@ -20,7 +20,7 @@ from proconsul.interfaces.http.cross_origin import READS_WITH_EFFECTS
 from proconsul.interfaces.http.query import ApiRequest
 from proconsul.net.http import Request, Response
 from proconsul.rpc import methods
-from proconsul.rpc.table import Method, RequestT, ResponseT
+from proconsul.rpc.table import Method
 from proconsul.util.address import host_port
 from proconsul.util.redact import HIDDEN
 
@@ -128,7 +128,7 @@ class HttpAudit:
         event.request = _describe(req)
         self._log.record(event)
 
-    def _intercept(
+    def _intercept[RequestT, ResponseT](
         self, method: Method[RequestT, ResponseT], request: RequestT
     ) -> Coroutine[Any, Any, ResponseT]:
         event = _current.get()
@@ -139,14 +139,14 @@ class HttpAudit:
         event.is_routine |= method.is_read
         return self._observe(event, method, request)
 
-    async def _observe_read(
+    async def _observe_read[RequestT, ResponseT](
         self, event: AuditEvent, method: Method[RequestT, ResponseT], request: RequestT
     ) -> ResponseT:
         response = await self._rpc(method, request)
         self._calls.note_secrets(event, method, request, response)
         return response
 
-    async def _observe(
+    async def _observe[RequestT, ResponseT](
         self, event: AuditEvent, method: Method[RequestT, ResponseT], request: RequestT
     ) -> ResponseT:
         self._calls.note_request(event, method, request)

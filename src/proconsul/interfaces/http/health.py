@@ -9,7 +9,12 @@ from proconsul.domain.catalog.types import (
 )
 from proconsul.domain.codec.json_view import View, json_view
 from proconsul.domain.errors import MissingPermissionError
-from proconsul.domain.options import ChecksInStateRequest, DCSpecificRequest, ServiceSpecificRequest
+from proconsul.domain.options import (
+    ChecksInStateRequest,
+    DCSpecificRequest,
+    QueryOptions,
+    ServiceSpecificRequest,
+)
 from proconsul.interfaces.http.api import HandlerResult, HttpApi
 from proconsul.interfaces.http.catalog import node_request, service_request
 from proconsul.interfaces.http.errors import bad_request
@@ -20,7 +25,7 @@ from proconsul.interfaces.http.wan_view import view_of_rows
 from proconsul.net.http import Response
 from proconsul.reads.agent_cache.types import HEALTH_SERVICES
 from proconsul.rpc import methods
-from proconsul.rpc.table import Method, QueryT
+from proconsul.rpc.table import Method
 from proconsul.util.gobool import parse_bool
 
 
@@ -47,7 +52,7 @@ def state(api: HttpApi, req: ApiRequest) -> HandlerResult:
     return _checks(api, req, methods.HEALTH_CHECKS_IN_STATE, request)
 
 
-def _checks(
+def _checks[QueryT: QueryOptions](
     api: HttpApi, req: ApiRequest, method: Method[QueryT, IndexedHealthChecks], request: QueryT
 ) -> HandlerResult:
     def render(out: IndexedHealthChecks) -> Response:

@@ -7,7 +7,7 @@ from msgspec.structs import replace
 
 from proconsul.domain.codec.json_view import json_view
 from proconsul.domain.errors import QueryNotFoundError
-from proconsul.domain.options import DCSpecificRequest, QuerySource
+from proconsul.domain.options import DCSpecificRequest, QueryMeta, QueryOptions, QuerySource
 from proconsul.domain.queries import types as q
 from proconsul.interfaces.http.api import HandlerResult, HttpApi, complete
 from proconsul.interfaces.http.catalog import decode_body
@@ -21,7 +21,7 @@ from proconsul.interfaces.http.wan_view import view_for
 from proconsul.net.http import Response
 from proconsul.reads.agent_cache.types import PREPARED_QUERY
 from proconsul.rpc import methods
-from proconsul.rpc.table import Method, QueryT, ResultT
+from proconsul.rpc.table import Method
 from proconsul.util.gobool import parse_bool
 from proconsul.util.goquote import go_quote
 
@@ -111,7 +111,9 @@ async def explain(api: HttpApi, req: ApiRequest) -> Response:
     return api.json(req, body, api.meta(out, request))
 
 
-async def _query(api: HttpApi, method: Method[QueryT, ResultT], request: QueryT) -> ResultT:
+async def _query[QueryT: QueryOptions, ResultT: QueryMeta](
+    api: HttpApi, method: Method[QueryT, ResultT], request: QueryT
+) -> ResultT:
     try:
         return await api.within_max_stale(method, request, await api.agent.rpc(method, request))
     except QueryNotFoundError as error:

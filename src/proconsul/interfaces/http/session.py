@@ -24,7 +24,7 @@ from proconsul.domain.kv.session import (
     SessionSpecificRequest,
 )
 from proconsul.domain.mesh.config_entries.datacenter_group import not_a_datacenter
-from proconsul.domain.options import NodeSpecificRequest, ServiceSpecificRequest
+from proconsul.domain.options import NodeSpecificRequest, QueryOptions, ServiceSpecificRequest
 from proconsul.interfaces.http.api import HandlerResult, HttpApi
 from proconsul.interfaces.http.errors import HttpError, bad_request, decode_errors
 from proconsul.interfaces.http.json_body import Rows
@@ -33,7 +33,7 @@ from proconsul.interfaces.http.query import ApiRequest
 from proconsul.interfaces.http.shapes.common import WrittenID
 from proconsul.net.http import Response
 from proconsul.rpc import methods
-from proconsul.rpc.table import Method, QueryT
+from proconsul.rpc.table import Method
 from proconsul.util.unsupported import explain_field
 
 LOCK_DELAY_NS = 15_000_000_000
@@ -162,7 +162,7 @@ def node(api: HttpApi, req: ApiRequest) -> HandlerResult:
     return _listed(api, req, methods.SESSION_NODE_SESSIONS, request)
 
 
-def _listed(
+def _listed[QueryT: QueryOptions](
     api: HttpApi, req: ApiRequest, method: Method[QueryT, IndexedSessions], request: QueryT
 ) -> HandlerResult:
     def render(out: IndexedSessions) -> Response:

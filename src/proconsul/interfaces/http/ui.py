@@ -18,6 +18,7 @@ from proconsul.domain.mesh.gateways import GatewayService, ServiceInfo
 from proconsul.domain.options import (
     DCSpecificRequest,
     NodeSpecificRequest,
+    QueryOptions,
     ServiceDumpRequest,
     ServiceSpecificRequest,
 )
@@ -29,7 +30,7 @@ from proconsul.interfaces.http.shapes.overviews import ConsoleInfo
 from proconsul.net.http import Response
 from proconsul.rpc import methods
 from proconsul.rpc.blocking import wait_s
-from proconsul.rpc.table import Method, QueryT, ResponseT
+from proconsul.rpc.table import Method
 from proconsul.runtime.scheduler import run_steps
 from proconsul.runtime.workers import load
 from proconsul.settings.limits import BlockingLimits
@@ -148,7 +149,7 @@ def _addresses(api: HttpApi, behind: GatewayService, datacenter: str) -> list[st
     return [f"{host}:{behind.port}" for host in hosts]
 
 
-async def query_any_server(
+async def query_any_server[QueryT: QueryOptions, ResponseT](
     api: HttpApi, method: Method[QueryT, ResponseT], request: QueryT
 ) -> ResponseT:
     """Makes the call, and repeats it as a stale read if there is no leader."""

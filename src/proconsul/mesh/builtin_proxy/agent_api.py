@@ -4,7 +4,7 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable
 from contextlib import aclosing
-from typing import NoReturn, TypeVar
+from typing import NoReturn
 
 from proconsul.client import ApiCall, ApiError, AsyncClient, NoResponseError
 from proconsul.domain.errors import AclNotFoundError, PermissionDeniedError, UncheckedTokenError
@@ -15,7 +15,6 @@ from proconsul.util.errors import ProconsulError
 
 log = logging.getLogger("proconsul.proxy")
 
-T = TypeVar("T")
 
 REQUESTS_MAX = 16
 """Further requests wait, because an agent limits the connections of each client."""
@@ -41,7 +40,7 @@ class AgentApi:
         """False if the requests use the agent's default token."""
         return bool(self._client.settings.token)
 
-    async def execute(self, call: ApiCall[T]) -> T:
+    async def execute[T](self, call: ApiCall[T]) -> T:
         """Returns the result of a short request. Raises `ApiError`."""
         try:
             async with asyncio.timeout(REQUEST_S), self._places:
@@ -50,7 +49,7 @@ class AgentApi:
             address = self._client.settings.address
             raise NoResponseError(f"the agent at {address} does not answer") from None
 
-    async def execute_as(self, secret: str, call: ApiCall[T]) -> T:
+    async def execute_as[T](self, secret: str, call: ApiCall[T]) -> T:
         """Does the same with another token."""
         return await AgentApi(self._client.using(token=secret)).execute(call)
 
@@ -60,7 +59,7 @@ class AgentApi:
         for watch in self._watches:
             watch.shorten(0.0)
 
-    async def follow(
+    async def follow[T](
         self,
         call: ApiCall[T],
         changed: Callable[[T], Awaitable[None]],

@@ -5,7 +5,7 @@ import logging
 import random
 from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 from proconsul.client import ApiError, calls
 from proconsul.mesh.builtin_proxy.admission import AdmissionWait
@@ -21,7 +21,6 @@ from proconsul.util.command_errors import CommandError
 
 log = logging.getLogger("proconsul.proxy.upstream")
 
-T = TypeVar("T")
 
 ATTEMPTS_MAX = 3
 """For each target."""
@@ -80,7 +79,7 @@ class MeshDialer:
         to_target = partial(self._routes.to_target, is_pinned=callee.is_pinned)
         return {target.id: partial(to_target, target) for target in targets}
 
-    async def _fresh_or_last(self, key: str, look_up: Callable[[], Awaitable[T]]) -> T:
+    async def _fresh_or_last[T](self, key: str, look_up: Callable[[], Awaitable[T]]) -> T:
         try:
             self._last[key] = await look_up()
         except CommandError as error:

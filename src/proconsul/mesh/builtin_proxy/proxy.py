@@ -4,7 +4,6 @@ import logging
 from collections.abc import Awaitable, Callable
 from dataclasses import replace
 from functools import partial
-from typing import TypeVar
 
 from proconsul.client import ApiCall, ApiError, calls
 from proconsul.client.call import required
@@ -27,7 +26,6 @@ from proconsul.util.command_errors import CommandError
 
 log = logging.getLogger("proconsul.proxy")
 
-T = TypeVar("T")
 
 _IGNORED = "the built-in proxy ignores %s: use `connect envoy` instead"
 
@@ -54,7 +52,7 @@ class Proxy:
     async def start(self, scope: TaskScope) -> None:
         """Listens as soon as certificates and intentions are known. Raises `CommandError`."""
 
-        def follow(call: ApiCall[T], changed: Callable[[T], Awaitable[None]]) -> None:
+        def follow[T](call: ApiCall[T], changed: Callable[[T], Awaitable[None]]) -> None:
             _ = scope.supervise(call.path, partial(self._agent.follow, call, changed))
 
         config = self._first

@@ -14,7 +14,7 @@ own.
 import asyncio
 import re
 from collections.abc import Sequence
-from typing import NamedTuple, Protocol, Self, TypeVar
+from typing import NamedTuple, Protocol, Self
 
 from proconsul.client import ApiCall, ApiError, calls
 from proconsul.client.models import DiscoveryTarget, MeshGatewayConfig, ServiceEntry
@@ -22,8 +22,6 @@ from proconsul.mesh.builtin_proxy.certificates import Certificates
 from proconsul.util.address import Address
 from proconsul.util.command_errors import CommandError
 lazy from proconsul.mesh.builtin_proxy.query_gateways import check_selection
-
-T = TypeVar("T")
 
 GATEWAY_KIND = "mesh-gateway"
 """Also the usual name of that service."""
@@ -36,7 +34,7 @@ _GATEWAY_NAMES_MAX = 8
 class AgentRequests(Protocol):
     """The local agent."""
 
-    async def execute(self, call: ApiCall[T]) -> T:
+    async def execute[T](self, call: ApiCall[T]) -> T:
         """Returns the result of a short request. Raises `ApiError`."""
 
 

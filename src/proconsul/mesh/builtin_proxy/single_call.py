@@ -8,7 +8,6 @@ import asyncio
 import os
 from collections.abc import Callable
 from contextlib import suppress
-from typing import TypeVar
 
 from proconsul.client import ApiCall, ApiError, Client, ConnectionSettings, calls, models
 from proconsul.domain.diagnosis.call_outcomes import CallOutcome
@@ -34,8 +33,6 @@ from proconsul.util.refusal import Refusal
 lazy from proconsul.domain.mesh.caller_sites import CallerSite
 lazy from proconsul.mesh.builtin_proxy.inbound import as_stored
 
-T = TypeVar("T")
-
 REQUEST_S = 30.0
 DIAGNOSIS_S = 3.0
 SILENCE_S = 3.0
@@ -50,11 +47,11 @@ class _Agent:
     def __init__(self, client: Client) -> None:
         self._client = client
 
-    async def execute(self, call: ApiCall[T]) -> T:
+    async def execute[T](self, call: ApiCall[T]) -> T:
         # Each request has its own thread, so one that has timed out delays no other.
         return await WorkerPool("agent").run(self._client.execute, call)
 
-    async def execute_as(self, secret: str, call: ApiCall[T]) -> T:
+    async def execute_as[T](self, secret: str, call: ApiCall[T]) -> T:
         return await _Agent(self._client.using(token=secret)).execute(call)
 
 

@@ -16,7 +16,7 @@ from proconsul.rpc.caller import RpcCaller
 from proconsul.rpc.errors import TransportError
 from proconsul.rpc.grpc.call import GrpcCall, GrpcError, Status
 from proconsul.rpc.grpc.service import GrpcMethod
-from proconsul.rpc.table import Method, RequestT, ResponseT
+from proconsul.rpc.table import Method
 from proconsul.runtime.clients import BusyError, caller, client, counted
 from proconsul.server.context import ServerContext
 from proconsul.server.routes import ServerRoutes
@@ -86,7 +86,7 @@ class PublicCalls:
             raise errors.NoPathToDatacenterError("the token cannot be checked without the primary")
         return authorizer
 
-    async def rpc(
+    async def rpc[RequestT, ResponseT](
         self, call: GrpcCall, method: Method[RequestT, ResponseT], request: RequestT
     ) -> ResponseT:
         """Makes an RPC for the caller, and records it. Raises `ProconsulError`."""

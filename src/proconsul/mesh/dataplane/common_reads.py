@@ -18,7 +18,7 @@ from proconsul.mesh.proxycfg import fetch, imports, links
 from proconsul.mesh.proxycfg.mesh_instances import mesh_instances
 from proconsul.mesh.proxycfg.queries import CommonReads, QueryKey
 from proconsul.rpc.forward import Forwarder, Forwarding
-from proconsul.rpc.table import Method, RequestT, ResponseT
+from proconsul.rpc.table import Method
 from proconsul.util.errors import ProconsulError
 
 _CATALOG_RULES = PolicyRules(
@@ -48,7 +48,7 @@ def common_reads(datacenter: str, server: Forwarding, forwarder: Forwarder) -> C
     """Returns the shared reads of a server in `datacenter`."""
     reader = Authorizer(_CATALOG_RULES, default_allow=False)
 
-    def call(
+    def call[RequestT, ResponseT](
         method: Method[RequestT, ResponseT], request: RequestT
     ) -> Coroutine[Any, Any, ResponseT]:
         if getattr(request, method.datacenter_field) == datacenter:

@@ -9,7 +9,7 @@ One change often concerns many proxies of an agent. They share the parts that ha
 
 from collections.abc import Callable, Hashable, Iterable
 from dataclasses import dataclass
-from typing import Any, TypeAlias, TypeVar, TypeVarTuple
+from typing import Any, TypeAlias
 from weakref import WeakValueDictionary
 
 from proconsul.mesh.envoy.resources import (
@@ -19,8 +19,6 @@ from proconsul.mesh.envoy.resources import (
     XdsResource,
 )
 
-T = TypeVar("T")
-Arguments = TypeVarTuple("Arguments")
 Part: TypeAlias = Iterable[XdsResource]
 
 
@@ -49,13 +47,15 @@ class Assembly:
         """The resources so far. Of two with the same type and name, the first stays."""
         self.problems: list[str] = []
 
-    def add(self, name: str, make: Callable[[*Arguments], Part], *arguments: *Arguments) -> bool:
+    def add[*Arguments](
+        self, name: str, make: Callable[[*Arguments], Part], *arguments: *Arguments
+    ) -> bool:
         """Adds the resources of `make(*arguments)`, and returns True if there are any."""
         resources = self._cached(name, None, make, arguments, lambda: list(make(*arguments)))
         self.resources += resources or ()
         return bool(resources)
 
-    def share(
+    def share[*Arguments, T](
         self, name: str, key: Hashable, make: Callable[[*Arguments], T], *arguments: *Arguments
     ) -> T | None:
         """Returns `make(*arguments)`, a value from which other parts are made, or None if that fails.
@@ -64,7 +64,7 @@ class Assembly:
         """
         return self._cached(name, key, make, arguments, lambda: make(*arguments))
 
-    def share_group(
+    def share_group[*Arguments](
         self,
         name: str,
         key: Hashable,
@@ -112,7 +112,7 @@ class Assembly:
         self.problems = []
         return result
 
-    def _cached(
+    def _cached[T](
         self,
         name: str,
         key: Hashable,

@@ -8,7 +8,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Hashable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
-from typing import Any, TypeVar, TypeVarTuple
+from typing import Any
 
 from proconsul.mesh.proxycfg.queries import OWN_READER, ProxyQueries, ProxyQuery, QueryKey
 from proconsul.util.steps import Steps
@@ -16,9 +16,6 @@ from proconsul.util.steps import Steps
 RESUME_S_MAX = 10.0
 """How long a running Envoy keeps its configuration while only optional results are missing. The limit lets
 new intentions reach it while another datacenter is down."""
-
-T = TypeVar("T")
-Arguments = TypeVarTuple("Arguments")
 
 
 @dataclass(slots=True)
@@ -106,7 +103,7 @@ class ProxyInputs:
         self.envoy_domain = self.envoy_domain or current
         return self.envoy_domain
 
-    def compute(self, token: str, computation: Steps[T]) -> Steps[T | None]:
+    def compute[T](self, token: str, computation: Steps[T]) -> Steps[T | None]:
         """Runs a computation that uses `get`. Returns None if it missed a result that is still to come."""
         self._token = token
         self._used = set()
@@ -124,7 +121,7 @@ class ProxyInputs:
             del self._listening[key]
         return result
 
-    def get(
+    def get[*Arguments, T](
         self, fetch: Callable[[ProxyQuery, *Arguments], Awaitable[T]], *arguments: *Arguments
     ) -> T | None:
         """Returns the newest result, or None if there is none. The arguments must be hashable."""
@@ -135,7 +132,7 @@ class ProxyInputs:
         )
         return value
 
-    def get_local(
+    def get_local[*Arguments, T](
         self, fetch: Callable[[ProxyQuery, *Arguments], Awaitable[T]], *arguments: *Arguments
     ) -> T | None:
         """Does the same as `get` for a fact about this machine, which all proxies share."""
@@ -150,7 +147,7 @@ class ProxyInputs:
         self.is_token_unknown |= query.is_token_unknown
         return query.value
 
-    def derive(
+    def derive[*Arguments, T](
         self, slot: int, function: Callable[[*Arguments], Steps[T]], *arguments: *Arguments
     ) -> Steps[T]:
         """Returns the result of a pure function. It runs only if the slot last had other arguments."""
@@ -161,7 +158,7 @@ class ProxyInputs:
         self._derived[function, slot] = arguments, value
         return value
 
-    def linger(self, name: str, members: frozenset[T], duration_s: float) -> frozenset[T]:
+    def linger[T](self, name: str, members: frozenset[T], duration_s: float) -> frozenset[T]:
         """Returns `members`, and those of earlier runs that have been missing for less than `duration_s`.
 
         `name` tells the sets of a proxy apart. A restart of the agent forgets them.
@@ -201,7 +198,7 @@ class ProxyInputs:
         self._sections[name] = section.value
         self._is_complete &= was_complete
 
-    def get_section(
+    def get_section[*Arguments, T](
         self,
         name: str,
         fetch: Callable[[ProxyQuery, *Arguments], Awaitable[T]],

@@ -28,11 +28,12 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from proconsul.domain import errors
+from proconsul.domain.options import QueryMeta, QueryOptions
 from proconsul.mesh.ca.leaf import LeafManager
 from proconsul.rpc import methods
 from proconsul.rpc.caller import RpcCaller
 from proconsul.rpc.errors import TransportError
-from proconsul.rpc.table import Method, QueryT, ResponseT, ResultT
+from proconsul.rpc.table import Method
 from proconsul.runtime.backoff import Backoff
 from proconsul.runtime.scheduler import throttle
 from proconsul.runtime.scope import TaskScope
@@ -189,7 +190,9 @@ class ProxyQuery:
                 self._announce()
             self._note_answer()
 
-    async def call(self, method: Method[QueryT, ResponseT], request: QueryT) -> ResponseT:
+    async def call[QueryT: QueryOptions, ResponseT](
+        self, method: Method[QueryT, ResponseT], request: QueryT
+    ) -> ResponseT:
         """Returns the result to a read with the proxy's token. Raises the errors of the call."""
         datacenter = getattr(request, "datacenter", "") or self.datacenter
         # Other datacenters never know a local token, and a prepared query may have a token of its own.
@@ -198,7 +201,7 @@ class ProxyQuery:
         )
         return await self._caller(method, replace(request, datacenter=datacenter, token=self.token))
 
-    async def next(
+    async def next[QueryT: QueryOptions, ResultT: QueryMeta](
         self, method: Method[QueryT, ResultT], request: QueryT, *, allow_stale: bool = True
     ) -> ResultT:
         """Does the same as `call`, but first waits for a change since the last time."""

@@ -18,10 +18,11 @@ from proconsul.domain.mesh.traffic import (
     SampledProxy,
     TrafficRequest,
 )
+from proconsul.domain.options import QueryOptions
 from proconsul.gossip.pool import GossipPool
 from proconsul.mesh.traffic.collector import TrafficCollector
 from proconsul.rpc import methods
-from proconsul.rpc.table import Call, Cost, Empty, Endpoint, QueryT
+from proconsul.rpc.table import Call, Cost, Empty, Endpoint
 from proconsul.runtime.workers import compute
 from proconsul.server.context import ServerContext
 from proconsul.server.subsystem import Subsystem
@@ -43,7 +44,7 @@ def live_traffic(context: ServerContext, lan: GossipPool) -> Subsystem:
     )
 
 
-def _to_leader(request: QueryT) -> QueryT:
+def _to_leader[QueryT: QueryOptions](request: QueryT) -> QueryT:
     """Clears `allow_stale`, because only the leader has the samples."""
     return replace(request, allow_stale=False) if request.allow_stale else request
 

@@ -7,12 +7,10 @@ when the waiting bytes are written.
 import asyncio
 import tempfile
 from collections.abc import AsyncIterator, Callable
-from typing import IO, TypeVar
+from typing import IO
 
 from proconsul.runtime.disk_space import no_space_error, usable_bytes
 from proconsul.runtime.workers import WorkerPool
-
-T = TypeVar("T")
 
 WRITE_BYTES = 256 * 1024
 """How much is written in one call. A smaller body needs no file."""
@@ -44,7 +42,7 @@ class Spools:
         self._open += 1
         return Spool(self, progress)
 
-    def submit(self, work: Callable[[], T]) -> asyncio.Future[T]:
+    def submit[T](self, work: Callable[[], T]) -> asyncio.Future[T]:
         """Runs `work` on the thread of the spools, after all earlier work."""
         return self._worker.run(work)
 

@@ -30,7 +30,6 @@ from proconsul.reads.agent_cache.types import HEALTH_SERVICES, CacheType
 from proconsul.reads.views.health import HealthViews
 from proconsul.rpc.blocking import AHEAD_S
 from proconsul.rpc.caller import RpcCaller
-from proconsul.rpc.table import QueryT, ResponseT
 from proconsul.runtime.backoff import Backoff, RateLimiter
 from proconsul.runtime.clients import client
 from proconsul.runtime.scheduler import throttle
@@ -100,7 +99,7 @@ class Cache:
             for entry in self._entries:
                 entry.limiter = self._limiter()
 
-    async def get(
+    async def get[QueryT: QueryOptions, ResponseT](
         self, kind: CacheType[QueryT, ResponseT], request: QueryT
     ) -> tuple[ResponseT, CacheMeta]:
         """The response to `request`, from memory if it may be. Raises what the servers answered.

@@ -8,7 +8,7 @@ from msgspec import Struct
 
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.rpc import methods
-from proconsul.rpc.table import Method, RequestT, ResponseT
+from proconsul.rpc.table import Method
 
 _DAYS_S = 72 * 3600.0
 

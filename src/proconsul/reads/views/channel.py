@@ -34,7 +34,7 @@ from proconsul.reads.views.view import View, ViewKey
 from proconsul.rpc import methods
 from proconsul.rpc.dialer import HopError
 from proconsul.rpc.routing.cross_dc import CALL_S
-from proconsul.rpc.table import Method, ResponseT
+from proconsul.rpc.table import Method
 from proconsul.runtime.backoff import Backoff
 from proconsul.runtime.budget import ByteBudget
 from proconsul.runtime.scheduler import run_steps
@@ -73,7 +73,7 @@ class ChannelRoute(Protocol):
         """Returns once a server may be dialled, or at the `deadline`."""
         ...
 
-    async def send(
+    async def send[ResponseT](
         self,
         method: Method[s.ChannelRequest, ResponseT],
         request: s.ChannelRequest,

@@ -12,7 +12,7 @@ from proconsul.rpc.admission import decode_response
 from proconsul.rpc.client.pool import ConnectionPool
 from proconsul.rpc.routing.leaderless import is_cut_off, servers_to_skip
 from proconsul.rpc.routing.outcome import may_repeat
-from proconsul.rpc.table import Method, ResponseT
+from proconsul.rpc.table import Method
 from proconsul.util.errors import ProconsulError
 
 
@@ -37,7 +37,7 @@ class ViewRoute:
         """Returns once a server may be dialled, or at the `deadline`."""
         await self._backoff.wait_for_server(deadline)
 
-    async def send(
+    async def send[ResponseT](
         self, method: Method[ChannelRequest, ResponseT], request: ChannelRequest, deadline: float
     ) -> ResponseT:
         """Makes one attempt. Raises `ProconsulError`, also at the `deadline`."""

@@ -24,7 +24,6 @@ See docs/design/branches.md.
 """
 
 from collections.abc import Iterable
-from typing import TypeVar
 
 from msgspec import UNSET
 from msgspec.structs import replace
@@ -40,9 +39,6 @@ from proconsul.util.goquote import go_quote
 lazy from proconsul.domain.federation.token_ledger import TokenLedger
 lazy from proconsul.server.context import ServerContext
 lazy from proconsul.state.acl_queries import AclQueries
-
-GranteeT = TypeVar("GranteeT", t.ACLToken, t.ACLRole)
-ScopedT = TypeVar("ScopedT", t.ACLPolicy, t.ACLServiceIdentity, t.ACLTemplatedPolicy)
 
 
 class BranchAcls:
@@ -128,7 +124,7 @@ class BranchAcls:
                 names.update(*(row.datacenters or () for row in rows or () if row))
         return names
 
-    def _narrowed(self, grantee: GranteeT) -> GranteeT:
+    def _narrowed[GranteeT: (t.ACLToken, t.ACLRole)](self, grantee: GranteeT) -> GranteeT:
         """Returns a token or a role with only the policies and identities that are valid in the branch."""
         links = grantee.policies or ()
         policies = [link for link in links if self.policy(self._rows.stored(POLICIES, link.id))]
@@ -141,7 +137,9 @@ class BranchAcls:
             templated_policies=self._in_scope(grantee.templated_policies or ()) or UNSET,
         )
 
-    def _in_scope(self, rows: Iterable[ScopedT]) -> list[ScopedT]:
+    def _in_scope[ScopedT: (t.ACLPolicy, t.ACLServiceIdentity, t.ACLTemplatedPolicy)](
+        self, rows: Iterable[ScopedT]
+    ) -> list[ScopedT]:
         return [row for row in rows if not row.datacenters or self.branch in row.datacenters]
 
 

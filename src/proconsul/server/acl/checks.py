@@ -18,6 +18,8 @@ from proconsul.domain.acl.types import (
     ROLE_NAME,
     ACLLink,
     ACLNodeIdentity,
+    ACLPolicy,
+    ACLRole,
     ACLServiceIdentity,
     ACLTemplatedPolicy,
     TemplatedPolicies,
@@ -25,7 +27,6 @@ from proconsul.domain.acl.types import (
 from proconsul.domain.catalog.validate import is_uuid
 from proconsul.server.context import new_id
 from proconsul.server.reads import RequestError
-from proconsul.state.acl import Named
 from proconsul.state.acl_queries import AclQueries
 from proconsul.state.errors import StateError
 from proconsul.state.table import Table
@@ -60,7 +61,9 @@ def token_id(rows: AclQueries, given: str, field: str) -> str:
     return given
 
 
-def identified(rows: AclQueries, table: Table[Named], row: Named) -> Named:
+def identified[Named: (ACLPolicy, ACLRole)](
+    rows: AclQueries, table: Table[Named], row: Named
+) -> Named:
     """A new policy or role with an id, or a change of one that exists. Its name must be free."""
     noun = table.noun
     title = table.noun.capitalize()
@@ -105,7 +108,7 @@ def rows_of_token[T](ids: list[str] | None, rows: Mapping[str, T | None]) -> lis
 # --- links
 
 
-def links_by_id(
+def links_by_id[Named: (ACLPolicy, ACLRole)](
     rows: AclQueries,
     table: Table[Named],
     links: list[ACLLink] | None,
@@ -127,7 +130,9 @@ def links_by_id(
     return [ACLLink(row_id) for row_id in ids] or None
 
 
-def _exists(rows: AclQueries, table: Table[Named], row_id: str) -> bool:
+def _exists[Named: (ACLPolicy, ACLRole)](
+    rows: AclQueries, table: Table[Named], row_id: str
+) -> bool:
     try:
         # Only `by_id` reports an invalid ID, but it is too slow for a thousand links.
         return (rows.stored(table, row_id) or rows.by_id(table, row_id).value) is not None

@@ -32,7 +32,6 @@ from proconsul.server.acl.read_only import store_if_linked
 from proconsul.server.acl.system import AclSystem
 from proconsul.server.acl.tokens import Tokens
 from proconsul.server.reads import RequestError, refuse
-from proconsul.state.acl import Named
 from proconsul.state.table import AUTH_METHODS, BINDING_RULES, POLICIES, ROLES, Table
 from proconsul.util.gocase import go_lower
 from proconsul.util.goquote import go_quote
@@ -196,7 +195,9 @@ class Logins:
             return bool(self._links(POLICIES, [bindings.bound_name(rule, identity.variables)]))
         return True
 
-    def _links(self, table: Table[Named], names: list[str]) -> list[t.ACLLink]:
+    def _links[Named: (t.ACLPolicy, t.ACLRole)](
+        self, table: Table[Named], names: list[str]
+    ) -> list[t.ACLLink]:
         """Returns links to those roles or policies that exist."""
         return [
             t.ACLLink(row.id) for name in names if (row := self._rows.stored_by_name(table, name))

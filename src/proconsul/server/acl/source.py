@@ -20,7 +20,6 @@ from proconsul.server import lost_state
 from proconsul.server.context import ServerContext
 from proconsul.server.health.stall import StallMonitor
 from proconsul.settings.acl import AclSettings
-from proconsul.state.acl import Named
 from proconsul.state.store import Store
 from proconsul.state.table import POLICIES, ROLES, TOKENS, Table
 from proconsul.util.defaults import ANONYMOUS_SECRET
@@ -74,7 +73,9 @@ class StoreSource:
     def role(self, role_id: str) -> tuple[bool, ACLRole | None]:
         return self._linked(ROLES, role_id)
 
-    def _linked(self, table: Table[Named], row_id: str) -> tuple[bool, Named | None]:
+    def _linked[Named: (ACLPolicy, ACLRole)](
+        self, table: Table[Named], row_id: str
+    ) -> tuple[bool, Named | None]:
         if self._stall and self._stall.is_behind:
             return False, None
         row = self._store.acl.stored(table, row_id)

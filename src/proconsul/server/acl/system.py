@@ -9,7 +9,7 @@ request is forwarded.
 import logging
 from collections.abc import Callable
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 from msgspec.structs import replace
 
@@ -20,7 +20,7 @@ from proconsul.domain.base import GoStruct
 from proconsul.domain.errors import AclDisabledError
 from proconsul.domain.log.messages import MessageType
 from proconsul.domain.options import QueryMeta, QueryOptions
-from proconsul.rpc.table import Method, ResponseT
+from proconsul.rpc.table import Method
 from proconsul.runtime.scheduler import run_steps
 from proconsul.runtime.workers import compute
 from proconsul.server.acl.validator_cache import ValidatorCache
@@ -30,10 +30,6 @@ from proconsul.state.watch import QueryResult
 from proconsul.util.goquote import go_quote
 from proconsul.util.refusal import Refusal
 from proconsul.util.steps import Steps, map_rows
-
-Request = TypeVar("Request", bound=GoStruct)
-T = TypeVar("T")
-M = TypeVar("M", bound=QueryMeta)
 
 log = logging.getLogger("proconsul.acl")
 
@@ -76,34 +72,36 @@ class AclSystem:
 
     # -- where requests are answered -------------------------------------------------------
 
-    def check(self, request: Request) -> Request:
+    def check[Request: GoStruct](self, request: Request) -> Request:
         """Returns the request as it is. Raises `AclDisabledError` if ACLs are off."""
         if not self.settings.enabled:
             raise AclDisabledError
         return request
 
-    def to_primary(self, request: Request) -> Request:
+    def to_primary[Request: GoStruct](self, request: Request) -> Request:
         """For what only the primary writes."""
         self.check(request)
         return request if self.is_primary else self.moved(request)
 
-    def to_tokens(self, request: Request) -> Request:
+    def to_tokens[Request: GoStruct](self, request: Request) -> Request:
         """For reads of tokens. Agents do not know whether their datacenter has any."""
         self.check(request)
         return request if self.keeps_tokens else self.moved(request)
 
-    def to_logins(self, request: Request) -> Request:
+    def to_logins[Request: GoStruct](self, request: Request) -> Request:
         """For auth methods, which need tokens of this datacenter. Raises `RequestError`."""
         self.check(request)
         if not self.keeps_tokens:
             raise RequestError("Token replication is required for auth methods to function")
         return request
 
-    def moved(self, request: Request) -> Request:
+    def moved[Request: GoStruct](self, request: Request) -> Request:
         """The same request for the primary."""
         return replace(request, **{"datacenter": self.primary_datacenter})
 
-    async def call_primary(self, method: Method[Request, ResponseT], request: Request) -> ResponseT:
+    async def call_primary[Request: GoStruct, ResponseT](
+        self, method: Method[Request, ResponseT], request: Request
+    ) -> ResponseT:
         """The primary's response to a request that turned out to be its business."""
         return await self.context.call_datacenter(
             method, self.primary_datacenter, self.moved(request)
@@ -111,7 +109,7 @@ class AclSystem:
 
     # -- reads -----------------------------------------------------------------------------
 
-    async def listed(
+    async def listed[T, M: QueryMeta](
         self,
         request: QueryOptions,
         rows: Callable[[], Steps[QueryResult[list[T]]]],

@@ -23,11 +23,11 @@ from proconsul.domain.acl import requests as r
 from proconsul.domain.acl.types import ID_SECRET, ACLToken
 from proconsul.domain.errors import DisabledError
 from proconsul.domain.mesh.ca import types as ca
-from proconsul.domain.options import DCSpecificRequest
+from proconsul.domain.options import DCSpecificRequest, QueryOptions
 from proconsul.domain.system_metadata import Record
 from proconsul.rpc import methods
 from proconsul.rpc.caller import RpcCaller
-from proconsul.rpc.table import Method, QueryT, ResponseT
+from proconsul.rpc.table import Method
 from proconsul.runtime.scope import gather_in_order
 from proconsul.state.store import Store
 from proconsul.util.defaults import ANONYMOUS_SECRET
@@ -174,7 +174,7 @@ def _created_ns(token: ACLToken | None) -> int:
     return max(0, token.created_ns) if token else 0
 
 
-async def unless_disabled(
+async def unless_disabled[QueryT: QueryOptions, ResponseT](
     read: RpcCaller, method: Method[QueryT, ResponseT], request: QueryT
 ) -> ResponseT | None:
     """Returns the response, or None if the primary has the mesh or ACLs switched off."""

@@ -11,7 +11,7 @@ import logging
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager
 from functools import partial
-from typing import NamedTuple, Protocol, TypeVar
+from typing import NamedTuple, Protocol
 
 from msgspec import Struct
 
@@ -24,8 +24,6 @@ from proconsul.telemetry.metrics import Metrics
 from proconsul.util.errors import ProconsulError
 from proconsul.util.refusal import Refusal
 from proconsul.util.steps import batched
-
-Rows = TypeVar("Rows")
 
 ROUNDS_PER_S = 10.0
 """On average. Consul has 1, so that it sees a series of changes late."""
@@ -99,7 +97,7 @@ class ReplicationStatus(Struct):
         return None if is_checked else Refusal("the first comparison has not ended yet")
 
 
-class Replica(Protocol[Rows]):
+class Replica[Rows](Protocol):
     """One kind of replicated data: how to read it in the primary and how to write it here."""
 
     async def fetch(self, min_index: int, token: str) -> tuple[int, Rows | None]:
@@ -150,7 +148,7 @@ class RoundProgress:
 class Replicator:
     """Replicates one kind of data. `status` is shown in reports."""
 
-    def __init__(
+    def __init__[Rows](
         self,
         name: str,
         replica: Replica[Rows],
@@ -185,7 +183,7 @@ class Replicator:
         self._conditions: object = None
         """Those with which the last round began."""
 
-    async def run(self, replica: Replica[Rows] | None = None) -> None:
+    async def run[Rows](self, replica: Replica[Rows] | None = None) -> None:
         """Replicates until it is cancelled. Each term of leadership starts with a full comparison.
 
         `replica` replaces the usual one during this run.
@@ -209,7 +207,7 @@ class Replicator:
         finally:
             status.running = False  # the next term may have replaced `self.status`
 
-    async def _round(self, replica: Replica[Rows], token: str) -> None:
+    async def _round[Rows](self, replica: Replica[Rows], token: str) -> None:
         status = self.status
         fetched = None
         conditions = self._source.conditions()
@@ -235,7 +233,7 @@ class Replicator:
             status.remote_index = status.committed_index = index
             self._succeeded()
 
-    async def _fetch(
+    async def _fetch[Rows](
         self, replica: Replica[Rows], token: str, last: int
     ) -> tuple[int, Rows | None] | None:
         """Returns the primary's index and rows, or None if the round has to start again from index 0."""

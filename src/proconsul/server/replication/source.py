@@ -17,7 +17,7 @@ from proconsul.rpc import methods
 from proconsul.rpc.caller import with_options
 from proconsul.rpc.methods.branches import ServerGeneration
 from proconsul.rpc.methods.operator import RaftStatsRequest
-from proconsul.rpc.table import Empty, Method, RequestT, ResponseT
+from proconsul.rpc.table import Empty, Method
 from proconsul.runtime.scope import gather_in_order
 from proconsul.server.replication.fingerprint import (
     FINGERPRINT,
@@ -54,7 +54,9 @@ class Primary:
     def datacenter(self) -> str:
         return self._context.config.identity.primary_datacenter
 
-    async def read(self, method: Method[RequestT, ResponseT], request: RequestT) -> ResponseT:
+    async def read[RequestT, ResponseT](
+        self, method: Method[RequestT, ResponseT], request: RequestT
+    ) -> ResponseT:
         """Makes a consistent read. A server that is still catching up would report rows as missing."""
         request = with_options(request, datacenter=self.datacenter, require_consistent=True)
         if self._context.is_branch:

@@ -16,7 +16,7 @@ from proconsul.rpc import methods
 from proconsul.rpc.admission import decode_response
 from proconsul.rpc.dialer import Destination
 from proconsul.rpc.methods.operator import RaftStatsRequest
-from proconsul.rpc.table import Method, ResponseT
+from proconsul.rpc.table import Method
 from proconsul.runtime.scope import run_concurrently
 from proconsul.server.config import ServerConfig
 from proconsul.server.network import ServerNetwork
@@ -84,7 +84,7 @@ class ServerPoll:
             servers=tuple(ListedServer(peer, peer) for peer in peers or ()),
         )
 
-    async def _call(
+    async def _call[ResponseT](
         self, to: Destination, method: Method[Any, ResponseT], request: object
     ) -> ResponseT:
         deadline = asyncio.get_running_loop().time() + LAN_TIMEOUT_S

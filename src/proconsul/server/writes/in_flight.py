@@ -23,7 +23,7 @@ from collections.abc import (
 )
 from contextlib import asynccontextmanager
 from itertools import chain
-from typing import Any, TypeVar
+from typing import Any
 from weakref import WeakValueDictionary
 
 from proconsul.domain.catalog.types import (
@@ -39,8 +39,6 @@ from proconsul.runtime.wakeup import Signal
 from proconsul.state.keys import uuid_key
 from proconsul.state.store import Store
 from proconsul.util.gocase import go_lower
-
-T = TypeVar("T")
 
 WAIT_S = 30.0
 """The longest time that a write waits for others to the same rows."""
@@ -95,7 +93,7 @@ class WritesInFlight:
         """Returns True if `doubt` has named `row`, and that write may still be waiting in the log."""
         return row in self._of_row
 
-    async def track(self, rows: frozenset[Hashable], write: Awaitable[T]) -> T:
+    async def track[T](self, rows: frozenset[Hashable], write: Awaitable[T]) -> T:
         """Returns the result of `write`, and marks its rows while it is proposed and applied."""
         for row in rows:
             self._rows[row] = self._rows.get(row, 0) + 1

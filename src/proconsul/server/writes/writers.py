@@ -8,15 +8,11 @@ more time than the server.
 
 import asyncio
 from collections.abc import Awaitable, Callable, Hashable
-from typing import TypeVar
 from weakref import WeakValueDictionary
 
 from proconsul.rpc.table import Call
 from proconsul.runtime.clients import client
 from proconsul.server.writes.in_flight import WritesInFlight
-
-R = TypeVar("R")
-T = TypeVar("T")
 
 # The limits for one client's ordinary writes and, separately, for its slow transactions.
 WRITES_MAX = 64
@@ -32,7 +28,7 @@ class Writers:
         self._slots = WeakValueDictionary[Hashable, asyncio.Semaphore]()
         """An entry lasts as long as a write of its client waits or runs."""
 
-    def with_limit(
+    def with_limit[R, T](
         self,
         write: Callable[[R, Call], Awaitable[T]],
         may_be_long: Callable[[R], bool] | None = None,

@@ -30,7 +30,7 @@ from proconsul.gossip.core.serf import Member, MemberStatus
 from proconsul.rpc import methods
 from proconsul.rpc.caller import with_options
 from proconsul.rpc.dialer import Destination
-from proconsul.rpc.table import Call, Method, RequestT, ResponseT
+from proconsul.rpc.table import Call, Method
 from proconsul.runtime.scope import gather_in_order, run_concurrently
 from proconsul.server.context import ServerContext
 from proconsul.server.peers.gossip import ServerGossip
@@ -418,7 +418,9 @@ async def _try_token(context: ServerContext, target: str) -> _TokenFault | None:
     if not (token := context.config.replication_token()):
         return _TokenFault("it has no replication token")
 
-    async def read(method: Method[RequestT, ResponseT], request: RequestT) -> ResponseT:
+    async def read[RequestT, ResponseT](
+        method: Method[RequestT, ResponseT], request: RequestT
+    ) -> ResponseT:
         return await context.call(method, with_options(request, datacenter=target))
 
     needed = [ACLAuthorizationRequest(resource, "", "write") for resource in ("acl", "operator")]

@@ -24,7 +24,7 @@ from proconsul.federation.primary.removal.enforcement import logins_of, purge, p
 from proconsul.federation.primary.removal.exposures import exposures, listed_by
 from proconsul.gossip.core.serf import MemberStatus
 from proconsul.rpc import methods
-from proconsul.rpc.table import Call, Cost, Endpoint, Method, RequestT, ResponseT
+from proconsul.rpc.table import Call, Cost, Endpoint, Method
 from proconsul.runtime.scope import run_concurrently
 from proconsul.runtime.workers import compute
 from proconsul.server.context import ServerContext
@@ -209,7 +209,7 @@ class _Removals:
         unseen = self._datacenters() - {server.datacenter for server in servers.values()}
         return tuple(sorted((remaining | unseen) - {target, *confirmed}))
 
-    async def _query_others(
+    async def _query_others[RequestT, ResponseT](
         self, unasked: Container[str], method: Method[RequestT, ResponseT], request: RequestT
     ) -> dict[str, ResponseT]:
         """Returns the responses of the servers of other datacenters, without those that failed."""

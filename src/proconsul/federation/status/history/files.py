@@ -8,7 +8,6 @@ from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
-from typing import TypeVar
 
 from proconsul.domain.golang.json import to_json
 from proconsul.runtime import atomic_file
@@ -17,7 +16,6 @@ from proconsul.runtime.journaled_file import JournaledFile
 
 log = logging.getLogger("proconsul.federation")
 
-R = TypeVar("R")
 
 RETRY_S = 60.0
 
@@ -110,7 +108,7 @@ class _Attempts:
         """Returns True for `RETRY_S` after a write has failed."""
         return asyncio.get_running_loop().time() - self._failed_at < RETRY_S
 
-    async def read(self, call: Callable[[], R]) -> R | None:
+    async def read[R](self, call: Callable[[], R]) -> R | None:
         try:
             return await asyncio.to_thread(call)
         except OSError as error:

@@ -25,7 +25,7 @@ from proconsul.net.http import Response
 from proconsul.net.http.message import text_response
 from proconsul.rpc import methods
 from proconsul.rpc.from_branch.rules import misdirected_write
-from proconsul.rpc.table import Method, RequestT, ResponseT
+from proconsul.rpc.table import Method
 from proconsul.runtime.workers import compute
 from proconsul.util.errors import ProconsulError
 lazy from proconsul.domain.acl.translate import translate_legacy_rules
@@ -42,7 +42,7 @@ async def decoded[R](api: HttpApi, read: Callable[[bytes], R], req: ApiRequest, 
         return await api.decode(read, req.request.body)
 
 
-async def call_acl(
+async def call_acl[RequestT, ResponseT](
     api: HttpApi, method: Method[RequestT, ResponseT], request: RequestT
 ) -> ResponseT:
     """Makes the RPC of a query. Its errors carry the headers of a query, too."""

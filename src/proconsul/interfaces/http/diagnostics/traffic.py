@@ -14,7 +14,7 @@ from proconsul.interfaces.http.json_body import report_as_rows
 from proconsul.interfaces.http.query import ApiRequest
 from proconsul.net.http import Response
 from proconsul.rpc import methods
-from proconsul.rpc.table import Method, ResponseT
+from proconsul.rpc.table import Method
 from proconsul.runtime.workers import compute
 from proconsul.telemetry.metrics import PROMETHEUS_CONTENT_TYPE
 
@@ -70,7 +70,7 @@ async def _authorize(api: HttpApi, req: ApiRequest) -> Authorizer:
     return authorizer
 
 
-async def _ask_leader(
+async def _ask_leader[ResponseT](
     client: InventoryClient, method: Method[TrafficRequest, ResponseT], datacenter: str
 ) -> ResponseT:
     if datacenter in client.leaderless:  # its servers would hold the request for seconds

@@ -8,7 +8,7 @@ import asyncio
 from collections.abc import Callable
 from datetime import datetime, timedelta
 from functools import partial
-from typing import Any, TypeVar, cast, override
+from typing import Any, cast, override
 
 from acme import challenges, crypto_util, errors, messages
 from acme.client import ClientNetwork, ClientV2
@@ -29,8 +29,6 @@ from proconsul.runtime.scope import TaskScope
 from proconsul.runtime.workers import WorkerPool
 from proconsul.util.printable import plain_name, plain_text
 from proconsul.util.provider_errors import QUOTED_CHARS_MAX, quoted
-
-T = TypeVar("T")
 
 ORDER_S = 300.0
 """An order of 100 names takes over 300 requests."""
@@ -99,7 +97,7 @@ class AcmeClient:
         time, _ = await self._converse(lambda client: client.renewal_time(chain_pem.encode()))
         return time.timestamp() if time else None
 
-    async def _converse(self, conversation: Callable[[ClientV2], T]) -> T:
+    async def _converse[T](self, conversation: Callable[[ClientV2], T]) -> T:
         try:
             tls = trusting(self._entry.ca_bundle)
         except ValueError as error:

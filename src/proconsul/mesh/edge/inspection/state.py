@@ -2,7 +2,6 @@
 
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
-from typing import TypeVar
 
 from msgspec.structs import replace
 
@@ -31,8 +30,6 @@ from proconsul.domain.mesh.requests import ServiceConfigRequest
 from proconsul.pki.certificates import CertificateError
 from proconsul.pki.public_certificates import describe_certificate
 from proconsul.util.gocase import go_lower
-
-E = TypeVar("E", bound=ConfigEntry)
 
 
 class BoundEdge:
@@ -74,11 +71,11 @@ class BoundEdge:
     def find(self, kind: str, name: str) -> ConfigEntry | None:
         return self._entries.get((kind, go_lower(name)))
 
-    def get(self, entry_type: type[E], name: str) -> E | None:
+    def get[E: ConfigEntry](self, entry_type: type[E], name: str) -> E | None:
         entry = self.find(entry_type.KIND, name)
         return entry if isinstance(entry, entry_type) else None
 
-    def all(self, entry_type: type[E]) -> list[E]:
+    def all[E: ConfigEntry](self, entry_type: type[E]) -> list[E]:
         return [entry for entry in self._entries.values() if isinstance(entry, entry_type)]
 
     def listeners(self, gateway: str) -> Sequence[ListenerBinding]:
