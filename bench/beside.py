@@ -86,7 +86,7 @@ class Running:
         return int(status.split(f"{field}:")[1].split()[0]) / 1024
 
 
-Load = Callable[[str, Running], float]
+type Load = Callable[[str, Running], float]
 """Loads the agent of the program of that name; requests a second."""
 
 

@@ -42,7 +42,7 @@ WATCHES = 100
 KEYS = 1000
 """Few enough for the caches to fill in the first period."""
 
-Usage = tuple[float, float]
+type Usage = tuple[float, float]
 """Memory in MiB, and file descriptors."""
 
 
@@ -146,7 +146,7 @@ async def fill_token_caches(agents: Datacenter) -> None:
     await asyncio.gather(*(use_tokens() for _ in range(50)))
 
 
-Action = Callable[[Datacenter], Awaitable[None]]
+type Action = Callable[[Datacenter], Awaitable[None]]
 ACTIONS: list[tuple[str, Action, float]] = [
     ("reads", read, 0.1),
     ("writes", write, 0.5),

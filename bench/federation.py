@@ -48,7 +48,7 @@ ROWS: dict[str, tuple[str, str, bool]] = {
 }
 """Key -> (what, goal, whether more is better)."""
 
-Figures = dict[str, float]
+type Figures = dict[str, float]
 
 
 def main() -> int:

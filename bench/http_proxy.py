@@ -33,7 +33,7 @@ FILES_PORT = 8080
 UPSTREAM_PORT = 5000
 CHUNK = bytes(1 << 20)
 CALLS = 30
-Connect = Callable[[], socket.socket]
+type Connect = Callable[[], socket.socket]
 
 
 class Files(socketserver.StreamRequestHandler):

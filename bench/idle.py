@@ -45,7 +45,7 @@ SETTLING_MINUTES = 6
 """By then gossip has slowed down, and most connections of the start have closed."""
 MONTH_S = 30 * 86400
 
-Rates = dict[str, tuple[float, float]]
+type Rates = dict[str, tuple[float, float]]
 """By site: the GB a month during the second minute, and later."""
 
 

@@ -38,7 +38,7 @@ TRANSFER_S = 25.0
 CHUNK = bytes(1 << 16)
 ENDLESS_BYTES = 1 << 40
 _FAILED = OSError, EOFError
-Stream = tuple[asyncio.StreamReader, asyncio.StreamWriter]
+type Stream = tuple[asyncio.StreamReader, asyncio.StreamWriter]
 
 
 @dataclass(frozen=True)

@@ -33,7 +33,7 @@ LOCAL_PORT = 9001
 STATIC_PORT = 9100
 SERVER_NAME = "api.dc2"
 ENVOY_FLAGS = ("--concurrency", "1", "-l", "error")
-Json = dict[str, Any]
+type Json = dict[str, Any]
 
 
 def _typed(kind: str, **fields: object) -> Json:

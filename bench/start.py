@@ -9,7 +9,7 @@ from proconsul.dev.waiting import equals, until
 
 HOST = "127.63.1.1"
 PAUSE_S = 0.005
-Cost = tuple[float, float]
+type Cost = tuple[float, float]
 """Elapsed time and CPU time, in seconds."""
 
 

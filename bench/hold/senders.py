@@ -71,7 +71,7 @@ class Target:
         return int(response.lower().partition(b"x-consul-index:")[2].split()[0])
 
 
-Send = Callable[[Target], str]
+type Send = Callable[[Target], str]
 """Sends a scenario's requests to the target and describes the responses."""
 
 

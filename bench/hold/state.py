@@ -7,7 +7,6 @@ from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from functools import partial
-from typing import TypeAlias
 
 from bench.hold.cluster import IDLE_S, MASTER, Cluster
 from proconsul.dev.waiting import until
@@ -27,7 +26,7 @@ MANAGER = "management"
 BYSTANDER = "bystander"
 """May read everything, and write sessions and its own keys."""
 OWN_KEYS = "own/"
-Tokens: TypeAlias = dict[str, str]
+type Tokens = dict[str, str]
 """Secrets by caller."""
 _WRITERS = 4
 _START_S = 60.0

@@ -49,7 +49,7 @@ class Sample:
     """The CPU time of a command or a client, which the step adds."""
 
 
-Step = Callable[[Sample], bytes]
+type Step = Callable[[Sample], bytes]
 """Does something at the sample's server, and returns the response."""
 
 

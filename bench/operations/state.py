@@ -27,7 +27,7 @@ _RULES = "\n".join(
         'service_prefix "" { policy = "write", intentions = "write" }',
     ]
 )
-Write = tuple[str, str, object]
+type Write = tuple[str, str, object]
 """A method, a path and a body."""
 
 

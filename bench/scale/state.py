@@ -30,9 +30,9 @@ _VALUE = base64.b64encode(b"1234567890" * 10).decode()
 _GROUP = 10
 """Keys per folder, instances per node, and instances per service other than `web`."""
 
-Operations = Callable[[int, int], Iterator[dict[str, object]]]
+type Operations = Callable[[int, int], Iterator[dict[str, object]]]
 """(number, version) -> the operations that write this version of a key or an instance."""
-Read = tuple[str, Callable[[int], str]]
+type Read = tuple[str, Callable[[int], str]]
 """A label, and a function from the number of a key or an instance to a path that reads it."""
 
 

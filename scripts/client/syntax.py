@@ -4,7 +4,7 @@ import keyword
 import textwrap
 from typing import Any
 
-Json = dict[str, Any]
+type Json = dict[str, Any]
 
 _SCALARS = {"string": "str", "integer": "int", "number": "float", "boolean": "bool", "null": "None"}
 _LINE_CHARS = 100

@@ -23,7 +23,7 @@ from tests.support.tiers import REAL_PROCESSES
 
 DIRECTORY = Path("build/test-all")
 JOURNAL = DIRECTORY / "results.jsonl"
-Phase = Mapping[Lane, Sequence[Batch]]
+type Phase = Mapping[Lane, Sequence[Batch]]
 
 
 def main(options: argparse.Namespace, selection: Sequence[str]) -> int:

@@ -69,7 +69,7 @@ class Duration(NamedTuple):
     """It is "measured" for the results of a run, "guess" for a file without a row, or "skipped"."""
 
 
-Durations = Mapping[tuple[str, Lane], Duration]
+type Durations = Mapping[tuple[str, Lane], Duration]
 _UNKNOWN = {
     Lane.QUICK: Duration(1, 0.05, 0.03, "guess"),
     Lane.WAITING: Duration(1, 30, 10, "guess"),

@@ -19,7 +19,7 @@ from scripts.tiers.processes import (
 )
 from tests.support.tiers import REAL_PROCESSES
 
-Stage = Sequence[Queue]
+type Stage = Sequence[Queue]
 """The queues of a stage run concurrently. The next stage starts when all have ended."""
 
 IN_TEST = "not ci and not nightly"

@@ -1,10 +1,10 @@
 """HTTP requests that make a client agent call the RPCs of its servers."""
 
-from typing import Any, TypeAlias
+from typing import Any
 
 from tests.current.roles_support import fixed_id
 
-Step: TypeAlias = tuple[str, str, Any]
+type Step = tuple[str, str, Any]
 """The method, the path after /v1/, and the body."""
 
 ACCESSOR = fixed_id("accessor")

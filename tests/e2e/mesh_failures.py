@@ -196,7 +196,7 @@ def _dropped(drop: Callable[..., None], *hosts: Host) -> Iterator[None]:
         yield
 
 
-Failure = contextlib.AbstractContextManager[None]
+type Failure = contextlib.AbstractContextManager[None]
 
 
 def dead_gateway(services: Services) -> Failure:

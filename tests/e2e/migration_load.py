@@ -33,7 +33,7 @@ DNS_TIMEOUT_S = 5.0
 """What resolvers wait."""
 SERVICE = "db"
 
-Request = Callable[[int], Awaitable[None]]
+type Request = Callable[[int], Awaitable[None]]
 """Makes the request with this number, counted from 1. Raises OSError if it fails."""
 
 

@@ -18,7 +18,7 @@ from proconsul.testing.worlds import Host, NetnsNetwork, World
 from tests.e2e.e2e_support import command, settles
 
 CALL_INTERVAL_S = 0.1
-Route = tuple[Instance, str]
+type Route = tuple[Instance, str]
 
 
 class CallingMesh(Mesh):

@@ -31,7 +31,7 @@ _ANY_HOST = "consul_(.+_)?"
 _OF_SAMPLES = re.compile(r"_(sum|count)$")
 _LITERAL = re.compile(r"\bconsul\.[\w.-]+")
 
-Series = dict[str, list[str]]
+type Series = dict[str, list[str]]
 """Values by series, as `promtool test rules` wants them; `_` where there was none."""
 
 

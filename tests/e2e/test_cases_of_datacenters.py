@@ -18,7 +18,7 @@ from tests.e2e.mesh_cases import CENTRAL, Case, assert_served_by, connections, h
 pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.ci]
 
 NAMES = ("primary", "secondary")
-Gateways = dict[str, EnvoyAdmin]
+type Gateways = dict[str, EnvoyAdmin]
 in_both_worlds = pytest.mark.parametrize("federation", ["routed", "isolated"])
 
 

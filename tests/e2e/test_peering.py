@@ -26,7 +26,7 @@ from tests.e2e.transparent_deployment import REFUSED, curl, redirect_traffic
 
 pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.timeout(900), pytest.mark.nightly]
 
-Sides = tuple[PeeringSide, PeeringSide]
+type Sides = tuple[PeeringSide, PeeringSide]
 
 
 @pytest.fixture(scope="module")

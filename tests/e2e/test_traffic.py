@@ -37,7 +37,7 @@ CALLS = {
     ("ledger", "virginia"): {},
 }
 """The calls per second of each service. A payment takes 120 ms, and search runs only in frankfurt."""
-Shop = dict[tuple[str, str], Instance]
+type Shop = dict[tuple[str, str], Instance]
 
 
 def start_shop(mesh: Mesh) -> Shop:

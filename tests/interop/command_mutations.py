@@ -18,7 +18,7 @@ from proconsul.wire.gotime import encode_time
 from proconsul.wire.msgpack import pack
 from tests.interop.command_samples import ID, OTHER_ID, Sample
 
-Path = tuple[str | int, ...]
+type Path = tuple[str | int, ...]
 _ANY_TYPE: tuple[Any, ...] = (None, "", "x", 7, True, [], {})
 _NUMBERS = (0, 1, -1, 65536, 1 << 32, (1 << 63) - 1, (1 << 64) - 1, 1.5)
 _FLOATS = (0, -1.0, 0.1, 1e39, float("inf"), float("nan"))

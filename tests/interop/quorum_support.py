@@ -13,7 +13,7 @@ from tests.interop.agent_support import (
     until,
 )
 
-Letters = dict[str, tuple[str, ...]]
+type Letters = dict[str, tuple[str, ...]]
 PROGRAMS: Letters = {"o": OURS, "t": THEIRS}
 
 STATE = (

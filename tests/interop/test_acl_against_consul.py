@@ -17,7 +17,7 @@ from tests.interop.agent_support import OURS, THEIRS, AgentProcess, Agents, need
 
 pytestmark = [*needs_consul, pytest.mark.ci]
 
-Pair = tuple[AgentProcess, AgentProcess]
+type Pair = tuple[AgentProcess, AgentProcess]
 MANAGEMENT = "00000000-0000-0000-0000-000000000001"
 ANONYMOUS = "00000000-0000-0000-0000-000000000002"
 NOBODY = "0b151993-fa8a-3f54-f2ca-aa45dc2b8ff8"
@@ -51,7 +51,7 @@ def empty(both: Pair) -> None:
                 call(agent, "DELETE", f"/v1/acl/{noun}/{row[field]}")
 
 
-Step = tuple[str, str, Any]
+type Step = tuple[str, str, Any]
 
 
 def _puts(target: str, *bodies: Any) -> list[Step]:

@@ -12,7 +12,7 @@ from tests.interop.agent_support import OURS, THEIRS, AgentProcess, Agents, need
 
 pytestmark = [*needs_consul, pytest.mark.ci]
 
-Pair = tuple[AgentProcess, AgentProcess]
+type Pair = tuple[AgentProcess, AgentProcess]
 WEB = 'service "web" { policy = "write" } node "c1" { policy = "read" }'
 
 

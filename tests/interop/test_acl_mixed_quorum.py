@@ -22,7 +22,7 @@ from tests.interop.agent_support import (
 
 pytestmark = [*needs_consul, pytest.mark.ci]
 
-Pair = tuple[AgentProcess, AgentProcess]
+type Pair = tuple[AgentProcess, AgentProcess]
 RULES = 'key_prefix "a/" { policy = "write" }'
 
 

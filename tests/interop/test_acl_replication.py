@@ -14,7 +14,7 @@ from tests.interop.agent_support import OURS, THEIRS, AgentProcess, Agents, need
 
 pytestmark = [*needs_consul, pytest.mark.ci]
 
-Pair = tuple[AgentProcess, AgentProcess]
+type Pair = tuple[AgentProcess, AgentProcess]
 ZERO_TIME = "0001-01-01T00:00:00Z"
 
 

@@ -11,7 +11,7 @@ from tests.interop.agent_support import AgentProcess, both_alone, needs_consul, 
 
 pytestmark = [*needs_consul, pytest.mark.ci]
 HEADERS = ("X-Cache", "Age", "X-Consul-Effective-Consistency")
-Response = tuple[int, dict[str, str | None], bytes]
+type Response = tuple[int, dict[str, str | None], bytes]
 
 
 @pytest.fixture(scope="module")

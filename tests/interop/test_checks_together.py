@@ -26,7 +26,7 @@ from tests.interop.agent_support import (
 )
 
 pytestmark = [*needs_consul, pytest.mark.ci]
-Two = tuple[AgentProcess, AgentProcess]
+type Two = tuple[AgentProcess, AgentProcess]
 
 
 class EchoHandler(http.server.BaseHTTPRequestHandler):

@@ -20,7 +20,7 @@ from tests.support import certs
 
 pytestmark = [*needs_consul, pytest.mark.ci]
 RULES = 'service "web" { policy = "read" } node_prefix "" { policy = "read" }'
-Federation = dict[str, AgentProcess]
+type Federation = dict[str, AgentProcess]
 
 
 @pytest.fixture(scope="module")

@@ -23,7 +23,7 @@ from tests.interop.connect_commands_support import Machine, echo
 from tests.interop.envoy_support import envoy_binary
 
 pytestmark = [pytest.mark.peer, pytest.mark.ci]
-Output = pytest.CaptureFixture[str]
+type Output = pytest.CaptureFixture[str]
 
 ZIPKIN_V2 = """{"http": {"name": "envoy.zipkin", "config": {
   "collector_cluster": "zipkin", "collector_endpoint": "/api/v1/spans", "shared_span_context": false}}}"""

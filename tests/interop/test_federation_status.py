@@ -22,7 +22,7 @@ from tests.support.sni_gateway import SniGateway
 
 pytestmark = [pytest.mark.peer, pytest.mark.ci]
 
-Address = tuple[str, int]
+type Address = tuple[str, int]
 
 
 @pytest.fixture(autouse=True)

@@ -33,7 +33,7 @@ from tests.support.http_fake_agent import FakeAgent
 from tests.support.trees import as_of_1_8
 
 pytestmark = [pytest.mark.peer, pytest.mark.ci]
-Reply = tuple[int, dict[str, str], bytes]
+type Reply = tuple[int, dict[str, str], bytes]
 
 # Headers that both sides must have alike; the rest (Date, ...) says nothing about the API.
 COMPARED = (

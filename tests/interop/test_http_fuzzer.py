@@ -37,7 +37,7 @@ from tests.support.certs import TestAuthority
 _SECONDS = float(os.environ.get("FUZZ_SECONDS", "0")) / 2
 pytestmark = [*needs_consul, pytest.mark.timeout(300 + _SECONDS), pytest.mark.nightly]
 
-Pair = dict[str, AgentProcess]
+type Pair = dict[str, AgentProcess]
 UNCHANGED = ([("a", 0, b"old")], [])
 _MALFORMED = {0, 400, 417, 501, 505}
 """Either fault of a request may be found first. In HTTP/2, Go resets the stream instead of responding."""

@@ -15,7 +15,7 @@ from tests.interop.agent_support import OURS, THEIRS, AgentProcess, Agents, need
 
 pytestmark = [*needs_consul, pytest.mark.nightly]
 
-Request = tuple[str, str, Any]
+type Request = tuple[str, str, Any]
 LONG = "x" * 10_000
 READ = {"policy": "read"}
 

@@ -14,7 +14,7 @@ from tests.support.trees import in_words_of_1_8
 
 pytestmark = [*needs_consul, pytest.mark.ci]
 
-Pair = tuple[AgentProcess, AgentProcess]
+type Pair = tuple[AgentProcess, AgentProcess]
 CONFIG = "/v1/connect/ca/configuration"
 AUTHORIZE = "/v1/agent/connect/authorize"
 _HEADERS = ("Content-Type", "X-Cache")

@@ -28,7 +28,7 @@ from tests.interop.agent_support import (
 from tests.support.trees import as_of_1_8
 
 pytestmark = [*needs_consul, pytest.mark.ci]
-Pair = tuple[AgentProcess, AgentProcess]
+type Pair = tuple[AgentProcess, AgentProcess]
 
 CONFIG = "/v1/config"
 IXN = "/v1/connect/intentions"

@@ -21,7 +21,7 @@ from tests.support.previous_build import extract_previous, write_following
 
 pytestmark = [pytest.mark.peer, pytest.mark.ci]
 
-Build = tuple[str, ...]
+type Build = tuple[str, ...]
 ENTRY = "/v1/config/terminating-gateway/edge"
 PLAIN = {"Kind": "terminating-gateway", "Name": "edge", "Services": [{"Name": "db"}]}
 NEWER = PLAIN | {"Services": [{"Name": "db", "Steward": "ann"}]}

@@ -36,7 +36,7 @@ from tests.support.previous_build import extract_previous
 
 pytestmark = [*needs_consul, pytest.mark.timeout(1200), pytest.mark.nightly]
 
-Program = tuple[str, ...]
+type Program = tuple[str, ...]
 COMPARED = {
     "config/service-defaults": ("Name", "Meta", "ExternalSNI"),
     "connect/intentions": ("SourceName", "DestinationName", "Action"),

@@ -16,7 +16,7 @@ pytestmark = [*needs_consul, pytest.mark.ci]
 
 INTENTIONS = "/v1/connect/intentions"
 MESH: dict[str, Any] = {"connect": {"enabled": True}}
-Servers = list[AgentProcess]
+type Servers = list[AgentProcess]
 
 
 @pytest.fixture(scope="module", params=[OURS, THEIRS], ids=["ours", "consul"])

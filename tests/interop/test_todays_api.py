@@ -27,7 +27,7 @@ pytestmark = [*needs_consul, pytest.mark.ci]
 
 PORTS = [{"Name": "admin", "Port": 90}, {"Name": "http", "Port": 80, "Default": True}]
 FAR = {"Node": "far", "Address": "10.0.0.1"}
-Cli = Callable[..., str]
+type Cli = Callable[..., str]
 
 
 @pytest.fixture(scope="module")

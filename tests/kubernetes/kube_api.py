@@ -11,7 +11,7 @@ from typing import Any
 from proconsul.dev import netns
 from proconsul.dev.api import HttpStatusError
 
-Object = dict[str, Any]
+type Object = dict[str, Any]
 
 PORT = 6443
 ADMIN_TOKEN = "administrator"

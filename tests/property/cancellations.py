@@ -18,7 +18,7 @@ from proconsul.net.http import Response
 from proconsul.net.http.protocol import HttpConnection
 from proconsul.rpc.serve import LocalCalls
 
-Work = Coroutine[Any, Any, Any]
+type Work = Coroutine[Any, Any, Any]
 _VARIANTS = "op", "operation", "dry_run", "undo", "withdraw"
 """Requests that differ in one of these fields take different paths through their handler."""
 _call: ContextVar[tuple[asyncio.Task[Any], asyncio.Future[Any]]] = ContextVar("call")

@@ -28,7 +28,7 @@ class Input(NamedTuple):
     """How many DNS queries or gossip messages it has, of which the server may cache or await each."""
 
 
-Inputs = Iterator[Input]
+type Inputs = Iterator[Input]
 BYTES_MAX = 48 << 10
 REPEATS_MAX = 300
 

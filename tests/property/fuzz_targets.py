@@ -71,6 +71,7 @@ from proconsul.state.fsm import Fsm
 from proconsul.util import gobase64, goduration
 from proconsul.util.errors import ConfigError, WireError
 from proconsul.util.steps import run_to_completion
+from proconsul.util.type_aliases import expand_aliases
 from proconsul.wire import (
     batch,
     gotime,
@@ -449,7 +450,7 @@ def _filled(type_: Any, depth: int = 0) -> Any:
     if isinstance(type_, type) and issubclass(type_, msgspec.Struct):
         hints = get_type_hints(type_)
         fields = msgspec.structs.fields(type_)
-        return type_(**{f.name: _filled(hints[f.name], depth + 1) for f in fields})
+        return type_(**{f.name: _filled(expand_aliases(hints[f.name]), depth + 1) for f in fields})
     scalars: dict[Any, Any] = {str: "set", int: 7, bool: True, float: 1.5, bytes: b"b"}
     return scalars.get(type_, "any")
 

@@ -24,7 +24,7 @@ from tests.support.gitops.states import CALLERS, SERVICES, EntryGenerator
 
 ROUNDS = 6
 FURTHER = int(os.environ.get("STATES", "0"))
-_Write = tuple[tuple[str, str], Json | None]
+type _Write = tuple[tuple[str, str], Json | None]
 
 
 @pytest.fixture(scope="module")

@@ -19,7 +19,7 @@ from proconsul.domain.mesh.config_entries.messages import ConfigEntryRequest
 from proconsul.domain.mesh.intentions import types as intention
 from proconsul.domain.queries import types as prepared_query
 
-Command = tuple[Type, Any]
+type Command = tuple[Type, Any]
 
 IDS = ("aaaaaaaa-0000-0000-0000-000000000001", "aabbbbbb-0000-0000-0000-000000000002")
 KEYS = ("cfg", "cfg/app/a", "cfg/app/b", "cfg/shared/a", "cfg/secret", "other")

@@ -36,7 +36,7 @@ _CACHED = {
     if isinstance(kind, cache_types.CacheType) and kind.blocking
 }
 _WATCHERS = ("watcher", "agent's cache", "watcher of a view", "stale watcher of a view")
-Call = Callable[[Any], Awaitable[Any]]
+type Call = Callable[[Any], Awaitable[Any]]
 
 
 class Result(NamedTuple):

@@ -12,8 +12,8 @@ from urllib.parse import parse_qs, urlsplit
 from proconsul.cluster.discovery.resolver import Discover, default_providers
 from tests.support.blocking import run_blocking
 
-Query = dict[str, list[str]]
-ApiResponse = tuple[int, str, str]
+type Query = dict[str, list[str]]
+type ApiResponse = tuple[int, str, str]
 """Status, content type, body."""
 
 

@@ -14,7 +14,7 @@ from proconsul.state.fsm import Fsm
 from proconsul.util.steps import run_to_completion
 from tests.support.certs import CertificateFiles
 
-Json = dict[str, Any]
+type Json = dict[str, Any]
 
 NEEDS_JWT = {"JWT": {"Providers": [{"Name": "login"}]}}
 

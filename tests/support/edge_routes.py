@@ -19,7 +19,7 @@ from proconsul.domain.mesh.edge.detours import limited_services
 from proconsul.domain.mesh.edge.protection import protected_services
 from proconsul.mesh.envoy.edge.routes import RouteInputs
 
-Json = dict[str, Any]
+type Json = dict[str, Any]
 KEYS = {name: ec.generate_private_key(ec.SECP256R1()) for name in "pq"}
 SERVICES = ("a", "b", "c", "d")
 

@@ -7,7 +7,7 @@ import re2
 
 from tests.support.simulation import envoy_rules
 
-Headers = Mapping[str, str]
+type Headers = Mapping[str, str]
 
 
 def request(path: str = "/", method: str = "GET", host: str = "a.test") -> dict[str, str]:

@@ -16,7 +16,7 @@ import uvloop
 
 from tests.support.virtual_time import VirtualTimeLoop
 
-LoopFactory = Callable[[], asyncio.AbstractEventLoop]
+type LoopFactory = Callable[[], asyncio.AbstractEventLoop]
 
 
 class CheckedUvloop(uvloop.Loop):

@@ -2,7 +2,7 @@
 
 from typing import Any
 
-Extension = dict[str, Any]
+type Extension = dict[str, Any]
 
 
 def lua(body: str = "", *, required: bool = False, **arguments: Any) -> Extension:

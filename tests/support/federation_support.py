@@ -22,7 +22,7 @@ from proconsul.telemetry.metrics import Metrics
 from tests.support.certs import CertificateFiles
 from tests.support.sni_gateway import SniGateway
 
-Address = tuple[str, int]
+type Address = tuple[str, int]
 
 __all__ = [
     "SniGateway", "TestServer", "closed_port", "contexts", "gateway_node", "soon",

@@ -13,7 +13,7 @@ from typing import Any, NamedTuple
 
 from tests.support.openapi import closed_description
 
-Schema = dict[str, Any]
+type Schema = dict[str, Any]
 
 FILLER = "x"
 """The Go program's value for each string, also for the keys of maps."""

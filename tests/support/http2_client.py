@@ -12,7 +12,7 @@ from h2.config import H2Configuration
 from h2.connection import H2Connection
 from h2.exceptions import ProtocolError
 
-Fields = Sequence[tuple[bytes, bytes]]
+type Fields = Sequence[tuple[bytes, bytes]]
 
 
 @dataclass

@@ -14,7 +14,7 @@ SERVICES = ("web", "till", "other")
 GROUP = "@branches"
 READS = "reads"
 """The action of a source that may request only `/public`."""
-Rules = dict[tuple[str, str, str], str]
+type Rules = dict[tuple[str, str, str], str]
 """The action for each destination, source datacenter and source name."""
 
 

@@ -41,7 +41,7 @@ EAST = "east.consul"
 WEST = "west.consul"
 """Trust domains."""
 
-Resource = tuple[str, str, bytes]
+type Resource = tuple[str, str, bytes]
 
 
 class Leader:

@@ -9,11 +9,11 @@ import json
 import uuid
 from collections.abc import Callable, Iterator
 from itertools import count, product
-from typing import Any, NamedTuple, TypeAlias
+from typing import Any, NamedTuple
 
-Send: TypeAlias = Callable[[str, str, Any, str], tuple[int, str | bytes]]
+type Send = Callable[[str, str, Any, str], tuple[int, str | bytes]]
 """Takes the method, path, JSON body and token. Returns the status and the body of the response."""
-Request: TypeAlias = tuple[str, Any]
+type Request = tuple[str, Any]
 """The path below /v1/ and the body of a PUT."""
 
 NODE_ID = "node ID"

@@ -23,7 +23,7 @@ ROW_BYTES = 8 * 1024
 _VALUE_BYTES = 64
 """The bytes added to the text of each item of a list or map."""
 
-ClaimKind = Literal["service", "check"]
+type ClaimKind = Literal["service", "check"]
 
 
 class Claim(NamedTuple):

@@ -13,7 +13,7 @@ log = logging.getLogger("proconsul.agent")
 
 LOOK_S = 2.0
 
-_Seen = dict[Path, tuple[int, int, int]]
+type _Seen = dict[Path, tuple[int, int, int]]
 
 
 def file_versions(config: AgentConfig) -> _Seen:

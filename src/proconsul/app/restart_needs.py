@@ -25,7 +25,7 @@ lazy from proconsul.mesh.envoy_process.bootstrap import find_envoy, reported_ver
 LOOK_S = 60.0
 _PACKAGE = Path(proconsul.__file__)
 
-Version = tuple[int, ...]
+type Version = tuple[int, ...]
 
 
 class RestartNeeds:

@@ -8,7 +8,7 @@ import time
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from http import HTTPStatus
-from typing import Any, TypeAlias
+from typing import Any
 
 from proconsul.cli.command import err, out, out_result, wants_json
 from proconsul.config.goflags import Flag, Parsed
@@ -38,7 +38,7 @@ NAMES_MAX = 3
 REASON_CHARS_MAX = 100
 _OTHER_HISTORY = "the primary was changed, recovered or restored. Check that it has the change."
 
-Report: TypeAlias = dict[str, Any]
+type Report = dict[str, Any]
 """The JSON of an `ArrivalReport`. If there is none, it has only an `Error`."""
 
 

@@ -18,7 +18,7 @@ FIRST_RETRY_S = 0.5
 GATEWAY_PORT_DEFAULT = 8443
 """The port of an entry in `primary_gateways` that names none."""
 
-JoinFunction = Callable[[Sequence[str]], Awaitable[int]]
+type JoinFunction = Callable[[Sequence[str]], Awaitable[int]]
 
 
 class RetryJoinError(ProconsulError):

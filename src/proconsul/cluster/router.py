@@ -42,7 +42,7 @@ REUSE_JITTER_FRACTION = 2
 NEW_CONNECTIONS_PER_S_PER_SERVER = 64
 """When all clients change servers, no server may get more new connections than this."""
 
-PingServer = Callable[[ServerMeta], Awaitable[bool]]
+type PingServer = Callable[[ServerMeta], Awaitable[bool]]
 
 
 class ServerList:

@@ -13,7 +13,7 @@ from proconsul.config.schema import CHECK, CHECK_ALIASES, ListOf, MapOf, Spec, V
 from proconsul.util.goduration import parse_duration
 from proconsul.util.unsupported import asks_nothing, explain_field
 
-Tree = dict[str, Any]
+type Tree = dict[str, Any]
 
 
 def decode(raw: Mapping[str, Any], schema: Mapping[str, Spec], source: str) -> Tree:

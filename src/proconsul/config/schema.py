@@ -51,7 +51,7 @@ class MapOf(Struct, frozen=True):
     section: Mapping[str, Any]
 
 
-Spec = ValueKind | ListOf | MapOf | Mapping[str, Any]
+type Spec = ValueKind | ListOf | MapOf | Mapping[str, Any]
 
 _KIND_OF_TYPE: dict[Any, ValueKind] = {
     str: ValueKind.STR,

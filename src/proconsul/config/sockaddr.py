@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 from proconsul.runtime import portable
 
-IpAddress = ipaddress.IPv4Address | ipaddress.IPv6Address
+type IpAddress = ipaddress.IPv4Address | ipaddress.IPv6Address
 
 
 class Interface(NamedTuple):

@@ -9,15 +9,15 @@ import re
 import socket
 from collections.abc import Callable
 from functools import cache, partial
-from typing import Any, TypeAlias
+from typing import Any
 
 from proconsul.config import sockaddr
 from proconsul.config.sockaddr import Interface
 from proconsul.config.sockaddr_template import Function, render, shown
 from proconsul.runtime import portable
 
-Interfaces: TypeAlias = list[Interface]
-_Test: TypeAlias = Callable[[Interface], bool]
+type Interfaces = list[Interface]
+type _Test = Callable[[Interface], bool]
 
 _RFCS: dict[str, str] = {
     "919": "255.255.255.255/32",

@@ -6,9 +6,9 @@ It knows nothing about addresses; the functions are passed in. Raises `ValueErro
 import json
 import re
 from collections.abc import Callable, Iterator, Mapping
-from typing import Any, NamedTuple, TypeAlias
+from typing import Any, NamedTuple
 
-Function: TypeAlias = tuple[int, Callable[..., Any]]
+type Function = tuple[int, Callable[..., Any]]
 """The number of arguments, including the piped one (-1: any number), and the implementation."""
 
 
@@ -17,10 +17,10 @@ class _Scope(NamedTuple):
     variables: dict[str, Any]
 
 
-_Value: TypeAlias = Callable[[_Scope], Any]
-_Command: TypeAlias = Callable[[_Scope, tuple[Any, ...]], Any]
+type _Value = Callable[[_Scope], Any]
+type _Command = Callable[[_Scope, tuple[Any, ...]], Any]
 """Gets the scope and the value from the pipe, if there is one."""
-_Part: TypeAlias = Callable[[_Scope], str]
+type _Part = Callable[[_Scope], str]
 
 _ACTION = re.compile(
     r"""\{\{(?P<left>-(?=\s))?
@@ -37,7 +37,7 @@ _TOKEN = re.compile(
 _BLOCKS = ("range", "with", "if")
 
 
-TemplateField: TypeAlias = Callable[[Any, str], Any]
+type TemplateField = Callable[[Any, str], Any]
 """Returns the field `.NAME` of a value. Raises `ValueError`."""
 
 

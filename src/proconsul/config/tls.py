@@ -21,7 +21,7 @@ from proconsul.settings.agent import AgentConfig
 from proconsul.settings.declare import Declaration
 from proconsul.settings.tls import Tls
 
-Port = Literal["internal_rpc", "https", "grpc"]
+type Port = Literal["internal_rpc", "https", "grpc"]
 
 OUTGOING = ("verify_outgoing", "verify_server_hostname")
 """They apply only between agents."""

@@ -5,7 +5,7 @@ from typing import Any
 
 from proconsul.settings.agent import Blocks
 
-Unused = dict[str, tuple[Any, str]]
+type Unused = dict[str, tuple[Any, str]]
 """The type and a message for each key. The type of a block is a dictionary of types."""
 
 _SCRAPE = "Set telemetry.prometheus_retention_time and scrape /v1/agent/metrics"

@@ -15,7 +15,7 @@ from proconsul.client import ApiCall, ApiResponse, ConnectionSettings, calls
 from proconsul.client.call import required
 from proconsul.client.transport.messages import PreparedCall
 
-SocketFactory = Callable[[float], socket.socket]
+type SocketFactory = Callable[[float], socket.socket]
 """Opens a connection to the agent, within the given number of seconds."""
 
 

@@ -29,7 +29,7 @@ from proconsul.dev.world import World
 
 WAIT_TIMEOUT_S = waiting.WAIT_TIMEOUT_S
 _FIRST_PORT = 22000
-Json = Mapping[str, Any]
+type Json = Mapping[str, Any]
 
 
 def upstream(name: str, datacenter: str = "", mode: str = "", **config: object) -> Json:

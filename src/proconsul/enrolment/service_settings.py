@@ -54,7 +54,7 @@ class MeshInstance(NamedTuple):
     """The ID of the application, and not of its sidecar."""
 
 
-Catalogs = dict[str, list[MeshInstance] | None]
+type Catalogs = dict[str, list[MeshInstance] | None]
 """The instances of a service by datacenter, or None where the catalog could not be read."""
 
 

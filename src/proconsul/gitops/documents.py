@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 from functools import cached_property
 from hashlib import sha256
-from typing import Any, TypeAlias
+from typing import Any
 
 from msgspec import UNSET, Struct
 from msgspec.structs import replace
@@ -132,7 +132,7 @@ class EntryVersion:
             return EntryVersion.of(_restore(self.document, stored.document if stored else None))
 
 
-Versions: TypeAlias = dict[EntryKey, EntryVersion]
+type Versions = dict[EntryKey, EntryVersion]
 
 
 def _hash(text: str) -> str:

@@ -4,7 +4,7 @@
 """
 
 from collections.abc import Iterator, Mapping
-from typing import Any, TypeAlias
+from typing import Any
 
 from msgspec import to_builtins
 from msgspec.structs import replace
@@ -26,7 +26,7 @@ from proconsul.gitops.primary import PrimaryState
 from proconsul.mesh.config_entries.trial import try_changes
 from proconsul.util.command_errors import CommandError
 
-Changes: TypeAlias = Mapping[EntryKey, PlannedChange]
+type Changes = Mapping[EntryKey, PlannedChange]
 
 _TOO_LARGE = 413
 _TIMEOUT_S = 120.0

@@ -15,7 +15,7 @@ from proconsul.gossip.core.serf import MemberEvent, QueryEvent, UserEvent
 from proconsul.runtime.loops import EventLoop
 from proconsul.runtime.scheduler import running_scheduler
 
-PoolEvent = MemberEvent | UserEvent | QueryEvent
+type PoolEvent = MemberEvent | UserEvent | QueryEvent
 """The events for `on_event`, which is called synchronously and in order, and must not block."""
 
 EXACT_MAX = 1024

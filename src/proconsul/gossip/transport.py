@@ -20,8 +20,8 @@ from proconsul.util.errors import ListenError
 
 log = logging.getLogger("proconsul.memberlist")
 
-OnPacket = Callable[[bytes, Address], None]
-OnStream = Callable[[Stream], Awaitable[None]]
+type OnPacket = Callable[[bytes, Address], None]
+type OnStream = Callable[[Stream], Awaitable[None]]
 
 CONNECTIONS_MAX = 512
 """Accepted gossip streams at the same time. Each carries one push/pull or ping and ends within seconds."""

@@ -2,5 +2,5 @@
 
 from collections.abc import Callable
 
-Progress = Callable[[str], None]
+type Progress = Callable[[str], None]
 """Receives one message for the operator. A command passes the function that prints a line."""

@@ -5,7 +5,7 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from operator import attrgetter
-from typing import Any, NamedTuple, TypeAlias
+from typing import Any, NamedTuple
 
 from proconsul.acl.auth.validators import build_validator
 from proconsul.domain.acl.parsing import parse_rules
@@ -27,7 +27,7 @@ from proconsul.util.steps import run_to_completion
 lazy from proconsul.domain.mesh.config_entries.extensions.kinds import parse_arguments
 lazy from proconsul.mesh.envoy.extensions.apply import check_arguments
 
-Detector: TypeAlias = Callable[[Findings], Iterable[str]]
+type Detector = Callable[[Findings], Iterable[str]]
 """Returns the names of the affected objects, without secrets."""
 
 

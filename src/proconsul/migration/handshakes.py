@@ -9,7 +9,6 @@ import ssl
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import aclosing, suppress
 from functools import partial
-from typing import TypeAlias
 
 from msgspec.structs import replace
 
@@ -40,7 +39,7 @@ from proconsul.telemetry.metrics import Metrics
 from proconsul.util.errors import ConfigError, ProconsulError
 
 TIMEOUT_S = 10.0
-Attempt: TypeAlias = tuple[str, Callable[[], Awaitable[object]]]
+type Attempt = tuple[str, Callable[[], Awaitable[object]]]
 """The name of a peer, and a function that raises if we cannot use it."""
 
 

@@ -24,7 +24,7 @@ from proconsul.util.address import Address
 
 log = logging.getLogger("proconsul.dns")
 
-DnsHandler = Callable[[bytes, str, bool], "bytes | Coroutine[Any, Any, bytes | None] | None"]
+type DnsHandler = Callable[[bytes, str, bool], bytes | Coroutine[Any, Any, bytes | None] | None]
 """(message, client's address, over TCP) -> the answer, None, or a coroutine that returns one of them."""
 
 BATCH = 64

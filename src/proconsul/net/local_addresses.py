@@ -5,9 +5,8 @@ import socket
 from contextlib import suppress
 from functools import lru_cache
 from ipaddress import IPv4Address, IPv6Address, ip_address, ip_network
-from typing import TypeAlias
 
-IpAddress: TypeAlias = IPv4Address | IPv6Address
+type IpAddress = IPv4Address | IPv6Address
 
 _UNROUTED = (
     "0.0.0.0/8", "127.0.0.0/8", "169.254.0.0/16", "::/96", "fe80::/10",

@@ -6,7 +6,7 @@ The same tests run with every implementation (`tests/unit/net/test_stream_confor
 
 import logging
 from collections.abc import Callable
-from typing import Protocol, TypeAlias, runtime_checkable
+from typing import Protocol, runtime_checkable
 
 from msgspec import Struct
 
@@ -44,7 +44,7 @@ class PeerInfo(Struct, frozen=True):
     """SHA-256 of the public key (hex), if the verified certificate is from the agents' managed CA."""
 
 
-PeerCheck: TypeAlias = Callable[[PeerInfo], Refusal | None]
+type PeerCheck = Callable[[PeerInfo], Refusal | None]
 """Describes a peer that is refused, such as "a machine that is revoked". Returns None for any other."""
 
 

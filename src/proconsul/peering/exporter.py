@@ -32,10 +32,10 @@ from proconsul.util.throttle import LogDeduplicator
 
 _log = logging.getLogger("proconsul.peering")
 
-Send = Callable[[str, str, bytes], Awaitable[None]]
+type Send = Callable[[str, str, bytes], Awaitable[None]]
 """Sends (resource URL, resource ID, payload), and waits while the peer does not read."""
-_Resource = tuple[str, str]
-_Export = tuple[str, ExportedChain | None]
+type _Resource = tuple[str, str]
+type _Export = tuple[str, ExportedChain | None]
 """A service's name as the peer sees it, and its chain if it is in the mesh."""
 
 BATCH_WINDOW_S = 0.05

@@ -17,10 +17,10 @@ from proconsul.state.tables import InstanceKey, Tables
 from proconsul.util.gocase import go_lower
 from proconsul.util.steps import Steps, map_rows
 
-Change = list[TxnOp]
+type Change = list[TxnOp]
 """The operations for one instance, which belong in one transaction."""
 
-_Row = c.Node | c.NodeService | None
+type _Row = c.Node | c.NodeService | None
 
 _ROW_BYTES = 1024
 _ITEM_BYTES = 128

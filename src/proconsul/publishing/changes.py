@@ -4,7 +4,7 @@ import hashlib
 from collections.abc import Iterator, Sequence
 from copy import copy
 from dataclasses import dataclass
-from typing import NamedTuple, TypeAlias
+from typing import NamedTuple
 
 from msgspec.structs import replace
 
@@ -245,7 +245,7 @@ def _paths_of(intention: Intention) -> tuple[PathSet, ...] | None:
     return paths if paths and _permissions(paths) == intention.permissions else None
 
 
-PlannedWrite: TypeAlias = EntryChange | IntentionChange | DefaultDenial
+type PlannedWrite = EntryChange | IntentionChange | DefaultDenial
 
 
 def put(stored: StoredEntries, entry: kinds.ConfigEntry) -> Iterator[EntryChange]:

@@ -30,7 +30,7 @@ log = logging.getLogger("proconsul.raft")
 _CHUNK_BYTES = 256 << 10
 """The maximum size of one chunk of a snapshot. With small rows, `SLICE_S` ends a chunk earlier."""
 
-Replace = Callable[[], None]
+type Replace = Callable[[], None]
 """Puts a restored state in place."""
 
 

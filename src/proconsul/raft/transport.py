@@ -37,7 +37,7 @@ from proconsul.wire.raft import (
 
 log = logging.getLogger("proconsul.raft")
 
-StreamOpener = Callable[[str | None, str, float], Awaitable[PushStream]]
+type StreamOpener = Callable[[str | None, str, float], Awaitable[PushStream]]
 """`open_stream(server_id, "ip:port", deadline)` returns a stream to that server's Raft.
 
 If `server_id` is None, the caller only tests whether the port is open, so a TCP connection is enough.

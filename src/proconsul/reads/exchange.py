@@ -5,7 +5,6 @@ the entity tag of its result. It also passes in a changed result that a revalida
 """
 
 from contextvars import ContextVar
-from typing import TypeAlias
 
 from proconsul.domain.base import encode
 from proconsul.domain.options import QueryOptions
@@ -14,7 +13,7 @@ from proconsul.rpc.etag import ConditionalReader, TaggedRead, etag_of
 from proconsul.rpc.table import Method
 from proconsul.util.errors import ProconsulError
 
-Prefetched: TypeAlias = tuple[TaggedRead, bytes | ProconsulError]
+type Prefetched = tuple[TaggedRead, bytes | ProconsulError]
 """A read that was made for this very request, with its outcome."""
 
 

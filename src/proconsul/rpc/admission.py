@@ -6,7 +6,7 @@ Small messages are not counted. They need less memory than their streams, which 
 
 from collections.abc import Awaitable, Callable, Hashable, Iterator
 from contextlib import contextmanager
-from typing import Any, TypeAlias, cast
+from typing import Any, cast
 
 import msgspec
 
@@ -33,11 +33,11 @@ from proconsul.runtime.workers import compute
 from proconsul.util.nesting import VALUE_BYTES
 from proconsul.wire.msgpack_depth import count_values, is_shallow
 
-Respond: TypeAlias = Callable[[Any, bytes], Awaitable[list[bytes]]]
+type Respond = Callable[[Any, bytes], Awaitable[list[bytes]]]
 """Takes a request and its encoding, and returns the encoded response in parts."""
-Serve: TypeAlias = Callable[[Any, bytes], Awaitable[Any]]
+type Serve = Callable[[Any, bytes], Awaitable[Any]]
 """Takes a request and its encoding, and returns the response. That of another server is `Encoded`."""
-Admit: TypeAlias = Callable[[Serve], Awaitable[list[bytes]]]
+type Admit = Callable[[Serve], Awaitable[list[bytes]]]
 """Decodes one request, passes it to the given function, and returns the encoded response in parts."""
 
 # Larger requests are counted. Reads have a lower threshold, because they may wait for minutes.

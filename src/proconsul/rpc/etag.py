@@ -7,7 +7,7 @@ a change of permissions, or an election.
 
 import hashlib
 from collections.abc import Awaitable, Callable, Sequence
-from typing import Protocol, Self, TypeAlias
+from typing import Protocol, Self
 
 from msgspec import Struct
 
@@ -24,7 +24,7 @@ RESPONSE_BYTES_MAX = 512 << 10
 NOT_MODIFIED = b""
 """The response to a conditional read whose tag is current. No msgpack value is empty."""
 
-Revalidated: TypeAlias = bytes | ProconsulError | None
+type Revalidated = bytes | ProconsulError | None
 """`NOT_MODIFIED`, the new response, the error of the read, or None if the read still has to be made."""
 
 

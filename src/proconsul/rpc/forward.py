@@ -13,7 +13,7 @@ import asyncio
 import sys
 from collections.abc import Awaitable, Callable, Coroutine, Hashable, Sequence
 from functools import partial
-from typing import Any, NoReturn, Protocol, TypeAlias, cast
+from typing import Any, NoReturn, Protocol, cast
 
 import msgspec
 from msgspec import Struct
@@ -55,9 +55,9 @@ from proconsul.util.clock import Rng
 from proconsul.util.errors import ProconsulError
 from proconsul.util.synchronous import WOULD_WAIT, WouldWait, run_synchronously
 
-SendBody: TypeAlias = Callable[[bytes], Awaitable[bytes]]
-Interceptor: TypeAlias = Callable[
-    [Method, bytes, "PeerInfo", Admit, Serve, BranchQuotas | None], Awaitable[list[bytes]]
+type SendBody = Callable[[bytes], Awaitable[bytes]]
+type Interceptor = Callable[
+    [Method, bytes, PeerInfo, Admit, Serve, BranchQuotas | None], Awaitable[list[bytes]]
 ]
 """`(method, body, peer, admit, serve, quotas)` observes a call from the network, and returns
 `admit(serve)`. Only the calls of branches have `quotas`."""

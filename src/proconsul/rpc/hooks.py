@@ -1,14 +1,14 @@
 """The points at which a feature takes part in the routing of calls. Its `Subsystem` supplies them."""
 
 from collections.abc import Awaitable, Callable, Mapping
-from typing import Any, TypeAlias
+from typing import Any
 
 from msgspec import Struct
 
 from proconsul.rpc.from_branch.gate import BranchLimits
 from proconsul.rpc.table import Endpoint, Method
 
-Send: TypeAlias = Callable[[Any], Awaitable[bytes]]
+type Send = Callable[[Any], Awaitable[bytes]]
 """Sends a request, and returns the encoded response."""
 
 

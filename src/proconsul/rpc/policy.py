@@ -33,7 +33,6 @@ See docs/design/consensus.md, docs/design/branches.md.
 """
 
 from enum import Enum, auto
-from typing import TypeAlias
 
 from msgspec import Struct
 
@@ -107,7 +106,7 @@ class Wait(Struct, frozen=True):
     """The error after `rpc_hold_timeout`. None if the cause has its own time limit."""
 
 
-Decision: TypeAlias = Wait | DomainError | None
+type Decision = Wait | DomainError | None
 """None serves the call, and an error refuses it."""
 
 

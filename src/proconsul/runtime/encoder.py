@@ -10,7 +10,7 @@ from collections import OrderedDict
 from collections.abc import Callable, Hashable, Iterable, Iterator
 from contextlib import suppress
 from functools import partial
-from typing import NamedTuple, TypeAlias
+from typing import NamedTuple
 
 from proconsul.runtime.budget import MODERATE_BYTES, Account, ByteBudget
 from proconsul.runtime.clients import BusyError, client
@@ -20,10 +20,10 @@ from proconsul.runtime.sweeper import Sweeper
 from proconsul.util.errors import ProconsulError
 from proconsul.util.steps import Steps
 
-Chunks: TypeAlias = tuple[bytes, ...]
-Body: TypeAlias = bytes | Chunks | SingleFlight[Chunks]
+type Chunks = tuple[bytes, ...]
+type Body = bytes | Chunks | SingleFlight[Chunks]
 """A short body, a long one, or a long one that has to be awaited."""
-Encode: TypeAlias = Callable[[], Iterator[bytes]]
+type Encode = Callable[[], Iterator[bytes]]
 """Yields a body from its beginning, with at most one batch of rows in each item."""
 
 BATCH_ROWS_MAX = 32

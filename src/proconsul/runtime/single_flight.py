@@ -7,12 +7,12 @@ earlier writes.
 import asyncio
 import math
 from collections.abc import Callable, Coroutine, Generator
-from typing import Any, TypeAlias
+from typing import Any
 
 from proconsul.runtime.scheduler import start_steps
 from proconsul.util.steps import Steps
 
-Spawn: TypeAlias = Callable[[str, Coroutine[Any, Any, Any]], asyncio.Task[Any]]
+type Spawn = Callable[[str, Coroutine[Any, Any, Any]], asyncio.Task[Any]]
 """`TaskScope.spawn` of the scope that owns the work."""
 
 LINGER_S = 0.05

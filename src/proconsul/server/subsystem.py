@@ -1,7 +1,7 @@
 """What one subsystem, such as sessions or the key-value store, contributes to a server."""
 
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
-from typing import TypeAlias, override
+from typing import override
 
 from msgspec import Struct, field
 
@@ -11,7 +11,7 @@ from proconsul.rpc.hooks import CallHooks
 from proconsul.rpc.table import Endpoint
 from proconsul.server.replication.replicator import Replicator
 
-Work: TypeAlias = Callable[[], Awaitable[None]]
+type Work = Callable[[], Awaitable[None]]
 
 
 class Subsystem(Struct, frozen=True):

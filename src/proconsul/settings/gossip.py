@@ -110,8 +110,8 @@ class WanTuning(SettingGroup, frozen=True):
     """As in `gossip_lan`."""
 
 
-JoinSection = LanJoin | WanJoin
-GossipTuning = LanTuning | WanTuning
+type JoinSection = LanJoin | WanJoin
+type GossipTuning = LanTuning | WanTuning
 
 
 class Encryption(SettingGroup, frozen=True):

@@ -10,7 +10,7 @@ from proconsul.settings.rules import InvalidValueError
 from proconsul.util.address import Address
 from proconsul.util.defaults import GRPC_PORT, HTTP_PORT
 
-ListenAddress = Address | str
+type ListenAddress = Address | str
 """An address to listen on. A string is the path of a Unix socket."""
 
 

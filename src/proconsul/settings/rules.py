@@ -4,7 +4,7 @@ import ipaddress
 from collections.abc import Callable
 from typing import Any
 
-Rule = Callable[[str, Any], Any]
+type Rule = Callable[[str, Any], Any]
 """Takes a key and its value, and returns the normalised value. Raises `InvalidValueError`."""
 
 

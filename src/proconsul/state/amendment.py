@@ -3,14 +3,14 @@
 from collections.abc import Callable, Iterable
 from functools import partial
 from itertools import chain
-from typing import BinaryIO, TypeAlias
+from typing import BinaryIO
 
 from proconsul.domain.errors import RestoreError
 from proconsul.state.errors import FsmError, StateError
 from proconsul.state.fsm import Fsm
 from proconsul.state.store import Store
 
-Amendment: TypeAlias = Callable[[Store], Iterable[bytes]]
+type Amendment = Callable[[Store], Iterable[bytes]]
 """Returns the encoded commands that a snapshot with this state needs. It may also write rows itself."""
 
 READ_BYTES = 256 << 10

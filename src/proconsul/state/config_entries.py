@@ -6,7 +6,7 @@ the table of the services behind them.
 
 from collections.abc import Callable, Iterator, Sequence
 from itertools import chain
-from typing import TypeAlias, cast
+from typing import cast
 
 from msgspec.structs import replace
 
@@ -56,7 +56,7 @@ from proconsul.util.unsupported import KINDS as UNSUPPORTED_KINDS
 
 _OF_KIND = "config-entries-of-kind"
 _RECORD = MessageType.CONFIG_ENTRY
-_Check: TypeAlias = Callable[[Tables, str, str, c.ConfigEntry | None], None]
+type _Check = Callable[[Tables, str, str, c.ConfigEntry | None], None]
 _CHECKS: Sequence[_Check] = (config_graph.check, intention_graph.check)
 
 

@@ -23,7 +23,7 @@ from array import array
 from collections.abc import Iterable, Iterator, Mapping
 from hashlib import sha256
 from itertools import chain
-from typing import Any, TypeAlias
+from typing import Any
 
 import msgspec
 from msgspec import UNSET, Raw, Struct
@@ -41,7 +41,7 @@ from proconsul.state.table import TABLES, TOKENS
 from proconsul.state.tables import CA_PROVIDER_SERIAL, CA_ROOTS, NodeRows, Tables
 from proconsul.util.steps import Steps
 
-Digests: TypeAlias = dict[str, str]
+type Digests = dict[str, str]
 """Hexadecimal digests by the name of the table."""
 
 DIGEST_VERSION = 3

@@ -8,7 +8,7 @@ Each chain is compiled once, however many of the changes concern it.
 """
 
 from collections.abc import Callable, Iterator, Mapping
-from typing import NamedTuple, TypeAlias
+from typing import NamedTuple
 
 from proconsul.domain.mesh.config_entries import kinds as c
 from proconsul.domain.mesh.config_entries.keys import EntryKey, entry_key
@@ -19,7 +19,7 @@ from proconsul.state import config_graph, export_graph, intention_graph
 from proconsul.state.errors import StateError
 from proconsul.state.tables import Tables
 
-_Lookup: TypeAlias = Callable[[str, str], c.ConfigEntry | None]
+type _Lookup = Callable[[str, str], c.ConfigEntry | None]
 _AFFECTING_CHAINS = (c.PROXY_DEFAULTS, c.SERVICE_DEFAULTS, *c.LINKING_KINDS)
 
 

@@ -33,7 +33,7 @@ COMMITS_COMPARED_MAX = 256
 TOUCHED_MAX = 64
 """Up to this many keys of a deleted tree are reported to the watches one by one, a larger tree as a whole."""
 
-_Part = SortedRows[DirEntry] | dict[str, DirEntry]
+type _Part = SortedRows[DirEntry] | dict[str, DirEntry]
 
 
 def _same(a: DirEntry, b: DirEntry) -> bool:

@@ -74,16 +74,16 @@ NO_SERVICE = "\0"
 woken by new names, because ACLs may allow another spelling of the same one."""
 
 
-InstanceKey = tuple[str, str]
+type InstanceKey = tuple[str, str]
 """(node, service or check ID), both in lower case."""
 
-GatewayKey = tuple[str, str, int]
+type GatewayKey = tuple[str, str, int]
 """(gateway, service, port), names in lower case."""
 
 
-InstancesByKey = dict[str, CheckServiceNode]
+type InstancesByKey = dict[str, CheckServiceNode]
 
-NodeRows = tuple[Node, dict[str, NodeService], dict[str, HealthCheck], InstancesByKey]
+type NodeRows = tuple[Node, dict[str, NodeService], dict[str, HealthCheck], InstancesByKey]
 """A node with its services and checks, and what queries have made of these, by service."""
 
 

@@ -6,7 +6,7 @@ commits the rest. Every replica has to do the same, so our leader adds an operat
 """
 
 from contextlib import suppress
-from typing import NamedTuple, TypeAlias
+from typing import NamedTuple
 
 from msgspec.structs import replace
 
@@ -58,7 +58,7 @@ class TreeResult(NamedTuple):
     rows: SortedRows[DirEntry]
 
 
-Results: TypeAlias = list[TxnResult | TreeResult]
+type Results = list[TxnResult | TreeResult]
 
 
 class TxnOutcome(NamedTuple):

@@ -14,7 +14,7 @@ from proconsul.state.sorted_rows import SortedRows
 from proconsul.util.steps import ROWS_PER_STEP, Steps, run_to_completion
 
 T_co = TypeVar("T_co", covariant=True)
-Callback = Callable[[], object]
+type Callback = Callable[[], object]
 
 _KEYS_PER_STEP = 256
 """How many keys are looked up among the watches in one step."""

@@ -14,13 +14,13 @@ from collections.abc import Callable, Iterable
 from contextlib import AbstractContextManager, nullcontext
 from datetime import UTC, datetime
 from functools import partial
-from typing import Any, TypeAlias
+from typing import Any
 
 from proconsul.telemetry import recording
 from proconsul.telemetry.metric_names import MetricNames
 
-Labels: TypeAlias = recording.Labels
-_Key: TypeAlias = str | tuple[str, Labels]
+type Labels = recording.Labels
+type _Key = str | tuple[str, Labels]
 
 INTERVAL_S = 10.0
 RETAIN_S = 60.0

@@ -3,10 +3,9 @@
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
-from typing import TypeAlias
 
-Labels: TypeAlias = tuple[tuple[str, str], ...]
-_Count: TypeAlias = Callable[[str, float, Labels], None]
+type Labels = tuple[tuple[str, str], ...]
+type _Count = Callable[[str, float, Labels], None]
 
 ENTRIES_MAX = 256
 """A request counts a handful of things, but a blocking query may count for minutes."""

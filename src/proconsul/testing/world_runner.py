@@ -28,7 +28,7 @@ _FAULTS = re.compile(
     r"|\('[0-9a-f.:]+', \d+\)"  # an address that nobody wrote as host:port
 )
 
-Worlds = Callable[..., AbstractContextManager[World]]
+type Worlds = Callable[..., AbstractContextManager[World]]
 """The type of the fixture `worlds`, which is called like `running_world`."""
 
 

@@ -6,7 +6,7 @@ import re
 
 from proconsul.util.refusal import Refusal
 
-Address = tuple[str, int]
+type Address = tuple[str, int]
 """Host and port. The host is an IP address unless stated otherwise."""
 HOST_CHARS_MAX = 253
 TARGET_CHARS_MAX = 16 * 1024

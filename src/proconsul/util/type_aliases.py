@@ -8,7 +8,10 @@ from typing import Annotated, Any, TypeAliasType, get_args, get_origin
 
 
 def expand_aliases(annotation: Any) -> Any:
-    """Returns the annotation as if each alias in it were written out. No alias may refer to itself."""
+    """Returns the annotation with its aliases written out, except in the parameters of a `Callable`.
+
+    No alias in it may refer to itself.
+    """
     if isinstance(annotation, TypeAliasType):
         return expand_aliases(annotation.__value__)
     if isinstance(annotation, type):

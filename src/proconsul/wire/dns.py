@@ -16,7 +16,7 @@ from typing import NamedTuple
 
 from proconsul.util.errors import WireError
 
-Name = tuple[bytes, ...]
+type Name = tuple[bytes, ...]
 """The labels without the root's, in their original case."""
 
 A = 1

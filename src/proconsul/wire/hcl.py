@@ -13,7 +13,7 @@ number, whereas Consul keeps the byte.
 
 import json
 from functools import partial
-from typing import Any, TypeAlias
+from typing import Any
 
 import msgspec
 
@@ -64,7 +64,7 @@ class Values(msgspec.Struct, frozen=True, gc=False):
     at: str
 
 
-HclNode: TypeAlias = Literal | Items | Values
+type HclNode = Literal | Items | Values
 
 
 class Item(msgspec.Struct, frozen=True, gc=False):

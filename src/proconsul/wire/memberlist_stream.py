@@ -88,7 +88,7 @@ class ErrorReply(msgspec.Struct, frozen=True):
     text: str
 
 
-StreamMessage = PushPull | UserMessage | ErrorReply | Ping | Ack
+type StreamMessage = PushPull | UserMessage | ErrorReply | Ping | Ack
 
 
 def encode_push_pull(join: bool, rows: Sequence[NodeRow], user_state: bytes) -> bytes:

@@ -17,8 +17,8 @@ import msgspec
 from proconsul.util.errors import WireError
 from proconsul.wire.msgpack import raw
 
-RpcHeader = dict[object, object]
-SizeOf = Callable[[str], int]
+type RpcHeader = dict[object, object]
+type SizeOf = Callable[[str], int]
 
 MESSAGE_BYTES_MAX = 64 * 1024 * 1024
 """A larger message (header and body) ends the stream. KV values have at most 512 KB."""

@@ -16,7 +16,7 @@ class Frame(NamedTuple):
     line: int
 
 
-Stack = tuple[Frame, ...]
+type Stack = tuple[Frame, ...]
 """The innermost frame is first."""
 
 

@@ -213,14 +213,14 @@ class TimeoutNowResponse(Struct, frozen=True, rename=go_name):
     protocol_version: int = 0
 
 
-RaftRequest = (
+type RaftRequest = (
     AppendEntriesRequest
     | RequestVoteRequest
     | RequestPreVoteRequest
     | InstallSnapshotRequest
     | TimeoutNowRequest
 )
-RaftResponse = (
+type RaftResponse = (
     AppendEntriesResponse
     | RequestVoteResponse
     | RequestPreVoteResponse

@@ -12,9 +12,9 @@ from typing import Any
 from proconsul.dev import netns
 from tests.e2e.calls import wire
 
-Exchange = Callable[[bytes], Awaitable[bytes]]
+type Exchange = Callable[[bytes], Awaitable[bytes]]
 """Sends a message on a long-lived connection, and returns the response."""
-Spawn = Callable[[Coroutine[Any, Any, None]], object]
+type Spawn = Callable[[Coroutine[Any, Any, None]], object]
 HOST = "calls.example"
 URL_PREFIX = "/calls.Ledger/"
 _UPGRADE = {

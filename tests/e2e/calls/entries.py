@@ -5,7 +5,7 @@ from typing import Any
 from tests.e2e.calls.clients import HOST
 from tests.e2e.calls.plan import ALL_SERVICES, CANARY, EXTERNAL, SERVICES, SPARE
 
-Fields = dict[str, Any]
+type Fields = dict[str, Any]
 PEER = "partner"
 """The name of each cluster for the other."""
 INGRESS_PORTS = {"db": 8081, "api": 8082, "rpc": 8083}

@@ -92,7 +92,7 @@ def _gateway_machine(deployment: CalledServices) -> Target:
     return replace(gateways, agents=[host], machine=host)
 
 
-Select = Callable[[CalledServices], Target]
+type Select = Callable[[CalledServices], Target]
 TARGETS: dict[str, tuple[str, Select]] = {
     "application": ("An application", application),
     "sidecar": ("A called sidecar", _sidecars),

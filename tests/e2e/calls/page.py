@@ -39,7 +39,7 @@ ON_THE_PAGE = (
     "wan_outage",
 )
 """The events that users meet most often. The page shows them on the far link, which is the harder one."""
-Latest = dict[tuple[str, str, str], Result]
+type Latest = dict[tuple[str, str, str], Result]
 """The results by event, link and program."""
 
 

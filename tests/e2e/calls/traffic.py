@@ -19,7 +19,7 @@ from tests.e2e.calls.verdict import Call
 
 INTERVAL_S = 2.0
 IDLE_CONNECTIONS = 3
-Flow = tuple[str, str]
+type Flow = tuple[str, str]
 """A path and a protocol."""
 _SENDERS = {
     "HTTP/1": Client.http1,

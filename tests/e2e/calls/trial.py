@@ -23,7 +23,7 @@ from tests.e2e.calls.plan import REQUESTS, Layout, works_on_consul
 from tests.e2e.calls.traffic import INTERVAL_S, Traffic
 from tests.e2e.calls.verdict import COUNTERS, RECOVERY_S, Call, Facts, Fault, failing_s, find_faults
 
-Result = dict[str, Any]
+type Result = dict[str, Any]
 RESULTS = ROOT / "build" / "calls.jsonl"
 SLOW_S = 2 * INTERVAL_S
 """How long a slow request takes. One is in flight in every flow at almost all times."""

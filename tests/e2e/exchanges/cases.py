@@ -99,7 +99,7 @@ class Exchange(NamedTuple):
         return 0 if self.method == "HEAD" else SIZES[self.size]
 
 
-Dimensions = Mapping[str, Sequence[str]]
+type Dimensions = Mapping[str, Sequence[str]]
 SHORT: Dimensions = {
     "path": PATHS,
     "protocol": tuple(PROTOCOLS),

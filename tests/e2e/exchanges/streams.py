@@ -18,7 +18,7 @@ from h2.errors import ErrorCodes
 from h2.exceptions import ProtocolError
 from h2.settings import SettingCodes
 
-Fields = list[tuple[str, str]]
+type Fields = list[tuple[str, str]]
 BROKEN = (OSError, EOFError, ProtocolError)
 CHUNK_BYTES = 1 << 16
 WINDOW_BYTES = 6 << 20
@@ -217,4 +217,4 @@ class Http2Stream:
         return event
 
 
-Stream = Http1Stream | Http2Stream
+type Stream = Http1Stream | Http2Stream

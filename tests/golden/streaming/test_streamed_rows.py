@@ -13,6 +13,7 @@ from proconsul.domain.mesh.config_entries.kinds import ENTRY_TYPES
 from proconsul.proto.catalog_pb2 import Instance, Proxy
 from proconsul.server.grpc.messages import KINDS, encode_update
 from proconsul.server.streaming.topics import Subject, Topic
+from proconsul.util.type_aliases import expand_aliases
 from proconsul.wire.proto_rows import fields_by_key, fill
 from tests.support.protobuf_wire import ProtoReader
 from tests.support.streaming_samples import RECORDING, assert_same_events, body_field
@@ -60,7 +61,7 @@ def dropped_fields(message: Any, type_: Any) -> Iterator[str]:
         envelope = IN_THE_ENVELOPE if {"Hash", "Indexes"} & declared.keys() else set()
         for each in msgspec.structs.fields(type_):
             if each.encode_name in declared:
-                yield from dropped_fields(declared[each.encode_name], each.type)
+                yield from dropped_fields(declared[each.encode_name], expand_aliases(each.type))
             elif each.encode_name not in envelope | ALWAYS_DEFAULT:
                 yield f"{message.name}.{each.encode_name}"
 

@@ -14,7 +14,7 @@ from tests.sim.federation.layouts import hub_and_branch, starts_from
 from tests.support.simulation.federation import Federation
 from tests.support.simulation.services import AddedService
 
-Route = tuple[str, str]
+type Route = tuple[str, str]
 """The datacenters of the caller `admin` and of the called service `ssh`."""
 
 

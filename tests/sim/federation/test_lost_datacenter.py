@@ -21,7 +21,7 @@ from tests.support.simulation.services import Service
 
 nightly = pytest.mark.nightly
 
-Loss = Callable[[Machine], None]
+type Loss = Callable[[Machine], None]
 
 
 def lose_data(machine: Machine) -> None:

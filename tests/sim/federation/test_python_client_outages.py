@@ -119,7 +119,7 @@ async def watch(app: Application) -> None:
             return
 
 
-Recipe = Callable[[Application], Awaitable[None]]
+type Recipe = Callable[[Application], Awaitable[None]]
 LIMITS = {"election": 0, "lock": 1, "semaphore": 2}
 RECIPES: dict[str, Recipe] = {
     **{name: partial(hold, limit=limit) for name, limit in LIMITS.items()},

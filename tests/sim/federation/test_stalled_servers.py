@@ -17,7 +17,7 @@ from tests.support.simulation.federation import Federation
 from tests.support.simulation.machine import Machine
 from tests.support.simulation.services import Service
 
-Fault = Callable[[Machine], AbstractContextManager[None]]
+type Fault = Callable[[Machine], AbstractContextManager[None]]
 
 
 @contextmanager

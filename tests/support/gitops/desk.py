@@ -26,8 +26,8 @@ from tests.support.configs import changed
 from tests.support.http_in_memory import HttpInMemory
 from tests.support.simulation.commands import Result, block_on, run_blocking, run_command
 
-Json = dict[str, Any]
-State = dict[tuple[str, str], Json]
+type Json = dict[str, Any]
+type State = dict[tuple[str, str], Json]
 
 
 class PrimaryInMemory:

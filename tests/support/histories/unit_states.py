@@ -22,7 +22,7 @@ from proconsul.state.table import INTENTIONS, POLICIES, ROLES, TOKENS
 from proconsul.state.tables import Tables
 from proconsul.state.watch import WatchRegistry
 
-Rows = dict[tuple[Any, ...], Any]
+type Rows = dict[tuple[Any, ...], Any]
 """By kind and key. The key of a token includes its creation time, because accessors may be used again."""
 
 

@@ -47,7 +47,7 @@ class ClientResult:
     """The server to try instead."""
 
 
-OnResult = Callable[[ClientResult], None]
+type OnResult = Callable[[ClientResult], None]
 UNKNOWN = ClientResult(None)
 _NOTHING = SnapshotMeta(0, 0, Configuration(), 0)
 

@@ -17,6 +17,7 @@ from proconsul.domain.mesh.config_entries.kinds import ProxyConfigEntry
 from proconsul.pki import agent_ca
 from proconsul.pki.agent_proofs import sign_request
 from proconsul.rpc.table import Method
+from proconsul.util.type_aliases import expand_aliases
 from tests.support.simulation.machine import Machine
 from tests.support.simulation.replicas import server_of
 from tests.support.simulation.thief import ca_state
@@ -29,7 +30,12 @@ UNITS = (
     ["config-entries", "intentions", "directories"],
 )
 _WAITS = ("min_query_index", "max_query_time_ns")
-_fields = cache(msgspec.structs.fields)
+
+
+@cache
+def _fields(kind: Any) -> list[msgspec.structs.FieldInfo]:
+    declared = msgspec.structs.fields(kind)
+    return [msgspec.structs.replace(field, type=expand_aliases(field.type)) for field in declared]
 
 
 def plant_victims(primary: Machine, secret: str) -> None:

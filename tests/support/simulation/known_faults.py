@@ -20,7 +20,7 @@ from dataclasses import dataclass, replace
 from tests.support.simulation.federation import Federation
 from tests.support.simulation.services import AddedService
 
-Action = Callable[[Federation], object]
+type Action = Callable[[Federation], object]
 
 
 def four_sites(federation: Federation) -> None:

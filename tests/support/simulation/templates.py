@@ -21,7 +21,7 @@ from proconsul.raft.store import LmdbStore
 from tests.support.simulation.federation import Federation, directory_in_memory
 from tests.support.simulation.seams import simulated_system
 
-Layout = Callable[[Federation], object]
+type Layout = Callable[[Federation], object]
 """Adds machines to an empty federation."""
 
 _open_log = LmdbStore.__init__

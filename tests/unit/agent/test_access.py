@@ -118,7 +118,7 @@ def lacks(resource: str, name: str, level: str = "write") -> str:
 PROXY = service(
     "web", kind=c.CONNECT_PROXY, proxy=c.ConnectProxyConfig(destination_service_name="db")
 )
-Operation = Callable[[AgentAccess, str], Awaitable[None]]
+type Operation = Callable[[AgentAccess, str], Awaitable[None]]
 CASES: list[tuple[Operation, dict[str, str]]] = [
     (lambda a, t: a.require_service_write(t, service("web")),
      {"web": "", "db": lacks("service", "web")}),

@@ -39,6 +39,7 @@ from proconsul.rpc.client.direct_dialer import DirectDialer
 from proconsul.rpc.table import Method
 from proconsul.settings.telemetry import AuditSink
 from proconsul.util.errors import ProconsulError
+from proconsul.util.type_aliases import expand_aliases
 from tests.support.audit_support import find_events, read_events
 from tests.support.enrolment_support import (
     GOSSIP_KEY,
@@ -79,7 +80,7 @@ def filled(kind: Any, label: str = "", depth: int = 0) -> Any:
         return raw_bytes(canary.encode())
     if isinstance(kind, type) and issubclass(kind, msgspec.Struct):
         return kind(**{
-            field.name: filled(field.type, f"{kind.__name__}.{field.name}", depth + 1)
+            field.name: filled(expand_aliases(field.type), f"{kind.__name__}.{field.name}", depth + 1)
             for field in msgspec.structs.fields(kind)
             if field.required or (depth < 5 and not field.name.startswith("raw_"))
             or field.name == "raw_value"
@@ -313,7 +314,7 @@ def secret_fields(kind: Any, seen: set[type]) -> Iterator[str]:
                 r"\.(?:secret\w*|tokens?|gossip\w*keys?|encrypt\w*)$|^(?:ACL\.id|Conflict\.row)$",
                 name,
             )
-            yield from secret_fields(field.type, seen)
+            yield from secret_fields(expand_aliases(field.type), seen)
 
 
 def test_every_response_with_a_field_for_secrets_is_audited() -> None:

@@ -14,7 +14,7 @@ from proconsul.cli.main import COMMANDS, load_command, main
 from proconsul.config.goflags import parse
 from tests.support.age_keys import PUBLIC_KEY
 
-Output = pytest.CaptureFixture[str]
+type Output = pytest.CaptureFixture[str]
 _EXAMPLE = re.compile(r"^ +\$ ((?:.*\\\n)*.*)$", re.MULTILINE)
 _RUN_OTHERS = {"lock", "exec", "watch"}
 """Commands whose arguments are a command line of their own."""

@@ -21,7 +21,7 @@ def agent(monkeypatch: pytest.MonkeyPatch) -> Iterator[Agent]:
         yield first
 
 
-Output = pytest.CaptureFixture[str]
+type Output = pytest.CaptureFixture[str]
 
 
 def test_members(agent: Agent, capsys: Output) -> None:

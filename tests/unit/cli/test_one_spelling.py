@@ -18,7 +18,7 @@ from proconsul.cli.tasks import TASKS, task_of
 from proconsul.config.goflags import Parsed, strings_flag
 from tests.unit.cli.cli_support import Agent, fake_agent
 
-Output = pytest.CaptureFixture[str]
+type Output = pytest.CaptureFixture[str]
 CONSULS = re.compile(
     r"acl (auth-method|binding-rule|policy|role|templated-policy|token) .*"
     r"|acl (bootstrap|set-agent-token|translate-rules)|catalog (datacenters|nodes|services)"

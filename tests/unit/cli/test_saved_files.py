@@ -19,7 +19,7 @@ from proconsul.util.command_errors import CommandError
 from tests.unit.cli.cli_support import Agent, fake_agent
 from tests.unit.cli.saved_files import ELSEWHERE, NO_TEXT, READERS, Reader, companions
 
-Run = Callable[[Reader, Callable[[str], bytes]], tuple[int, str]]
+type Run = Callable[[Reader, Callable[[str], bytes]], tuple[int, str]]
 each_reader = pytest.mark.parametrize("reader", READERS, ids=lambda reader: reader.line)
 
 

@@ -24,7 +24,7 @@ from proconsul.domain.golang.parse import GoDecodeError
 from proconsul.interfaces.http.acl.bodies import read_policy
 from tests.unit.cli.cli_support import Agent, fake_agent
 
-Output = pytest.CaptureFixture[str]
+type Output = pytest.CaptureFixture[str]
 INVITATION = InvitationLine("s" * 43, (b"p" * 32,), "dc2", "consul", ("server",), "dc1", (), ())
 LINES = textwrap.wrap(INVITATION.encode(), 60, break_on_hyphens=False)
 

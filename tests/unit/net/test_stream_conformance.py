@@ -22,7 +22,7 @@ from tests.support.memory_stream import memory_pair
 pytestmark = pytest.mark.deadline(20)
 
 
-Pair = tuple[PushStream, PushStream]
+type Pair = tuple[PushStream, PushStream]
 
 
 @asynccontextmanager

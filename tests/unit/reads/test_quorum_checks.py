@@ -35,7 +35,7 @@ from tests.support.server_support import LOOPBACK, client, client_config, server
 from tests.support.single_server import call, error_of, leading_server
 from tests.support.waiting import until
 
-Get = Callable[[str], Awaitable[int]]
+type Get = Callable[[str], Awaitable[int]]
 
 UNVERIFIED = {
     "ACL.PolicyResolve",

@@ -62,7 +62,7 @@ VALID_ITEMS: dict[str, dict[str, Any]] = {
     "ACLServiceIdentity": {"ServiceName": "web"},
 }
 
-Variants = Iterator[tuple[str, Any]]
+type Variants = Iterator[tuple[str, Any]]
 TEXTS = (
     "\u0101" * (MESH_NAME_CHARS_MAX - 1) + "\udcff",
     "\u2028" * (60_000 // 3),

@@ -9,7 +9,7 @@ from proconsul.state.fsm import Fsm
 from proconsul.state.tables import GATEWAY_SERVICES, SERVICES, Tables
 from proconsul.wire.msgpack import pack
 
-Command = tuple[MessageType, Any]
+type Command = tuple[MessageType, Any]
 
 
 def applied(*commands: Command) -> Tables:

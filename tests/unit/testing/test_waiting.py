@@ -12,7 +12,7 @@ from proconsul.dev.waiting import Missing, WaitTimeoutError, equals
 from tests.support import waiting as async_waiting
 from tests.support.blocking import run_blocking
 
-Until = Callable[..., Any]
+type Until = Callable[..., Any]
 
 
 def in_a_loop(*arguments: Any, **options: Any) -> Any:

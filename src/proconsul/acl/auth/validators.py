@@ -1,7 +1,5 @@
 """Builds the validator for each type of auth method."""
 
-from typing import TypeAlias
-
 from proconsul.acl.auth.jwt_validator import JwtValidator
 from proconsul.acl.auth.kubernetes import KubernetesConfig, KubernetesValidator
 from proconsul.acl.auth.oidc_validator import OidcValidator
@@ -12,7 +10,7 @@ from proconsul.domain.errors import DomainError
 from proconsul.domain.golang.weak_decode import WeakDecodeError, weak_decode
 from proconsul.runtime.single_flight import Spawn
 
-Validator: TypeAlias = JwtValidator | KubernetesValidator | OidcValidator
+type Validator = JwtValidator | KubernetesValidator | OidcValidator
 
 _UNSUPPORTED = {"aws-iam": '. "aws-iam" is not supported'}
 

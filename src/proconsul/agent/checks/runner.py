@@ -29,7 +29,7 @@ FIRST_RETRY_S_MAX = 1.0
 QUICK_RETRIES_S = 60.0
 LATER_RETRY_S_MAX = 60.0
 
-Update = Callable[[str, str, str], None]
+type Update = Callable[[str, str, str], None]
 """(check id, status, output)."""
 
 

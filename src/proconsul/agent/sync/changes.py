@@ -5,7 +5,6 @@ import logging
 from collections.abc import Awaitable, Callable, Iterator
 from functools import partial
 from itertools import chain
-from typing import TypeAlias
 
 from proconsul.agent.local_state import LocalState
 from proconsul.agent.sync.catalog_writer import CatalogWriter
@@ -14,7 +13,7 @@ from proconsul.util.errors import ProconsulError
 
 log = logging.getLogger("proconsul.anti_entropy")
 
-SendChange: TypeAlias = Callable[[], Awaitable[None]]
+type SendChange = Callable[[], Awaitable[None]]
 """Sends one change to the servers."""
 
 IN_FLIGHT_MAX = 8

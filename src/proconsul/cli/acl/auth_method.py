@@ -21,7 +21,7 @@ from proconsul.util.command_errors import CommandError, error_prefix
 from proconsul.util.goduration import parse_duration_ns
 from proconsul.util.goquote import go_quote
 
-_Load = Callable[[str, str], str]
+type _Load = Callable[[str, str], str]
 _KUBERNETES = {
     "kubernetes-host": "Host",
     "kubernetes-ca-cert": "CACert",

@@ -24,8 +24,8 @@ from proconsul.client.models import (
 )
 from proconsul.config.goflags import Parsed
 
-AnyToken = ACLToken | ACLTokenListStub | BootstrapToken | ExpandedToken
-AnyPolicy = ACLPolicy | ACLPolicyListStub
+type AnyToken = ACLToken | ACLTokenListStub | BootstrapToken | ExpandedToken
+type AnyPolicy = ACLPolicy | ACLPolicyListStub
 
 
 def show(parsed: Parsed, value: Any, pretty: str) -> None:

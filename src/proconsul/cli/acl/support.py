@@ -20,7 +20,7 @@ from proconsul.util.command_errors import CommandError, UsageError, error_prefix
 from proconsul.util.goquote import go_quote
 lazy from proconsul.domain.errors import AclNotFoundError
 
-LinkKind = Literal["policy", "role"]
+type LinkKind = Literal["policy", "role"]
 
 POLICY_MANAGEMENT_ID = "00000000-0000-0000-0000-000000000001"
 _ID_LENGTH = 36

@@ -22,7 +22,7 @@ TTL_S = 15
 _NS = 1_000_000_000
 _FAILED = 2
 
-News = tuple[str, str, bytes]
+type News = tuple[str, str, bytes]
 """(kind, node, content). The kinds are ack, heartbeat, output, exit, error and failed."""
 
 

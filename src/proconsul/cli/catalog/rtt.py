@@ -11,7 +11,7 @@ from proconsul.util.gocase import equal_fold
 from proconsul.util.goquote import go_quote
 lazy from proconsul.gossip.core.serf.coordinate import VivaldiCoordinate
 
-Pair = tuple[Coordinate | None, Coordinate | None]
+type Pair = tuple[Coordinate | None, Coordinate | None]
 
 
 @command(

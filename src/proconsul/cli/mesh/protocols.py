@@ -7,7 +7,7 @@ that in every site.
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
-from typing import NamedTuple, TypeAlias
+from typing import NamedTuple
 
 from proconsul.client import ApiError, Client, models
 from proconsul.domain.mesh.config_entries import kinds
@@ -20,7 +20,7 @@ from proconsul.util.listing import some_names
 from proconsul.util.printable import printable
 from proconsul.util.quoting import quoted_name
 
-Entries: TypeAlias = Mapping[tuple[str, str], kinds.ConfigEntry]
+type Entries = Mapping[tuple[str, str], kinds.ConfigEntry]
 """By kind, and by name in lower case."""
 
 _PIN_REMEDY = "To keep the protocol of a service, set Protocol in its service-defaults"

@@ -97,7 +97,7 @@ class SemaphoreLayout:
         return result_of(calls.kv.put(self.key, state, flags=SEMAPHORE_FLAG, cas=index))
 
 
-LockLayout = MutexLayout | SemaphoreLayout
+type LockLayout = MutexLayout | SemaphoreLayout
 
 
 def layout_below(prefix: str, limit: int, value: bytes | str = b"") -> LockLayout:

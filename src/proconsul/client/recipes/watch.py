@@ -12,7 +12,7 @@ from proconsul.client.recipes.routine import (
     warn,
 )
 
-ErrorHandler = Callable[[ApiError], object]
+type ErrorHandler = Callable[[ApiError], object]
 
 INTERVAL_S = 0.1
 BURST = 3

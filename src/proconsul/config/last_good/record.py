@@ -11,7 +11,7 @@ from proconsul.runtime.file_format import FileFormat
 
 FILE = "last-good-config.json"
 
-FileTexts = dict[str, str]
+type FileTexts = dict[str, str]
 """The content of the operator's own files, by their names in the configuration directory."""
 
 

@@ -15,7 +15,7 @@ There is no queue. A receiver gets the difference between the open problems and 
 import math
 from collections import Counter
 from collections.abc import Mapping
-from typing import NamedTuple, TypeAlias
+from typing import NamedTuple
 
 from proconsul.diagnostics.alerts.problems import ObservedProblems, ProblemKey
 from proconsul.domain.diagnosis.findings import Finding
@@ -33,7 +33,7 @@ LOOK_GAP_S_MAX = 20.0
 SITE_PROBLEMS_MAX = 2000
 """Limits the memory for a site that keeps inventing names. Its further problems wait for a free place."""
 
-Problems: TypeAlias = Mapping[ProblemKey, Finding]
+type Problems = Mapping[ProblemKey, Finding]
 
 
 class Tracked(NamedTuple):

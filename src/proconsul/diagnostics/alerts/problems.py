@@ -5,7 +5,7 @@ a dead shop is one problem, although its cause changes from a timeout to `site-s
 """
 
 from collections.abc import Mapping, Sequence
-from typing import NamedTuple, TypeAlias
+from typing import NamedTuple
 
 from msgspec.structs import replace
 
@@ -15,7 +15,7 @@ from proconsul.domain.diagnosis.ordering import ranked_by_site
 from proconsul.domain.diagnosis.site_report import SiteReport
 from proconsul.util.gocase import go_lower
 
-Sites: TypeAlias = Mapping[str, tuple[Sequence[Finding], SiteReport | None]]
+type Sites = Mapping[str, tuple[Sequence[Finding], SiteReport | None]]
 """The findings of each site, and its report unless it sends none."""
 
 _OUTAGES = declared_in(vars(services))

@@ -33,7 +33,7 @@ from proconsul.rpc import methods
 from proconsul.util.address import host_port
 from proconsul.util.quoting import without_marks
 
-InstanceRows = Sequence[catalog.CheckServiceNode]
+type InstanceRows = Sequence[catalog.CheckServiceNode]
 
 
 def are_pods(rows: InstanceRows) -> bool:

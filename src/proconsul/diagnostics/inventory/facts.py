@@ -5,7 +5,6 @@ import time
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from enum import IntEnum, auto
-from typing import TypeAlias
 
 from msgspec.structs import replace
 
@@ -30,7 +29,7 @@ from proconsul.domain.operator.types import RaftServer
 from proconsul.domain.queries.types import PreparedQuery
 from proconsul.util.gocase import go_lower
 
-InstanceList = list[catalog.CheckServiceNode]
+type InstanceList = list[catalog.CheckServiceNode]
 
 _FAILING = (catalog.WARNING, catalog.CRITICAL)
 
@@ -50,7 +49,7 @@ class FactTopic(IntEnum):
     ALL_SERVICES = auto()
 
 
-Lookup: TypeAlias = tuple[FactTopic, str]
+type Lookup = tuple[FactTopic, str]
 
 
 @dataclass(slots=True)

@@ -15,7 +15,7 @@ from proconsul.domain.mesh.discovery_chain.nearest import fails_over
 from proconsul.domain.mesh.discovery_chain.types import ChainEntries
 from proconsul.util.gocase import go_lower
 
-Links = Collection[tuple[str, str]]
+type Links = Collection[tuple[str, str]]
 
 
 class CutService(GoStruct, frozen=True):

@@ -19,7 +19,7 @@ from proconsul.domain.diagnosis.route_cause import ProbeReach
 from proconsul.federation.status.probed_route import FoundBy, ProbedRoute
 from proconsul.federation.status.reports import RegisteredGateway, ReplicaProgress
 
-Evaluation = tuple[State, FindingRow | None]
+type Evaluation = tuple[State, FindingRow | None]
 WORKS: Evaluation = (State.WORKS, None)
 
 

@@ -16,7 +16,7 @@ stays outdated, and the caller comes back with more facts.
 
 from bisect import bisect_left
 from collections.abc import Iterable, Iterator, Set
-from typing import NamedTuple, TypeAlias
+from typing import NamedTuple
 
 from msgspec.structs import replace
 
@@ -46,7 +46,7 @@ _ANY_CALLERS = [catalog.CheckServiceNode()]
 EVERYTHING_READ: Lookup = FactTopic.ALL_SERVICES, ""
 """A part with this lookup needs the whole facts, and any change outdates it."""
 
-_Part: TypeAlias = str | Wanted
+type _Part = str | Wanted
 """A service's name in lower case, or an upstream."""
 
 

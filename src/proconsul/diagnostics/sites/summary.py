@@ -4,7 +4,6 @@ It tells `SummaryBuilder` which names have changed, and reads only the rows that
 """
 
 from collections.abc import Iterator, Set
-from typing import TypeAlias
 
 from proconsul.diagnostics.inventory.facts import DatacenterFacts, FactTopic, InstanceList, Lookup
 from proconsul.diagnostics.sites.services import EVERYTHING_READ, SummaryBuilder
@@ -29,7 +28,7 @@ from proconsul.util.steps import Steps, run_to_completion
 _ENTRY_KINDS = sorted(kinds.ENTRY_TYPES.keys() - {kinds.SERVICE_INTENTIONS})
 _SHARED_KINDS = catalog.TERMINATING_GATEWAY, kinds.DATACENTER_GROUP
 """No lookup names these entries, although they may concern any service."""
-_Rows: TypeAlias = tuple[InstanceList, list[kinds.ConfigEntry], list[ixn.Intention]]
+type _Rows = tuple[InstanceList, list[kinds.ConfigEntry], list[ixn.Intention]]
 
 
 class SiteSummary:

@@ -9,7 +9,7 @@ prefix.
 
 from collections.abc import Iterable
 from functools import cache
-from typing import Literal, TypeAlias, override
+from typing import Literal, override
 
 from proconsul.domain.acl.names import (
     MAY_LIST,
@@ -38,13 +38,13 @@ from proconsul.util.defaults import ANONYMOUS_SECRET
 UNPRIVILEGED_BYTES_MAX = 64 * 1024
 UNPRIVILEGED_VALUES_MAX = 16_384
 
-Permission: TypeAlias = Literal[
+Permission = Literal[
     "acl:read", "acl:write", "agent:read", "agent:write", "intention:read", "intention:write", "key:list",
     "key:read", "key:write", "mesh:read", "mesh:write", "node:read", "node:write", "operator:read",
     "operator:write", "peering:read", "peering:write", "service:read", "service:write", "session:write",
 ]  # fmt: skip
 """Each is checked by the method of that name, such as `Authorizer.key_read`."""
-Listed: TypeAlias = Literal["intention", "node", "service", "session"]
+type Listed = Literal["intention", "node", "service", "session"]
 """The resources whose rules hide rows from lists."""
 CATALOG: tuple[Listed, ...] = ("node", "service")
 

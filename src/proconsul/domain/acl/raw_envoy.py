@@ -9,7 +9,7 @@ permission.
 """
 
 from collections.abc import Iterable, Iterator, Mapping
-from typing import Any, TypeAlias
+from typing import Any
 
 from msgspec import UnsetType
 from msgspec.structs import replace
@@ -19,7 +19,7 @@ from proconsul.domain.catalog.access_logs import AccessLogs
 from proconsul.domain.catalog.types import ConnectProxyConfig, EnvoyExtension
 from proconsul.domain.errors import MeshWriteDeniedError
 
-RawSetting: TypeAlias = tuple[str, object]
+type RawSetting = tuple[str, object]
 """A name and a value."""
 
 

@@ -87,7 +87,7 @@ class Rule(NamedTuple):
         return f"&acl.{type_}{{{shown}}}"
 
 
-Rules = dict[Resource, tuple[Rule, ...]]
+type Rules = dict[Resource, tuple[Rule, ...]]
 
 
 class PolicyRules(Struct, frozen=True):

@@ -9,7 +9,7 @@ import re
 from collections.abc import Iterator
 from functools import cache
 from operator import attrgetter
-from typing import Annotated, Any, TypeAlias
+from typing import Annotated, Any
 
 from msgspec import UNSET, Raw, UnsetType
 from msgspec.structs import replace
@@ -123,14 +123,12 @@ class ACLTemplatedPolicy(GoStruct, frozen=True, gc=False):
         return self.template_variables.name if self.template_variables else ""
 
 
-TemplatedPolicies = Annotated[
+type TemplatedPolicies = Annotated[
     list[ACLTemplatedPolicy] | UnsetType | None, Tag.OMIT_EMPTY, Capability.TEMPLATED_POLICIES
 ]
 
 
-TokenName: TypeAlias = Annotated[
-    str | UnsetType, Tag.OMIT_EMPTY | Tag.DROPPABLE, Capability.TOKEN_NAMES
-]
+type TokenName = Annotated[str | UnsetType, Tag.OMIT_EMPTY | Tag.DROPPABLE, Capability.TOKEN_NAMES]
 
 
 class ACLToken(GoStruct, frozen=True, gc=False):

@@ -42,7 +42,7 @@ from proconsul.domain.golang.parse import (
 from proconsul.util.goduration import parse_duration_ns
 from proconsul.util.unsupported import names_other_tenant
 
-_Field = tuple[str, Any, str, type | None]
+type _Field = tuple[str, Any, str, type | None]
 """The attribute, its type, its name for error texts, and the type of JSON values that need no conversion."""
 
 _IGNORED: dict[type, frozenset[str]] = {

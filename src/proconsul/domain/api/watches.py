@@ -170,7 +170,7 @@ class _Parameters:
         return {"stale": ""} if self.flag("stale") else {}
 
 
-_Made = tuple[str, dict[str, Any], Callable[[Any], Any], bool]
+type _Made = tuple[str, dict[str, Any], Callable[[Any], Any], bool]
 
 
 def _key(given: _Parameters) -> _Made:

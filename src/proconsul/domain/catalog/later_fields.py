@@ -5,7 +5,7 @@ underscores are ignored here.
 """
 
 from collections.abc import Iterable, Mapping
-from typing import Any, NamedTuple, TypeAlias
+from typing import Any, NamedTuple
 
 UNSUPPORTED = {
     "proxy.mutual_tls_mode": "Set MutualTLSMode in service-defaults",
@@ -29,7 +29,7 @@ class Known(NamedTuple):
     """Paths of fields that cannot be ignored, with the remedy."""
 
 
-_Paths: TypeAlias = "dict[str, _Paths | str]"
+type _Paths = dict[str, _Paths | str]
 """A tree of names in lower case and without underscores. Its leaves are the dotted paths."""
 
 

@@ -4,13 +4,12 @@
 """
 
 from collections.abc import Mapping
-from typing import TypeAlias
 
 from proconsul.domain.catalog.types import ServiceAddress
 
-Families: TypeAlias = tuple[str, ...]
+type Families = tuple[str, ...]
 """The acceptable kinds of IP addresses, the preferred one first."""
-ServiceAddresses: TypeAlias = Mapping[str, ServiceAddress] | None
+type ServiceAddresses = Mapping[str, ServiceAddress] | None
 
 IPV4 = ("ipv4",)
 IPV6 = ("ipv6",)

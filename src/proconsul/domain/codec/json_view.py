@@ -15,7 +15,7 @@ which is generated like the methods of a dataclass. Its source comes only from d
 from binascii import b2a_base64
 from collections.abc import Callable, Iterable
 from itertools import takewhile
-from typing import Annotated, Any, TypeAlias, cast, get_args, get_origin
+from typing import Annotated, Any, cast, get_args, get_origin
 
 from msgspec import Raw, Struct
 
@@ -25,11 +25,11 @@ from proconsul.domain.golang.json import free_form, number
 from proconsul.util.goduration import format_duration_ns
 from proconsul.wire.gotime import ZERO_TIME_NS, decode_time, format_time
 
-View: TypeAlias = dict[str, Any]
+type View = dict[str, Any]
 
-DurationString = Annotated[Int64, ToJson(format_duration_ns)]
+type DurationString = Annotated[Int64, ToJson(format_duration_ns)]
 """Nanoseconds that are a string such as "1m30s" in JSON."""
-LaterDuration = Annotated[Later[Int64], ToJson(format_duration_ns), Tag.JSON_FIRST]
+type LaterDuration = Annotated[Later[Int64], ToJson(format_duration_ns), Tag.JSON_FIRST]
 
 _ZERO_TIME_TEXT = format_time(ZERO_TIME_NS)
 _FUNCTIONS: dict[bool, dict[type, Callable[[Any], View]]] = {False: {}, True: {}}

@@ -20,7 +20,6 @@ from types import UnionType
 from typing import (
     Annotated,
     Any,
-    TypeAlias,
     Union,
     cast,
     get_args,
@@ -36,7 +35,7 @@ from proconsul.domain.fields import declared_fields
 from proconsul.util.unsupported import asks_nothing
 from proconsul.wire.msgpack import pack, unpack_large, unpack_text
 
-Unknown: TypeAlias = dict[bytes, Any]
+type Unknown = dict[bytes, Any]
 
 
 def decode_whole[T](data: bytes | memoryview, type_: type[T]) -> tuple[T, Unknown]:

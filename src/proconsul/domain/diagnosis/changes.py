@@ -12,7 +12,6 @@ See docs/design/diagnosis.md.
 import heapq
 from bisect import insort
 from collections.abc import Iterable
-from typing import TypeAlias
 
 from proconsul.domain.base import GoStruct, ReportRecord
 
@@ -114,7 +113,7 @@ class ChangeEntry(ReportRecord, frozen=True):
     """True for the servers' upkeep, and for the renewal of a certificate."""
 
 
-ChangeKey: TypeAlias = tuple[int, int]
+type ChangeKey = tuple[int, int]
 """The time and the ID of an entry."""
 
 

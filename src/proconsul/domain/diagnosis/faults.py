@@ -18,7 +18,7 @@ the probes of several datacenters, and set `Finding.cut`.
 
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from collections.abc import Set as AbstractSet
-from typing import NamedTuple, TypeAlias
+from typing import NamedTuple
 
 from msgspec.structs import replace
 
@@ -33,7 +33,7 @@ SOME_CLOCK = FaultPlace(Component.CLOCK)
 SKEWED_SITES_MIN = 2
 _DEAD_SERVER = routes.SERVER_UNREACHABLE, routes.SERVER_DOWN
 
-Explanation: TypeAlias = tuple[FaultPlace | None, Finding]
+type Explanation = tuple[FaultPlace | None, Finding]
 
 
 class Viewpoint(NamedTuple):

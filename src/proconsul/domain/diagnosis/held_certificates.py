@@ -34,7 +34,7 @@ MANAGED_CA_NAME = "proconsul agent CA"
 UNSUPPORTED = "unsupported"
 INCOMPLETE = "incomplete"
 
-UnixSeconds = Annotated[int, msgspec.Meta(ge=-62_135_596_800, le=253_402_300_799)]
+type UnixSeconds = Annotated[int, msgspec.Meta(ge=-62_135_596_800, le=253_402_300_799)]
 """The years 1 to 9999, which `datetime` can hold."""
 
 

@@ -11,7 +11,6 @@ silence is noticed. A site's own account does not know the callers in other site
 import heapq
 from collections import deque
 from collections.abc import Iterable, Iterator, Sequence
-from typing import TypeAlias
 
 from msgspec.structs import replace
 
@@ -33,7 +32,7 @@ PROMOTION = "promotion"
 TRUST_BUNDLE = "trust-bundle"
 EVENTS = LEADER, NO_CONTACT, PROMOTION, TRUST_BUNDLE
 
-Period: TypeAlias = tuple[int, int]
+type Period = tuple[int, int]
 
 
 class Episode(GoStruct, frozen=True):

@@ -11,7 +11,7 @@ See docs/design/diagnosis.md.
 """
 
 from collections.abc import Collection, Sequence
-from typing import Annotated, TypeAlias
+from typing import Annotated
 
 from msgspec import Meta, field
 
@@ -25,7 +25,7 @@ STRANGERS_MAX = 64
 BRANCHES_MAX = 1024
 """The limit for branches, which do not count towards `DATACENTERS_MAX`."""
 
-UnixSeconds: TypeAlias = Annotated[float, Meta(ge=0, le=1e11)]
+type UnixSeconds = Annotated[float, Meta(ge=0, le=1e11)]
 
 
 class NameList(GoStruct, frozen=True):

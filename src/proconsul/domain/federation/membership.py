@@ -6,7 +6,7 @@ whatever order they meet (a state-based CRDT; Shapiro et al., 2011). Nothing in 
 
 from collections.abc import Callable, Iterable, Mapping
 from functools import reduce
-from typing import Any, Protocol, Self, TypeAlias
+from typing import Any, Protocol, Self
 
 from msgspec import Struct, field
 from msgspec.structs import replace
@@ -40,7 +40,7 @@ from proconsul.domain.federation.row_maps import differing_keys, lookup, updated
 from proconsul.domain.federation.tombstones import TOMBSTONES, TombstoneBatch, TombstoneTable
 from proconsul.domain.system_metadata import Record
 
-Row: TypeAlias = (
+type Row = (
     Roles
     | Trust
     | Endorsement

@@ -4,7 +4,6 @@ The logs leave out the addresses of gateways and the hashes of tokens, since the
 """
 
 from collections.abc import Iterator, Mapping
-from typing import TypeAlias
 
 from msgspec.structs import replace
 
@@ -18,7 +17,7 @@ from proconsul.domain.federation.roles import Roles
 from proconsul.domain.federation.row_maps import differing_keys, lookup
 from proconsul.domain.federation.token_ledger import TokenLedger
 
-MembershipChange: TypeAlias = dict[str, str]
+type MembershipChange = dict[str, str]
 """`op` names the kind of change. The other keys depend on it."""
 
 

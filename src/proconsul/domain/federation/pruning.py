@@ -27,7 +27,6 @@ in any case. The remedy is `tls ca rotate`, and replacing the other secrets that
 
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence
-from typing import TypeAlias
 
 from msgspec.structs import replace
 
@@ -56,7 +55,7 @@ from proconsul.util.steps import batched
 BATCH_FINGERPRINTS_MAX = 256
 BATCH_BYTES_MAX = 128 << 10
 
-_Entry: TypeAlias = tuple[bytes, TombstoneGroup]
+type _Entry = tuple[bytes, TombstoneGroup]
 """A fingerprint, and the empty group to which it belongs."""
 _PLAIN = TombstoneGroup()
 

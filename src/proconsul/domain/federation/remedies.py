@@ -63,7 +63,7 @@ class Clause(NamedTuple):
     text: str
 
 
-Values = Mapping[str, str | Clause]
+type Values = Mapping[str, str | Clause]
 """What fills the fields of a template, such as `{node}`. A string is an untrusted name."""
 
 

@@ -58,7 +58,7 @@ class StructType(NamedTuple):
         return frozenset()
 
 
-Fields = Scalar | Sequence | Mapping | StructType
+type Fields = Scalar | Sequence | Mapping | StructType
 
 
 @cache

@@ -12,7 +12,7 @@ in a map. The work is the product of the expression and the rows, so it is limit
 
 from collections.abc import Callable, Iterable
 from functools import lru_cache
-from typing import Any, TypeAlias
+from typing import Any
 
 import msgspec
 
@@ -27,7 +27,7 @@ COST_MAX = 1_000_000_000
 _STEP_COST = 5000
 _RESULTS_MAX = 16_384
 
-Test: TypeAlias = "Callable[[Any, Meter], bool]"
+type Test = Callable[[Any, Meter], bool]
 
 
 class FilterError(DomainError):

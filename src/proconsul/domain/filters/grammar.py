@@ -10,7 +10,7 @@ import re
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from functools import cache
-from typing import Any, TypeAlias
+from typing import Any
 
 from proconsul.domain.filters.filter import FilterError
 from proconsul.domain.filters.tree import Both, Either, Expression, Match, Not, Operator
@@ -21,7 +21,7 @@ DEPTH_MAX = 32
 """The limit for nested parentheses. go-bexpr needs four times as long per level, so nobody uses 20."""
 
 
-_Found: TypeAlias = tuple[Any, int] | None
+type _Found = tuple[Any, int] | None
 """The result of a rule and its end; None if it does not match."""
 
 _WORDS = {

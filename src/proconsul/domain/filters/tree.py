@@ -1,7 +1,6 @@
 """The tree of a `?filter=` expression (go-bexpr 0.1.2, `ast.go`)."""
 
 from enum import Enum
-from typing import TypeAlias
 
 from msgspec import Struct
 
@@ -43,4 +42,4 @@ class Either(Struct, frozen=True):
     parts: tuple[Expression, ...]
 
 
-Expression: TypeAlias = "Match | Not | Both | Either"
+type Expression = Match | Not | Both | Either

@@ -7,7 +7,6 @@ Proxies, `authorize` and branches get that set, and need not know about scopes. 
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import cache
-from typing import TypeAlias
 
 from msgspec import UNSET
 from msgspec.structs import replace
@@ -33,7 +32,7 @@ from proconsul.domain.mesh.intentions.types import Intention
 from proconsul.domain.mesh.source_names import with_datacenter
 from proconsul.util.listing import some_names
 
-FindGroup: TypeAlias = Callable[[str], DatacenterGroupConfigEntry | None]
+type FindGroup = Callable[[str], DatacenterGroupConfigEntry | None]
 """Returns the entry of a group, even if a datacenter has taken its name."""
 
 

@@ -4,7 +4,6 @@ They are kept apart from `mesh.envoy`, so that explaining a call does not load E
 """
 
 from collections.abc import Container, Iterable
-from typing import TypeAlias
 
 from msgspec.structs import replace
 
@@ -23,7 +22,7 @@ from proconsul.domain.mesh.intentions.types import ALLOW, DENY, Intention
 from proconsul.domain.mesh.local_listeners import is_outbound_only
 from proconsul.util.gocase import go_lower
 
-Grant: TypeAlias = bool | tuple[IntentionPermission, ...]
+type Grant = bool | tuple[IntentionPermission, ...]
 """A source may do everything, nothing, or what the first matching permission allows."""
 REQUIRE_JWT = "require a JWT for"
 """An action that occurs only in grants. It denies the matching requests that lack the permission's token,

@@ -5,7 +5,7 @@ Consul has none of them, and none is stored.
 See docs/design/envoy.md.
 """
 
-from typing import Annotated, Literal, NamedTuple, TypeAlias
+from typing import Annotated, Literal, NamedTuple
 
 import msgspec
 from msgspec import Meta, Struct, field
@@ -24,7 +24,7 @@ PROXY_KINDS = (*CALLER_KINDS, catalog.MESH_GATEWAY, catalog.TERMINATING_GATEWAY)
 SAMPLE_BYTES_MAX = 512 << 10
 """The limit for the encoded clusters of one proxy. It is enough for several hundred busy upstreams."""
 
-CounterName: TypeAlias = Literal[
+CounterName = Literal[
     "upstream_rq_1xx",
     "upstream_rq_2xx",
     "upstream_rq_3xx",
@@ -52,11 +52,11 @@ RESPONSES: tuple[CounterName, ...] = (
     "upstream_rq_4xx",
     "upstream_rq_5xx",
 )
-CallProtocol: TypeAlias = Literal["tcp", "http", "grpc"]
-Count: TypeAlias = Annotated[int, Meta(ge=0)]
-Figure: TypeAlias = Annotated[float, Meta(ge=0, le=1e30)]
+type CallProtocol = Literal["tcp", "http", "grpc"]
+type Count = Annotated[int, Meta(ge=0)]
+type Figure = Annotated[float, Meta(ge=0, le=1e30)]
 """A measured value. The bounds exclude infinity and NaN."""
-_Name: TypeAlias = Annotated[str, Meta(max_length=1024)]
+type _Name = Annotated[str, Meta(max_length=1024)]
 
 
 class LocalReply(NamedTuple):

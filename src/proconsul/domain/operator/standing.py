@@ -10,7 +10,7 @@ COPIED = "copied"
 EMPTY = "empty"
 """It started without state, and has not caught up since."""
 
-Position = tuple[int, int]
+type Position = tuple[int, int]
 """The term and the index of an entry. Raft prefers the log whose last position is greater."""
 
 

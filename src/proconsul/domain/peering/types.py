@@ -4,7 +4,7 @@ The log, snapshots and gRPC carry them as protobuf, which `domain.peering.protob
 peering are a row of their own, which no request can read.
 """
 
-from typing import Annotated, TypeAlias
+from typing import Annotated
 
 from msgspec import UNSET, Raw, UnsetType, field
 
@@ -24,7 +24,7 @@ TERMINATED = "terminated"
 
 _LIVE = frozenset({"", PENDING, ESTABLISHING, ACTIVE, FAILING})
 
-UnknownFields: TypeAlias = Annotated[bytes | UnsetType, Tag.NO_JSON]
+type UnknownFields = Annotated[bytes | UnsetType, Tag.NO_JSON]
 """The fields that a later version wrote and our schema lacks, as protobuf. They have no effect here."""
 
 

@@ -7,7 +7,6 @@ permissions. It also evaluates tags, filters and prepared queries, which then co
 from collections import Counter
 from collections.abc import Awaitable
 from contextvars import Context
-from typing import TypeAlias
 
 from msgspec import UNSET
 from msgspec.structs import replace
@@ -36,7 +35,7 @@ from proconsul.util.errors import ProconsulError
 from proconsul.util.gocase import go_lower
 from proconsul.util.steps import filter_rows, map_rows
 
-_Outcome: TypeAlias = c.IndexedCheckServiceNodes | ProconsulError
+type _Outcome = c.IndexedCheckServiceNodes | ProconsulError
 
 
 class RemoteCatalog:

@@ -18,7 +18,7 @@ from collections.abc import Callable, Coroutine, Hashable, Iterator
 from contextvars import Context
 from dataclasses import dataclass, field
 from itertools import count
-from typing import Any, NamedTuple, TypeAlias
+from typing import Any, NamedTuple
 
 from proconsul.domain.base import encode
 from proconsul.domain.errors import NoPathToDatacenterError
@@ -53,7 +53,7 @@ FIRST_INDEXES = range(1 << 40, 1 << 52)
 """A server counts from a random index, so that no other server or process uses the same ones. JavaScript
 can represent all of them."""
 
-Grants: TypeAlias = tuple[object, ...] | None
+type Grants = tuple[object, ...] | None
 """The ACL rows on which a token's permissions depend in any datacenter. None if they are not known."""
 
 

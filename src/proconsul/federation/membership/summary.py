@@ -7,7 +7,6 @@ cancel out a revocation.
 import hashlib
 from collections.abc import Sequence
 from functools import cached_property
-from typing import TypeAlias
 
 from proconsul.domain.federation.branch_views import common_view, sources_of_own_rows, with_own_rows
 from proconsul.domain.federation.membership import Membership
@@ -16,7 +15,7 @@ from proconsul.domain.federation.unrelated_branches import with_excerpts, withou
 BUCKETS = 64
 """It is a part of the protocol."""
 
-HashedRows: TypeAlias = dict[str, tuple[str, str]]
+type HashedRows = dict[str, tuple[str, str]]
 """The key and the encoded value of each row, by their hash."""
 
 

@@ -9,7 +9,7 @@ A revocation or a new branch encodes all ACLs again.
 """
 
 from collections.abc import Callable, Iterator, Sequence
-from typing import Any, TypeAlias
+from typing import Any
 
 from msgspec import Raw
 from msgspec.structs import replace
@@ -31,7 +31,7 @@ from proconsul.state.table import POLICIES, ROLES, TOKENS, Table
 from proconsul.state.tables import Tables
 from proconsul.state.watch import Watch, WatchRegistry
 
-AclRow: TypeAlias = t.ACLPolicy | t.ACLRole | t.ACLToken
+type AclRow = t.ACLPolicy | t.ACLRole | t.ACLToken
 
 ACL_TABLES: dict[RowKind, Table[Any]] = {
     RowKind.POLICIES: POLICIES,

@@ -13,7 +13,6 @@ works.
 import asyncio
 from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import TypeAlias
 
 from msgspec.structs import replace
 
@@ -45,7 +44,7 @@ RECHECK_S = 1.0
 ANCHORS_S = 1.5
 """How long a branch may take to show its anchors. With the record's exchange, a command allows 5 s."""
 
-SpreadRecord: TypeAlias = Callable[[float], Awaitable[ArrivalReport]]
+type SpreadRecord = Callable[[float], Awaitable[ArrivalReport]]
 """Sends the membership record within a time limit in seconds."""
 
 

@@ -6,7 +6,7 @@ so restores, promotions and the reaping of tombstones cannot mislead it. Nothing
 
 from collections.abc import Collection, Iterable, Iterator
 from hashlib import sha256
-from typing import Any, Protocol, Self, TypeAlias
+from typing import Any, Protocol, Self
 
 from msgspec import Struct
 
@@ -133,7 +133,7 @@ class RowTree[TableT: RowTable](Struct, frozen=True, eq=False):
             }
 
 
-StoredTree: TypeAlias = RowTree[SortedRows[Any]]
+type StoredTree = RowTree[SortedRows[Any]]
 """A tree whose rows are in memory, rather than derived when they are needed."""
 
 

@@ -30,7 +30,7 @@ ATTEMPT_S_MAX = 5.0
 
 _OVERTAKEN = "no answer yet, although a gateway that was dialled later has answered"
 
-TlsConnect = Callable[[tuple[str, int], str, str, float], "Awaitable[PushStream]"]
+type TlsConnect = Callable[[tuple[str, int], str, str, float], Awaitable[PushStream]]
 """(gateway address, server name, ALPN name, deadline) -> verified stream. Raises `HopError` without
 datacenter and gateway, which the dialer adds, or another `ProconsulError`."""
 

@@ -29,7 +29,7 @@ from proconsul.util.command_errors import CommandError
 LOOPBACK = "127.0.0.1"
 _TIMEOUT = "local_request_timeout_ms"
 
-Document = dict[str, Any]
+type Document = dict[str, Any]
 """The JSON of a file, or an object in it."""
 
 

@@ -28,7 +28,7 @@ LATE_S = 0.3
 TIMEOUT_S = 3.0
 """The limit for all datacenters together. Stub resolvers wait 5 s."""
 
-Instances = tuple[ServiceQuestion, list[CheckServiceNode] | None]
+type Instances = tuple[ServiceQuestion, list[CheckServiceNode] | None]
 """The lookup in one datacenter, and its rows."""
 
 

@@ -56,7 +56,7 @@ class AddressLookup(Struct, frozen=True):
     address: bytes
 
 
-Lookup = ServiceQuestion | NodeLookup | QueryLookup | AddressLookup | VirtualLookup
+type Lookup = ServiceQuestion | NodeLookup | QueryLookup | AddressLookup | VirtualLookup
 
 
 def lookup_of(labels: dns.Name, qtype: int, datacenter: str) -> Lookup | None:

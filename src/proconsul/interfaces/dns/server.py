@@ -30,7 +30,7 @@ _ADDITIONALS_MAX = 2
 _SCOPELESS = frozenset({dns.NXDOMAIN, dns.SERVFAIL, dns.REFUSED, dns.NOTIMP})
 """Answers that are valid for clients of all subnets, whichever one the question names."""
 
-DnsOutcome = bytes | None | Coroutine[Any, Any, bytes | None]
+type DnsOutcome = bytes | Coroutine[Any, Any, bytes | None] | None
 
 
 class _Repeats:

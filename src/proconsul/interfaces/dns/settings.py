@@ -7,10 +7,10 @@ from functools import cached_property
 from proconsul.settings.dns import Dns
 from proconsul.wire import dns
 
-Recursor = tuple[str, int]
+type Recursor = tuple[str, int]
 """Address and port of a name server to which questions about other domains are forwarded."""
 
-Exchange = Callable[[bytes, Recursor, bool, float], Awaitable[bytes]]
+type Exchange = Callable[[bytes, Recursor, bool, float], Awaitable[bytes]]
 """(message, server, over TCP, seconds) -> the server's answer. Raises `OSError`, `TimeoutError`."""
 
 

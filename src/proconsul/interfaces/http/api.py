@@ -8,7 +8,7 @@ import logging
 import time
 from collections.abc import Callable, Coroutine, Hashable, Mapping
 from functools import cached_property, lru_cache, partial
-from typing import Any, TypeAlias
+from typing import Any
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -67,8 +67,8 @@ lazy from proconsul.diagnostics.overview.viewers import Viewers
 
 log = logging.getLogger("proconsul.http")
 
-HandlerResult: TypeAlias = Response | Coroutine[Any, Any, Response]
-Handler: TypeAlias = Callable[["HttpApi", ApiRequest], HandlerResult]
+type HandlerResult = Response | Coroutine[Any, Any, Response]
+type Handler = Callable[[HttpApi, ApiRequest], HandlerResult]
 
 INLINE_VALUES_MAX = 3072
 """A body with this many values is decoded on the event loop, in a few milliseconds."""

@@ -18,7 +18,7 @@ import asyncio
 import time
 from collections.abc import Callable, Coroutine, Hashable
 from functools import partial
-from typing import Any, TypeAlias
+from typing import Any
 
 from msgspec import Struct
 
@@ -50,7 +50,7 @@ _OF_REQUESTS = tuple(f"consul.{part}." for part in ("api", "client.api"))
 _OF_READS = (*_OF_REQUESTS, *(f"consul.{part}." for part in ("rpc", "health", "catalog", "cache")))
 """The metrics that a hit repeats if no server counts the read."""
 
-_Key: TypeAlias = tuple[bytes | str | None, ...]
+type _Key = tuple[bytes | str | None, ...]
 
 
 class _Local(Struct):

@@ -5,7 +5,6 @@ Rows are translated while they are encoded. So long lists work in batches, and c
 
 from collections.abc import Callable
 from functools import cache
-from typing import TypeAlias
 
 from msgspec.structs import replace
 
@@ -19,7 +18,7 @@ from proconsul.domain.catalog.types import CheckServiceNode, Node, NodeService, 
 from proconsul.domain.codec.json_view import View, json_view
 from proconsul.domain.options import CatalogMeta
 
-_Row: TypeAlias = Node | NodeService | ServiceNode | CheckServiceNode
+type _Row = Node | NodeService | ServiceNode | CheckServiceNode
 
 
 def view_for(

@@ -56,7 +56,7 @@ NOT_INITIALIZED = "provider not initialized"
 VAULT_SLACK_NS = 30 * 10**9
 """Vault counts a lifetime by its own clock, and from the arrival of our request."""
 
-Sign = Callable[[str], Awaitable[str]]
+type Sign = Callable[[str], Awaitable[str]]
 """Turns the request for an intermediate into its certificate, both in PEM."""
 
 

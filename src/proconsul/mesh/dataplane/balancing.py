@@ -36,7 +36,7 @@ STALE_S = 15.0
 """A server that has not heard from a leader for this long sheds all streams, since it misses changes."""
 _NO_LEADER = "this server does not follow a leader, please try another"
 
-Shed = Callable[[str], None]
+type Shed = Callable[[str], None]
 
 
 class _Stream(NamedTuple):

@@ -47,7 +47,7 @@ _KINDS = {
     c.API_GATEWAY: 6,
 }
 
-ResolveDns = Callable[[bytes, str, bool, str], Awaitable[bytes | None]]
+type ResolveDns = Callable[[bytes, str, bool, str], Awaitable[bytes | None]]
 """`(message, source address, is TCP, token)` returns the response, or None if the message is no query."""
 
 

@@ -9,7 +9,7 @@ One change often concerns many proxies of an agent. They share the parts that ha
 
 from collections.abc import Callable, Hashable, Iterable
 from dataclasses import dataclass
-from typing import Any, TypeAlias
+from typing import Any
 from weakref import WeakValueDictionary
 
 from proconsul.mesh.envoy.resources import (
@@ -19,7 +19,7 @@ from proconsul.mesh.envoy.resources import (
     XdsResource,
 )
 
-Part: TypeAlias = Iterable[XdsResource]
+type Part = Iterable[XdsResource]
 
 
 @dataclass(slots=True, weakref_slot=True)
@@ -31,7 +31,7 @@ class _Result:
     error: str | None = None
 
 
-SharedParts: TypeAlias = WeakValueDictionary[Hashable, _Result]
+SharedParts = WeakValueDictionary[Hashable, _Result]
 """The newest result for each key, as long as a proxy uses it."""
 
 

@@ -18,7 +18,7 @@ from proconsul.mesh.envoy.resources import encode
 from proconsul.mesh.envoy.settings import Settings
 from proconsul.mesh.envoy.source_filters import Sources, guarded, source_filter
 
-Destinations = Mapping[str, tuple[ClusterEndpoint, ...]]
+type Destinations = Mapping[str, tuple[ClusterEndpoint, ...]]
 """Addresses of peers by server name, which is also the name of the cluster."""
 
 # The names of the filters that admit callers, and the prefixes of their statistics.

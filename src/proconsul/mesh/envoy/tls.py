@@ -35,7 +35,7 @@ from proconsul.mesh.envoy.resources import FROM_AGENT, XdsResource, pack, within
 from proconsul.pki.certificates import is_anchored
 from proconsul.util.address import is_ip
 
-TlsContext = tls_pb2.DownstreamTlsContext | tls_pb2.UpstreamTlsContext
+type TlsContext = tls_pb2.DownstreamTlsContext | tls_pb2.UpstreamTlsContext
 ROOTS_SECRET = "roots"
 CALLERS_SECRET = "callers"
 LEAF_PREFIX = "leaf:"

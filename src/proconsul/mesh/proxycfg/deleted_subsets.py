@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from proconsul.domain.mesh.config_entries.kinds import SERVICE_RESOLVER, ServiceResolverConfigEntry
 
-Resolvers = Mapping[str, ServiceResolverConfigEntry]
+type Resolvers = Mapping[str, ServiceResolverConfigEntry]
 
 GRACE_S = 30.0
 """It covers replication to the caller's datacenter, and the grace period of the caller's own cluster."""

@@ -41,8 +41,8 @@ _UNROUTED = (
     " define the service in the configuration of the gateway's agent"
 )
 
-Endpoints = tuple[ClusterEndpoint, ...]
-DestinationFilter = Callable[[str, Endpoints], Endpoints]
+type Endpoints = tuple[ClusterEndpoint, ...]
+type DestinationFilter = Callable[[str, Endpoints], Endpoints]
 """It takes the name of a service and its endpoints, or `GATEWAYS` and those of mesh gateways."""
 
 

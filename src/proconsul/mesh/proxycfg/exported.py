@@ -32,7 +32,7 @@ from proconsul.rpc import methods
 from proconsul.util.gocase import go_lower
 from proconsul.util.steps import Steps
 
-_Endpoints = Mapping[tuple[str, str], tuple[ClusterEndpoint, ...]]
+type _Endpoints = Mapping[tuple[str, str], tuple[ClusterEndpoint, ...]]
 """By the name of the service in lower case, and the subset."""
 
 

@@ -53,7 +53,7 @@ REFRESH_NS = 5_000_000_000
 REFUSED_NAMES = "its server name or its SPIFFE IDs are invalid, or not in the peer's trust domain"
 _HOST_NAME = re.compile(r"(?=.{1,253}\Z)(?:[\w-]{1,63}\.)*[\w-]{1,63}\.?", re.ASCII)
 
-Endpoints = tuple[ClusterEndpoint, ...]
+type Endpoints = tuple[ClusterEndpoint, ...]
 
 
 class CalledPeer(Struct, frozen=True):

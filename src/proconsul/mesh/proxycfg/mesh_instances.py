@@ -10,7 +10,6 @@ behind the store's bounded list of changes, or has seen a restore, starts from s
 
 import asyncio
 from collections.abc import Iterable, Mapping
-from typing import TypeAlias
 from zlib import crc32
 
 from msgspec import Struct
@@ -44,7 +43,7 @@ class Group(Struct, frozen=True):
     endpoints: tuple[ClusterEndpoint, ...]
 
 
-Shard: TypeAlias = dict[str, list[Group]]
+type Shard = dict[str, list[Group]]
 """By `target`, and sorted by `name`. A change replaces the shard."""
 
 

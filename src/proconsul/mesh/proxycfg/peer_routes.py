@@ -38,7 +38,7 @@ from proconsul.runtime.scope import run_concurrently
 from proconsul.util.address import parse_host_port
 from proconsul.util.steps import Steps
 
-_Filter = Callable[[str, dict[str, Endpoints]], dict[str, Endpoints]]
+type _Filter = Callable[[str, dict[str, Endpoints]], dict[str, Endpoints]]
 """It takes the name of a peer and its endpoints by server name, and returns the permitted ones."""
 
 

@@ -24,7 +24,6 @@ from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass
 from enum import StrEnum
-from typing import TypeAlias
 
 
 class CallKind(StrEnum):
@@ -116,7 +115,7 @@ class CallBudget:
             self._free += 1
 
 
-CallBudgets: TypeAlias = Mapping[CallKind, CallBudget]
+type CallBudgets = Mapping[CallKind, CallBudget]
 
 
 def new_budgets(pools: Mapping[CallKind, int] = POOLS) -> CallBudgets:

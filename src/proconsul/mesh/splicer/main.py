@@ -34,7 +34,7 @@ from proconsul.runtime.scope import TaskScope
 
 log = logging.getLogger("proconsul.splicer")
 
-PlannedGateway = SiteGateway | RelayGateway | ProxiedGateway
+type PlannedGateway = SiteGateway | RelayGateway | ProxiedGateway
 _CAPABILITY_VERSION_3 = 0x20080522
 
 

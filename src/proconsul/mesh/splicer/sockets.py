@@ -8,13 +8,12 @@ import socket
 import struct
 from collections.abc import Awaitable, Callable
 from contextlib import closing, suppress
-from typing import TypeAlias
 
 from proconsul.runtime.scope import TaskScope
 
 log = logging.getLogger("proconsul.splicer")
 
-SocketAddress: TypeAlias = str | tuple[str, int]
+type SocketAddress = str | tuple[str, int]
 """The path of a Unix socket, or a host and a port."""
 BUFFER_BYTES = 128 * 1024
 """Linux doubles it. Without a limit, a stalled call would hold megabytes in each loopback connection."""

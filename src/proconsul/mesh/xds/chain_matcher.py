@@ -22,7 +22,7 @@ from xds.type.matcher.v3.matcher_pb2 import Matcher
 from proconsul.mesh.envoy.resources import pack
 
 _DEFAULT = "default"
-_Branches = dict[str, Matcher.OnMatch]
+type _Branches = dict[str, Matcher.OnMatch]
 
 
 class _Property(NamedTuple):

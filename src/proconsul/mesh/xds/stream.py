@@ -70,7 +70,7 @@ SMALL_LISTENERS_BYTES = 16 * 1024
 _LOGGED_CHARS_MAX = 4096
 _WARNINGS_MAX = 10
 
-ResourceWatch = Callable[[str, str, str, str, EnvoyTraits], AsyncGenerator[ResourceSet]]
+type ResourceWatch = Callable[[str, str, str, str, EnvoyTraits], AsyncGenerator[ResourceSet]]
 """Yields the resources of a proxy, by its id and the token of its Envoy, whenever they change.
 
 The third argument is the trust domain in the names of the clusters that Envoy already has, or "".

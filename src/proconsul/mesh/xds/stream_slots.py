@@ -5,7 +5,7 @@ A single token may have all slots while nobody else needs one. This is max-min f
 
 from collections.abc import Callable
 
-Displace = Callable[[], None]
+type Displace = Callable[[], None]
 """Ends a stream that has lost its slot. It also identifies that stream."""
 
 

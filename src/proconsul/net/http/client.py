@@ -35,8 +35,8 @@ _SPACES_BEFORE_STATUS = re.compile(rb"\A(HTTP/\d\.\d ) +")
 _INVALID = "invalid method or header, for example with a line break"
 _GZIP_FORMAT = 16 + zlib.MAX_WBITS
 
-_Fields = list[tuple[bytes, bytes]]
-_Parts = AsyncGenerator[dict[bytes, bytes] | bytes]
+type _Fields = list[tuple[bytes, bytes]]
+type _Parts = AsyncGenerator[dict[bytes, bytes] | bytes]
 """The headers of a response, with `:status` as in HTTP/2, and then the parts of its body."""
 
 

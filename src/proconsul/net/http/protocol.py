@@ -12,7 +12,7 @@ import logging
 import math
 from collections.abc import Callable, Coroutine
 from functools import partial
-from typing import TYPE_CHECKING, Any, TypeAlias, cast, override
+from typing import TYPE_CHECKING, Any, cast, override
 
 from proconsul.net.http.incoming import BODY, HEADERS, IDLE, Incoming, forget, not_kept
 from proconsul.net.http.message import Request, Response, plain_error
@@ -24,9 +24,9 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("proconsul.http")
 
-_Result: TypeAlias = Response | Coroutine[Any, Any, Response]
-RequestHandler: TypeAlias = Callable[[Request], _Result | asyncio.Future[_Result]]
-Admit: TypeAlias = Callable[[Request], Response | None]
+type _Result = Response | Coroutine[Any, Any, Response]
+type RequestHandler = Callable[[Request], _Result | asyncio.Future[_Result]]
+type Admit = Callable[[Request], Response | None]
 """Called after the headers of a request with a body. If it returns a response, the body is refused."""
 
 CHUNK_COST_BYTES = 64

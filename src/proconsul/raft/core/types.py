@@ -211,7 +211,7 @@ class Forked(Struct, frozen=True):
     index: int
 
 
-RaftEvent = Verified | Transferred | RoleChanged | LeaderChanged | Diverged | Forked
+type RaftEvent = Verified | Transferred | RoleChanged | LeaderChanged | Diverged | Forked
 
 
 class RaftOutput(Struct):

@@ -45,7 +45,7 @@ BACKOFF_AFTER = 3
 """After so many failed refreshes, the next one is delayed."""
 _NS = 1_000_000_000
 
-ResolveAuthorizer = Callable[[str], Awaitable[Authorizer | None]]
+type ResolveAuthorizer = Callable[[str], Awaitable[Authorizer | None]]
 """Returns the present permissions of a token: the same object for the same permissions, None for an unknown
 token."""
 

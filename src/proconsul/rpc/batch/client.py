@@ -5,7 +5,6 @@ import math
 from collections.abc import Callable
 from contextvars import Context
 from functools import partial
-from typing import TypeAlias
 
 from msgspec import Struct
 
@@ -24,7 +23,7 @@ UNANSWERED_BYTES_MAX = 96 << 10
 """Unanswered requests stay below half of a yamux window. The cancellation of a write therefore reaches a
 paused server, which would otherwise carry out the write long after its caller has given up."""
 
-Outcome: TypeAlias = bytes | YamuxStream | Exception
+type Outcome = bytes | YamuxStream | Exception
 """The body of a response, the stream that carries a long one, or the error. The receiver closes a stream."""
 
 

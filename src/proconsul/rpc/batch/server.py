@@ -9,7 +9,6 @@ import logging
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
-from typing import TypeAlias
 
 from proconsul.net.buffer import StreamError
 from proconsul.rpc.batch.outbox import Outbox
@@ -34,7 +33,7 @@ LINGERING_MAX = 8192
 _ENDED = "rpc error making call: stream closed"
 """The final reply to a call that was cancelled, or whose response took another stream."""
 
-Confirm: TypeAlias = Callable[[bytes, Callable[[bool], None]], None]
+type Confirm = Callable[[bytes, Callable[[bool], None]], None]
 """`confirm(etag, done)` calls `done` now or later, with True if that response is known to be current."""
 
 

@@ -30,7 +30,7 @@ BUSY_DELAY_S = 4.0
 BUSY_S = 60.0
 """That delay ends once the server has responded promptly for this long."""
 
-Dial = Callable[[], Awaitable[PooledConnection]]
+type Dial = Callable[[], Awaitable[PooledConnection]]
 """Opens another connection to the same server. Raises `ProconsulError`."""
 
 

@@ -9,7 +9,7 @@ import logging
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
-from typing import TypeAlias, cast
+from typing import cast
 
 from proconsul.compat.releases import has_peering_service
 from proconsul.domain.error_decoder import remote_error
@@ -60,9 +60,9 @@ WINDOWS_BYTES_MAX = 64 << 20
 PROBE_ROUND_TRIPS = 5
 """A distant server has this many round trips more to answer a probe, for retransmissions."""
 
-ConnectionKey: TypeAlias = tuple[Destination, int]
+type ConnectionKey = tuple[Destination, int]
 """A server and the number of a connection to it. A number is used only while the lower ones are full."""
-Finish: TypeAlias = Callable[[], Awaitable[bytes]]
+type Finish = Callable[[], Awaitable[bytes]]
 """Finishes a call that has been started. Returns the body of the response, or raises `ProconsulError`."""
 
 

@@ -29,7 +29,7 @@ from proconsul.util.unsupported import explain_field, names_other_tenant
 
 SERVICE = "/hashicorp.consul.internal.peering.PeeringService/"
 
-Rpc = Callable[[GrpcCall, Method, Any], Awaitable[Any]]
+type Rpc = Callable[[GrpcCall, Method, Any], Awaitable[Any]]
 
 
 class Translation(NamedTuple):

@@ -33,7 +33,7 @@ SERVERS_MAX = 3
 PROBED_MAX = 256
 """How many datacenters are probed concurrently. Gossip may report thousands of invented ones as failed."""
 
-PingDestination = Callable[[Destination, float], Coroutine[Any, Any, bool]]
+type PingDestination = Callable[[Destination, float], Coroutine[Any, Any, bool]]
 """Returns True if the server answers before the deadline (event loop's clock)."""
 
 

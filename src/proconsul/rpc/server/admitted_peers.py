@@ -3,7 +3,6 @@
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable
-from typing import TypeAlias
 
 from proconsul.net.stream import PeerCheck, PeerInfo, PushStream, admit_all
 from proconsul.rpc.dialer import Purpose
@@ -13,7 +12,7 @@ from proconsul.util.throttle import LogDeduplicator
 
 log = logging.getLogger("proconsul.rpc")
 
-BranchOf: TypeAlias = Callable[[PeerInfo], str]
+type BranchOf = Callable[[PeerInfo], str]
 """Returns the other datacenter to which a peer belongs if that is a branch, or else ""."""
 
 BRANCH_PURPOSES = (Purpose.RPC_SINGLE, Purpose.RPC_MULTI, Purpose.MEMBERSHIP)

@@ -17,7 +17,6 @@ import contextlib
 import logging
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from functools import partial
-from typing import TypeAlias
 
 from msgspec import Struct
 
@@ -65,9 +64,9 @@ MOVES_MAX = 6
 DRAIN_S = 10.0
 """How long the streams of a closed connection may take to end. The rest is cancelled together."""
 
-StreamHandler: TypeAlias = Callable[[PushStream], Awaitable[None]]
+type StreamHandler = Callable[[PushStream], Awaitable[None]]
 """Owns the stream until it returns. Then the connection is closed."""
-StreamSlot: TypeAlias = Callable[[], contextlib.AbstractContextManager[None]]
+type StreamSlot = Callable[[], contextlib.AbstractContextManager[None]]
 """Counts one of a client's streams. Entering it raises `StreamError` beyond the limit."""
 
 

@@ -9,7 +9,6 @@ import logging
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager, suppress
 from functools import partial
-from typing import TypeAlias
 
 from proconsul.net.buffer import StreamError
 from proconsul.net.stream import PeerInfo, PushStream, hold_unfinished
@@ -40,7 +39,7 @@ COUNTED_RESPONSE_BYTES = 8192
 
 _VALUES_HINT = ": raise limits.kv_max_value_size or limits.txn_max_req_len on the servers, too"
 
-Dispatch: TypeAlias = Callable[[str, bytes, PeerInfo], Awaitable[list[bytes]]]
+type Dispatch = Callable[[str, bytes, PeerInfo], Awaitable[list[bytes]]]
 """(method, body, caller) -> body of the response, in parts. The text of a `ProconsulError` is sent as the
 error of the response. Any other exception is a bug: it is logged, and the caller gets no details."""
 

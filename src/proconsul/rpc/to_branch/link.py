@@ -3,7 +3,7 @@
 import asyncio
 from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import Any, TypeAlias, cast
+from typing import Any, cast
 
 from proconsul.domain.base import decode, encode
 from proconsul.domain.codec.decoding import BATCH_BYTES
@@ -16,9 +16,9 @@ from proconsul.runtime.budget import ByteBudget
 from proconsul.runtime.workers import compute
 from proconsul.util.errors import RemoteError, WireError
 
-Meter: TypeAlias = Callable[[int], None]
+type Meter = Callable[[int], None]
 """Is called with the size of each further part of a long response. It raises to end the call."""
-Transmit: TypeAlias = Callable[[bytes, Meter | None], Awaitable[bytes]]
+type Transmit = Callable[[bytes, Meter | None], Awaitable[bytes]]
 
 BUFFERED_BYTES_MAX = 256 << 20
 """The limit for the long responses that all branches have begun to send. Short ones are always accepted."""

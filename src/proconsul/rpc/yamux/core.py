@@ -102,7 +102,7 @@ class SessionFailed(Struct, frozen=True):
     reason: str
 
 
-YamuxEvent = (
+type YamuxEvent = (
     StreamOffered
     | StreamData
     | StreamEnded

@@ -34,7 +34,7 @@ COMMIT_POLL_S = 0.01
 UNVERIFIED_S = 12.0
 UNVERIFIED_POLL_S = 0.05
 
-Bootstrap = Callable[[Sequence[RaftPeer]], Awaitable[None]]
+type Bootstrap = Callable[[Sequence[RaftPeer]], Awaitable[None]]
 """Founds a cluster of these servers. Raises `ConfigurationError` if this server has one."""
 
 

@@ -6,7 +6,7 @@ The leader evaluates the rules before and after each list. If the rules could hi
 because a visible `allow` without a hidden `deny` would widen access.
 """
 
-from typing import Literal, TypeAlias
+from typing import Literal
 
 from proconsul.domain import errors
 from proconsul.domain.acl import identities
@@ -22,7 +22,7 @@ from proconsul.runtime.scope import gather_in_order
 from proconsul.server.replication.fingerprint import unless_disabled
 from proconsul.util.defaults import ANONYMOUS_SECRET
 
-FilteredResource: TypeAlias = Literal["service", "intention"]
+type FilteredResource = Literal["service", "intention"]
 
 _NAME_WITHOUT_RULE = "\x00"
 

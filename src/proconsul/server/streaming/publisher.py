@@ -82,7 +82,7 @@ class _Version:
         return Event(self.snapshot.index, False, upserts, deletes), replaced
 
 
-_Delta = tuple[Event, list[tuple[Any, Any]]]
+type _Delta = tuple[Event, list[tuple[Any, Any]]]
 """An unfiltered event, and the (old, new) pairs of the rows that it replaces."""
 
 

@@ -14,8 +14,8 @@ from itertools import permutations
 from typing import NamedTuple
 
 Content = dict[str, str]
-Entries = dict[str, Content]
-Source = tuple[str, str]
+type Entries = dict[str, Content]
+type Source = tuple[str, str]
 """A destination, and a source of its intentions."""
 
 DESTINATIONS = ("db", "web", "*")

@@ -15,7 +15,7 @@ from proconsul.net.http.client import ClientResponse
 from proconsul.runtime.scope import TaskScope
 from tests.support.services_support import check_spec
 
-Result = tuple[str, str, str]
+type Result = tuple[str, str, str]
 
 
 class _Runner:

@@ -17,7 +17,7 @@ from proconsul.domain.catalog.definitions import DefinitionError
 from proconsul.domain.catalog.types import CRITICAL, PASSING, WARNING
 from tests.support.services_support import check_spec
 
-Handler = Callable[[asyncio.StreamReader, asyncio.StreamWriter], Awaitable[None]]
+type Handler = Callable[[asyncio.StreamReader, asyncio.StreamWriter], Awaitable[None]]
 
 SETTINGS = bytes((0, 0, 0, 4, 0, 0, 0, 0, 0))
 PING = bytes((0, 0, 8, 6, 0, 0, 0, 0, 0)) + bytes(8)

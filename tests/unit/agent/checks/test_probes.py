@@ -9,8 +9,8 @@ from proconsul.agent.checks.probes import CheckSpec, Probes
 from proconsul.domain.catalog.definitions import CheckType
 from proconsul.net.http.client import ClientResponse
 
-Handler = Callable[[asyncio.StreamReader, asyncio.StreamWriter], Awaitable[None]]
-Responder = Callable[[bytes], bytes]
+type Handler = Callable[[asyncio.StreamReader, asyncio.StreamWriter], Awaitable[None]]
+type Responder = Callable[[bytes], bytes]
 
 
 @asynccontextmanager

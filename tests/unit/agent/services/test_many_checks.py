@@ -33,7 +33,7 @@ from tests.support.services_support import NODE, FakeCatalog, FakeClock, tokens
 
 TTL = CheckType(ttl_ns=3600 * 10**9)
 LARGE_TAGS = ["x" * 60_000]
-Test = Callable[[Registrations, LocalState], Awaitable[None]]
+type Test = Callable[[Registrations, LocalState], Awaitable[None]]
 
 
 async def _permissions(token: str) -> Authorizer:

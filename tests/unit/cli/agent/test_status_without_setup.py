@@ -13,7 +13,7 @@ from proconsul.testing.agent import DevAgent
 
 README = (Path(__file__).parents[4] / "README.md").read_text(encoding="utf-8")
 WITH_ACLS = {"acl": {"enabled": True, "default_policy": "deny"}}
-Output = pytest.CaptureFixture[str]
+type Output = pytest.CaptureFixture[str]
 
 
 @pytest.fixture(autouse=True)

@@ -27,7 +27,7 @@ READERS = (
 OTHER = pyrage.x25519.Identity.generate()
 CHUNK_BYTES = 1 << 16
 TAG_BYTES = 16
-Output = pytest.CaptureFixture[str]
+type Output = pytest.CaptureFixture[str]
 
 
 @pytest.fixture

@@ -18,7 +18,7 @@ TOKEN = {
     "GivesAccess": True,
 }
 REPORT = {"Compared": True, "Differences": [TOKEN]}
-Output = pytest.CaptureFixture[str]
+type Output = pytest.CaptureFixture[str]
 
 
 @pytest.fixture

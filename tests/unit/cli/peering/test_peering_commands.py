@@ -9,7 +9,7 @@ import pytest
 from proconsul.cli.main import main
 from tests.unit.cli.cli_support import Agent, fake_agent
 
-Output = pytest.CaptureFixture[str]
+type Output = pytest.CaptureFixture[str]
 ENTRY = "/v1/config/exported-services/default"
 EVIL = "evil\x1b[2J\x9b\r"
 

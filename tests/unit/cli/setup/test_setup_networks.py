@@ -23,7 +23,7 @@ from tests.support.enrolment_support import Cluster, started_primary
 ADDRESS = f"127.252.{os.getpid() // 250 % 250}.{os.getpid() % 250 + 1}"
 CONFIG = Path("here/config")
 GATEWAY = ("-role", "server,gateway")
-Output = pytest.CaptureFixture[str]
+type Output = pytest.CaptureFixture[str]
 
 cluster = pytest.fixture(started_primary, name="cluster")
 

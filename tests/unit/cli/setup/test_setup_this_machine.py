@@ -34,7 +34,7 @@ ADDRESS = f"127.251.{os.getpid() // 250 % 250}.{os.getpid() % 250 + 1}"
 LINE = InvitationLine("secret", (), "dc2", "consul", ("server", "gateway"), "dc1", (), ()).encode()
 CONFIG = Path("here/config")
 DATA = Path("here/data")
-Output = pytest.CaptureFixture[str]
+type Output = pytest.CaptureFixture[str]
 
 cluster = pytest.fixture(started_primary, name="cluster")
 

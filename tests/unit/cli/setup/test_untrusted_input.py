@@ -50,7 +50,7 @@ ATTACKS = (
     "\r", "\x85", "\u2028", "%h x", "{{ GetPrivateIP }}", "provider=k8s kubeconfig=/x", "/../ x",
 )  # fmt: skip
 SYNTAX = st.lists(st.sampled_from([*"a \"'\\$%{};#=\n\r\0é", "${", "<<"])).map("".join)
-Output = pytest.CaptureFixture[str]
+type Output = pytest.CaptureFixture[str]
 
 cluster = pytest.fixture(started_primary, name="cluster")
 needs_root = pytest.mark.skipif(os.geteuid() != 0, reason="only root can act as another user")

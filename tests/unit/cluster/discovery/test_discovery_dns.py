@@ -27,7 +27,7 @@ from tests.support.federation_support import closed_port
 pytestmark = pytest.mark.deadline(60)
 
 
-Address = tuple[str, int]
+type Address = tuple[str, int]
 ZONE = """
 gw.example.        60 IN A     192.0.2.11
 gw.example.        60 IN A     192.0.2.12

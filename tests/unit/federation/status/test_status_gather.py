@@ -59,7 +59,7 @@ from tests.support.status_json import route_in
 pytestmark = pytest.mark.deadline(60)
 
 
-Address = tuple[str, int]
+type Address = tuple[str, int]
 
 
 def as_json(report: FederationStatus) -> Any:

@@ -31,7 +31,7 @@ TO = Destination("dc2", "s1", ("10.0.0.1", 8300))
 A = ("10.1.0.1", 1)
 B = ("10.1.0.2", 1)
 C = ("10.1.0.3", 1)
-Address = tuple[str, int]
+type Address = tuple[str, int]
 
 
 class Direct:

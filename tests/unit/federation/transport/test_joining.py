@@ -28,7 +28,7 @@ from tests.support.waiting import until
 pytestmark = pytest.mark.virtual_time(deadline_s=20)
 
 
-Address = tuple[str, int]
+type Address = tuple[str, int]
 
 
 # -- names ---------------------------------------------------------------------------------------

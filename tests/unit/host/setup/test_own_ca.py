@@ -11,7 +11,7 @@ from proconsul.config.load import load_config
 from proconsul.host.texts import units
 
 THREE = ["-server", "s1=10.0.0.1", "-server", "s2=10.0.0.2", "-server", "s3=10.0.0.3"]
-Output = pytest.CaptureFixture[str]
+type Output = pytest.CaptureFixture[str]
 
 
 @pytest.fixture(autouse=True)

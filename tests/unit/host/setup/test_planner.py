@@ -43,7 +43,7 @@ from proconsul.settings.agent import AgentConfig
 from proconsul.util.command_errors import CommandError
 from proconsul.util.defaults import AGENT_CERT_FILE
 
-Roles = tuple[str, ...]
+type Roles = tuple[str, ...]
 CLIENT = ("client",)
 SERVER = ("server",)
 GATEWAY = ("gateway",)

@@ -46,7 +46,7 @@ from proconsul.host.status.rows import StatusRow
 from proconsul.util.validity import Validity
 from tests.support.probe_report_support import failure, summary
 
-Changes = dict[str, Any]
+type Changes = dict[str, Any]
 
 APP = LocalMachine(
     datacenter="dc2",

@@ -11,7 +11,7 @@ import pytest
 from proconsul.interfaces.console.files import PAGE
 from tests.support import peers
 
-Evaluate = Callable[[str, object], Any]
+type Evaluate = Callable[[str, object], Any]
 """Runs a script that reads `input`, and returns its `result`."""
 
 BROWSER = """

@@ -20,7 +20,7 @@ from proconsul.runtime.backoff import Backoff
 from proconsul.util.gourl import Url
 from tests.unit.mesh.edge.acme_support import acme_entry, self_signed
 
-Responses = dict[str, ClientResponse]
+type Responses = dict[str, ClientResponse]
 KEY = new_key()
 
 

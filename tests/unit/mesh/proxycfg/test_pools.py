@@ -31,7 +31,7 @@ from tests.unit.mesh.proxycfg.test_proxy_isolation import TO_DB, sidecar
 
 pytestmark = pytest.mark.virtual_time
 ROUTES = methods.FEDERATION_STATE_LIST_MESH_GATEWAYS
-Change = tuple[str, object]
+type Change = tuple[str, object]
 
 
 def rows(*numbers: int, version: str = CONSUL_VERSION) -> list[c.CheckServiceNode]:

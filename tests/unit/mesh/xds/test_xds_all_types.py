@@ -17,7 +17,7 @@ from tests.unit.mesh.xds.test_xds_server import request, serving
 
 REFERS_TO = {CLUSTER: (ENDPOINT,), LISTENER: (SECRET, ROUTE)}
 """What Envoy asks for by name, when it has got something that refers to it."""
-Push = tuple[str, list[str], list[str]]
+type Push = tuple[str, list[str], list[str]]
 """A type, names of new or changed resources, and names of removed ones."""
 
 

@@ -55,8 +55,8 @@ class Source:
             self.closed += 1
 
 
-Dial = Callable[..., Any]
-Scenario = Callable[[ControlPlane, Source, Dial], Awaitable[None]]
+type Dial = Callable[..., Any]
+type Scenario = Callable[[ControlPlane, Source, Dial], Awaitable[None]]
 
 
 @contextlib.asynccontextmanager

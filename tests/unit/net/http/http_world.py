@@ -7,7 +7,7 @@ from typing import Any
 
 from proconsul.net.http import HttpLimits, HttpServer, Request, Response
 
-Client = tuple[asyncio.StreamReader, asyncio.StreamWriter]
+type Client = tuple[asyncio.StreamReader, asyncio.StreamWriter]
 
 
 class World:

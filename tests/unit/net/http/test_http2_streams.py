@@ -19,7 +19,7 @@ from tests.support.waiting import until
 from tests.unit.net.http import http_world
 from tests.unit.net.http.http_world import World
 
-Serve = Callable[..., AbstractAsyncContextManager[tuple[World, HttpServer, Http2Client]]]
+type Serve = Callable[..., AbstractAsyncContextManager[tuple[World, HttpServer, Http2Client]]]
 
 
 @pytest.fixture

@@ -14,8 +14,8 @@ from proconsul.net.http import HttpLimits, HttpServer, Request, Response, spool
 from proconsul.runtime import disk_space
 from tests.support.waiting import until
 
-Client = tuple[asyncio.StreamReader, asyncio.StreamWriter]
-Connect = Callable[[], Awaitable[Client]]
+type Client = tuple[asyncio.StreamReader, asyncio.StreamWriter]
+type Connect = Callable[[], Awaitable[Client]]
 
 
 async def handle(request: Request) -> Response:

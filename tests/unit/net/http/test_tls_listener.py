@@ -18,7 +18,7 @@ from tests.support.durations import assert_brief
 from tests.support.event_loops import on_both_loops
 from tests.support.waiting import until
 
-Dial = Callable[[], socket.socket]
+type Dial = Callable[[], socket.socket]
 
 
 @asynccontextmanager

@@ -31,7 +31,7 @@ from tests.support.waiting import until
 THREE = Configuration(
     tuple(RaftPeer(Suffrage.VOTER, f"id{i}", f"10.0.0.{i}:8300") for i in (1, 2, 3))
 )
-Disk = tuple[LmdbStore, FileSnapshotStore]
+type Disk = tuple[LmdbStore, FileSnapshotStore]
 
 
 @contextmanager

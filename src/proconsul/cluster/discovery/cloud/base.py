@@ -30,8 +30,8 @@ PAGES_MAX = 100
 CALLS_MAX = 8
 """Calls of one provider at the same time. Abandoned calls count until they return."""
 
-Args = Mapping[str, str]
-Secrets = list[str]
+type Args = Mapping[str, str]
+type Secrets = list[str]
 """Secrets that a lookup learns, such as tokens of roles. They are removed from its errors."""
 
 
@@ -63,7 +63,7 @@ class ApiEndpoint(Struct, frozen=True):
         return cls(parts.hostname, port or (443 if is_secure else 80), is_secure)
 
 
-LookUp = Callable[[Args, ApiEndpoint | None, Secrets], list[str]]
+type LookUp = Callable[[Args, ApiEndpoint | None, Secrets], list[str]]
 
 
 class CloudProvider(Struct, frozen=True):

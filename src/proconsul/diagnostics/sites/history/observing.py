@@ -16,7 +16,7 @@ See docs/design/diagnosis.md.
 import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from typing import Any, TypeAlias
+from typing import Any
 
 from proconsul.acl.resolver import TokenResolver
 from proconsul.diagnostics.sites.history.rows import (
@@ -40,7 +40,7 @@ from proconsul.server.writes.change_queue import PendingChange, RowVersions, cur
 from proconsul.util.defaults import ANONYMOUS_SECRET
 from proconsul.util.errors import ProconsulError
 
-Handler: TypeAlias = Callable[[Any, Call], Awaitable[Any]]
+type Handler = Callable[[Any, Call], Awaitable[Any]]
 
 _ENTRIES = (
     m.CONFIG_ENTRY_APPLY, m.CONFIG_ENTRY_DELETE, m.CONFIG_ENTRY_TRANSACT, m.INTENTION_APPLY,

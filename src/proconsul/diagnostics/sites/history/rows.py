@@ -4,7 +4,7 @@ A key comes from a caller and may be a secret, so it is used only for the lookup
 """
 
 from contextlib import suppress
-from typing import Any, TypeAlias
+from typing import Any
 
 from proconsul.domain.acl import requests as r
 from proconsul.domain.acl import types as t
@@ -21,7 +21,7 @@ from proconsul.state.table import AUTH_METHODS, BINDING_RULES, POLICIES, ROLES, 
 from proconsul.util.errors import ProconsulError
 from proconsul.util.gocase import go_lower
 
-RowKey: TypeAlias = tuple[str, str]
+type RowKey = tuple[str, str]
 """A kind, and an ID or a name."""
 
 _BY_SECRET = "token-secret"

@@ -12,7 +12,6 @@ except those of servers.
 
 import re
 from collections.abc import Iterable
-from typing import TypeAlias
 from urllib.parse import quote, unquote, urlsplit
 
 from msgspec import Struct
@@ -106,7 +105,7 @@ class GatewayId(Struct, frozen=True):
         return f"gateway.{self.host[:8]}.consul"
 
 
-LeafId: TypeAlias = SpiffeServiceId | AgentId | ServerId | GatewayId
+LeafId = SpiffeServiceId | AgentId | ServerId | GatewayId
 
 
 class SigningId(Struct, frozen=True):
@@ -139,7 +138,7 @@ def reads_back(identity: LeafId) -> bool:
         return False
 
 
-SpiffeId: TypeAlias = LeafId | SigningId
+type SpiffeId = LeafId | SigningId
 
 
 def parse(uri: str) -> SpiffeId:

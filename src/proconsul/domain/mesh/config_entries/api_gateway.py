@@ -11,7 +11,7 @@ Those versions add the post-quantum curve if TLS 1.3 is the minimum. We leave th
 import re
 from collections.abc import Iterator
 from itertools import combinations
-from typing import Annotated, Self, TypeAlias, override
+from typing import Annotated, Self, override
 
 from msgspec import UNSET, field
 from msgspec.structs import replace
@@ -318,7 +318,7 @@ class BoundAPIGatewayListener(GoStruct, frozen=True, gc=False):
     certificates: list[ResourceReference] | None = None
 
 
-RoutesByService: TypeAlias = dict[ServiceName, list[ResourceReference]]
+type RoutesByService = dict[ServiceName, list[ResourceReference]]
 """The keys are structs in msgpack, and names in JSON."""
 
 

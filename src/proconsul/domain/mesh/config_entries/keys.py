@@ -3,7 +3,7 @@
 from proconsul.domain.mesh.config_entries.entry import ConfigEntry
 from proconsul.util.gocase import go_lower
 
-EntryKey = tuple[str, str]
+type EntryKey = tuple[str, str]
 """(kind, name) of a config entry, the name in lower case."""
 
 

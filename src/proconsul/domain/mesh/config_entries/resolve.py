@@ -6,7 +6,7 @@ the server itself, then computes the `merged` registration.
 
 from collections.abc import Callable, Iterable
 from functools import cache
-from typing import Any, TypeAlias
+from typing import Any
 
 from msgspec import UNSET, UnsetType
 from msgspec.structs import replace
@@ -35,10 +35,10 @@ from proconsul.domain.mesh.config_entries.upstream_config import UpstreamConfigu
 from proconsul.domain.mesh.requests import PeeredServiceName, ServiceConfigRequest, ServiceId
 from proconsul.util.gocase import go_lower
 
-Find: TypeAlias = Callable[[str, str], Any]
+type Find = Callable[[str, str], Any]
 """Returns the config entry with a kind and a name, or None."""
 
-_PeerAndName: TypeAlias = tuple[str, str]
+type _PeerAndName = tuple[str, str]
 _SERVICE = ("", "service")
 """Types of upstreams that are services. Config entries have no settings for prepared queries."""
 _MERGE_DEPTH_MAX = 64

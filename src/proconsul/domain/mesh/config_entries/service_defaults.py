@@ -37,7 +37,7 @@ _PROXY_SETTINGS = (
     "balance_inbound_connections",
     "max_request_headers_kb",
 )
-_LaterNumber = Annotated[Int64 | UnsetType | None, Capability.SCHEMA_1_16]
+type _LaterNumber = Annotated[Int64 | UnsetType | None, Capability.SCHEMA_1_16]
 
 
 class ServiceConfigEntry(ConfigEntry, frozen=True, gc=False):

@@ -20,7 +20,7 @@ RETRY_CONDITIONS = (
     "refused-stream", "cancelled", "deadline-exceeded", "internal", "resource-exhausted", "unavailable",
 )  # fmt: skip
 
-Uint32 = Annotated[int, Meta(ge=0, lt=1 << 32)]
+type Uint32 = Annotated[int, Meta(ge=0, lt=1 << 32)]
 
 
 class ServiceRouteHTTPMatchHeader(GoStruct, frozen=True, gc=False):

@@ -19,7 +19,7 @@ SERVICE_SPLITTER = "service-splitter"
 _SCALED_WEIGHT_MAX = 100 * 100
 _WEIGHT_HUGE = 1e30
 
-Weight = Annotated[float, ToJson(lambda weight: number(round(float(weight), 2)))]
+type Weight = Annotated[float, ToJson(lambda weight: number(round(float(weight), 2)))]
 """A percentage. JSON rounds it, because Consul's servers send a float32."""
 
 

@@ -4,7 +4,7 @@ Proxies never see these structs. The servers convert them to the free-form `conf
 """
 
 from collections.abc import Iterator
-from typing import Annotated, Any, Self, TypeAlias
+from typing import Annotated, Any, Self
 
 from msgspec import UNSET, field
 from msgspec.structs import replace
@@ -25,7 +25,7 @@ _PERCENTAGES = (
     "enforcing_consecutive_gateway_failure",
     "max_ejection_percent",
 )
-_LaterCount: TypeAlias = Annotated[Later[Uint32], Capability.MESH_SCHEMA_2_1, Tag.DROPPABLE]
+type _LaterCount = Annotated[Later[Uint32], Capability.MESH_SCHEMA_2_1, Tag.DROPPABLE]
 
 
 def as_config(struct: GoStruct) -> dict[str, Any]:
@@ -98,9 +98,7 @@ class UpstreamLimits(GoStruct, frozen=True, gc=False):
         yield from (self.passive_health_check or PassiveHealthCheck()).problems()
 
 
-BackendLimits: TypeAlias = Annotated[
-    Later[UpstreamLimits], Capability.MESH_SCHEMA_2_1, Tag.DROPPABLE
-]
+type BackendLimits = Annotated[Later[UpstreamLimits], Capability.MESH_SCHEMA_2_1, Tag.DROPPABLE]
 """The limits that an API gateway or a route gives to backends. Default: `UNSET`."""
 
 

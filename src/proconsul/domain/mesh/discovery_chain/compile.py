@@ -5,7 +5,6 @@ overrides, and converts the result to the form for clients (`agent/consul/discov
 """
 
 from itertools import product
-from typing import TypeAlias
 
 from msgspec import UNSET
 from msgspec.structs import replace
@@ -44,7 +43,7 @@ MERGED_SPLITS_MAX = 100_000
 _NO_INSTANCE = ServiceResolverSubset(filter='Service.Service == ""')
 """Agents of Consul 1.8 ignore the peer of a target, and would call the local service of that name."""
 
-Splits: TypeAlias = dict[str, list[t.DiscoverySplit]]
+type Splits = dict[str, list[t.DiscoverySplit]]
 """The splits by the key of their splitter."""
 
 

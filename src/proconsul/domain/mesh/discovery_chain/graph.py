@@ -8,7 +8,6 @@ fail. `compile` creates the API's response from the graph.
 
 import sys
 from collections.abc import Callable, Container, Iterator, Sequence
-from typing import TypeAlias
 
 from msgspec import UNSET
 
@@ -111,7 +110,7 @@ class GraphNode:
         """Each has the key of the node to which it leads."""
 
 
-_Unfinished: TypeAlias = tuple[str, Iterator[ServiceSplit], list[tuple[ServiceSplit, str]]]
+type _Unfinished = tuple[str, Iterator[ServiceSplit], list[tuple[ServiceSplit, str]]]
 """A splitter's service, the splits that remain to be followed, and the splits of its node so far."""
 
 

@@ -46,7 +46,7 @@ RESOLVED_REFS = "ResolvedRefs"
 _WHOLE_ENTRY = ResourceReference()
 _NAMES_SHOWN_MAX = 5
 
-_Statement = tuple[bool, str, str]
+type _Statement = tuple[bool, str, str]
 """A condition's status, reason and message."""
 
 

@@ -9,7 +9,7 @@ See docs/design/calls.md.
 """
 
 from collections.abc import Container, Iterable, Mapping
-from typing import NamedTuple, TypeAlias
+from typing import NamedTuple
 
 from proconsul.domain.mesh import spellings
 from proconsul.domain.mesh.config_entries.http_route import HTTPMatch, HTTPValueMatch
@@ -41,7 +41,7 @@ class LimitedPaths(NamedTuple):
         return SharedLimit(self.route, HTTPMatch(headers))
 
 
-LimitedServices: TypeAlias = Mapping[str, set[LimitedPaths]]
+type LimitedServices = Mapping[str, set[LimitedPaths]]
 """By a backend's name in lower case."""
 
 

@@ -16,7 +16,7 @@ from proconsul.domain.mesh.edge.hostnames import ANY_HOST, most_specific, patter
 
 HTTPS_PORT = 443
 UNREDIRECTED_PATH = "/.well-known/acme-challenge/"
-Ports = Mapping[int, Sequence[ListenerBinding]]
+type Ports = Mapping[int, Sequence[ListenerBinding]]
 
 
 def listeners_by_port(binding: GatewayBinding) -> Ports:

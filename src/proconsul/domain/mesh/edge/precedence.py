@@ -8,7 +8,7 @@ precede prefixes, because the prefix `/` would otherwise hide them all.
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
-from typing import NamedTuple, TypeAlias
+from typing import NamedTuple
 
 from msgspec.structs import replace
 
@@ -86,7 +86,7 @@ class EdgeRequest:
     """All that follows the `?`. Only conditions for the header `:path` read it."""
 
 
-RouteTable: TypeAlias = dict[str, list[Candidate]]
+type RouteTable = dict[str, list[Candidate]]
 """By a name, "*.suffix" or "*". A request uses only the most specific key, and its first match."""
 
 

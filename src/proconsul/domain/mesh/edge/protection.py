@@ -12,7 +12,7 @@ the routes of another.
 """
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from typing import NamedTuple, TypeAlias
+from typing import NamedTuple
 
 from proconsul.domain.mesh.discovery_chain.compile import compile_chain
 from proconsul.domain.mesh.discovery_chain.types import (
@@ -52,7 +52,7 @@ class TokenDemand(NamedTuple):
         return self.token in ("", token_of(candidate)) and not is_bypassed
 
 
-ProtectedServices: TypeAlias = Mapping[str, set[TokenDemand]]
+type ProtectedServices = Mapping[str, set[TokenDemand]]
 """By a backend's name in lower case."""
 UNVERIFIED_BACKEND = "ExternalSNI could bypass a JWT or ExtAuthz, so use a terminating gateway"
 

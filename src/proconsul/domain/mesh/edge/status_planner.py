@@ -8,7 +8,7 @@ See docs/design/calls.md.
 
 from collections.abc import Callable, Iterable
 from itertools import product
-from typing import NamedTuple, TypeAlias, cast
+from typing import NamedTuple, cast
 
 from proconsul.domain.mesh.config_entries import kinds as c
 from proconsul.domain.mesh.config_entries.resolve import Find
@@ -31,7 +31,7 @@ from proconsul.util.steps import Steps
 
 PLANNED_KINDS = (c.API_GATEWAY, c.BOUND_API_GATEWAY, c.HTTP_ROUTE, c.TCP_ROUTE)
 
-_Key: TypeAlias = tuple[str, str]
+type _Key = tuple[str, str]
 """A kind, and a name in lower case."""
 
 

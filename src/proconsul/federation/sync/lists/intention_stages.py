@@ -31,7 +31,7 @@ from proconsul.federation.sync.lists.entries import difference
 from proconsul.state.intentions import Stored
 from proconsul.util.gocase import go_lower
 
-RowChange = tuple[str, ixn.Intention]
+type RowChange = tuple[str, ixn.Intention]
 """An operation, and its row."""
 
 

@@ -55,7 +55,7 @@ from proconsul.state.intentions import Stored
 from proconsul.util.errors import ProconsulError
 from proconsul.util.steps import batched
 
-_Refused = list[tuple[c.ConfigEntry, StateError]]
+type _Refused = list[tuple[c.ConfigEntry, StateError]]
 
 _ENTRIES_PER_APPLY = 64
 RETRY_NS = 5 * 10**9

@@ -6,7 +6,7 @@ makes the changes, and writes the entry again. It never deletes an entry that th
 """
 
 from collections.abc import Iterable
-from typing import Any, TypeAlias
+from typing import Any
 
 from msgspec.structs import replace
 
@@ -18,8 +18,8 @@ from proconsul.state import config_graph
 from proconsul.state.errors import StateError
 from proconsul.state.tables import Tables
 
-EntriesByKey: TypeAlias = dict[EntryKey, c.ConfigEntry]
-EntryOperation: TypeAlias = tuple[str, c.ConfigEntry]
+type EntriesByKey = dict[EntryKey, c.ConfigEntry]
+type EntryOperation = tuple[str, c.ConfigEntry]
 
 
 def plan(local: Iterable[c.ConfigEntry], remote: Iterable[c.ConfigEntry]) -> list[EntryOperation]:

@@ -55,7 +55,7 @@ PINGS_PER_PACKET_MAX = 4
 _PINGS = (int(MessageKind.PING), int(MessageKind.INDIRECT_PING))
 
 
-_Handler = Callable[[bytes, Address, float], None]
+type _Handler = Callable[[bytes, Address, float], None]
 
 
 def push_pull_scale(nodes: int) -> int:

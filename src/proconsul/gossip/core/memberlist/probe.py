@@ -34,7 +34,7 @@ _STREAM_PING_VERSION = 3
 _WAITING_MAX = 4096
 """Pings that await an ack, our own and those for others. Beyond it, requests of others are dropped."""
 
-StreamPing = Callable[[GossipNode, Ping, float, Callable[[], None]], None]
+type StreamPing = Callable[[GossipNode, Ping, float, Callable[[], None]], None]
 
 
 class _Waiting(Protocol):

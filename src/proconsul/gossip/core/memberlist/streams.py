@@ -48,8 +48,8 @@ _WRITING_PAUSE_S = 0.001
 """The pause between two steps of encoding our table. Many members may wait for it when they join."""
 _NAMES_REQUIRED = "memberlist: node names are required by configuration but one was not provided"
 
-Done = Callable[[str | None], None]
-OnMessage = Callable[[StreamMessage], Refusal | None]
+type Done = Callable[[str | None], None]
+type OnMessage = Callable[[StreamMessage], Refusal | None]
 
 
 class _Session(Struct):

@@ -135,7 +135,7 @@ class LeaveDone(msgspec.Struct, frozen=True, gc=False):
     """The rumour that this node leaves has spread, or has no other listener, or has timed out."""
 
 
-MemberlistOutput = SendPacket | OpenStream | WriteStream | CloseStream | JoinDone | LeaveDone
+type MemberlistOutput = SendPacket | OpenStream | WriteStream | CloseStream | JoinDone | LeaveDone
 
 
 class Delegate(Protocol):

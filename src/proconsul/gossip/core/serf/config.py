@@ -17,11 +17,11 @@ USER_EVENT_BYTES_MAX: Final = 9 * 1024
 RECEIVED_BYTES_MAX: Final = USER_EVENT_BYTES_MAX + 1024
 """The limit for every received message. Events are the largest."""
 
-MergeHook = Callable[[Sequence[Member]], Refusal | None]
+type MergeHook = Callable[[Sequence[Member]], Refusal | None]
 """Checks nodes that want to join, or that we want to join. Returns a reason to refuse, or None."""
 
 
-SaveKeyring = Callable[[Sequence[bytes]], None]
+type SaveKeyring = Callable[[Sequence[bytes]], None]
 """Saves the gossip keys for the next start, the primary key first. Raises `ProconsulError`."""
 
 

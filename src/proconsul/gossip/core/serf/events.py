@@ -77,6 +77,6 @@ class KeysChanged(msgspec.Struct, frozen=True):
     query: QueryEvent
 
 
-SerfOutput = (
+type SerfOutput = (
     MemberEvent | UserEvent | QueryEvent | QueryReply | QueryDone | SnapshotAppend | KeysChanged
 )

@@ -19,7 +19,7 @@ from proconsul.util.clock import Rng
 from proconsul.util.steps import Steps
 from proconsul.wire import serf as wire
 
-Output = MemberlistOutput | SerfOutput
+type Output = MemberlistOutput | SerfOutput
 
 _REAPING_PAUSE_S = 0.002
 """The pause between two steps of reaping, if very many members are gone."""

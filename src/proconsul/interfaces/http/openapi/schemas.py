@@ -10,7 +10,7 @@ from datetime import datetime, timedelta
 from enum import Enum
 from importlib import import_module
 from types import NoneType, UnionType
-from typing import Annotated, Any, Literal, TypeAlias, Union, get_args, get_origin
+from typing import Annotated, Any, Literal, Union, get_args, get_origin
 
 import msgspec
 from msgspec import Raw, Struct, UnsetType
@@ -23,7 +23,7 @@ from proconsul.domain.mesh.config_entries.kinds import ENTRY_TYPES
 from proconsul.domain.options import WriteRequest
 from proconsul.interfaces.http.operation import Deferred
 
-JsonSchema: TypeAlias = dict[str, Any]
+type JsonSchema = dict[str, Any]
 
 _SCALARS: dict[object, JsonSchema] = {
     Any: {},

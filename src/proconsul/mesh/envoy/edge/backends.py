@@ -8,7 +8,6 @@ compares it with the threshold of each route in turn, so the thresholds are cumu
 from collections.abc import Iterator, Sequence
 from copy import deepcopy
 from itertools import accumulate
-from typing import TypeAlias
 
 from envoy.config.core.v3.base_pb2 import HeaderValueOption
 from envoy.config.route.v3.route_components_pb2 import Route, WeightedCluster
@@ -26,7 +25,7 @@ from proconsul.mesh.envoy.routes import chain_routes, change_headers
 
 ALL_REQUESTS = range(1_000_000)
 """The random numbers that a request can draw. A share is a part of this range."""
-_Changes: TypeAlias = Route | WeightedCluster.ClusterWeight
+type _Changes = Route | WeightedCluster.ClusterWeight
 
 
 def divide(share: range, weights: Sequence[int]) -> Iterator[range]:

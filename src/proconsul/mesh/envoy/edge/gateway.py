@@ -62,7 +62,7 @@ from proconsul.mesh.envoy.edge.routes import RouteInputs, virtual_hosts
 from proconsul.mesh.envoy.resources import ResourceSet, XdsResource
 from proconsul.mesh.envoy.upstreams import ResolvedUpstream, add_visitor_clusters
 
-_Certificates = Mapping[tuple[str, str], ShownCertificate]
+type _Certificates = Mapping[tuple[str, str], ShownCertificate]
 """By the kind and the name of their entries."""
 
 

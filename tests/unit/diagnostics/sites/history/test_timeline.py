@@ -28,7 +28,7 @@ EVENTS = [
     (900, "dc1", "start", "s1", "works"),
     (901, "dc1", "leader", "", "works", "s3"),
 ]
-Row = tuple[str, str, int, int, bool]
+type Row = tuple[str, str, int, int, bool]
 
 
 def write_timeline(data: Path) -> bytes:
