@@ -38,6 +38,18 @@ _LINUX_ONLY = re.compile(
     r"|socket\.(TCP_(?!NODELAY)|SO_PEERCRED|SO_MARK|AF_NETLINK)"
 )
 
+HOT_PATHS = tuple(
+    PACKAGE + path
+    for path in (
+        *("state/", "raft/", "gossip/", "rpc/", "reads/", "acl/filtering.py"),
+        *("domain/catalog/", "domain/kv/", "interfaces/dns/", "interfaces/http/"),
+        *("server/catalog/", "server/kv/", "server/reads.py", "server/streaming/"),
+    )
+)
+"""These copy structs for each request or row. msgspec's `replace` takes a third of the time of `copy`'s."""
+_UNCHECKED_REPLACE = re.compile(r"(structs|dataclasses) import (\w+, )*replace\b")
+"""`structs.replace` stays allowed, for the calls that mypy cannot follow through `copy.replace`."""
+
 VIEWS = tuple(
     PACKAGE + folder for folder in ("cli/", "interfaces/", "host/status/", "diagnostics/overview/")
 )
@@ -101,6 +113,8 @@ def find_violations(sources: Iterable[tuple[str, str]]) -> Iterator[Violation]:
             yield from _lazy_imports_in_fields(path, module)
         if path.startswith(PACKAGE) and not path.startswith(LINUX_USERS):
             yield from _linux_calls(path, text)
+        if path.startswith(PACKAGE) and not path.startswith(HOT_PATHS):
+            yield from _unchecked_replacements(path, text)
         if path.startswith(API_USERS):
             yield from _url_literals(path, text)
         if path.startswith(VIEWS) and path not in DETECTORS_BESIDE_VIEWS:
@@ -215,6 +229,12 @@ def _lazy_imports_in_fields(path: str, module: ast.Module) -> Iterator[Violation
                 if any(getattr(part, "id", "") in lazy for part in ast.walk(field.annotation)):
                     message = "this loads a lazy import: quote the annotation, or drop `lazy`"
                     yield Violation(path, field.lineno, message)
+
+
+def _unchecked_replacements(path: str, text: str) -> Iterator[Violation]:
+    for found in _UNCHECKED_REPLACE.finditer(text):
+        number = text.count("\n", 0, found.start()) + 1
+        yield Violation(path, number, "use copy.replace, whose field names mypy checks")
 
 
 def _url_literals(path: str, text: str) -> Iterator[Violation]:

@@ -17,10 +17,9 @@ import threading
 import time
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager, redirect_stdout
+from copy import replace
 from pathlib import Path
 from typing import NamedTuple
-
-from msgspec.structs import replace
 
 from bench.memory import cpu_s, memory_mb
 from bench.sites.figure import Figure

@@ -9,11 +9,12 @@ import ssl
 import time
 import uuid
 from collections.abc import Callable
+from copy import replace
 from functools import cache
 from types import SimpleNamespace
 from unittest.mock import patch
 
-from msgspec.structs import asdict, replace
+from msgspec.structs import asdict
 
 from proconsul.agent.call_limit import CallLimit
 from proconsul.agent.client import ClientCore

@@ -7,12 +7,12 @@ machines, calls and the history are invented to match it.
 import asyncio
 import time
 from concurrent.futures import ThreadPoolExecutor
+from copy import replace
 from itertools import product
 from typing import Any
 from urllib.parse import urlsplit
 
 import msgspec
-from msgspec.structs import replace
 from playwright.sync_api import Page, Route
 
 from proconsul.diagnostics.overview.live_matrix import LiveMatrix

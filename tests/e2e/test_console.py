@@ -7,6 +7,7 @@ import json
 import re
 from base64 import b64encode
 from collections.abc import Iterator
+from copy import replace
 from functools import partial
 from urllib.parse import quote
 
@@ -14,7 +15,6 @@ import msgspec
 import pytest
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
-from msgspec.structs import replace
 from playwright.sync_api import Browser, Route, expect
 
 from proconsul.dev.mesh import Mesh, upstream

@@ -3,9 +3,9 @@
 import json
 import subprocess
 import sys
+from copy import replace
 
 import pytest
-from msgspec.structs import replace
 
 from proconsul.domain.enrolment.invitations import LINE_PREFIX, InvitationLine
 from proconsul.testing.worlds import ApiError, World, Worlds

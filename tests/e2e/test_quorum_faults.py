@@ -9,7 +9,8 @@ import random
 import signal
 import statistics
 from collections.abc import Sequence
-from dataclasses import dataclass, replace
+from copy import replace
+from dataclasses import dataclass
 
 import pytest
 

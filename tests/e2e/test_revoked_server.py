@@ -1,7 +1,7 @@
 """A server is revoked while it runs, and its thief uses its key and its signer."""
 
 import io
-from dataclasses import replace
+from copy import replace
 from datetime import UTC, datetime
 
 import pytest

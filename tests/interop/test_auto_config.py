@@ -4,10 +4,10 @@ import asyncio
 import base64
 import socket
 from contextlib import closing
+from copy import replace
 from pathlib import Path
 
 import pytest
-from msgspec.structs import replace
 
 from proconsul.config.auto_config import FILE, received_token
 from proconsul.domain.base import decode, encode

@@ -19,12 +19,12 @@ import time
 import uuid
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
+from copy import replace
 from functools import cache
 from pathlib import Path
 from typing import Any
 
 import pytest
-from msgspec.structs import replace
 
 from proconsul.compat.releases import CONSUL_1_16
 from proconsul.compat.rules import RULES_1_16

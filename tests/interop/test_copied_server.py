@@ -6,10 +6,10 @@ import shutil
 import subprocess
 import sys
 from contextlib import closing
+from copy import replace
 from pathlib import Path
 
 import pytest
-from msgspec.structs import replace
 
 from proconsul.server.standing import disk
 from tests.interop.agent_support import OURS, AgentProcess, Agents, until

@@ -8,7 +8,7 @@ import random
 import ssl
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
-from dataclasses import replace
+from copy import replace
 from functools import partial
 from pathlib import Path
 from types import SimpleNamespace
@@ -16,7 +16,6 @@ from typing import Any
 
 import pytest
 from envoy.config.cluster.v3.cluster_pb2 import Cluster
-from msgspec import structs
 
 from proconsul.dev.ports import free_port
 from proconsul.dev.waiting import equals
@@ -123,12 +122,12 @@ async def greeting(port: int, server_name: str = "", source: str = HOST) -> str:
 
 
 def on_loopback(row: c.CheckServiceNode, port: int) -> c.CheckServiceNode:
-    return structs.replace(row, service=structs.replace(row.service, address=HOST, port=port))
+    return replace(row, service=replace(row.service, address=HOST, port=port))
 
 
 def local_gateway(**config: Any) -> c.NodeService:
     proxy = c.ConnectProxyConfig(config=config)
-    return structs.replace(GATEWAY, address=HOST, port=free_port(), proxy=proxy)
+    return replace(GATEWAY, address=HOST, port=free_port(), proxy=proxy)
 
 
 async def test_a_peer_cannot_use_a_gateway_as_a_relay(tmp_path: Path) -> None:
@@ -164,7 +163,7 @@ async def test_a_change_of_the_permitted_callers_closes_no_connection(tmp_path: 
         opened.writer.write(client_hello(EAST_DB))
         assert await opened.reader.readline() == b"east\n"
         proxy = c.ConnectProxyConfig(config={"peering_source_cidrs": [STRANGER]})
-        machine.register(structs.replace(gateway, proxy=proxy))
+        machine.register(replace(gateway, proxy=proxy))
         await eventually(lambda: greeting(gateway.port, EAST_DB, STRANGER), accept=equals("east"))
         assert not await greeting(gateway.port, EAST_DB)
         with pytest.raises(TimeoutError):
@@ -189,7 +188,7 @@ async def test_the_permitted_callers_stay_current_while_peerings_come_and_go(
                 machine.cluster.delete(name)
             source = f"127.9.0.{number}"
             proxy = c.ConnectProxyConfig(config={"peering_source_cidrs": [source]})
-            machine.register(structs.replace(gateway, proxy=proxy))
+            machine.register(replace(gateway, proxy=proxy))
             for peer in peers:
                 call = partial(greeting, gateway.port, EAST_DB.replace("east", peer))
                 await eventually(
@@ -251,9 +250,7 @@ async def test_a_call_accepts_only_the_peers_roots_and_the_services_identity(
         machine.cluster.peer(WEST.bundle("west"))
         upstreams = [upstream(f"s{at}", "east", port) for at, port in enumerate(ports)]
         await machine.run(
-            structs.replace(
-                caller(*upstreams, upstream("db", "west", free_port())), port=free_port()
-            )
+            replace(caller(*upstreams, upstream("db", "west", free_port())), port=free_port())
         )
         await eventually(lambda: greeting(ports[-1]), accept=equals("reached"))
         assert [await greeting(port) for port in ports[:-1]] == [""] * len(wrong)
@@ -273,9 +270,7 @@ async def test_calls_fail_over_to_a_peer_survive_its_changes_and_end_with_the_pe
         cluster.register(on_loopback(sidecar_row("db", HOST), free_port()), gateway=gateway)
         cluster.peer(EAST.bundle("east"), imported("db", "east", HOST, old))
         cluster.fail_over("unknown", "east", mode=mode)
-        await machine.run(
-            gateway, structs.replace(caller(upstream("db", "", port)), port=free_port())
-        )
+        await machine.run(gateway, replace(caller(upstream("db", "", port)), port=free_port()))
         await eventually(lambda: greeting(port), accept=equals("old"))
         opened = Client(*await asyncio.open_connection(HOST, port))
         assert await opened.reader.readline() == b"old\n"
@@ -390,7 +385,7 @@ def hostile_instance(rng: random.Random, peer: str, domain: str) -> c.CheckServi
         "weights": c.Weights(mostly(1, -1, 0, 1 << 40), 1),
         "tagged_addresses": {TAG: c.ServiceAddress(mostly("240.0.0.1", "240.0.0.2", *HOSTS))},
     }
-    return structs.replace(row, service=structs.replace(row.service, **changes))
+    return replace(row, service=replace(row.service, **changes))
 
 
 async def hostile_resources(rng: random.Random) -> list[ResourceSet]:

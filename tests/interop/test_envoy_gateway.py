@@ -10,6 +10,7 @@ import logging
 import socket
 import ssl
 from collections.abc import AsyncIterator
+from copy import replace
 from pathlib import Path
 
 import pytest
@@ -70,7 +71,7 @@ class TwoGateways:
             datacenters=(self.remote(),),
             wan_federation=True,
         )
-        return dataclasses.replace(base, **changes)  # type: ignore[arg-type]
+        return replace(base, **changes)  # type: ignore[arg-type]
 
     def dc2(self) -> MeshGatewaySnapshot:
         backend = ClusterEndpoint("127.0.22.2", self.server.port)
@@ -215,7 +216,7 @@ async def test_refused_configuration_is_logged_once_and_changes_nothing(
         good = mesh_gateway_resources(snapshot, Assembly())
         invalid = Listener(address={"socket_address": {"address": "no IP"}}).SerializeToString()
         listeners = {
-            name: dataclasses.replace(resource, version="broken", body=resource.body + invalid)
+            name: replace(resource, version="broken", body=resource.body + invalid)
             for name, resource in good.of_type(LISTENER).items()
         }
         return ResourceSet({**good.by_type, LISTENER: listeners})

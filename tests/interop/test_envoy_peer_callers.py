@@ -2,12 +2,12 @@
 
 import asyncio
 from contextlib import suppress
+from copy import replace
 from functools import partial
 from pathlib import Path
 from typing import Any
 
 import pytest
-from msgspec.structs import replace
 
 from proconsul.dev.waiting import equals
 from proconsul.domain.catalog import types as c

@@ -8,11 +8,11 @@ import ssl
 import subprocess
 import sys
 from contextlib import AsyncExitStack, suppress
+from copy import replace
 from functools import partial
 from pathlib import Path
 
 import pytest
-from msgspec.structs import replace
 
 from proconsul.dev.ports import free_port
 from proconsul.dev.waiting import equals

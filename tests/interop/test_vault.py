@@ -4,11 +4,11 @@ import contextlib
 import re
 import time
 from collections.abc import Iterator
+from copy import replace
 from pathlib import Path
 from typing import Any
 
 import pytest
-from msgspec.structs import replace
 
 from proconsul.dev.ports import free_port
 from proconsul.domain.mesh.ca.types import CAConfiguration

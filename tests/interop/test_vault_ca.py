@@ -1,12 +1,12 @@
 """Real Vault as the mesh's CA, through a client agent with TLS and default deny."""
 
+from copy import replace
 from pathlib import Path
 from typing import Any
 
 import jwt
 import pytest
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
-from msgspec.structs import replace
 
 from proconsul.domain.mesh.ca.anchors import AnchorSet, TrustAnchor, machine_marker
 from proconsul.domain.mesh.ca.types import CAConfiguration

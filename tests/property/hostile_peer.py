@@ -7,10 +7,9 @@ import time
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import suppress
+from copy import replace
 from unicodedata import category
 from unittest.mock import patch
-
-from msgspec.structs import replace
 
 from proconsul.domain.base import encode
 from proconsul.domain.catalog import types as c

@@ -3,11 +3,11 @@
 import asyncio
 import contextlib
 import random
+from copy import replace
 
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from msgspec.structs import replace
 
 from proconsul.agent.local_state import LocalState, LocalStateError
 from proconsul.agent.sync import anti_entropy

@@ -1,13 +1,13 @@
 """What is quick for many rows does the same as what is done for each."""
 
 from collections.abc import Callable
+from copy import replace
 from functools import partial
 from typing import Any
 
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from msgspec.structs import replace
 
 from proconsul.domain.catalog.types import (
     ConnectProxyConfig,

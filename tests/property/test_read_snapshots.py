@@ -1,13 +1,13 @@
 """A view of a table is what the table was, whatever happens to it while it is read."""
 
 from collections.abc import Callable
+from copy import replace
 from itertools import islice
 from typing import Any
 
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from msgspec.structs import replace
 
 from proconsul.domain.catalog.types import (
     DeregisterRequest,

@@ -14,10 +14,10 @@ import random
 import time
 from collections.abc import Iterator
 from contextlib import suppress
+from copy import replace
 from typing import Any
 
 import pytest
-from msgspec.structs import replace
 
 from proconsul.compat.releases import THIS_BUILD
 from proconsul.domain.acl import types as t

@@ -1,9 +1,9 @@
 """The commands of cluster peering for the tests of wake-ups. A peer's rows have the same names as ours."""
 
+from copy import replace
 from typing import Any
 
 from hypothesis import strategies as st
-from msgspec.structs import replace
 
 from proconsul.domain.base import raw_bytes
 from proconsul.domain.kv.txn import TxnOp

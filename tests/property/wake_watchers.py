@@ -3,10 +3,11 @@
 import asyncio
 import random
 from collections.abc import Awaitable, Callable
+from copy import replace
 from functools import partial
 from typing import Any, NamedTuple
 
-from msgspec.structs import asdict, replace
+from msgspec.structs import asdict
 
 from proconsul.domain.acl import requests as r
 from proconsul.domain.acl import types as t

@@ -8,9 +8,9 @@ import asyncio
 import random
 from collections import Counter
 from collections.abc import Callable
+from copy import replace
 
 import pytest
-from msgspec.structs import replace
 
 from proconsul.domain.acl import requests as r
 from proconsul.domain.acl.types import ACLLink, ACLPolicy, ACLToken

@@ -1,9 +1,9 @@
 """Spokes gossip with a few lasting neighbours, also beside members that choose peers at random."""
 
 import random
+from copy import replace
 
 import pytest
-from msgspec.structs import replace
 
 from proconsul.gossip.core.memberlist import Memberlist
 from proconsul.gossip.core.memberlist.config import consul_wan_config

@@ -8,10 +8,10 @@ import logging
 import os
 import random
 from collections.abc import Iterator
+from copy import replace
 from functools import partial
 
 import pytest
-from msgspec.structs import replace
 
 from proconsul.gossip.core.memberlist import Memberlist, NodeState, lan_config
 from tests.support.simnet import RecordingDelegate, SimHost, SimNet

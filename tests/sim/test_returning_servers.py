@@ -1,9 +1,9 @@
 """A server that was cut off or suspended does not depose the leader, with Consul's default timings."""
 
+from copy import replace
 from statistics import mean
 
 import pytest
-from msgspec.structs import replace
 
 from proconsul.raft.core.types import Config
 from tests.support.raftsim.server import SimServer

@@ -1,10 +1,11 @@
 """Configurations for parts of an agent that run without files and flags."""
 
 from collections.abc import Iterator
+from copy import replace
 from typing import Any
 
 from msgspec import Struct
-from msgspec.structs import asdict, replace
+from msgspec.structs import asdict
 
 from proconsul.cluster.identity import Identity
 from proconsul.config.runtime import RuntimeConfig

@@ -2,10 +2,9 @@
 
 import json
 import zlib
+from copy import replace
 from itertools import chain
 from pathlib import Path
-
-from msgspec.structs import replace
 
 from proconsul.domain.base import raw_bytes
 from proconsul.domain.log.messages import MessageType

@@ -5,7 +5,8 @@ route. It then changes the request, and lets the backend's router look at the re
 """
 
 import re
-from dataclasses import dataclass, replace
+from copy import replace
+from dataclasses import dataclass
 from fnmatch import fnmatchcase
 from typing import Any
 

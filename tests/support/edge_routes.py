@@ -3,12 +3,12 @@
 import json
 from base64 import b64encode
 from collections.abc import Sequence
+from copy import replace
 from typing import Any
 
 import jwt
 from cryptography.hazmat.primitives.asymmetric import ec
 from jwt.algorithms import ECAlgorithm
-from msgspec.structs import replace
 
 from proconsul.domain.mesh.config_entries import kinds as c
 from proconsul.domain.mesh.config_entries.forms import from_map

@@ -4,10 +4,9 @@ import base64
 import uuid
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack
+from copy import replace
 from pathlib import Path
 from typing import Any
-
-from msgspec.structs import replace
 
 from proconsul.app.server import Server
 from proconsul.cluster import tls_files

@@ -1,10 +1,9 @@
 """An agent in memory: enough behind the HTTP interface to test it."""
 
 import asyncio
+from copy import replace
 from types import SimpleNamespace
 from typing import Any
-
-import msgspec
 
 from proconsul.agent.local_state import LocalState, LocalStateError
 from proconsul.domain.acl.authorizer import NOBODY, AllowAll, Authorizer
@@ -98,7 +97,7 @@ class FakeAgent:
         elif request.op == kv.KV_DELETE_TREE:
             self.entries = {k: e for k, e in self.entries.items() if not k.startswith(entry.key)}
         else:
-            self.entries[entry.key] = msgspec.structs.replace(
+            self.entries[entry.key] = replace(
                 entry, create_index=old.create_index if old else self.index, modify_index=self.index
             )
         self.changed.set()

@@ -1,6 +1,7 @@
 """Scripted servers of a cluster that calls its peers. They can return whatever a leader of Consul stores."""
 
 from collections.abc import Sequence
+from copy import replace
 from typing import Any
 
 from envoy.config.cluster.v3.cluster_pb2 import Cluster
@@ -10,7 +11,6 @@ from envoy.config.listener.v3.listener_pb2 import Listener
 from envoy.extensions.filters.network.rbac.v3.rbac_pb2 import RBAC
 from envoy.extensions.transport_sockets.tls.v3.tls_pb2 import UpstreamTlsContext
 from google.protobuf.message import Message
-from msgspec.structs import replace
 
 from proconsul.domain.catalog import types as c
 from proconsul.domain.mesh.config_entries.forms import from_map

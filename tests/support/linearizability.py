@@ -17,7 +17,8 @@ The recorder must distinguish three outcomes:
 
 from collections import defaultdict
 from collections.abc import Hashable, Iterable, Sequence
-from dataclasses import dataclass, replace
+from copy import replace
+from dataclasses import dataclass
 from enum import Enum
 from typing import override
 

@@ -1,6 +1,7 @@
 """Roots and intermediates of the mesh that sign whatever a test asks for, as their thief would."""
 
-from dataclasses import dataclass, field, replace
+from copy import replace
+from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
 
 from proconsul.domain.mesh.ca.spiffe import GatewayId, SigningId

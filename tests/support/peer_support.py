@@ -2,12 +2,11 @@
 
 import asyncio
 import uuid
+from copy import replace
 from datetime import UTC, datetime
 from functools import cache
 from types import SimpleNamespace
 from typing import Any
-
-from msgspec.structs import replace
 
 from proconsul.compat.releases import THIS_BUILD
 from proconsul.compat.servers import ServerRelease, ServerSet

@@ -6,12 +6,11 @@ import ssl
 import time
 from collections.abc import AsyncIterator
 from contextlib import aclosing, asynccontextmanager
+from copy import replace
 from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
 from typing import Any
-
-from msgspec.structs import replace
 
 from proconsul.app.peer_port import serve_peers
 from proconsul.app.secure_ports import grpc_context

@@ -1,10 +1,9 @@
 """Servers whose responses to `diagnostics/overview` a test can set."""
 
 import asyncio
+from copy import replace
 from functools import partial
 from typing import Any
-
-from msgspec.structs import replace
 
 from proconsul.diagnostics.client import SiteClient
 from proconsul.domain.diagnosis.findings import Severity

@@ -2,10 +2,9 @@
 
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from copy import replace
 from pathlib import Path
 from typing import Any
-
-from msgspec.structs import replace
 
 from proconsul.app.server import Server
 from proconsul.dev.waiting import equals

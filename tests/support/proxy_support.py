@@ -3,10 +3,9 @@
 import asyncio
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
+from copy import replace
 from types import SimpleNamespace
 from typing import Any
-
-from msgspec.structs import replace
 
 from proconsul.agent.local_state import LocalState
 from proconsul.domain.acl.authorizer import EVERYTHING

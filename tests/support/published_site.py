@@ -1,10 +1,9 @@
 """Two datacenters in memory, in which a gateway of dc1 publishes `web` as https://shop.test."""
 
 import time
+from copy import replace
 from pathlib import Path
 from typing import Any
-
-from msgspec.structs import replace
 
 from proconsul.diagnostics.edge.collector import report_edge
 from proconsul.diagnostics.edge.report import EdgeReport

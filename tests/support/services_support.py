@@ -1,9 +1,8 @@
 """What tests of an agent's services share: a catalog in memory, a clock that stands still, tokens, checks."""
 
+from copy import replace
 from dataclasses import dataclass, field
 from typing import Any
-
-from msgspec.structs import replace
 
 from proconsul.agent.checks.probes import CheckSpec
 from proconsul.agent.sync.catalog_writer import NodeIdentity

@@ -3,9 +3,8 @@
 import uuid
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from copy import replace
 from typing import Any
-
-from msgspec.structs import replace
 
 from proconsul.app.server import Server
 from proconsul.domain.acl.types import ACLLink, ACLPolicy, ACLToken

@@ -1,8 +1,7 @@
 """Values for the rules of trust: dc1 is the primary, dc2 decides, and dc3 is another secondary."""
 
+from copy import replace
 from typing import Any
-
-from msgspec.structs import replace
 
 from proconsul.domain.enrolment.agent_ca import Trust
 from proconsul.domain.federation.membership import Membership, Row

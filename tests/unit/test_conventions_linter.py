@@ -31,6 +31,7 @@ def messages(*texts: str, folder: str = "src/proconsul/cli") -> list[str]:
         ("from __future__ import annotations", "evaluated lazily"),
         ("lazy from x509 import Name\nclass Row(Struct):\n  name: Name | None", "quote"),
         ("T = TypeVar('T', bound=Struct)", "in the brackets"),
+        ("from msgspec.structs import asdict, replace", "copy.replace"),
         ("PATIENCE_S = 3", '"timeout"'),
         ("client.get(f'/v1/kv/{key}')", "proconsul.client"),
     ],

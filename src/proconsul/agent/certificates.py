@@ -9,10 +9,10 @@ import asyncio
 import logging
 import time
 from collections.abc import Callable
+from copy import replace
 from datetime import UTC, datetime, timedelta
 
 from msgspec import Struct
-from msgspec.structs import replace
 
 from proconsul.cluster.identity import Identity
 from proconsul.domain.diagnosis import held_certificates as held

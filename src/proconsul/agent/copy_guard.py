@@ -19,8 +19,7 @@ import secrets
 import time
 from collections.abc import Callable, Iterable
 from contextlib import suppress
-
-from msgspec.structs import replace
+from copy import replace
 
 from proconsul.agent.core import AgentCore
 from proconsul.cluster.copies import files

@@ -8,6 +8,7 @@ import asyncio
 import logging
 from collections import deque
 from collections.abc import Callable, Iterable
+from copy import replace
 
 import msgspec
 from msgspec import Raw, field
@@ -70,13 +71,13 @@ def encode_event(event: FiredEvent) -> bytes:
     """Encodes an event for gossip. The payload is binary, as in Consul's encoding."""
     payload = event.payload
     raw = Raw(msgspec.msgpack.encode(payload)) if payload else NIL
-    return encode(msgspec.structs.replace(event, raw_payload=raw))
+    return encode(replace(event, raw_payload=raw))
 
 
 def decode_event(data: bytes) -> FiredEvent:
     """Decodes an event from gossip. Raises `WireError`, also if the ID is not a UUID."""
     event = decode(data, FiredEvent)
-    event = msgspec.structs.replace(event, raw_payload=raw_bytes(bytes_of(event.raw_payload)))
+    event = replace(event, raw_payload=raw_bytes(bytes_of(event.raw_payload)))
     digits = event.id.replace("-", "")
     if len(event.id) != 36 or len(digits) != 32 or not set(digits.lower()) <= _HEX:
         raise WireError("a user event without a proper id")

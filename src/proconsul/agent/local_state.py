@@ -7,8 +7,8 @@ here. Subscribers are notified of every change, synchronously.
 
 import asyncio
 from collections.abc import Callable, Iterable, Iterator
+from copy import replace
 
-import msgspec
 from msgspec import Struct
 
 from proconsul.agent.capacity import Capacity
@@ -194,7 +194,7 @@ class LocalState:
         changed: set[str] = set()
         for given in checks:
             service = self.owner(given)
-            check = msgspec.structs.replace(
+            check = replace(
                 given,
                 node=self._node,
                 output="" if self.discard_output else given.output,
@@ -259,7 +259,7 @@ class LocalState:
         if entry.check.status == status and entry.check.output == output:
             return
         only_output = entry.check.status == status
-        entry.check = msgspec.structs.replace(entry.check, status=status, output=output)
+        entry.check = replace(entry.check, status=status, output=output)
         if only_output and self._update_interval_s > 0 and entry.in_sync:
             if entry.deferred_until is None:
                 entry.deferred_until = now + self._update_interval_s
@@ -331,4 +331,4 @@ class LocalState:
     def adopt_tags(self, service_id: str, tags: list[str] | None) -> None:
         """`EnableTagOverride`: the catalog's tags win over ours."""
         entry = self._services[service_id]
-        entry.service = msgspec.structs.replace(entry.service, tags=tags)
+        entry.service = replace(entry.service, tags=tags)

@@ -3,9 +3,9 @@
 import asyncio
 import time
 from collections.abc import Callable, Iterator
+from copy import replace
 
 import msgspec
-from msgspec.structs import replace
 
 from proconsul.agent.core import AgentCore
 from proconsul.agent.local_state import LocalState

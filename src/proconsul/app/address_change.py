@@ -12,10 +12,11 @@ import asyncio
 import logging
 from collections.abc import Callable, Collection
 from contextlib import suppress
+from copy import replace
 from functools import partial
 from pathlib import Path
 
-from msgspec.structs import asdict, replace
+from msgspec.structs import asdict
 
 from proconsul.agent.services.persisted import Persisted, Registration
 from proconsul.app.fallback import ConfigFallback

@@ -11,9 +11,10 @@ leads a mixed quorum, `server_addresses` must contain one of its servers.
 import asyncio
 import json
 import logging
+from copy import replace
 from pathlib import Path
 
-from msgspec.structs import asdict, replace
+from msgspec.structs import asdict
 
 from proconsul.cluster.discovery.resolver import JoinResolver, split_host_port
 from proconsul.config.auto_config import FILE, received, received_token

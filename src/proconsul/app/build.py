@@ -1,8 +1,9 @@
 """Prepares what the parts of an agent need besides their settings."""
 
+from copy import replace
 from pathlib import Path
 
-from msgspec.structs import asdict, replace
+from msgspec.structs import asdict
 
 from proconsul.agent.tokens import AgentTokenKind, AgentTokens
 from proconsul.app.gossip import lan_settings, wan_settings

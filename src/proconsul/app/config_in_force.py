@@ -7,8 +7,7 @@ import asyncio
 import logging
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
-
-from msgspec.structs import replace
+from copy import replace
 
 from proconsul.agent.agent import Agent
 from proconsul.app.address_change import wait_for_new_address

@@ -1,7 +1,6 @@
 """Starts and reloads the DNS interface of an agent."""
 
 import asyncio
-import dataclasses
 import ipaddress
 import logging
 import os
@@ -9,6 +8,7 @@ import random
 import socket
 import time
 from collections.abc import Callable
+from copy import replace
 
 from proconsul.agent.agent import Agent
 from proconsul.interfaces.dns.server import DnsServer
@@ -36,7 +36,7 @@ class DnsInterface:
     async def reload(self, config: AgentConfig) -> None:
         """Take over new settings, except for the domains. Raises `ConfigError`."""
         settings = await dns_settings(config)
-        self._settings = dataclasses.replace(
+        self._settings = replace(
             settings, domain=self._settings.domain, alt_domain=self._settings.alt_domain
         )
         self._server.reconfigure(self._settings)

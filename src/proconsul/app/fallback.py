@@ -25,9 +25,8 @@ import hashlib
 import json
 import logging
 import re
+from copy import replace
 from pathlib import Path
-
-from msgspec.structs import replace
 
 from proconsul.config.addresses import listeners_of
 from proconsul.config.errors import MissingAddressError

@@ -2,9 +2,10 @@
 
 import ipaddress
 from collections.abc import Callable, Iterable
+from copy import replace
 from pathlib import Path
 
-from msgspec.structs import asdict, replace
+from msgspec.structs import asdict
 
 from proconsul.cluster.pools import GossipSettings
 from proconsul.gossip import keyring_file

@@ -1,8 +1,7 @@
 """The names of metrics, and the receivers to which they are sent (`telemetry`)."""
 
 import socket
-
-from msgspec.structs import replace
+from copy import replace
 
 from proconsul.settings.telemetry import Telemetry
 from proconsul.telemetry.metric_names import MetricNames

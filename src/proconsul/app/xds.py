@@ -2,10 +2,9 @@
 
 from collections.abc import AsyncGenerator, Coroutine
 from contextlib import suppress
+from copy import replace
 from functools import partial
 from typing import Any
-
-from msgspec.structs import replace
 
 from proconsul.agent.agent import Agent
 from proconsul.domain.acl.authorizer import Authorizer

@@ -1,9 +1,9 @@
 """The part of the membership record by which client agents recognise their servers."""
 
 import hashlib
+from copy import replace
 
 from msgspec import json
-from msgspec.structs import replace
 
 from proconsul.domain.enrolment.machines import REPLICATION
 from proconsul.domain.federation.membership import Membership

@@ -1,9 +1,10 @@
 """`agent_ca`: the servers sign the certificates of agents, which keep them in their data directories."""
 
 from collections.abc import Callable
+from copy import replace
 from pathlib import Path
 
-from msgspec.structs import replace
+from msgspec import structs
 
 from proconsul.config.merge import Merged
 from proconsul.settings.agent import AgentConfig
@@ -32,8 +33,8 @@ def between_agents(tls: Tls, merged: Merged) -> Tls:
     if not merged.get("agent_ca.enabled"):
         return tls
     if merged.get("agent_ca.invitation"):  # the Helm chart always sets tls.defaults
-        tls = replace(tls, **dict.fromkeys(_FILES, ""))
-    return replace(with_files(tls, merged), **dict.fromkeys(_VERIFICATIONS, True))
+        tls = structs.replace(tls, **dict.fromkeys(_FILES, ""))
+    return structs.replace(with_files(tls, merged), **dict.fromkeys(_VERIFICATIONS, True))
 
 
 def check(config: AgentConfig, merged: Merged, refuse: Callable[..., None]) -> None:

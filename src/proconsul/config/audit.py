@@ -3,9 +3,8 @@
 import os
 import re
 from collections.abc import Mapping
+from copy import replace
 from typing import Any
-
-from msgspec.structs import replace
 
 from proconsul.config.errors import SettingError
 from proconsul.config.merge import Merged

@@ -7,11 +7,10 @@ and the token from there, so a migration needs no new JWT.
 import json
 import os
 from collections.abc import Callable
+from copy import replace
 from functools import reduce
 from pathlib import Path
 from typing import Any
-
-from msgspec.structs import replace
 
 from proconsul.config.merge import Merged
 from proconsul.config.sources import ConfigSource, parse_text

@@ -5,8 +5,7 @@ Follows `agent/config/builder.go`.
 
 import ipaddress
 from collections.abc import Callable
-
-from msgspec.structs import replace
+from copy import replace
 
 from proconsul.domain.mesh.ca import config as ca_config
 from proconsul.domain.mesh.ca.vault_config import VAULT, parse_vault

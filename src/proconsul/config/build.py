@@ -4,8 +4,7 @@ A setting that stands alone needs no code here. `validate` finds contradictions.
 """
 
 from collections.abc import Callable
-
-from msgspec.structs import replace
+from copy import replace
 
 from proconsul.config import (
     agent_ca,

@@ -2,9 +2,8 @@
 
 import socket
 from collections.abc import Callable, Sequence
+from copy import replace
 from typing import NamedTuple
-
-from msgspec.structs import replace
 
 from proconsul.config import auto_config, goflags, sockaddr
 from proconsul.config.agent_flags import agent_flags, dev_source, flag_sources

@@ -2,7 +2,7 @@
 
 from typing import NamedTuple
 
-from msgspec.structs import replace
+from msgspec import structs
 
 from proconsul.settings.declare import SettingGroup, declarations
 
@@ -47,4 +47,4 @@ def with_reloaded[Group: SettingGroup](running: Group, new: SettingGroup) -> Gro
             changes[field.name] = with_reloaded(getattr(running, field.name), value)
         elif field.reloadable:
             changes[field.name] = value
-    return replace(running, **changes)
+    return structs.replace(running, **changes)

@@ -2,9 +2,8 @@
 
 import os
 import re
+from copy import replace
 from pathlib import Path
-
-from msgspec.structs import replace
 
 from proconsul.config.merge import Merged
 from proconsul.runtime.age import AgeError, AgeRecipients

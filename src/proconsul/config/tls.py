@@ -7,11 +7,10 @@ The section of a port overrides `tls.defaults`, which overrides the old keys. Fo
 import os
 import ssl
 from collections.abc import Callable, Sequence
+from copy import replace
 from functools import partial
 from ipaddress import ip_address
 from typing import Literal
-
-from msgspec.structs import replace
 
 from proconsul.config.merge import Merged
 from proconsul.domain.mesh.config_entries.tls_options import CURVES

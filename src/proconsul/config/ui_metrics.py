@@ -1,9 +1,8 @@
 """`ui_config.metrics_provider` and `ui_config.metrics_proxy`: where the console gets its metrics."""
 
 import re
+from copy import replace
 from urllib.parse import urlsplit
-
-from msgspec.structs import replace
 
 from proconsul.config.merge import Merged
 from proconsul.settings.http import UiMetrics

@@ -4,12 +4,12 @@ A field counts only if its value asks for something, so that older servers can s
 """
 
 from collections.abc import Callable, Iterable, Iterator
+from copy import replace
 from functools import cache, reduce
 from operator import or_
 from typing import Any, get_args
 
 from msgspec import Struct
-from msgspec.structs import replace
 
 from proconsul.compat.capabilities import Capability
 from proconsul.compat.releases import GUARDED

@@ -9,12 +9,11 @@ import asyncio
 import logging
 import time
 from collections.abc import Awaitable, Callable, Sequence
+from copy import replace
 from functools import partial
 from ipaddress import IPv4Address, IPv6Address
 
-import msgspec.structs
 from msgspec import Struct
-from msgspec.structs import replace
 
 from proconsul.cluster.identity import Identity
 from proconsul.domain.base import decode, encode
@@ -79,7 +78,7 @@ class AutoEncrypt:
         backoff = Backoff(RETRY_S_MIN, RETRY_S_MAX, rng=self._rng)
         while (found := await self._attempt(csr)) is None:
             await backoff.wait()
-        cert = msgspec.structs.replace(found.issued_cert, private_key_pem=key_pem)
+        cert = replace(found.issued_cert, private_key_pem=key_pem)
         self._first = cert
         roots = found.connect_ca_roots
         self._manual = tuple(found.manual_ca_roots or ())

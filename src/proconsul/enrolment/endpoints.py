@@ -1,9 +1,8 @@
 """`Invitation.*`, `Enrolment.*` and two calls for `auto_config`, which Consul does not have."""
 
 import asyncio
+from copy import replace
 from functools import partial
-
-from msgspec.structs import replace
 
 from proconsul.cluster.router import Router
 from proconsul.domain.enrolment import invitations as inv

@@ -17,8 +17,7 @@ See docs/design/calls.md.
 import asyncio
 import logging
 from collections.abc import Iterator, Set
-
-from msgspec.structs import replace
+from copy import replace
 
 from proconsul.compat.capabilities import Capability
 from proconsul.domain.enrolment.grants import service_of

@@ -5,8 +5,7 @@ import hmac
 import logging
 import secrets
 from collections.abc import Iterator
-
-from msgspec.structs import replace
+from copy import replace
 
 from proconsul.compat.capabilities import Capability
 from proconsul.domain.branch_config.withheld import new_branch_warnings

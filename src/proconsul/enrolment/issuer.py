@@ -9,7 +9,7 @@ there, so that a hostile or lost branch can neither forge nor block them.
 See docs/design/branches.md.
 """
 
-from msgspec.structs import replace
+from msgspec import structs
 
 from proconsul.domain.base import GoStruct
 from proconsul.domain.enrolment.invitations import RedeemRequest, RevokeInvitationRequest
@@ -42,7 +42,7 @@ def to_inviter(context: ServerContext, request: RedeemRequest) -> RedeemRequest:
 
 
 def _routed[RequestT: GoStruct](request: RequestT, datacenter: str) -> RequestT:
-    routed = replace(request, **{"datacenter": datacenter})
+    routed = structs.replace(request, datacenter=datacenter)
     return request if routed == request else routed
 
 

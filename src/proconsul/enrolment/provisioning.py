@@ -6,9 +6,9 @@ This module does not decide whether a machine may join. Its caller has done that
 
 import uuid
 from collections.abc import Collection, Sequence
+from copy import replace
 
 from msgspec import Struct, json
-from msgspec.structs import replace
 
 from proconsul.domain.enrolment.agent_ca import AgentName
 from proconsul.domain.enrolment.invitations import Invitation

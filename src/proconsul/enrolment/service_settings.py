@@ -10,9 +10,8 @@ See docs/design/calls.md.
 import asyncio
 from collections.abc import Iterable, Set
 from contextlib import suppress
+from copy import replace
 from typing import NamedTuple
-
-from msgspec.structs import replace
 
 from proconsul.domain.catalog.types import CheckServiceNode
 from proconsul.domain.enrolment.grants import MANAGED_BY, branch_mark

@@ -21,8 +21,7 @@ import asyncio
 import logging
 import uuid
 from collections.abc import Mapping
-
-from msgspec.structs import replace
+from copy import replace
 
 from proconsul.compat.capabilities import Capability
 from proconsul.domain.acl import requests as r

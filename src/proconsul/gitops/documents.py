@@ -7,13 +7,13 @@ a new kind needs nothing here.
 import json
 import re
 from collections.abc import Iterator
+from copy import replace
 from dataclasses import dataclass, field
 from functools import cached_property
 from hashlib import sha256
 from typing import Any
 
 from msgspec import UNSET, Struct
-from msgspec.structs import replace
 
 from proconsul.domain.codec.json_view import View, json_view
 from proconsul.domain.fields import RAFT_INDEXES, Field, declared_fields

@@ -1,10 +1,11 @@
 """Makes the files of a directory equal to the primary's entries. It writes nothing to the servers."""
 
+from copy import replace
 from dataclasses import dataclass, field
 from hashlib import sha256
 from pathlib import Path
 
-from msgspec.structs import asdict, replace
+from msgspec.structs import asdict
 
 from proconsul.domain.base import encode
 from proconsul.domain.mesh.config_entries.directories import EntryClaim

@@ -1,6 +1,6 @@
 """Recognises what proconsul's own commands write, which belongs to no directory unless a file has it."""
 
-from msgspec.structs import replace
+from copy import replace
 
 from proconsul.domain.enrolment.grants import MANAGED_BY
 from proconsul.domain.enrolment.machines import EDGE_SERVICE

@@ -33,7 +33,7 @@ import time
 import uuid
 from collections.abc import Mapping
 from contextlib import suppress
-from dataclasses import replace
+from copy import replace
 from functools import cached_property
 from hashlib import sha256
 

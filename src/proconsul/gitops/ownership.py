@@ -17,10 +17,9 @@ go into git.
 """
 
 from collections.abc import Iterable, Iterator
-from dataclasses import dataclass, replace
+from copy import replace
+from dataclasses import dataclass
 from functools import cached_property
-
-from msgspec import structs
 
 from proconsul.domain.mesh.config_entries import kinds
 from proconsul.domain.mesh.config_entries.directories import (
@@ -87,13 +86,13 @@ class Ownership:
 
     def moved_here(self) -> Ownership:
         """Returns the ownership in which all entries have the present origin of the directory."""
-        seen = {key: structs.replace(claim, origin=self.origin) for key, claim in self.seen.items()}
+        seen = {key: replace(claim, origin=self.origin) for key, claim in self.seen.items()}
         return replace(self, seen=seen)
 
     def taking_over(self, keys: Iterable[EntryKey]) -> Ownership:
         """Returns the ownership in which the directory has seen what others last saw of these entries."""
         taken = {
-            key: structs.replace(self.foreign[key][1], origin=self.origin)
+            key: replace(self.foreign[key][1], origin=self.origin)
             for key in keys
             if key in self.foreign
         }

@@ -4,10 +4,10 @@
 """
 
 from collections.abc import Iterator, Mapping
+from copy import replace
 from typing import Any
 
 from msgspec import to_builtins
-from msgspec.structs import replace
 
 from proconsul.client import ApiError, Client, models
 from proconsul.domain.catalog.bounds import excess_in_entry

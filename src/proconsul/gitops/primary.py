@@ -1,9 +1,9 @@
 """Reads and writes the primary's config entries through the HTTP API. All methods raise `CommandError`."""
 
+from copy import replace
 from dataclasses import dataclass, field
 
 import msgspec
-from msgspec.structs import replace
 
 from proconsul.client import ApiError, Client, calls
 from proconsul.domain.acl.authorizer import Authorizer

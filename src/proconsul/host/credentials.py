@@ -3,7 +3,8 @@
 import re
 import uuid
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass, replace
+from copy import replace
+from dataclasses import dataclass
 from pathlib import Path
 
 from proconsul.domain.enrolment.declarations import ServiceDeclaration

@@ -8,9 +8,8 @@ import os
 import ssl
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import aclosing, suppress
+from copy import replace
 from functools import partial
-
-from msgspec.structs import replace
 
 from proconsul.acl.auth.jwt_validator import JwtValidator
 from proconsul.acl.auth.kubernetes import KubernetesValidator

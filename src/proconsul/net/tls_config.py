@@ -8,11 +8,11 @@ compares the names after the handshake. There is one context for each (role, ver
 import ssl
 import threading
 from collections.abc import Callable
+from copy import replace
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from typing import ClassVar
 
-from msgspec.structs import replace
 lazy from cryptography import x509
 
 from proconsul.domain.federation.server_names import MEMBERSHIP_PROTOCOL

@@ -9,9 +9,8 @@ import hmac
 import re
 import uuid
 from collections.abc import Callable
+from copy import replace
 from functools import partial
-
-from msgspec.structs import replace
 
 from proconsul.domain.log.messages import MessageType
 from proconsul.domain.peering import types as p

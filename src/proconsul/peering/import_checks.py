@@ -8,11 +8,12 @@ See docs/design/peering.md.
 import ipaddress
 import re
 from collections.abc import Iterator
+from copy import replace
 from typing import NamedTuple
 
 from cryptography.x509 import Version
 from google.protobuf.message import DecodeError, Message
-from msgspec.structs import astuple, replace
+from msgspec.structs import astuple
 
 from proconsul.domain.catalog import types as c
 from proconsul.domain.catalog.validate import check_node_meta, check_service_meta, is_uuid

@@ -4,9 +4,8 @@ The peer can end its stream after any operation, so the limits must hold after e
 """
 
 from collections.abc import Iterable, Iterator
+from copy import replace
 from dataclasses import dataclass
-
-from msgspec.structs import replace
 
 from proconsul.domain.catalog import types as c
 from proconsul.domain.catalog.bounds import size_of

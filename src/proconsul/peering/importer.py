@@ -7,9 +7,8 @@ refused. Otherwise one invalid instance would block all updates of its service.
 import asyncio
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager, suppress
+from copy import replace
 from ipaddress import ip_address
-
-from msgspec.structs import replace
 
 from proconsul.domain.catalog import types as c
 from proconsul.domain.errors import DomainError

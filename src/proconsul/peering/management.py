@@ -6,8 +6,9 @@ Unlike in Consul, a request that fails leaves the peering as it was, and a termi
 import asyncio
 import uuid
 from contextlib import suppress
+from copy import replace
 
-from msgspec.structs import astuple, replace
+from msgspec.structs import astuple
 
 from proconsul.domain.base import raw_time
 from proconsul.domain.catalog.types import Locality

@@ -13,10 +13,9 @@ See docs/design/peering.md.
 """
 
 from collections.abc import Iterator
+from copy import replace
 from dataclasses import dataclass
 from functools import partial
-
-from msgspec.structs import replace
 
 from proconsul.domain.base import raw_time
 from proconsul.domain.log.messages import MessageType, encode_command

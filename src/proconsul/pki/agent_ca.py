@@ -5,6 +5,7 @@ Keys are EC P-256. Only the public key of a signing request is used, never its n
 
 import ipaddress
 import re
+from copy import replace
 from datetime import datetime, timedelta
 from urllib.parse import urlsplit
 
@@ -12,7 +13,6 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
-from msgspec.structs import replace
 
 from proconsul.domain.diagnosis.held_certificates import MANAGED_CA_NAME
 from proconsul.domain.enrolment.agent_ca import AgentName, Root, Signer

@@ -13,13 +13,13 @@ is restored from a snapshot that knows only the signer A, which has since been r
 """
 
 from collections.abc import Container
+from copy import replace
 
 from cryptography.exceptions import InvalidSignature
 from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 from msgspec import UNSET, json
-from msgspec.structs import replace
 
 from proconsul.domain.enrolment.agent_ca import Signer
 from proconsul.domain.enrolment.declarations import Declarations

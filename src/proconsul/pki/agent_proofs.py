@@ -5,6 +5,7 @@ cannot do it: requests are forwarded to the leader, and the certificate may have
 is useless to others, since it yields a certificate for the same key.
 """
 
+from copy import replace
 from datetime import datetime
 from itertools import pairwise
 from urllib.parse import unquote
@@ -14,7 +15,6 @@ from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
 from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec
 from msgspec import Struct, json
-from msgspec.structs import replace
 
 from proconsul.domain.enrolment.agent_ca import AgentName, KnownSigner, SignedRequest, Trust
 from proconsul.domain.federation.server_names import URI_PREFIX

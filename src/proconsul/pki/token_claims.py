@@ -1,10 +1,11 @@
 """Signs a machine's claim for its tokens. Repeating a claim gains nothing, since it contains the secrets."""
 
+from copy import replace
+
 from cryptography.exceptions import InvalidSignature
 from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec
 from msgspec import json
-from msgspec.structs import replace
 
 from proconsul.domain.enrolment.token_claims import TokenClaim
 from proconsul.pki.agent_proofs import AgentCertificate, claims_of

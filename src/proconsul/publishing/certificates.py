@@ -6,10 +6,9 @@ turn TLS off.
 
 import re
 from collections.abc import Callable, Collection, Iterator, Sequence
+from copy import replace
 from dataclasses import dataclass
 from typing import NamedTuple
-
-from msgspec.structs import replace
 
 from proconsul.domain.enrolment.machines import EDGE_SERVICE
 from proconsul.domain.enrolment.namesakes import listing

@@ -2,11 +2,9 @@
 
 import hashlib
 from collections.abc import Iterator, Sequence
-from copy import copy
+from copy import copy, replace
 from dataclasses import dataclass
 from typing import NamedTuple
-
-from msgspec.structs import replace
 
 from proconsul.client import Client
 from proconsul.client.models import Intention, IntentionPermission

@@ -5,7 +5,7 @@ both settings, and notes in the route's metadata which of them are inherited or 
 """
 
 from collections.abc import Iterator
-from dataclasses import replace
+from copy import replace
 
 from proconsul.domain.mesh.config_entries import http_route as r
 from proconsul.domain.mesh.config_entries.route_policy import RoutePolicyConfigEntry

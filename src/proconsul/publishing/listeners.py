@@ -1,8 +1,7 @@
 """The `api-gateway` entry of the edge. Operators may edit it: only listeners and certificates are added."""
 
 from collections.abc import Iterable, Sequence
-
-from msgspec.structs import replace
+from copy import replace
 
 from proconsul.domain.enrolment.machines import EDGE_SERVICE
 from proconsul.domain.mesh.config_entries.api_gateway import (

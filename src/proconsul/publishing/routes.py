@@ -1,11 +1,11 @@
 """The `http-route` and the `route-policy` of one published host and path."""
 
 from collections.abc import Iterator, Sequence
+from copy import replace
 from dataclasses import dataclass
 from typing import NamedTuple
 
 from msgspec import UNSET
-from msgspec.structs import replace
 
 from proconsul.domain.enrolment.machines import EDGE_SERVICE
 from proconsul.domain.mesh.config_entries import http_route as r

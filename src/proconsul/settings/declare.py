@@ -14,11 +14,11 @@ A key outside of any block is listed under the last comment "# Topic: ..." above
 '''
 
 from collections.abc import Callable, Iterator
+from copy import replace
 from functools import cache
 from typing import Annotated, Any, ClassVar, NamedTuple, get_args, get_origin, override
 
 from msgspec import Struct
-from msgspec.structs import replace
 
 from proconsul.settings.rules import Rule
 from proconsul.util.naming import go_name

@@ -18,7 +18,7 @@ import json
 import socket
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager
-from dataclasses import replace
+from copy import replace
 from functools import partial
 from pathlib import Path
 from typing import NamedTuple

@@ -2,12 +2,12 @@
 
 import gzip
 import json
+from copy import replace
 from pathlib import Path
 from typing import Any
 
 import msgspec
 import pytest
-from msgspec.structs import replace
 
 from proconsul.domain.base import GoStruct, SelfMarshalled, decode, encode
 from proconsul.domain.catalog.types import ConnectProxyConfig, NodeService, Upstream

@@ -1,11 +1,11 @@
 """A branch learns only its own view from any request to `Replication.Changes` (docs/design/branches.md)."""
 
 from collections.abc import Iterator
+from copy import replace
 from typing import Any
 from unittest import mock
 
 import pytest
-from msgspec.structs import replace
 
 from proconsul.domain.base import decode, encode, raw_bytes
 from proconsul.domain.errors import PermissionDeniedError

@@ -4,11 +4,11 @@ See docs/design/branches.md.
 """
 
 import json
+from copy import replace
 from datetime import UTC, datetime
 
 import pytest
 from cryptography import x509
-from msgspec.structs import replace
 
 from proconsul.domain.enrolment.agent_ca import AgentName, SignedRequest
 from proconsul.domain.federation.branch_rows import SIGNERS_MAX

@@ -3,10 +3,9 @@
 import asyncio
 import cProfile
 from collections import Counter
+from copy import replace
 from types import CodeType
 from typing import Any
-
-from msgspec.structs import replace
 
 from proconsul.domain.acl import requests as acl
 from proconsul.domain.acl.types import ACLPolicy, ACLToken

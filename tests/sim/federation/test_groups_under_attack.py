@@ -1,12 +1,12 @@
 """What hostile callers and members of a group can take from the others (docs/design/branches.md)."""
 
 import asyncio
+from copy import replace
 from itertools import count
 from typing import Any
 from unittest import mock
 
 import pytest
-from msgspec.structs import replace
 
 from proconsul.domain.catalog.types import IndexedServices
 from proconsul.domain.errors import NoLeaderError

@@ -2,11 +2,11 @@
 
 import json
 from contextlib import suppress
+from copy import replace
 from datetime import UTC, datetime
 from typing import Any
 
 import pytest
-from msgspec.structs import replace
 
 from proconsul.domain.enrolment.agent_ca import KnownSigner, Root, Trust
 from proconsul.domain.enrolment.token_claims import HeldToken, TokenClaim

@@ -1,9 +1,9 @@
 """The record travels as changes over connections that stay, and these keep no permission."""
 
 from contextlib import suppress
+from copy import replace
 
 import pytest
-from msgspec.structs import replace
 
 from proconsul.domain.federation.membership import Membership, Row
 from proconsul.domain.federation.membership_rows import Revocation, Revoked

@@ -1,7 +1,8 @@
 """The record follows the living machines, and a pruned key never returns."""
 
+from copy import replace
+
 import pytest
-from msgspec.structs import replace
 
 from proconsul.domain.federation.branch_views import view_for
 from proconsul.domain.federation.membership import Membership

@@ -3,10 +3,10 @@
 See docs/design/envoy.md.
 """
 
+from copy import replace
 from unittest import mock
 
 import pytest
-from msgspec.structs import replace
 
 from proconsul.domain.federation.membership import Membership
 from proconsul.domain.federation.membership_rows import Revocation, Revoked

@@ -2,9 +2,9 @@
 
 import asyncio
 import json
+from copy import replace
 
 import pytest
-from msgspec.structs import replace
 
 from proconsul.domain.errors import NoLeaderError
 from proconsul.domain.federation.generations import latest_lineage, superseding

@@ -7,10 +7,10 @@ import asyncio
 import json
 import re
 import shlex
+from copy import replace
 from typing import Any
 
 import pytest
-from msgspec.structs import replace
 
 from proconsul.domain.enrolment.declarations import Declarations, DeclareRequest
 from proconsul.domain.federation.membership import Membership

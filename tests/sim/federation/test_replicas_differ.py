@@ -2,11 +2,11 @@
 
 import json
 import shutil
+from copy import replace
 from pathlib import Path
 from unittest import mock
 
 import pytest
-from msgspec.structs import replace
 
 from proconsul.rpc import methods
 from proconsul.rpc.methods.operator import StateDigestRequest

@@ -5,10 +5,10 @@ See docs/design/certificates.md.
 
 import json
 from collections.abc import Callable
+from copy import replace
 from pathlib import Path
 
 import pytest
-from msgspec.structs import replace
 
 from proconsul.mesh.ca.authority import CertificateAuthority
 from proconsul.pki.agent_ca import new_key

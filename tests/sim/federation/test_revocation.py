@@ -1,10 +1,10 @@
 """Only enrolment creates an identity, and a revocation ends it without a rotation."""
 
+from copy import replace
 from datetime import UTC, datetime
 from typing import Any
 
 import pytest
-from msgspec.structs import replace
 
 from proconsul.domain.enrolment.agent_ca import SignedRequest
 from proconsul.domain.federation.membership import MACHINES, Membership

@@ -6,11 +6,11 @@ See docs/design/diagnosis.md.
 import asyncio
 import json
 import re
+from copy import replace
 from typing import Any
 
 import pytest
 from msgspec import UNSET
-from msgspec.structs import replace
 
 from proconsul.compat.releases import BASELINE
 from proconsul.domain.base import decode, encode

@@ -1,10 +1,10 @@
 """Only data whose migration to 0.2.0 is unfinished are refused, and they stay as they are."""
 
 from contextlib import nullcontext
+from copy import replace
 from pathlib import Path
 
 import pytest
-from msgspec.structs import replace
 
 from proconsul.cluster import membership_file, tls_files, unfinished_migration
 from proconsul.cluster.unfinished_migration import check_directory, check_snapshot

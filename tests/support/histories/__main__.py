@@ -7,7 +7,7 @@ import sys
 import time
 from collections.abc import Iterator
 from contextlib import redirect_stdout
-from dataclasses import replace
+from copy import replace
 
 from tests.support.histories.generator import History, generate
 from tests.support.histories.outcome import Outcome

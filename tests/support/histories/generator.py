@@ -7,7 +7,8 @@ will succeed, so later ones may be refused or have no effect.
 """
 
 import random
-from dataclasses import dataclass, replace
+from copy import replace
+from dataclasses import dataclass
 
 from tests.support.everything.options import OPTIONS
 from tests.support.histories.innocent_generator import (

@@ -8,7 +8,7 @@ import gzip
 import re
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
-from dataclasses import replace
+from copy import replace
 from pathlib import Path
 
 from tests.support.linearizability import HistoryOutcome, Operation, OperationKind, check

@@ -7,12 +7,11 @@ import asyncio
 import random
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
+from copy import replace
 from itertools import count
 from typing import Any
 from unittest import mock
 from uuid import UUID
-
-from msgspec.structs import replace
 
 from proconsul.domain.acl import types as t
 from proconsul.domain.federation.arrival import ROW_KINDS

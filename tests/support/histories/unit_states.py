@@ -5,10 +5,9 @@ It reads the tables, and narrows them for a branch with the functions that serve
 """
 
 from collections.abc import Iterator
+from copy import replace
 from enum import StrEnum
 from typing import Any
-
-from msgspec.structs import replace
 
 from proconsul.domain.branch_config.entries import claim_placeholders, entry_for, intention_for
 from proconsul.domain.enrolment.grants import branch_mark

@@ -5,9 +5,8 @@ committed entries, and answers clients.
 """
 
 from collections.abc import Callable
+from copy import replace
 from dataclasses import dataclass
-
-from msgspec.structs import replace
 
 from proconsul.raft.core.log import Log
 from proconsul.raft.core.machine import Raft

@@ -2,10 +2,9 @@
 
 import hashlib
 from collections.abc import Iterator
+from copy import replace
 from datetime import UTC, datetime, timedelta
 from typing import Any
-
-from msgspec.structs import replace
 
 from proconsul.domain.acl.requests import ACLPolicySetRequest
 from proconsul.domain.acl.types import ACLPolicy

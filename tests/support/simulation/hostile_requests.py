@@ -3,6 +3,7 @@
 import random
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
+from copy import replace
 from enum import Enum
 from functools import cache
 from typing import Any, get_args, get_origin
@@ -35,7 +36,7 @@ _WAITS = ("min_query_index", "max_query_time_ns")
 @cache
 def _fields(kind: Any) -> list[msgspec.structs.FieldInfo]:
     declared = msgspec.structs.fields(kind)
-    return [msgspec.structs.replace(field, type=expand_aliases(field.type)) for field in declared]
+    return [replace(field, type=expand_aliases(field.type)) for field in declared]
 
 
 def plant_victims(primary: Machine, secret: str) -> None:
@@ -150,7 +151,7 @@ class RequestGenerator:
         """Returns a request to the datacenter. A plain one has the first targets, and no other options."""
         request = self._value(method.request, 0, is_plain)
         if hasattr(request, method.datacenter_field):
-            request = msgspec.structs.replace(request, **{method.datacenter_field: datacenter})
+            request = replace(request, **{method.datacenter_field: datacenter})
         if isinstance(request, SignedRequest):
             return sign_request(request, self._identity)
         return request

@@ -5,10 +5,9 @@ import random
 import ssl
 from collections.abc import Coroutine, Iterable
 from contextlib import suppress
+from copy import replace
 from functools import lru_cache
 from typing import Any
-
-from msgspec.structs import replace
 
 from proconsul.domain.base import decode, encode
 from proconsul.domain.errors import DomainError

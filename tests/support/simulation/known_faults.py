@@ -15,7 +15,8 @@ and the predictions of `what-if` (`test_predictions.py`). Expiring roots, restor
 
 import json
 from collections.abc import Callable, Iterator
-from dataclasses import dataclass, replace
+from copy import replace
+from dataclasses import dataclass
 
 from tests.support.simulation.federation import Federation
 from tests.support.simulation.services import AddedService

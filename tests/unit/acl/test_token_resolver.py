@@ -1,11 +1,11 @@
 """Tokens to authorizers: from a server's state, and by asking others (agent/consul/acl_test.go)."""
 
 import asyncio
+from copy import replace
 from typing import Any
 from unittest import mock
 
 import pytest
-from msgspec.structs import replace
 
 from proconsul.acl import resolver as resolver_module
 from proconsul.acl.remote_rows import INDEX_WITHOUT_TOKENS, UNUSED_S, Environment, RowCache

@@ -6,13 +6,13 @@ import json
 import re
 from collections.abc import AsyncIterator, Iterator
 from contextlib import aclosing, asynccontextmanager, suppress
+from copy import replace
 from pathlib import Path
 from typing import Any, get_args, get_origin
 from unittest.mock import patch
 
 import msgspec
 import pytest
-from msgspec.structs import replace
 
 from proconsul.app.server import Server
 from proconsul.audit import disclosures, objects

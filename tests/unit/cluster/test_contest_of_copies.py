@@ -1,11 +1,11 @@
 """Which of several processes with one identity yields, and whose claims count (docs/design/gossip.md)."""
 
 import random
+from copy import replace
 from itertools import permutations
 from pathlib import Path
 
 import pytest
-from msgspec.structs import replace
 
 from proconsul.cluster.copies import files
 from proconsul.cluster.copies.contest import Contest

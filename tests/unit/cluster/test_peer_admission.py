@@ -1,7 +1,8 @@
 """A certificate counts only with the key, the names and the role of a listed machine."""
 
+from copy import replace
+
 import pytest
-from msgspec.structs import replace
 
 from proconsul.cluster.peer_admission import PeerAdmission
 from proconsul.domain.federation import membership as m

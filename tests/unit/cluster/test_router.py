@@ -1,10 +1,10 @@
 """Server lists: who is asked, in which order, and what the tags mean."""
 
+from copy import replace
 from random import Random
 from typing import override
 
 import pytest
-from msgspec.structs import replace
 
 from proconsul.cluster.router import AREA_LAN, AREA_WAN, Router, rebalance_interval_s
 from proconsul.cluster.server_meta import SERVERS_MAX, ServerMeta, parse_server

@@ -2,10 +2,10 @@
 
 import base64
 import ipaddress
+from copy import replace
 from pathlib import Path
 
 import pytest
-from msgspec.structs import replace
 
 from proconsul.app.build import raft_config
 from proconsul.config.errors import SettingError

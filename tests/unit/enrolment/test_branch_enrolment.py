@@ -4,10 +4,10 @@ See docs/design/branches.md.
 """
 
 import uuid
+from copy import replace
 from typing import Any
 
 import pytest
-from msgspec.structs import replace
 
 from proconsul.domain.acl.types import ACLToken
 from proconsul.domain.enrolment.grants import Grant

@@ -1,9 +1,9 @@
 """The token that a server has chosen at its enrolment is revoked with it (docs/design/envoy.md)."""
 
+from copy import replace
 from typing import Any
 
 import pytest
-from msgspec.structs import replace
 
 from proconsul.domain.acl.types import ACLToken
 from proconsul.domain.federation.membership_rows import ListedMachine, Revocation, Revoked

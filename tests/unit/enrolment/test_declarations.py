@@ -5,14 +5,14 @@ See docs/design/membership-record.md.
 
 import json
 import shlex
-from dataclasses import replace as changed
+from copy import replace
+from copy import replace as changed
 from typing import Any
 
 import msgspec
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from msgspec.structs import replace
 
 from proconsul.cli.machine import services as command
 from proconsul.config.goflags import parse

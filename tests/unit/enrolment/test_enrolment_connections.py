@@ -3,9 +3,9 @@
 import asyncio
 import ssl
 from contextlib import ExitStack, suppress
+from copy import replace
 
 import pytest
-from msgspec.structs import replace
 
 from proconsul.cluster import tls_files
 from proconsul.dev.ports import free_port

@@ -1,12 +1,12 @@
 """Which machines an invitation admits."""
 
 from contextlib import nullcontext
+from copy import replace
 from types import SimpleNamespace
 from typing import Any
 
 import pytest
 from msgspec import json
-from msgspec.structs import replace
 
 from proconsul.domain.enrolment import invitations as inv
 from proconsul.domain.enrolment.grants import GrantRequest

@@ -3,11 +3,11 @@
 import asyncio
 import logging
 from contextvars import ContextVar
+from copy import replace
 from typing import Any
 
 import pytest
 from cryptography import x509
-from msgspec.structs import replace
 
 from proconsul.domain.acl.claims import JwtConfig
 from proconsul.domain.acl.requests import ACLTokenDeleteRequest

@@ -1,10 +1,10 @@
 """Which tokens a leader creates for machines, and which it deletes or lists."""
 
 from contextlib import nullcontext
+from copy import replace
 from typing import Any
 
 import pytest
-from msgspec.structs import replace
 
 from proconsul.domain.acl import requests as r
 from proconsul.domain.acl.types import POLICY_MANAGEMENT_ID, ACLPolicy, ACLToken

@@ -1,11 +1,11 @@
 """Which keys, roles, service names and tokens a machine may have."""
 
 from contextlib import nullcontext
+from copy import replace
 from typing import Any
 from unittest import mock
 
 import pytest
-from msgspec.structs import replace
 
 from proconsul.domain.acl.types import ACLToken
 from proconsul.domain.enrolment.agent_ca import AgentName

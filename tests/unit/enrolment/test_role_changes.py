@@ -3,10 +3,10 @@
 See docs/design/certificates.md.
 """
 
+from copy import replace
 from unittest import mock
 
 import pytest
-from msgspec.structs import replace
 
 from proconsul.domain.enrolment.invitations import RedeemRequest
 from proconsul.domain.enrolment.machines import Applicant

@@ -1,7 +1,8 @@
 """Machines and datacenters that come back after they were admitted, revoked, lost or removed."""
 
+from copy import replace
+
 import pytest
-from msgspec.structs import replace
 
 from proconsul.cluster import tls_files
 from proconsul.domain.enrolment.invitations import InviteRequest

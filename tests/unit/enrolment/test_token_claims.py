@@ -2,10 +2,10 @@
 
 import asyncio
 import uuid
+from copy import replace
 from unittest import mock
 
 import pytest
-from msgspec.structs import replace
 
 from proconsul.domain.acl.authorizer import AllowAll
 from proconsul.domain.acl.requests import ACLTokenBatchSetRequest

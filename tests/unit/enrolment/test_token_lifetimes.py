@@ -1,11 +1,11 @@
 """Which tokens of machines a leader creates, lists and deletes."""
 
 import asyncio
+from copy import replace
 from typing import Any
 from unittest import mock
 
 import pytest
-from msgspec.structs import replace
 
 from proconsul.cluster.identity import Identity
 from proconsul.domain.acl.authorizer import AllowAll

@@ -7,13 +7,13 @@ import asyncio
 import logging
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from copy import replace
 from functools import partial
 from types import SimpleNamespace
 from typing import Any
 from unittest import mock
 
 import pytest
-from msgspec.structs import replace
 
 from proconsul.cluster.identity import Identity
 from proconsul.domain.acl.authorizer import AllowAll

@@ -5,10 +5,10 @@ See docs/design/certificates.md.
 
 import json
 import os
+from copy import replace
 from pathlib import Path
 
 import pytest
-from msgspec.structs import replace
 
 from proconsul.domain.codec.json_view import json_view
 from proconsul.domain.log.messages import MessageType

@@ -4,7 +4,7 @@ See docs/design/branches.md.
 """
 
 import asyncio
-from dataclasses import replace
+from copy import replace
 from typing import Any
 
 import pytest

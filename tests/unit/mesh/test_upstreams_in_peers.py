@@ -1,12 +1,12 @@
 """Registrations and config entries that name a peer, and dataplanes that call one through a real state."""
 
 import uuid
+from copy import replace
 from typing import Any
 
 import pytest
 from envoy.config.cluster.v3.cluster_pb2 import Cluster
 from envoy.config.listener.v3.listener_pb2 import Listener
-from msgspec.structs import replace
 
 from proconsul.client.models import AgentService
 from proconsul.config.decode import decode

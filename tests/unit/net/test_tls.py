@@ -3,11 +3,11 @@
 import asyncio
 import ssl
 from collections.abc import Awaitable
+from copy import replace
 from pathlib import Path
 from typing import Any
 
 import pytest
-from msgspec.structs import replace
 
 from proconsul.net import tls_config
 from proconsul.net.host_names import name_matches

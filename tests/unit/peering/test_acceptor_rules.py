@@ -1,10 +1,10 @@
 """What an acceptor answers for each state of a peering, and what a follower forwards, without a network."""
 
+from copy import replace
 from typing import Any
 from unittest.mock import AsyncMock, Mock
 
 import pytest
-from msgspec.structs import replace
 
 from proconsul.domain.base import raw_time
 from proconsul.domain.log.messages import MessageType

@@ -3,10 +3,10 @@
 import asyncio
 import random
 from collections.abc import AsyncIterator
+from copy import replace
 from unittest.mock import patch
 
 import pytest
-from msgspec.structs import replace
 
 from proconsul.domain.catalog import types as c
 from proconsul.domain.peering import resources as r

@@ -3,11 +3,11 @@
 import asyncio
 import json
 from collections.abc import AsyncIterator
+from copy import replace
 from typing import Any
 
 import pytest
 from msgspec import UNSET
-from msgspec.structs import replace
 
 from proconsul.domain import options as o
 from proconsul.domain.acl.authorizer import authorizer

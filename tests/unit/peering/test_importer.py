@@ -1,9 +1,9 @@
 """What the importer stores of a peer's resources, and what it removes."""
 
 import asyncio
+from copy import replace
 
 import pytest
-from msgspec.structs import replace
 
 from proconsul.domain.catalog import types as c
 from proconsul.domain.errors import DomainError

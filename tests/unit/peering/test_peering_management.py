@@ -2,11 +2,11 @@
 
 import asyncio
 from collections.abc import AsyncIterator
+from copy import replace
 from typing import Any
 from uuid import uuid4
 
 import pytest
-from msgspec.structs import replace
 
 from proconsul.app.server import Server
 from proconsul.audit import objects

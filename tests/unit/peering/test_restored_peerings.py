@@ -1,11 +1,11 @@
 """A restore rewinds neither the secrets of a peering nor its deletion."""
 
 import io
+from copy import replace
 from typing import Any
 from uuid import uuid4
 
 import pytest
-from msgspec.structs import replace
 
 from proconsul.domain.base import raw_time
 from proconsul.domain.log.messages import MessageType, encode_command

@@ -2,12 +2,12 @@
 
 import asyncio
 from contextlib import aclosing
+from copy import replace
 from pathlib import Path
 from typing import Any
 from uuid import uuid4
 
 import pytest
-from msgspec.structs import replace
 
 from proconsul.app.secure_ports import grpc_context
 from proconsul.domain.errors import DomainError, PermissionDeniedError

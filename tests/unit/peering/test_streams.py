@@ -2,11 +2,11 @@
 
 import asyncio
 from contextlib import aclosing
+from copy import replace
 from pathlib import Path
 from uuid import uuid4
 
 import pytest
-from msgspec.structs import replace
 
 from proconsul.dev.ports import free_port
 from proconsul.domain.catalog.types import MESH_GATEWAY, NodeService

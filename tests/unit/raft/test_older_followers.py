@@ -1,10 +1,10 @@
 """A follower that returns as another program never gets an entry that would halt it."""
 
 import asyncio
+from copy import replace
 from pathlib import Path
 
 import pytest
-from msgspec.structs import replace
 
 from proconsul.compat.capabilities import Capability
 from proconsul.domain.log.guard import RAFT_FEATURES, encode_guard, features_needed

@@ -1,9 +1,9 @@
 """Requests whose parts multiply with each other or with the state are refused."""
 
+from copy import replace
 from typing import Any
 
 import pytest
-from msgspec.structs import replace
 
 from proconsul.domain import options as o
 from proconsul.domain.acl.authorizer import AllowAll

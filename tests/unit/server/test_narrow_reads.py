@@ -1,9 +1,9 @@
 """Reads that use an index return what a scan of all rows would, also after rows have changed."""
 
+from copy import replace
 from typing import Any
 
 from msgspec import UNSET
-from msgspec.structs import replace
 
 from proconsul.app.server import Server
 from proconsul.domain.acl.types import ACLLink, ACLPolicy, ACLToken

@@ -1,10 +1,10 @@
 import asyncio
 import uuid
+from copy import replace
 from functools import partial
 from pathlib import Path
 
 import pytest
-from msgspec.structs import replace
 
 from proconsul.app import server as server_module
 from proconsul.app.server import Server

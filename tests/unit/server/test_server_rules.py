@@ -2,10 +2,10 @@
 
 import io
 from collections.abc import Mapping
+from copy import replace
 from typing import Any
 
 import pytest
-from msgspec.structs import replace
 
 from proconsul import VERSION
 from proconsul.cluster.server_members import server_of

@@ -2,10 +2,10 @@
 
 import asyncio
 from collections.abc import Hashable
+from copy import replace
 from typing import Any
 
 import pytest
-from msgspec.structs import replace
 
 from proconsul.app.server import Server
 from proconsul.domain.acl import requests as r

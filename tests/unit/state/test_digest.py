@@ -2,11 +2,12 @@
 
 import json
 from collections.abc import Iterator
+from copy import replace
 from hashlib import sha256
 from typing import Any
 
 import pytest
-from msgspec.structs import asdict, replace
+from msgspec.structs import asdict
 
 from proconsul.domain.base import raw_bytes
 from proconsul.domain.kv.types import DirEntry

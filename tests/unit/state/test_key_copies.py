@@ -1,9 +1,9 @@
 """Only the command for copies changes the copies of shared keys (docs/design/replication.md)."""
 
+from copy import replace
 from itertools import count, product
 
 import pytest
-from msgspec.structs import replace
 
 from proconsul.compat.capabilities import Capability
 from proconsul.compat.releases import CONSUL_1_16, OUTDATED

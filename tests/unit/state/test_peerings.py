@@ -1,9 +1,9 @@
 """The life of a peering in the state. tests/current/test_current_fuzzer.py compares it with Consul's."""
 
+from copy import replace
 from typing import Any
 
 import pytest
-from msgspec.structs import replace
 
 from proconsul.domain.base import raw_bytes
 from proconsul.domain.codec.json_view import json_view

@@ -1,10 +1,10 @@
 """Which prepared query answers a name; what the log refuses."""
 
 import re
+from copy import replace
 from typing import Any
 
 import pytest
-from msgspec.structs import replace
 
 from proconsul.domain.errors import DomainError
 from proconsul.domain.log.messages import MessageType, encode_command

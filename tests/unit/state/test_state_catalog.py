@@ -1,9 +1,9 @@
 import time
 from collections.abc import Callable
+from copy import replace
 from functools import partial
 from typing import Any
 
-import msgspec
 import pytest
 
 from proconsul.domain.catalog.types import (
@@ -230,9 +230,7 @@ def test_gateways_wake_by_kind(world: World) -> None:
 
 def test_connect_instances(world: World) -> None:
     proxy = _service("web-proxy", kind="connect-proxy")
-    proxy = msgspec.structs.replace(
-        proxy, proxy=msgspec.structs.replace(proxy.proxy, destination_service_name="web")
-    )
+    proxy = replace(proxy, proxy=replace(proxy.proxy, destination_service_name="web"))
     woken: list[int] = []
     run_to_completion(world.catalog.check_service_nodes("web", connect=True)).watch.add(
         lambda: woken.append(1)
@@ -275,5 +273,5 @@ def test_a_check_that_does_not_change_raises_an_index_and_wakes_nobody(world: Wo
     world.register("n", check=check)
     assert world.catalog.node_checks("n").index == before.index + 1
     assert not woken
-    world.register("n", check=msgspec.structs.replace(check, status="critical"))
+    world.register("n", check=replace(check, status="critical"))
     assert woken == ["checks"]

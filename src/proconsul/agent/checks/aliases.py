@@ -5,8 +5,7 @@ For this node they follow the local state, and for another node its checks in th
 
 import asyncio
 from collections.abc import Awaitable, Iterable
-
-from msgspec.structs import replace
+from copy import replace
 
 from proconsul.agent.checks.probes import CheckSpec
 from proconsul.agent.checks.runner import Update

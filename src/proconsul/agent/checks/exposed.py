@@ -5,14 +5,12 @@ The service may then listen on the loopback of a network namespace that the agen
 in which services, checks and sidecars come and go does not matter.
 """
 
-import dataclasses
 import logging
 import time
 from collections.abc import Callable, Iterator, Mapping
+from copy import replace
 from typing import NamedTuple
 from urllib.parse import urlsplit
-
-from msgspec.structs import replace
 
 from proconsul.agent.checks.probes import CheckSpec
 from proconsul.agent.local_state import LocalState
@@ -91,11 +89,11 @@ class ExposedChecks:
         address = host_port((reachable_host(host), route.port))
         if how.grpc:
             _, slash, service = how.grpc.partition("/")
-            return dataclasses.replace(spec, how=replace(how, grpc=address + slash + service))
+            return replace(spec, how=replace(how, grpc=address + slash + service))
         url = urlsplit(how.http)
         user, at, _ = url.netloc.rpartition("@")
         http = url._replace(netloc=user + at + address).geturl()
-        return dataclasses.replace(spec, how=replace(how, http=http))
+        return replace(spec, how=replace(how, http=http))
 
     def _current(self) -> dict[str, _Route]:
         """Returns the routes by check ID."""

@@ -7,9 +7,9 @@ Follows `agent/service_manager.go`. A blocking query for each of them asks what 
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable
+from copy import replace
 
 from msgspec import Struct, field
-from msgspec.structs import replace
 
 from proconsul.agent.services.persisted import Persisted
 from proconsul.agent.services.stored import StoredDefaults

@@ -1,8 +1,7 @@
 """Services and checks that the configuration files define."""
 
 from collections.abc import Callable, Sequence
-
-from msgspec.structs import replace
+from copy import replace
 
 from proconsul.agent.local_state import LocalState
 from proconsul.agent.services.definitions import service_id_of

@@ -1,9 +1,8 @@
 """What follows from the definition of a service or check: its rows in the catalog, and how its checks run."""
 
 import ipaddress
+from copy import replace
 from typing import NamedTuple
-
-import msgspec
 
 from proconsul.agent.capacity import Claim, check_claim, repeated_bytes, service_claim
 from proconsul.agent.checks.probes import CheckSpec
@@ -68,7 +67,7 @@ def with_defaults(service: NodeService) -> NodeService:
         own = ServiceAddress(service.address, service.port)
         tagged.setdefault(f"lan_ipv{version}", own)
         tagged.setdefault(f"wan_ipv{version}", own)
-    return msgspec.structs.replace(
+    return replace(
         service,
         id=service.id or service.service,
         tagged_addresses=tagged,

@@ -2,8 +2,7 @@
 change before the request is answered."""
 
 from collections.abc import Awaitable, Callable
-
-from msgspec.structs import replace
+from copy import replace
 
 from proconsul.agent.access import AgentAccess
 from proconsul.agent.local_state import LocalState

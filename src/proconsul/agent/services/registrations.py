@@ -8,9 +8,8 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
+from copy import replace
 from functools import partial
-
-import msgspec
 
 from proconsul.agent.capacity import check_claim
 from proconsul.agent.checks.aliases import AliasChecks
@@ -331,8 +330,8 @@ class Registrations:
         report = self._files.report(check.check_id) if how.ttl_ns > 0 else None
         if report is None or report.expires <= self._clock.wall():
             status = self._resumed.statuses.get(check.check_id)
-            return msgspec.structs.replace(check, status=status) if status else check
-        return msgspec.structs.replace(check, status=report.status, output=report.output)
+            return replace(check, status=status) if status else check
+        return replace(check, status=report.status, output=report.output)
 
     def first_results(self) -> bool:
         """True once every probing check passes. Until then the catalog need not hear of a restart."""
@@ -367,7 +366,7 @@ class Registrations:
             self._restore_check(check)
 
     def _restore_service(self, stored: StoredService) -> None:
-        service = msgspec.structs.replace(
+        service = replace(
             stored.service, locally_registered_as_sidecar=stored.locally_registered_as_sidecar
         )
         if self._state.service(service.id) is not None:
@@ -401,7 +400,7 @@ class Registrations:
                 return
             if how.failures_before_warning > how.failures_before_critical:
                 # Earlier versions accepted this, and it had no effect.
-                how = msgspec.structs.replace(how, failures_before_warning=0)
+                how = replace(how, failures_before_warning=0)
             require_runnable(how, self._settings, local=stored.source == LOCAL)
             self._run(check, how, stored.token, local=stored.source == LOCAL)
         except ProconsulError as error:
@@ -412,7 +411,7 @@ class Registrations:
             elif how is None:
                 self._files.forget_check(check_id)
             else:  # without the check, its service would seem healthy
-                failed = msgspec.structs.replace(check, output=str(error))
+                failed = replace(check, output=str(error))
                 self._state.add_check(failed, stored.token, now=self._clock.monotonic())
 
 
@@ -420,7 +419,7 @@ def _with_status_of(check: HealthCheck, old: HealthCheck | None) -> HealthCheck:
     """The check with the status that it had before it was registered again."""
     if old is None:
         return check
-    return msgspec.structs.replace(check, status=old.status, output=old.output)
+    return replace(check, status=old.status, output=old.output)
 
 
 def _keep(files: Registration, services: Iterable[Defined]) -> None:

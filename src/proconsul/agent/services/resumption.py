@@ -9,6 +9,7 @@ import asyncio
 import logging
 from collections.abc import Mapping
 from contextlib import suppress
+from copy import replace
 from pathlib import Path
 
 import msgspec
@@ -75,7 +76,7 @@ class Resumption:
             return Resumed()
         now_s = self._clock.wall()
         is_recent = any(0 <= now_s - at_s <= AGE_S_MAX for at_s in (found.written_s, alive_s))
-        return found if is_recent else msgspec.structs.replace(found, statuses={})
+        return found if is_recent else replace(found, statuses={})
 
     async def run(self) -> None:
         """Keeps the file current until it is cancelled."""
@@ -112,7 +113,7 @@ class Resumption:
         now_s = self._clock.wall()
         if content != self._written:
             self._written = None
-            dated = msgspec.structs.replace(content, written_s=now_s)
+            dated = replace(content, written_s=now_s)
             if not await asyncio.to_thread(_write, self._path, dated):
                 return  # With a sign of life, the outdated statuses would count as recent.
             self._written = content

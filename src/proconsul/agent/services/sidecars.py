@@ -5,8 +5,7 @@ its own, which is removed together with the service that it belongs to.
 """
 
 from collections.abc import Callable, Mapping
-
-from msgspec.structs import replace
+from copy import replace
 
 from proconsul.agent.checks.probes import CheckSpec
 from proconsul.agent.local_state import LocalState

@@ -9,8 +9,7 @@ import asyncio
 import logging
 import math
 from collections.abc import Callable, Mapping
-
-from msgspec.structs import replace
+from copy import replace
 
 from proconsul.agent.local_state import LocalState
 from proconsul.agent.sync.catalog_writer import CatalogWriter, NodeIdentity

@@ -6,6 +6,7 @@ A check's status is then sent with the agent's token, so that a dead service doe
 
 import asyncio
 import logging
+from copy import replace
 
 import msgspec
 from msgspec import Struct, field
@@ -121,7 +122,7 @@ class CatalogWriter:
                 raise
             if not self._state.node_in_sync:
                 await self.send_node()
-            request = msgspec.structs.replace(request, skip_node_update=True)
+            request = replace(request, skip_node_update=True)
             await self._caller(methods.CATALOG_REGISTER, request)
         else:
             self._state.node_in_sync = True
@@ -139,9 +140,7 @@ class CatalogWriter:
         token = entry.token or self._tokens.default
         sent = self._unsent_checks(entry)
         results = [check.check for check in sent]
-        request = msgspec.structs.replace(
-            self._registration(token), service=service, checks=results or None
-        )
+        request = replace(self._registration(token), service=service, checks=results or None)
         try:
             await self._register(request)
         except errors.AccessDeniedError as error:
@@ -189,7 +188,7 @@ class CatalogWriter:
         check = entry.check
         owner = self._state.service(check.service_id) if check.service_id else None
         token = entry.token or self._tokens.default
-        request = msgspec.structs.replace(self._registration(token), service=owner, check=check)
+        request = replace(self._registration(token), service=owner, check=check)
         try:
             await self._register_check(request)
         except errors.AccessDeniedError as error:
@@ -217,7 +216,7 @@ class CatalogWriter:
                 raise
         else:
             return
-        await self._register(msgspec.structs.replace(request, service=None))
+        await self._register(replace(request, service=None))
 
     async def _send_status(self, entry: CheckEntry) -> None:
         """Write a changed status with the agent's token, because the check's own was deleted or restricted.
@@ -228,8 +227,8 @@ class CatalogWriter:
         stored = entry.in_catalog
         if stored is None or stored.status == check.status or entry.deleted:
             return
-        updated = msgspec.structs.replace(stored, status=check.status, output=check.output)
-        request = msgspec.structs.replace(
+        updated = replace(stored, status=check.status, output=check.output)
+        request = replace(
             self._registration(self._tokens.agent), check=updated, skip_node_update=True
         )
         entry.in_sync = False  # until the servers have responded
@@ -294,9 +293,7 @@ class CatalogWriter:
         denials = []
         for token in dict.fromkeys((self._tokens.agent, own)):
             try:
-                await self._caller(
-                    methods.CATALOG_DEREGISTER, msgspec.structs.replace(request, token=token)
-                )
+                await self._caller(methods.CATALOG_DEREGISTER, replace(request, token=token))
             except errors.AccessDeniedError as error:
                 denials.append(error)
                 continue

@@ -3,7 +3,7 @@
 Anti-entropy then sends the marked entries. Follows `updateSyncState` of Consul's `agent/local`.
 """
 
-import msgspec
+from copy import replace
 
 from proconsul.agent.local_state import LocalState
 from proconsul.domain.catalog.types import CONSUL_SERVICE, SERF_CHECK_ID, HealthCheck, NodeService
@@ -49,7 +49,7 @@ def compare_checks(state: LocalState, remote: dict[str, HealthCheck]) -> None:
             continue
         theirs = check
         if entry.deferred_until is not None:
-            theirs = msgspec.structs.replace(check, output=entry.check.output)
+            theirs = replace(check, output=entry.check.output)
         entry.in_sync = entry.check.is_same(theirs)
         if check.service_id == entry.check.service_id:
             entry.in_catalog = entry.check if entry.in_sync else check  # equal rows share memory
@@ -64,5 +64,5 @@ def compare_checks(state: LocalState, remote: dict[str, HealthCheck]) -> None:
 def _without_defaults(remote: NodeService, local: NodeService) -> NodeService:
     """Ignores weights that the catalog filled in because the registration had none."""
     if local.weights is None and remote.weights is not None:
-        return msgspec.structs.replace(remote, weights=None)
+        return replace(remote, weights=None)
     return remote

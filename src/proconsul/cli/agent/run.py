@@ -3,8 +3,7 @@
 import gc
 import sys
 import syslog
-
-from msgspec.structs import replace
+from copy import replace
 
 from proconsul import CONSUL_VERSION, VERSION
 from proconsul.cli.agent.address_wait import load_with_addresses

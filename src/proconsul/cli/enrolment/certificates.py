@@ -1,10 +1,9 @@
 """`certificates`: everything that expires in all datacenters, soonest first."""
 
 from collections.abc import Iterator
+from copy import replace
 from datetime import UTC, datetime, timedelta
 from itertools import compress
-
-from msgspec.structs import replace
 
 from proconsul.cli.command import CLIENT_FLAGS, JSON_FLAG, command, connect, out_result
 from proconsul.cli.reports import decode_report, findings, table

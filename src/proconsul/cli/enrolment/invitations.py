@@ -1,9 +1,9 @@
 """`federation invite`, `federation invitations` and `federation revoke`."""
 
 import re
+from copy import replace
 
 from msgspec import to_builtins
-from msgspec.structs import replace
 
 from proconsul.cli.command import CLIENT_FLAGS, JSON_FLAG, command, connect, err, out_result
 from proconsul.cli.enrolment import kubernetes

@@ -4,7 +4,7 @@ See docs/design/certificates.md.
 """
 
 import re
-from dataclasses import replace
+from copy import replace
 from ipaddress import ip_address
 
 from proconsul.cli.command import JSON_FLAG, command, out, out_result

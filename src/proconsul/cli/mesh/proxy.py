@@ -5,7 +5,7 @@ The proxy itself is in `mesh/builtin_proxy`.
 
 import asyncio
 import contextlib
-from dataclasses import replace
+from copy import replace
 from functools import partial
 
 import uvloop

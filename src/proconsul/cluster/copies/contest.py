@@ -16,8 +16,7 @@ import math
 import threading
 from collections import deque
 from collections.abc import Callable
-
-from msgspec.structs import replace
+from copy import replace
 
 from proconsul.domain.base import decode, encode
 from proconsul.domain.operator.copies import AgentAddress, IdentityClaim, SignedClaim

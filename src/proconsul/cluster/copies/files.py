@@ -1,10 +1,10 @@
 """The two files that reveal a copied machine: the last run, and the fence. All functions block."""
 
 import secrets
+from copy import replace
 from pathlib import Path
 
 import msgspec
-from msgspec.structs import replace
 
 from proconsul.domain.base import GoStruct
 from proconsul.domain.operator.copies import AgentAddress, IdentityClaim

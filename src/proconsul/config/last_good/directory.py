@@ -3,10 +3,9 @@
 import os
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from copy import replace
 from dataclasses import dataclass
 from pathlib import Path
-
-from msgspec.structs import replace
 
 from proconsul.config.decode import Tree
 from proconsul.config.errors import MissingAddressError

@@ -5,9 +5,8 @@ a dead shop is one problem, although its cause changes from a timeout to `site-s
 """
 
 from collections.abc import Mapping, Sequence
+from copy import replace
 from typing import NamedTuple
-
-from msgspec.structs import replace
 
 from proconsul.domain.diagnosis.causes import health, services
 from proconsul.domain.diagnosis.findings import FaultPlace, Finding, Severity, declared_in

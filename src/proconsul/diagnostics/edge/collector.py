@@ -1,10 +1,8 @@
 """Combines the datacenters' summaries, and evaluates each backend as `mesh why` does, without measuring."""
 
-import dataclasses
 from collections.abc import Iterator, Mapping, Sequence
+from copy import replace
 from functools import partial
-
-from msgspec.structs import replace
 
 from proconsul.diagnostics.edge.report import BACKEND, EdgeReport
 from proconsul.diagnostics.edge.sites import fetch_summaries
@@ -68,7 +66,7 @@ def _in_causal_order(datacenters: Mapping[EdgeFault, str]) -> Iterator[FindingRo
 def _backend_problems(calls: Sequence[MeshCall], facts: Facts) -> list[FindingRow]:
     problems = []
     for call in calls:
-        own = dataclasses.replace(facts, call=call)  # The copies share requests and responses.
+        own = replace(facts, call=call)  # The copies share requests and responses.
         report = diagnose(own, [gateway_entrance(Hop("source", call.datacenter))])
         # Permissions are meant to deny some requests.
         if (hop := report.problem) and not hop.has_cause(intentions.PERMISSIONS):

@@ -5,8 +5,7 @@ No HTTP request is sent. Only registered addresses are dialled, and never those 
 
 import asyncio
 import ssl
-
-from msgspec.structs import replace
+from copy import replace
 
 from proconsul.diagnostics.explanation.handshake import HANDSHAKE_S
 from proconsul.diagnostics.explanation.instances import InstanceRows

@@ -1,11 +1,9 @@
 """`mesh why` for a URL: the gateway's decisions, and then the explanation of its call to each backend."""
 
-import dataclasses
 from collections.abc import Mapping, Sequence
+from copy import replace
 from typing import NamedTuple
 from urllib.parse import urlsplit
-
-from msgspec.structs import replace
 
 from proconsul.diagnostics.client import FAILURES
 from proconsul.diagnostics.edge.collector import absence_of
@@ -193,7 +191,7 @@ class UrlExplainer:
 
     def _facts_of(self, call: MeshCall) -> Facts:
         """Returns facts for a concurrent task. They share the responses that are known."""
-        return dataclasses.replace(self._facts, call=call, missing={})
+        return replace(self._facts, call=call, missing={})
 
     def _ending_with(self, *hops: Hop) -> Report:
         """Returns the report with one path of these hops."""

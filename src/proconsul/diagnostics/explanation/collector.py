@@ -4,9 +4,8 @@ fact, too."""
 import asyncio
 import time
 from collections.abc import Callable
+from copy import replace
 from typing import Any
-
-from msgspec.structs import replace
 
 from proconsul.diagnostics.client import FAILURES, PROBE_REPORT_TIMEOUT_S, SiteClient
 from proconsul.diagnostics.explanation.diagnosis import diagnose, place_of

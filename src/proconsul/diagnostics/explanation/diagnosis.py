@@ -6,10 +6,10 @@ used only if there is nothing else.
 """
 
 from collections.abc import Iterator, Sequence
+from copy import replace
 from typing import NamedTuple
 
 from msgspec import UNSET
-from msgspec.structs import replace
 
 from proconsul.diagnostics.explanation.branches import (
     hidden_hop,

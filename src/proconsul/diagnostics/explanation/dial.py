@@ -10,8 +10,7 @@ See docs/design/calls.md.
 """
 
 from collections.abc import Sequence
-
-from msgspec.structs import replace
+from copy import replace
 
 from proconsul.diagnostics.explanation.facts import Dial, Facts, MeshCall
 from proconsul.diagnostics.explanation.instances import are_pods, catalog_gateways

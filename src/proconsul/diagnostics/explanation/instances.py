@@ -2,8 +2,7 @@
 services."""
 
 from collections.abc import Mapping, Sequence
-
-from msgspec.structs import replace
+from copy import replace
 
 from proconsul.diagnostics.explanation.facts import Fact, Facts
 from proconsul.diagnostics.explanation.relays import next_hops, no_relay

@@ -1,9 +1,9 @@
 """Evaluates whether the destination lets the source in, as the rules of `mesh/envoy/rbac.py` do."""
 
 from collections.abc import Sequence
+from copy import replace
 
 from msgspec import UNSET
-from msgspec.structs import replace
 
 from proconsul.diagnostics.explanation.conditions import conditions
 from proconsul.diagnostics.explanation.facts import Fact, Facts

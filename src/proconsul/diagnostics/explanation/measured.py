@@ -8,10 +8,10 @@ source's servers for the call's route. It makes no handshake across datacenters 
 """
 
 from collections.abc import Iterator, Sequence
+from copy import replace
 from itertools import combinations
 
 import msgspec
-from msgspec.structs import replace
 
 from proconsul.diagnostics.explanation.dead_tokens import dead_token_hops
 from proconsul.diagnostics.explanation.facts import Fact, Facts

@@ -7,8 +7,7 @@ verdict worse, but never better.
 import asyncio
 from collections import defaultdict
 from collections.abc import Iterable
-
-from msgspec.structs import replace
+from copy import replace
 
 from proconsul.diagnostics.explanation.diagnosis import target_name
 from proconsul.diagnostics.explanation.facts import MeshCall

@@ -5,9 +5,9 @@ and a TLS handshake can be seen.
 """
 
 from collections.abc import Iterator
+from copy import replace
 
 import msgspec
-from msgspec.structs import replace
 
 from proconsul.diagnostics.explanation.facts import Facts
 from proconsul.diagnostics.explanation.handshake import Handshake, Reach

@@ -3,7 +3,7 @@
 See docs/design/tunnels.md.
 """
 
-from msgspec.structs import replace
+from copy import replace
 
 from proconsul.diagnostics.explanation.facts import Facts
 from proconsul.diagnostics.explanation.report import Hop

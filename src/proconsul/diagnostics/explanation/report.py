@@ -1,11 +1,12 @@
 """The response of `mesh why`. Its JSON is public."""
 
 from collections.abc import Iterable, Sequence
+from copy import replace
 from enum import StrEnum
 from typing import Self, override
 
-from msgspec import Struct
-from msgspec.structs import force_setattr, replace
+from msgspec import Struct, structs
+from msgspec.structs import force_setattr
 
 from proconsul.domain.diagnosis.findings import Cause, Finding, FindingRow, Severity, sentence
 
@@ -46,7 +47,7 @@ class Hop(FindingRow, frozen=True):
         force_setattr(self, "severity", self.verdict.severity)
 
     def works(self, reason: str) -> Self:
-        return replace(self, reason=reason)
+        return structs.replace(self, reason=reason)
 
     def depends(self, finding: Finding) -> Self:
         return self._with(Verdict.DEPENDS, finding)
@@ -58,7 +59,7 @@ class Hop(FindingRow, frozen=True):
         return self._with(Verdict.FAILS, finding)
 
     def _with(self, verdict: Verdict, finding: Finding) -> Self:
-        return replace(
+        return structs.replace(
             self.with_steps(finding.remedy),
             verdict=verdict,
             node=finding.node,
@@ -74,7 +75,7 @@ class Hop(FindingRow, frozen=True):
     def with_details(self, first: Sequence[str], total: int) -> Self:
         """Adds the first few of `total` lines."""
         rest = [f"and {total - DETAILS_MAX} more"] if total > DETAILS_MAX else []
-        return replace(self, details=(*map(shortened, first[:DETAILS_MAX]), *rest))
+        return structs.replace(self, details=(*map(shortened, first[:DETAILS_MAX]), *rest))
 
 
 class Path(Struct, frozen=True, rename="pascal"):

@@ -1,9 +1,8 @@
 """Finds where a call enters the mesh: at an upstream of a sidecar, a gateway, or `connect dial`."""
 
 from collections.abc import Callable
+from copy import replace
 from typing import NamedTuple
-
-from msgspec.structs import replace
 
 from proconsul.diagnostics.explanation.dial import dial_hop, has_upstreams_in_flags
 from proconsul.diagnostics.explanation.facts import Facts, MeshCall

@@ -5,11 +5,11 @@ names and dates, but no keys, because every member of the pool could ask the sam
 """
 
 from collections.abc import Mapping, Sequence
+from copy import replace
 from datetime import UTC, datetime
 from typing import NamedTuple
 
 from msgspec import Struct, field
-from msgspec.structs import replace
 
 from proconsul.agent import certificates as watch
 from proconsul.diagnostics.inventory.client import InventoryClient

@@ -3,9 +3,8 @@
 import asyncio
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
+from copy import replace
 from typing import Any
-
-from msgspec.structs import replace
 
 from proconsul.diagnostics.client import FAILURES, SiteClient, listing_cause
 from proconsul.domain.acl.enforce import ACLAuthorizationRequest, RemoteACLAuthorizationRequest

@@ -3,10 +3,9 @@
 import math
 import time
 from collections.abc import Iterator, Sequence
+from copy import replace
 from dataclasses import dataclass, field
 from enum import IntEnum, auto
-
-from msgspec.structs import replace
 
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.catalog import types as catalog

@@ -1,8 +1,7 @@
 """Adds to the list of machines what the gossip of each datacenter knows of them. Nothing is stored."""
 
 from collections.abc import Mapping
-
-from msgspec.structs import replace
+from copy import replace
 
 from proconsul.diagnostics.inventory.client import InventoryClient
 from proconsul.domain.federation import machines as m

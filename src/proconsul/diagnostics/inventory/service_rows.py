@@ -1,9 +1,9 @@
 """Condenses the catalogs of all datacenters to one row per service, without I/O."""
 
 from collections.abc import Iterable, Mapping, Sequence
+from copy import replace
 
 from msgspec import field
-from msgspec.structs import replace
 
 from proconsul.diagnostics.failover import is_drained
 from proconsul.domain.base import GoStruct

@@ -15,10 +15,10 @@ It assumes that the caller's agent is proconsul, and that networks are routed wh
 `none`. `NearestN` follows the present coordinates. A failover that intentions deny counts as `nowhere`.
 """
 
+from copy import replace
 from itertools import permutations
 
 from msgspec import UNSET, UnsetType
-from msgspec.structs import replace
 
 from proconsul.diagnostics.inventory.consequences import Quorum, changed_quorum, consequences
 from proconsul.diagnostics.inventory.facts import DatacenterFacts, InstanceList, Inventory

@@ -6,10 +6,10 @@ Each failed row becomes a finding, and `root_causes_first` ranks these together 
 
 from collections import Counter
 from collections.abc import Collection, Iterator, Mapping, Sequence
+from copy import replace
 from typing import NamedTuple
 
 from msgspec import field
-from msgspec.structs import replace
 
 from proconsul.diagnostics.overview import matrix_rows as rows
 from proconsul.diagnostics.overview.findings import Freshness, State, problem_of, worst

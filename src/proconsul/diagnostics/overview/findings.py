@@ -1,9 +1,8 @@
 """The states and problems that the reports share. Their values are public JSON."""
 
 from collections.abc import Iterable
+from copy import replace
 from enum import StrEnum
-
-from msgspec.structs import replace
 
 from proconsul.domain.diagnosis.causes import requests, routes
 from proconsul.domain.diagnosis.findings import FindingRow, Severity, sentence

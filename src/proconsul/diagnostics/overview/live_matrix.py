@@ -11,9 +11,8 @@ can select them by name, but cannot give an address.
 import asyncio
 import time
 from collections.abc import Callable
+from copy import replace
 from functools import partial
-
-from msgspec.structs import replace
 
 from proconsul.diagnostics.client import SiteClient
 from proconsul.diagnostics.overview.findings import Freshness

@@ -5,9 +5,9 @@ unknown, and its servers and gateways are evaluated from outside, by the agent's
 """
 
 from collections.abc import Iterator, Mapping, Sequence
+from copy import replace
 
 from msgspec import UNSET, Struct, UnsetType
-from msgspec.structs import replace
 
 from proconsul.diagnostics.overview import matrix_rows as rows
 from proconsul.diagnostics.overview.causes import RootCause, root_causes

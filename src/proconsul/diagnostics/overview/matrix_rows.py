@@ -5,9 +5,9 @@ because the primary's changes are unknown then. `LastSuccess` may be minutes old
 """
 
 from collections.abc import Sequence
+from copy import replace
 
 from msgspec import UNSET, UnsetType, field
-from msgspec.structs import replace
 
 from proconsul.diagnostics.overview.findings import Freshness, State, problem_of
 from proconsul.domain.base import ReportRecord

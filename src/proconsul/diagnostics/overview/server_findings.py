@@ -1,8 +1,7 @@
 """The detectors for the servers of a datacenter: quorum, disks and snapshots. There is no I/O here."""
 
 from collections.abc import Iterator, Sequence
-
-from msgspec.structs import replace
+from copy import replace
 
 from proconsul.diagnostics.overview.findings import State
 from proconsul.diagnostics.overview.server_rows import Overview, ServerRow

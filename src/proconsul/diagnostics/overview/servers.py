@@ -5,9 +5,8 @@ Members and autopilot come from calls that Consul answers, too. Each server of p
 
 import time
 from collections.abc import Callable, Coroutine
+from copy import replace
 from typing import Any
-
-from msgspec.structs import replace
 
 from proconsul.diagnostics.client import SiteClient, SiteResponse
 from proconsul.diagnostics.overview.findings import Freshness, State, worst

@@ -4,8 +4,7 @@ A connection passes its hops in a fixed order, so the hop that fails proves that
 """
 
 from collections.abc import Iterator
-
-from msgspec.structs import replace
+from copy import replace
 
 from proconsul.diagnostics.explanation.report import Hop
 from proconsul.diagnostics.overview.findings import problem_of

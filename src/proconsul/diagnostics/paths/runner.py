@@ -2,8 +2,7 @@
 about services."""
 
 from collections.abc import Callable, Sequence
-
-from msgspec.structs import replace
+from copy import replace
 
 from proconsul.diagnostics.client import SiteClient
 from proconsul.diagnostics.explanation.collector import collect, explain

@@ -6,8 +6,9 @@ new machine. Its leader remembers one refusal for each open invitation, for ten 
 
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
+from copy import replace
 
-from msgspec.structs import asdict, replace
+from msgspec.structs import asdict
 
 from proconsul.diagnostics.sites.intention_names import IntentionNames
 from proconsul.diagnostics.sites.outages import Outage, find_outages

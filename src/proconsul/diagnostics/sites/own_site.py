@@ -14,8 +14,7 @@ While the catalog keeps changing, a followed server spends at most 0.5% of a cor
 import asyncio
 from collections.abc import Iterator
 from contextlib import suppress
-
-from msgspec.structs import replace
+from copy import replace
 
 from proconsul.agent.certificates import CertificateWatch, agent_certificate, mesh_certificates
 from proconsul.diagnostics.overview.server_findings import low_disk, missed_snapshots

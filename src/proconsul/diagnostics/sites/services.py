@@ -16,9 +16,8 @@ stays outdated, and the caller comes back with more facts.
 
 from bisect import bisect_left
 from collections.abc import Iterable, Iterator, Set
+from copy import replace
 from typing import NamedTuple
-
-from msgspec.structs import replace
 
 from proconsul.diagnostics.failover import is_drained
 from proconsul.diagnostics.inventory.facts import (

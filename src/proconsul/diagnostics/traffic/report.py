@@ -17,8 +17,7 @@ These rules and limits apply to the figures:
 
 from collections import Counter, defaultdict
 from collections.abc import Collection, Iterator, Mapping, Sequence
-
-from msgspec.structs import replace
+from copy import replace
 
 from proconsul.domain.base import GoStruct
 from proconsul.domain.diagnosis.causes import traffic

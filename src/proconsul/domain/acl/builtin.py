@@ -1,8 +1,7 @@
 """The rules of the built-in policies. Each version of Consul refuses every text but its own in the log."""
 
+from copy import replace
 from typing import Any
-
-from msgspec.structs import replace
 
 from proconsul.domain.acl import requests as r
 from proconsul.domain.acl import types as t

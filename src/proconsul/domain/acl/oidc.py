@@ -4,10 +4,10 @@ The rules that hold for every JWT are in `claims`. This module does no I/O.
 """
 
 from collections.abc import Mapping
+from copy import replace
 from typing import Any, NamedTuple
 
 from msgspec import field
-from msgspec.structs import replace
 
 from proconsul.domain.acl import people
 from proconsul.domain.acl.claims import ELSEWHERE, JwtConfig, is_true, map_claims

@@ -1,8 +1,7 @@
 """Parses and validates the rules of a policy (acl/policy.go). `rules_text` reads their syntax."""
 
 import re
-
-from msgspec.structs import replace
+from copy import replace
 
 from proconsul.domain.acl.rules import (
     NO_RULES,

@@ -9,10 +9,10 @@ permission.
 """
 
 from collections.abc import Iterable, Iterator, Mapping
+from copy import replace
 from typing import Any
 
 from msgspec import UnsetType
-from msgspec.structs import replace
 
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.catalog.access_logs import AccessLogs

@@ -7,12 +7,12 @@ Their hashes, with which replication detects differences, are Consul's (`SetHash
 import hashlib
 import re
 from collections.abc import Iterator
+from copy import replace
 from functools import cache
 from operator import attrgetter
 from typing import Annotated, Any
 
 from msgspec import UNSET, Raw, UnsetType
-from msgspec.structs import replace
 
 from proconsul.compat.capabilities import Capability
 from proconsul.domain.base import (

@@ -7,6 +7,7 @@ Upper and lower case in names are equal. As in Consul's `UnmarshalJSON` methods,
 accept snake_case. Durations are text ("10s") or nanoseconds. The errors are Go's.
 """
 
+from copy import replace
 from functools import cache
 from typing import Any, get_args, get_origin
 
@@ -245,14 +246,14 @@ def decode_service_definition(value: Any) -> ServiceDefinition:
             kwargs[name] = converted
     service = NodeService(**_without_empty(NodeService, kwargs)).with_default_port()
     if not service.id:
-        service = msgspec.structs.replace(service, id=service.service)
+        service = replace(service, id=service.service)
     if service.proxy.upstreams:
         upstreams = [
-            msgspec.structs.replace(up, destination_type=up.destination_type or "service")
+            replace(up, destination_type=up.destination_type or "service")
             for up in service.proxy.upstreams
         ]
-        proxy = msgspec.structs.replace(service.proxy, upstreams=upstreams)
-        service = msgspec.structs.replace(service, proxy=proxy)
+        proxy = replace(service.proxy, upstreams=upstreams)
+        service = replace(service, proxy=proxy)
     return ServiceDefinition(service=service, checks=tuple(checks), token=token)
 
 

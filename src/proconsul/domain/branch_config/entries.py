@@ -11,10 +11,11 @@ all.
 
 import json
 from collections.abc import Iterable, Sequence, Set
+from copy import replace
 from typing import Any
 
 from msgspec import UNSET, Struct
-from msgspec.structs import asdict, replace
+from msgspec.structs import asdict
 
 from proconsul.domain.enrolment.grants import MANAGED_BY
 from proconsul.domain.enrolment.namesakes import Choices

@@ -26,9 +26,8 @@ new method, which an older branch refuses.
 """
 
 from collections.abc import Sequence
+from copy import replace
 from typing import NamedTuple
-
-from msgspec.structs import replace
 
 from proconsul.compat.capabilities import Capability
 from proconsul.domain.branch_config.entries import WITHHELD

@@ -1,8 +1,7 @@
 """Tells operators which config entries do not apply fully in branches. `entries.py` decides that."""
 
 from collections.abc import Collection, Iterable
-
-from msgspec.structs import replace
+from copy import replace
 
 from proconsul.domain.branch_config.entries import (
     SHARED_WITH,

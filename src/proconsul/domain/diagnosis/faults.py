@@ -18,9 +18,8 @@ the probes of several datacenters, and set `Finding.cut`.
 
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from collections.abc import Set as AbstractSet
+from copy import replace
 from typing import NamedTuple
-
-from msgspec.structs import replace
 
 from proconsul.domain.diagnosis.causes import replication, routes
 from proconsul.domain.diagnosis.findings import Component, FaultPlace, Finding, FindingRow

@@ -9,11 +9,12 @@ Reasons contain names and the output of checks, so they have no code spans.
 """
 
 from collections.abc import Mapping
+from copy import replace
 from enum import StrEnum
 from typing import NamedTuple, Self, override
 
-from msgspec import Struct
-from msgspec.structs import force_setattr, replace
+from msgspec import Struct, structs
+from msgspec.structs import force_setattr
 
 from proconsul.domain.base import ReportRecord
 from proconsul.domain.federation.remedies import Clause, Remedy, Values, investigate, remedy_text
@@ -282,7 +283,7 @@ class FindingRow(ReportRecord, frozen=True, kw_only=True):
 
     def with_fault(self, place: FaultPlace | None) -> Self:
         """Returns the row as a symptom of another component."""
-        return replace(self, fault=str(place or ""))
+        return structs.replace(self, fault=str(place or ""))
 
     @property
     def is_fault(self) -> bool:
@@ -296,7 +297,7 @@ class FindingRow(ReportRecord, frozen=True, kw_only=True):
 
     def with_steps(self, steps: Remedy) -> Self:
         """Returns the row with another remedy."""
-        return replace(self, steps=steps, remedy=remedy_text(steps))
+        return structs.replace(self, steps=steps, remedy=remedy_text(steps))
 
 
 def declared_in(namespace: Mapping[str, object]) -> tuple[Cause, ...]:

@@ -11,8 +11,7 @@ silence is noticed. A site's own account does not know the callers in other site
 import heapq
 from collections import deque
 from collections.abc import Iterable, Iterator, Sequence
-
-from msgspec.structs import replace
+from copy import replace
 
 from proconsul.domain.base import GoStruct, ReportRecord
 from proconsul.domain.diagnosis.changes import ChangeEntry, ChangePool

@@ -1,10 +1,9 @@
 """Puts root causes before their consequences, much as Alertmanager's inhibition rules relate alerts."""
 
 from collections.abc import Iterable, Mapping, Sequence
+from copy import replace
 from itertools import chain
 from typing import NamedTuple
-
-from msgspec.structs import replace
 
 from proconsul.domain.diagnosis.causes import health, routes
 from proconsul.domain.diagnosis.faults import Faults, Viewpoint, place_of

@@ -7,11 +7,11 @@ See docs/design/diagnosis.md.
 
 import hashlib
 from collections.abc import Container
+from copy import replace
 from enum import StrEnum
 from typing import NamedTuple
 
 from msgspec import UNSET, UnsetType, field
-from msgspec.structs import replace
 
 from proconsul.domain.base import GoStruct, ReportRecord
 from proconsul.domain.diagnosis.catalog import cause_named

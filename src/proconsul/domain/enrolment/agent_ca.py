@@ -3,11 +3,11 @@
 The mesh has a CA of its own. Neither trusts the other. Certificates and keys are PEM text.
 """
 
+from copy import replace
 from enum import StrEnum
 from typing import override
 
 from msgspec import Struct, json
-from msgspec.structs import replace
 
 from proconsul.domain.base import GoStruct
 from proconsul.domain.errors import DomainError

@@ -22,10 +22,10 @@ See docs/design/certificates.md.
 
 import re
 from collections.abc import Collection
+from copy import replace
 from typing import Annotated
 
 from msgspec import Struct
-from msgspec.structs import replace
 
 from proconsul.compat.capabilities import Capability
 from proconsul.domain.catalog.types import SIDECAR_SUFFIX

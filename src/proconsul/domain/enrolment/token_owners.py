@@ -18,9 +18,8 @@ they are.
 """
 
 import re
+from copy import replace
 from typing import NamedTuple, override
-
-from msgspec.structs import replace
 
 from proconsul.domain.acl.authorizer import Authorizer, Permission
 from proconsul.domain.acl.types import ACLToken

@@ -20,10 +20,9 @@ See docs/design/branches.md.
 """
 
 from collections.abc import Iterator
+from copy import replace
 from functools import lru_cache
 from ipaddress import ip_address
-
-from msgspec.structs import replace
 
 from proconsul.domain.base import decode, encode
 from proconsul.domain.catalog import types as c

@@ -17,8 +17,7 @@ incarnation. `branch_views` removes the prefix from the rows that go back to the
 import re
 from collections import Counter
 from collections.abc import Iterable, Iterator
-
-from msgspec.structs import replace
+from copy import replace
 
 from proconsul.domain.enrolment.agent_ca import KnownSigner, Trust
 from proconsul.domain.enrolment.declarations import Declarations

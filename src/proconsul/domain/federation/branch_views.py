@@ -31,8 +31,7 @@ See docs/design/branches.md.
 """
 
 from collections.abc import Iterable
-
-from msgspec.structs import replace
+from copy import replace
 
 from proconsul.domain.enrolment.agent_ca import KnownSigner
 from proconsul.domain.federation.branch_gateways import row_for_branch

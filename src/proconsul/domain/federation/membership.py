@@ -5,11 +5,11 @@ whatever order they meet (a state-based CRDT; Shapiro et al., 2011). Nothing in 
 """
 
 from collections.abc import Callable, Iterable, Mapping
+from copy import replace
 from functools import reduce
 from typing import Any, Protocol, Self
 
 from msgspec import Struct, field
-from msgspec.structs import replace
 
 from proconsul.domain.enrolment.agent_ca import KnownSigner, Trust
 from proconsul.domain.enrolment.declarations import Declarations

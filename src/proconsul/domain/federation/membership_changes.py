@@ -4,8 +4,7 @@ The logs leave out the addresses of gateways and the hashes of tokens, since the
 """
 
 from collections.abc import Iterator, Mapping
-
-from msgspec.structs import replace
+from copy import replace
 
 from proconsul.domain.enrolment.agent_ca import Trust
 from proconsul.domain.federation.machines import KEY_CHARS

@@ -3,11 +3,11 @@
 Each `merged` is commutative, associative and idempotent.
 """
 
+from copy import replace
 from enum import StrEnum
 from typing import Annotated
 
 from msgspec import UNSET, Struct, UnsetType, json
-from msgspec.structs import replace
 
 from proconsul.compat.capabilities import Capability
 from proconsul.domain.enrolment.agent_ca import Trust

@@ -27,8 +27,7 @@ in any case. The remedy is `tls ca rotate`, and replacing the other secrets that
 
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence
-
-from msgspec.structs import replace
+from copy import replace
 
 from proconsul.domain.enrolment.machines import REPLICATION
 from proconsul.domain.federation import ended_grants, exclusions

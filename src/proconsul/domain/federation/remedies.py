@@ -15,11 +15,12 @@ has no backtick, so every later reader of the text finds the same spans.
 import re
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
+from copy import replace
 from enum import StrEnum
 from itertools import groupby
 from typing import NamedTuple
 
-from msgspec.structs import force_setattr, replace
+from msgspec.structs import force_setattr
 
 from proconsul.domain.base import ReportRecord
 from proconsul.domain.operator import quorum_recovery

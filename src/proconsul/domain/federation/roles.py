@@ -20,12 +20,12 @@ although it is not in `branches`. After it is admitted again, it is a full membe
 """
 
 from bisect import bisect_left
+from copy import replace
 from functools import cached_property
 from itertools import dropwhile, filterfalse
 from typing import Annotated
 
 from msgspec import UNSET, Struct, UnsetType, field
-from msgspec.structs import replace
 
 from proconsul.compat.capabilities import Capability
 from proconsul.domain.federation.branch_names import BranchName, latest_names

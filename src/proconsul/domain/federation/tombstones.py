@@ -30,10 +30,10 @@ import hashlib
 import re
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping
+from copy import replace
 from functools import cached_property
 
 from msgspec import Struct, json
-from msgspec.structs import replace
 
 from proconsul.domain.enrolment.declarations import Declarations
 from proconsul.domain.enrolment.grants import Grant

@@ -22,10 +22,10 @@ See docs/design/tunnels.md.
 """
 
 from collections.abc import Mapping, Set
+from copy import replace
 from functools import lru_cache
 
 from msgspec import UNSET
-from msgspec.structs import replace
 
 from proconsul.domain.enrolment.agent_ca import Trust
 from proconsul.domain.errors import DomainError

@@ -6,9 +6,10 @@ than ours. Whether the state accepts the command is decided later, when it is ap
 """
 
 from collections.abc import Callable
+from copy import replace
 from typing import Any
 
-from msgspec.structs import astuple, replace
+from msgspec.structs import astuple
 
 from proconsul.compat.capabilities import Capability
 from proconsul.compat.rules import RuleSet

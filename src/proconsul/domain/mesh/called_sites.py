@@ -6,10 +6,10 @@ Proxies, `authorize` and branches get that set, and need not know about scopes. 
 """
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from copy import replace
 from functools import cache
 
 from msgspec import UNSET
-from msgspec.structs import replace
 
 from proconsul.domain.mesh.config_entries.kinds import (
     WILDCARD,

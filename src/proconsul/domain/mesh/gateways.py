@@ -1,9 +1,9 @@
 """The services behind ingress and terminating gateways (`structs.GatewayService`)."""
 
+from copy import replace
 from typing import Annotated, override
 
 from msgspec import UNSET, UnsetType, field
-from msgspec.structs import replace
 
 from proconsul.compat.capabilities import Capability
 from proconsul.domain.base import GoStruct, Int64, Uint64

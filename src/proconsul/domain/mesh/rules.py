@@ -4,8 +4,7 @@ They are kept apart from `mesh.envoy`, so that explaining a call does not load E
 """
 
 from collections.abc import Container, Iterable
-
-from msgspec.structs import replace
+from copy import replace
 
 from proconsul.domain.catalog.types import CRITICAL, TERMINATING_GATEWAY, WARNING, CheckServiceNode
 from proconsul.domain.mesh.config_entries import kinds

@@ -3,12 +3,12 @@
 The rows are Consul's (`agent/consul/state/catalog_schema.go`). `state.virtual_ips` allocates them.
 """
 
+from copy import replace
 from functools import lru_cache
 from ipaddress import IPv4Network
 from typing import Annotated
 
 from msgspec import UNSET, Raw, Struct, UnsetType, field
-from msgspec.structs import replace
 
 from proconsul.compat.capabilities import Capability
 from proconsul.domain.base import NIL, GoStruct, Uint64, bytes_of, raw_bytes

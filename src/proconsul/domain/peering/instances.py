@@ -4,9 +4,9 @@ Exporter and importer both reduce an instance to this form, so neither relies on
 """
 
 from collections.abc import Sequence
+from copy import replace
 
 from msgspec import UNSET
-from msgspec.structs import replace
 
 from proconsul.domain.catalog import types as c
 from proconsul.domain.fields import Later

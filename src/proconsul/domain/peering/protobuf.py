@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from typing import Any
 
 from google.protobuf.message import Message
-from msgspec.structs import replace
+from msgspec import structs
 
 from proconsul.domain.base import GoStruct, decode, encode
 from proconsul.proto import parse, peering_pb2
@@ -50,7 +50,7 @@ def _take_unknown[S: GoStruct](struct: S, message: Message) -> S:
         message.ClearField(field.name)
     if hasattr(struct, "unknown") and (unknown := message.SerializeToString()):
         changes["unknown"] = unknown
-    return replace(struct, **changes)
+    return structs.replace(struct, **changes)
 
 
 def _merge_unknown(struct: GoStruct, message: Message) -> None:

@@ -1,8 +1,7 @@
 """The remedies for peerings. Each step says on which side it is taken. `mesh why` gives the same ones."""
 
 import json
-
-from msgspec.structs import replace
+from copy import replace
 
 from proconsul.domain.federation.remedies import (
     OUR_NAME,

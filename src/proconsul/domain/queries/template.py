@@ -9,9 +9,8 @@ accept them.
 
 import re
 from collections.abc import Callable, Iterator
+from copy import replace
 from typing import NamedTuple
-
-from msgspec.structs import replace
 
 from proconsul.domain.errors import DomainError
 from proconsul.domain.golang.regexp import SEARCH_COST_MAX, RegexpError, compile_regexp

@@ -1,9 +1,8 @@
 """The subsystem of the agents' CA. Without `agent_ca.enabled`, it runs nothing and refuses every call."""
 
+from copy import replace
 from functools import partial
 from typing import NoReturn
-
-from msgspec.structs import replace
 
 from proconsul.domain.diagnosis.findings import Finding
 from proconsul.domain.enrolment.agent_ca import SignedRequest, UnmanagedError

@@ -7,8 +7,7 @@ signer under that root certifies it.
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable
-
-from msgspec.structs import replace
+from copy import replace
 
 from proconsul.domain.enrolment.agent_ca import (
     AGENT_CA,

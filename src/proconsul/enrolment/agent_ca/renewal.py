@@ -4,7 +4,7 @@ An agent is recognised by its listed key. This also works after its certificate 
 retired.
 """
 
-from msgspec.structs import replace
+from copy import replace
 
 from proconsul.cluster.client_view import client_view
 from proconsul.domain.enrolment.agent_ca import (

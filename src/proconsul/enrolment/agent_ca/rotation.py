@@ -18,8 +18,7 @@ still work. Nothing can be enrolled until its second phase, so the status names 
 import asyncio
 import logging
 from collections.abc import Sequence
-
-from msgspec.structs import replace
+from copy import replace
 
 from proconsul.domain.enrolment.agent_ca import (
     NO_SIGNER,

@@ -12,9 +12,8 @@ latest endorsements, its datacenter's servers, and the revocations of those serv
 
 import asyncio
 from contextlib import suppress
+from copy import replace
 from pathlib import Path
-
-from msgspec.structs import replace
 
 from proconsul.cluster import membership_file
 from proconsul.cluster.client_view import SERVERS_TAG, digest_of

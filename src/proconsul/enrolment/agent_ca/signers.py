@@ -11,9 +11,8 @@ usable.
 
 import asyncio
 import logging
+from copy import replace
 from pathlib import Path
-
-from msgspec.structs import replace
 
 from proconsul.cluster import tls_files
 from proconsul.domain.enrolment.agent_ca import (

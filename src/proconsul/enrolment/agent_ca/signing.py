@@ -1,8 +1,7 @@
 """Reads and changes the CA's state, and signs the certificates of agents with this datacenter's signer."""
 
 from collections.abc import Callable
-
-from msgspec.structs import replace
+from copy import replace
 
 from proconsul.domain.enrolment.agent_ca import (
     AGENT_CA,

@@ -1,12 +1,12 @@
 """Reads the flags of `services add` back from an agent's service definitions. There is no I/O here."""
 
 from collections.abc import Iterable, Sequence
+from copy import replace
 from ipaddress import ip_address
 from typing import Any
 from urllib.parse import urlsplit
 
 from msgspec import json
-from msgspec.structs import replace
 
 from proconsul.domain.api.json_decode import decode_service_definition
 from proconsul.domain.catalog.definitions import ServiceDefinition

@@ -5,9 +5,8 @@ import logging
 import random
 import time
 from collections.abc import Callable, Sequence
+from copy import replace
 from pathlib import Path
-
-from msgspec.structs import replace
 
 from proconsul.cluster.identity import Identity
 from proconsul.domain.catalog.definitions import ServiceDefinition

@@ -8,8 +8,7 @@ See docs/design/certificates.md.
 
 import asyncio
 import uuid
-
-from msgspec.structs import replace
+from copy import replace
 
 from proconsul.domain.acl.types import RESERVED_PREFIX, ACLToken
 from proconsul.domain.catalog.validate import is_uuid

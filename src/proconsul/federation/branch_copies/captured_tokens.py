@@ -1,6 +1,6 @@
 """Replaces the real secrets that prepared queries captured before their datacenter was confined."""
 
-from msgspec.structs import replace
+from copy import replace
 
 from proconsul.domain.acl.branch_secrets import derive_secret
 from proconsul.domain.catalog.validate import is_uuid

@@ -7,9 +7,9 @@ permissions. It also evaluates tags, filters and prepared queries, which then co
 from collections import Counter
 from collections.abc import Awaitable
 from contextvars import Context
+from copy import replace
 
-from msgspec import UNSET
-from msgspec.structs import replace
+from msgspec import UNSET, structs
 
 from proconsul.acl.filtering import AclFilter
 from proconsul.acl.resolver import TokenResolver
@@ -187,6 +187,6 @@ class RemoteCatalog:
 
 
 def _with_meta[ResultT: QueryMeta](response: ResultT, found: o.QueryMeta) -> ResultT:
-    return replace(
+    return structs.replace(
         response, **{name: getattr(found, name) for name in o.QueryMeta.__struct_fields__}
     )

@@ -10,9 +10,8 @@ A lost connection alone does not make a member silent, so a restart of one of it
 import asyncio
 from collections.abc import Callable, Hashable
 from contextvars import Context
+from copy import replace
 from typing import Any, NamedTuple
-
-from msgspec.structs import replace
 
 from proconsul.domain.catalog.subscriptions import ChannelRequest
 from proconsul.domain.errors import (

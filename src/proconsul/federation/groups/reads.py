@@ -12,11 +12,11 @@ that moment, those rows become the last known ones.
 
 import asyncio
 from collections.abc import Callable, Hashable, Mapping
+from copy import replace
 from functools import partial
 from typing import Any
 
-from msgspec import UNSET
-from msgspec.structs import replace
+from msgspec import UNSET, structs
 
 from proconsul.acl.remote_rows import AclRemoteError
 from proconsul.acl.resolver import TokenResolver
@@ -104,7 +104,7 @@ class GroupReads:
         response: ResultT = await flight
         if not (ages_ns and request.allow_stale):
             return response
-        return replace(response, known_leader=False, last_contact_ns=max(ages_ns))
+        return structs.replace(response, known_leader=False, last_contact_ns=max(ages_ns))
 
     async def _changed_view(self, subject: GroupSubject, request: Any) -> GroupView:
         """Returns the view once its index exceeds the caller's, or the time is over."""
@@ -233,7 +233,7 @@ def _contribution(
 def _merged[ResultT: QueryMeta](
     merge: Merge[ResultT], parts: list[Contribution], failures: Mapping[str, Exception], index: int
 ) -> Steps[ResultT]:
-    return replace(
+    return structs.replace(
         (yield from merge(parts)),
         index=index,
         known_leader=True,

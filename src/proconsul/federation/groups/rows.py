@@ -4,10 +4,10 @@ This module decides what is taken from a branch, and how the rows of a silent me
 """
 
 from collections.abc import Set
+from copy import replace
 from typing import Any, NamedTuple
 
 from msgspec import MsgspecError, Struct
-from msgspec.structs import replace
 
 from proconsul.domain.base import encode
 from proconsul.domain.catalog import types as c

@@ -25,7 +25,7 @@ A merge of the agents' CA keeps the signers of both copies. The permanent revoca
 over an earlier one. A wrong row of gateways or mesh roots is refuted by its writer with a later version.
 """
 
-from msgspec.structs import replace
+from copy import replace
 
 from proconsul.cluster.peer_admission import datacenters_of
 from proconsul.domain.enrolment.agent_ca import Trust

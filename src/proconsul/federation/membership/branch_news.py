@@ -20,7 +20,7 @@ A join still costs more in a larger fleet, since the roles, the signers and the 
 written whole.
 """
 
-from msgspec.structs import replace
+from copy import replace
 
 from proconsul.domain.federation.membership import Membership
 from proconsul.domain.federation.membership_changes import may_revoke

@@ -8,8 +8,7 @@ which an epoch goes back.
 """
 
 import logging
-
-from msgspec.structs import replace
+from copy import replace
 
 from proconsul.domain.branch_config.withheld import new_branch_warnings
 from proconsul.domain.catalog.kubernetes import ANY_NODE

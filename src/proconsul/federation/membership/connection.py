@@ -1,9 +1,8 @@
 """One connection on which two servers exchange the membership record any number of times."""
 
 import asyncio
+from copy import replace
 from functools import partial
-
-from msgspec.structs import replace
 
 from proconsul.domain.errors import DomainError
 from proconsul.domain.federation.membership import Membership

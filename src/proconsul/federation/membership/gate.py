@@ -7,9 +7,8 @@ outlast a revocation, a removal or a confinement.
 import asyncio
 import logging
 from collections.abc import Set
+from copy import replace
 from functools import partial
-
-from msgspec.structs import replace
 
 from proconsul.cluster.peer_admission import PeerAdmission, datacenters_of, node_of
 from proconsul.domain.errors import DomainError

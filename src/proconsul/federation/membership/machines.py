@@ -5,9 +5,8 @@ A revocation is a few rows of the membership record. Every server enforces them 
 
 import asyncio
 import logging
+from copy import replace
 from functools import partial
-
-from msgspec.structs import replace
 
 from proconsul.acl.resolver import TokenResolver
 from proconsul.domain.catalog.types import CRITICAL

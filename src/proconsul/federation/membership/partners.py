@@ -24,8 +24,7 @@ push them.
 import asyncio
 import math
 from collections.abc import Mapping, Set
-
-from msgspec.structs import replace
+from copy import replace
 
 from proconsul.cluster.router import Router
 from proconsul.compat.capabilities import Capability

@@ -7,9 +7,11 @@ Each message is JSON after a 4-byte big-endian length.
 """
 
 from collections.abc import Callable
+from copy import replace
 from typing import Annotated
 
 import msgspec
+from msgspec import structs
 
 from proconsul.domain.federation.membership import Membership
 from proconsul.domain.federation.membership_rows import Endorsement, ListedMachine, Revocation
@@ -78,7 +80,7 @@ class Update(msgspec.Struct, frozen=True, omit_defaults=True):
 
     def applied_to(self, hello: Hello) -> Hello:
         """Returns the sender's hello with the fields that have changed."""
-        return msgspec.structs.replace(
+        return replace(
             hello,
             federation=self.federation or hello.federation,
             gossip_keys=hello.gossip_keys if self.gossip_keys is None else self.gossip_keys,
@@ -100,7 +102,7 @@ class ExchangeSession:
         # Only a peer that does not know us needs these rows, so they must not cut us off from the others.
         for optional in ("endorsements", "machines"):
             if len(msgspec.json.encode(own)) > HELLO_BYTES_MAX:
-                own = msgspec.structs.replace(own, **{optional: ()})
+                own = structs.replace(own, **{optional: ()})
         return await self._swap(own, Hello, authenticate, HELLO_BYTES_MAX)
 
     async def reconcile(

@@ -20,7 +20,7 @@ import asyncio
 import logging
 from contextlib import suppress
 
-from msgspec.structs import replace
+from msgspec import structs
 
 from proconsul.domain.federation.recovery import RECOVERY, Recovery
 from proconsul.federation.membership.exchange import MembershipExchange
@@ -131,7 +131,7 @@ class SnapshotRecovery:
 
     async def _update(self, **changes: object) -> None:
         def change(old: Recovery | None) -> Recovery | None:
-            new = old and replace(old, **changes)
+            new = old and structs.replace(old, **changes)
             return new if new and (new.awaited or new.missing or not new.is_confirmed) else None
 
         await self._context.update_record(RECOVERY, change)

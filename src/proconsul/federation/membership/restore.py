@@ -19,9 +19,8 @@ still listed.
 
 import logging
 from collections.abc import Callable, Iterator
+from copy import replace
 from functools import partial
-
-from msgspec.structs import replace
 
 from proconsul.cluster.unfinished_migration import check_snapshot
 from proconsul.domain.catalog.types import SERF_CHECK_ID

@@ -23,8 +23,7 @@ The rules take values and change nothing. `exchange` applies their results.
 """
 
 import logging
-
-from msgspec.structs import replace
+from copy import replace
 
 from proconsul.domain.federation.membership import Membership
 from proconsul.domain.federation.promotion import RolesResponse

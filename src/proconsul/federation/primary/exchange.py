@@ -8,8 +8,7 @@ import asyncio
 import hashlib
 import logging
 from contextlib import suppress
-
-from msgspec.structs import replace
+from copy import replace
 
 from proconsul.cluster.client_view import SERVERS_TAG, client_view, digest_of
 from proconsul.cluster.role_hints import FETCH_S, ROLES_TAG, RoleHints

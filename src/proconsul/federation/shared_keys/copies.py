@@ -6,9 +6,8 @@ keys does not run it, and so never asks the primary.
 
 import time
 from collections.abc import Awaitable, Callable, Iterator
+from copy import replace
 from functools import partial
-
-from msgspec.structs import replace
 
 from proconsul.domain.diagnosis.causes import replication
 from proconsul.domain.diagnosis.findings import Finding

@@ -3,9 +3,8 @@
 import asyncio
 import logging
 from collections.abc import Callable
+from copy import replace
 from functools import partial
-
-from msgspec.structs import replace
 
 from proconsul.domain.kv.sharing import EARLIER_MAX, SHARED_PREFIXES, KeysVersion, SharedPrefix
 from proconsul.domain.kv.types import DirEntry

@@ -23,10 +23,10 @@ See docs/design/replication.md.
 
 import asyncio
 from collections.abc import Callable, Iterator
+from copy import replace
 from hashlib import sha256
 
 from msgspec import Struct, field
-from msgspec.structs import replace
 
 from proconsul.domain.base import encode
 from proconsul.domain.diagnosis.causes import replication

@@ -5,10 +5,10 @@
 See docs/design/replication.md.
 """
 
+from copy import replace
 from functools import partial
 
 from msgspec import Struct, field
-from msgspec.structs import replace
 
 from proconsul.domain.kv import sharing as s
 from proconsul.federation.shared_keys.obstacles import KeyObstacles

@@ -1,8 +1,7 @@
 """`FederationState.*` (agent/consul/federation_state_endpoint.go)."""
 
 from collections.abc import Sequence
-
-from msgspec.structs import replace
+from copy import replace
 
 from proconsul.acl.filtering import AclFilter
 from proconsul.domain import options as o

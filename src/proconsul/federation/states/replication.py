@@ -6,10 +6,10 @@ differs, including deletions (`agent/consul/federation_state_replication.go`). `
 
 import time
 from collections.abc import Callable, Sequence
+from copy import replace
 from functools import partial
 
 from msgspec import Struct
-from msgspec.structs import replace
 
 from proconsul.domain.errors import ForeignPrimaryError
 from proconsul.domain.federation.states import (

@@ -5,8 +5,7 @@ of them, so that reports can show it once. The name consists of the kind of comp
 """
 
 from collections.abc import Callable, Mapping, Sequence
-
-from msgspec.structs import replace
+from copy import replace
 
 from proconsul.domain.diagnosis.catalog import route_cause_named
 from proconsul.domain.diagnosis.causes import routes

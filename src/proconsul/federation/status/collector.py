@@ -8,8 +8,7 @@ there is asked to dial back. All of this passes a firewall that is open only bet
 import asyncio
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager, nullcontext
-
-from msgspec.structs import replace
+from copy import replace
 
 from proconsul.domain.diagnosis.causes import routes
 from proconsul.domain.federation.history import STRANGERS_MAX

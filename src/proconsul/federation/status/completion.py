@@ -11,8 +11,9 @@ Some facts follow only from all probes together:
 """
 
 from collections.abc import Collection, Iterator, Sequence
+from copy import replace
 
-from msgspec.structs import replace
+from msgspec import structs
 
 from proconsul.domain.diagnosis.catalog import cause_named, route_cause_named
 from proconsul.domain.diagnosis.causes import routes
@@ -63,7 +64,7 @@ def completed(
                 changes["severity"] = Severity.CRITICAL
             if has_no_gateway and cause_named(row.cause).is_planned:
                 changes |= {"severity": Severity.CRITICAL, "fault": str(gateways)}
-            placed = replace(row, **changes)
+            placed = structs.replace(row, **changes)
             found.append(placed if row.remedy else placed.with_steps(routes.ASK_BOTH_ENDS))
     return tuple(found)
 

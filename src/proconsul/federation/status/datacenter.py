@@ -6,10 +6,9 @@ gateways, which the calls of services cannot. So a fault may stop calls to a rea
 
 import time
 from collections.abc import Coroutine, Iterator, Sequence
+from copy import replace
 from functools import partial
 from typing import Any
-
-from msgspec.structs import replace
 
 from proconsul.domain.diagnosis.causes import routes
 from proconsul.domain.diagnosis.findings import Component, FaultPlace, Severity

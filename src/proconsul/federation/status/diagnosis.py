@@ -6,9 +6,8 @@ other datacenter has published. A direct probe of its gateways counts only if it
 """
 
 from collections.abc import Sequence
+from copy import replace
 from dataclasses import dataclass
-
-from msgspec.structs import replace
 
 from proconsul.domain.diagnosis.catalog import CAUSES
 from proconsul.domain.diagnosis.causes import handshakes, routes

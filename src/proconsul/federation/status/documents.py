@@ -4,10 +4,10 @@ import asyncio
 import shutil
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
+from copy import replace
 from pathlib import Path
 
 import msgspec
-from msgspec.structs import replace
 
 from proconsul import VERSION
 from proconsul.domain.base import ReportRecord

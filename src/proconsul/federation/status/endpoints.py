@@ -7,9 +7,8 @@ any server, and might pick one of Consul. The name only selects among the server
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from contextlib import nullcontext
+from copy import replace
 from functools import partial
-
-from msgspec.structs import replace
 
 from proconsul.acl.resolver import TokenResolver
 from proconsul.cluster.router import Router

@@ -6,10 +6,9 @@ alone does not show the cause. `federation.status.collector` then makes further 
 
 import socket
 from collections.abc import Iterator
+from copy import replace
 from enum import Enum
 from typing import Any, Self
-
-from msgspec.structs import replace
 
 from proconsul.domain.diagnosis.causes import handshakes, routes
 from proconsul.domain.diagnosis.causes.routes import TOKEN_RULES

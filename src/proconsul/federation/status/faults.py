@@ -4,9 +4,9 @@ This module decides nothing.
 """
 
 from collections.abc import Iterator, Mapping, Sequence
+from copy import replace
 
 from msgspec import Struct
-from msgspec.structs import replace
 
 from proconsul.domain.catalog.types import CRITICAL, MESH_GATEWAY, SERF_CHECK_ID, CheckServiceNode
 from proconsul.domain.diagnosis.causes import routes

@@ -6,8 +6,7 @@ proxy itself, beside the other probes.
 
 import asyncio
 from collections.abc import Sequence
-
-from msgspec.structs import replace
+from copy import replace
 
 from proconsul.domain.diagnosis.findings import Component, FaultPlace
 from proconsul.domain.federation.gateway_banner import BANNER_NODE

@@ -5,10 +5,11 @@ other servers, and while a cluster is unreachable.
 """
 
 from collections.abc import Iterable, Iterator, Mapping
+from copy import replace
 from typing import Any, NamedTuple, cast
 
-from msgspec import Struct
-from msgspec.structs import asdict, replace
+from msgspec import Struct, structs
+from msgspec.structs import asdict
 
 from proconsul.domain.catalog import kubernetes as k8s
 from proconsul.domain.federation.remedies import (
@@ -62,7 +63,7 @@ class Clusters(NamedTuple):
         if (steps := tuple(new for step in before for new in self._for_pods(step))) != before:
             steps = tuple(dict.fromkeys(steps))
             fields |= {"steps": steps, "remedy": remedy_text(steps)}
-        return replace(report, **fields)
+        return structs.replace(report, **fields)
 
     def _for_pods(self, step: Step) -> Iterator[Step]:
         is_placed = (

@@ -6,8 +6,7 @@ Probes cannot find these causes, because every missing tunnel looks like a close
 import asyncio
 import json
 from collections.abc import Callable, Mapping
-
-from msgspec.structs import replace
+from copy import replace
 
 from proconsul.domain.diagnosis.causes import routes
 from proconsul.domain.diagnosis.findings import Component, FaultPlace, Finding

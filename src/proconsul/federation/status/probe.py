@@ -4,11 +4,11 @@ import asyncio
 import time
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from contextlib import suppress
+from copy import replace
 from functools import partial
 from typing import Any, cast
 
 from msgspec import Struct
-from msgspec.structs import replace
 
 from proconsul.domain.base import decode, encode
 from proconsul.domain.diagnosis.catalog import route_cause_named

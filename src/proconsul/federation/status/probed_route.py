@@ -5,11 +5,12 @@ sends it, so readers only select and format. Reports have one flat list of each,
 part about one datacenter.
 """
 
+from copy import replace
 from enum import StrEnum
 from typing import Self
 
 from msgspec import field
-from msgspec.structs import asdict, replace
+from msgspec.structs import asdict
 
 from proconsul.domain.base import ReportRecord
 from proconsul.domain.diagnosis.catalog import cause_named, received_finding, route_cause_named

@@ -7,10 +7,10 @@ See docs/design/tunnels.md.
 """
 
 from collections.abc import Iterator, Mapping, Sequence
+from copy import replace
 from dataclasses import dataclass
 
 from msgspec import Struct
-from msgspec.structs import replace
 
 from proconsul.domain.diagnosis.causes import routes
 from proconsul.domain.diagnosis.findings import Component, FaultPlace

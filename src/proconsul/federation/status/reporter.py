@@ -5,9 +5,8 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterator, Mapping
+from copy import replace
 from functools import cache, cached_property
-
-from msgspec.structs import replace
 
 from proconsul.cluster.server_members import server_of
 from proconsul.compat.capabilities import Capability

@@ -6,10 +6,11 @@ these types, and `status_report` extends them for `federation status`.
 
 import hashlib
 from collections.abc import Iterator
+from copy import replace
 from functools import cached_property
 
 from msgspec import field
-from msgspec.structs import asdict, replace
+from msgspec.structs import asdict
 
 from proconsul.domain.base import ReportRecord
 from proconsul.domain.diagnosis.catalog import received_finding

@@ -6,8 +6,7 @@ neither responds nor calls, has usually lost its power or its uplink, and no com
 
 import time
 from collections.abc import Sequence
-
-from msgspec.structs import replace
+from copy import replace
 
 from proconsul.domain.diagnosis.causes import enrolment, routes
 from proconsul.domain.diagnosis.findings import Component, FaultPlace, Finding

@@ -5,9 +5,10 @@ The command and the agent may differ in version, so a new field needs a default.
 """
 
 from collections.abc import Iterable
+from copy import replace
 from typing import Self
 
-from msgspec.structs import replace
+from msgspec import structs
 
 from proconsul.domain.base import ReportRecord
 from proconsul.domain.diagnosis.catalog import received_finding
@@ -55,7 +56,7 @@ class FederationStatus(ProbeSummary, frozen=True, kw_only=True):
             for finding in findings
         )
         is_healthy = self.healthy and not any(row.is_fault for row in rows)
-        return replace(self, findings=self.findings + rows, healthy=is_healthy)
+        return structs.replace(self, findings=self.findings + rows, healthy=is_healthy)
 
     def with_sites(self, sites: FindingsReport) -> Self:
         """Returns the report with the sites' findings that no probe makes."""
@@ -69,7 +70,7 @@ class FederationStatus(ProbeSummary, frozen=True, kw_only=True):
         """Returns the report with the server's certificates and their findings."""
         found = (received_finding(row.problem, self.datacenter) for row in rows if row.problem)
         own = (replace(finding, node=self.node) for finding in found)
-        return replace(self, certificates=rows).with_findings(FoundBy.OWN_SERVER, own)
+        return structs.replace(self, certificates=rows).with_findings(FoundBy.OWN_SERVER, own)
 
     def with_peering(self, *reports: PeeringReport) -> Self:
         """Returns the report with the peerings and their findings."""
@@ -79,4 +80,6 @@ class FederationStatus(ProbeSummary, frozen=True, kw_only=True):
         )
         if peering == PeeringReport():
             return self
-        return replace(self, peering=peering).with_findings(FoundBy.PEERING, peering.findings())
+        return structs.replace(self, peering=peering).with_findings(
+            FoundBy.PEERING, peering.findings()
+        )

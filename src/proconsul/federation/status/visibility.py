@@ -1,6 +1,8 @@
 """Removes the names of services from a shared probe report, unless its reader may see them."""
 
-from msgspec.structs import replace
+from copy import replace
+
+from msgspec import structs
 
 from proconsul.acl.resolver import TokenResolver
 from proconsul.domain.acl.authorizer import Authorizer
@@ -29,7 +31,7 @@ async def visible_report[SummaryT: ProbeSummary](
     sites = sorted({row.datacenter for row, hidden in pairs if hidden != row})
     readable = {site for site in sites if await reads_services(site)}
     findings = (row if row.datacenter in readable else hidden for row, hidden in pairs)
-    return replace(status, findings=tuple(findings))
+    return structs.replace(status, findings=tuple(findings))
 
 
 def _without_services(row: ProbeFinding) -> ProbeFinding:

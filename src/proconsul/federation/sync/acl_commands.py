@@ -2,10 +2,10 @@
 
 import logging
 from collections.abc import Sequence
+from copy import replace
 from typing import Any, NamedTuple
 
-from msgspec import UNSET
-from msgspec.structs import replace
+from msgspec import UNSET, structs
 
 from proconsul.compat.capabilities import Capability
 from proconsul.domain.acl import requests as r
@@ -93,7 +93,8 @@ def _storable[Owner: (t.ACLRole, t.ACLToken)](
             "The rules of legacy tokens have no effect beside today's Consul. Give them policies"
         )
         rows = [
-            replace(row, rules="", type="") if getattr(row, "rules", "") else row for row in rows
+            structs.replace(row, rules="", type="") if getattr(row, "rules", "") else row
+            for row in rows
         ]
     has_templates = any(row.templated_policies for row in rows)
     if not has_templates or context.raft_servers().has(Capability.TEMPLATED_POLICIES):

@@ -9,10 +9,10 @@ A revocation or a new branch encodes all ACLs again.
 """
 
 from collections.abc import Callable, Iterator, Sequence
+from copy import replace
 from typing import Any
 
-from msgspec import Raw
-from msgspec.structs import replace
+from msgspec import Raw, structs
 
 from proconsul.domain.acl import types as t
 from proconsul.domain.acl.builtin import CURRENT_RULES
@@ -58,7 +58,7 @@ def _encoded(row: AclRow | None) -> bytes | None:
     """Encodes a row without a token's secret, and without the fields that each datacenter sets itself."""
     if row is None:
         return None
-    row = replace(row, create_index=0, modify_index=0)
+    row = structs.replace(row, create_index=0, modify_index=0)
     if isinstance(row, t.ACLPolicy):
         return encode(replace(row, rules=CURRENT_RULES.get(row.id, row.rules)))
     if isinstance(row, t.ACLToken):

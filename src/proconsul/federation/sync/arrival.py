@@ -12,9 +12,8 @@ works.
 
 import asyncio
 from collections.abc import Awaitable, Callable
+from copy import replace
 from functools import partial
-
-from msgspec.structs import replace
 
 from proconsul.cluster.router import Router
 from proconsul.domain.errors import DomainError, PermissionDeniedError

@@ -13,8 +13,7 @@ so each round evaluates them again. The denial ends once the site has the protoc
 
 import logging
 from collections.abc import Iterable
-
-from msgspec.structs import replace
+from copy import replace
 
 from proconsul.domain.base import bytes_of, decode
 from proconsul.domain.enrolment.grants import branch_mark

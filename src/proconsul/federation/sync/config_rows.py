@@ -12,10 +12,9 @@ The parts of a key after its prefix are separated by NUL, which no name contains
 """
 
 from collections.abc import Callable, Iterator, Sequence, Set
+from copy import replace
 from functools import partial
 from typing import Any
-
-from msgspec.structs import replace
 
 from proconsul.domain.base import bytes_of, encode
 from proconsul.domain.branch_config.entries import (

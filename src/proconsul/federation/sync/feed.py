@@ -17,10 +17,10 @@ A response has about 64 KiB. A hostile branch can make the primary keep one earl
 
 import asyncio
 from collections.abc import Awaitable, Callable, Hashable, Sequence
+from copy import replace
 from typing import Any, NamedTuple
 
 from msgspec import Struct
-from msgspec.structs import replace
 
 from proconsul.compat.capabilities import Capability
 from proconsul.domain.federation.sync import ChangesRequest, ChangesResponse, KnownRows, TreeChanges

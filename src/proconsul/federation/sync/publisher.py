@@ -27,13 +27,13 @@ and a critical finding names the row.
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
+from copy import replace
 from enum import Enum, auto
 from functools import partial
 from hashlib import sha256
 from typing import NamedTuple
 
 from msgspec import Struct
-from msgspec.structs import replace
 
 from proconsul.compat.capabilities import Capability
 from proconsul.compat.releases import THIS_BUILD, announced_by

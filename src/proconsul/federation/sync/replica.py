@@ -6,9 +6,8 @@ received rows with its own state and not with an earlier response, so nothing ab
 
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager
+from copy import replace
 from functools import partial
-
-from msgspec.structs import replace
 
 from proconsul.compat.capabilities import Capability
 from proconsul.domain.errors import DomainError, UnknownMethodError

@@ -6,10 +6,10 @@ encoding omits all that differs between datacenters, such as indexes.
 
 import asyncio
 from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping, Sequence
+from copy import replace
 from typing import NamedTuple, Protocol
 
 from msgspec import Struct
-from msgspec.structs import replace
 
 from proconsul.compat.capabilities import Capability
 from proconsul.compat.releases import BASELINE

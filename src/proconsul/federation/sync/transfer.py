@@ -13,8 +13,7 @@ an interrupted transfer continues where it stopped, even with another leader.
 """
 
 from collections.abc import Awaitable, Callable, Mapping
-
-from msgspec.structs import replace
+from copy import replace
 
 from proconsul.domain.base import bytes_of, raw_bytes
 from proconsul.domain.errors import DomainError

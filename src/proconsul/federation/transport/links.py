@@ -18,8 +18,7 @@ import logging
 import math
 import zlib
 from collections.abc import Collection
-
-from msgspec.structs import replace
+from copy import replace
 
 from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.federation.link_report import LinkReport, avoided_relays

@@ -13,9 +13,8 @@ import fcntl
 import hashlib
 from collections.abc import Iterator
 from contextlib import contextmanager
+from copy import replace
 from pathlib import Path
-
-from msgspec.structs import replace
 
 from proconsul.domain.operator.standing import COPIED
 from proconsul.host.privileges import as_owner_of_raft

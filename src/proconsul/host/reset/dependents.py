@@ -1,6 +1,7 @@
 """Finds out who needs this machine, and refuses to take it away from them."""
 
-from dataclasses import dataclass, replace
+from copy import replace
+from dataclasses import dataclass
 
 from proconsul.agent.tokens import AgentTokenKind
 from proconsul.client import Client

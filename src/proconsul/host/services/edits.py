@@ -6,7 +6,7 @@ The base of the merge is a copy of what the flags generated last time, in a fold
 import json
 from collections import Counter
 from contextlib import suppress
-from dataclasses import replace
+from copy import replace
 from pathlib import Path
 from typing import Any
 

@@ -13,7 +13,7 @@ import hashlib
 import socket
 import ssl
 from contextlib import suppress
-from dataclasses import replace
+from copy import replace
 from pathlib import Path
 from typing import Any, NamedTuple
 

@@ -11,7 +11,7 @@ See docs/design/calls.md.
 
 import hashlib
 from collections.abc import Collection, Sequence
-from dataclasses import replace
+from copy import replace
 from ipaddress import ip_address
 from itertools import count, product
 

@@ -1,7 +1,7 @@
 """Chooses the ports of a sidecar, and observes who listens on this machine."""
 
 from collections.abc import Collection, Iterable, Sequence
-from dataclasses import replace
+from copy import replace
 
 from proconsul.client import models
 from proconsul.domain.diagnosis.causes.machine import APPLICATION_EXPOSED

@@ -6,7 +6,7 @@ See docs/design/membership-record.md.
 """
 
 import time
-from dataclasses import replace
+from copy import replace
 
 from proconsul.client import ApiError
 from proconsul.domain.enrolment.declarations import ESSENTIAL, ServiceDeclaration

@@ -5,7 +5,7 @@ The functions raise `CommandError`, `ProconsulError` and `OSError`. Changes need
 
 import json
 import secrets
-from dataclasses import replace
+from copy import replace
 
 from proconsul.domain.mesh.shared_envoy import SECRET_DIGEST, SHARED_ID, digest_of_secret
 from proconsul.host import system as host

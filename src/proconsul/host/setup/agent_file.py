@@ -1,7 +1,8 @@
 """Interprets the `agent.hcl` of an earlier run."""
 
 from collections.abc import Iterator, Mapping
-from dataclasses import dataclass, field, replace
+from copy import replace
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 

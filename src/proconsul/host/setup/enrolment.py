@@ -3,9 +3,8 @@
 import asyncio
 import os
 import time
+from copy import replace
 from functools import partial
-
-from msgspec.structs import replace
 
 from proconsul.cluster import membership_file, tls_files
 from proconsul.domain.enrolment.agent_ca import AgentName

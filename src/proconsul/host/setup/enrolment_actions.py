@@ -1,6 +1,7 @@
 """The actions that obtain a machine's credentials. No others change anything in the cluster."""
 
-from dataclasses import dataclass, field, replace
+from copy import replace
+from dataclasses import dataclass, field
 from typing import override
 
 from proconsul.client import ApiError

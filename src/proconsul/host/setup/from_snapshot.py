@@ -10,7 +10,7 @@ import asyncio
 import time
 from base64 import b64encode
 from collections.abc import Sequence
-from dataclasses import replace
+from copy import replace
 from functools import partial
 from pathlib import Path
 from typing import BinaryIO

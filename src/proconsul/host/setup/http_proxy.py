@@ -8,7 +8,8 @@ import asyncio
 import shutil
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, replace
+from copy import replace
+from dataclasses import dataclass
 from typing import override
 
 from proconsul.client import ApiError

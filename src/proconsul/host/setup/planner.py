@@ -12,7 +12,7 @@ See docs/design/certificates.md.
 """
 
 from collections.abc import Iterator
-from dataclasses import replace
+from copy import replace
 
 from proconsul.agent import tokens as agent_tokens
 from proconsul.cluster.tls_files import FIRST_CA_FILE

@@ -7,7 +7,7 @@ does not happen within `-wait`. If no other datacenter exists or responds, it pr
 succeeds.
 """
 
-from msgspec.structs import replace
+from copy import replace
 
 from proconsul.domain.diagnosis.causes import machine as causes
 from proconsul.domain.diagnosis.causes import routes

@@ -2,8 +2,7 @@
 
 import time
 from contextlib import suppress
-
-from msgspec.structs import replace
+from copy import replace
 
 from proconsul.client import ApiError, Client
 from proconsul.domain.catalog.types import PASSING, SERF_CHECK_ID

@@ -7,7 +7,8 @@ refuse it after a rotation, or after a server of the primary was revoked. The se
 import tempfile
 import time
 from collections.abc import Callable
-from dataclasses import dataclass, replace
+from copy import replace
+from dataclasses import dataclass
 from datetime import UTC, datetime
 from pathlib import Path
 

@@ -1,6 +1,7 @@
 """The desired state of this machine."""
 
-from dataclasses import dataclass, field, replace
+from copy import replace
+from dataclasses import dataclass, field
 from pathlib import Path
 
 from proconsul.domain.enrolment.invitations import InvitationLine

@@ -20,11 +20,10 @@ import asyncio
 import time
 from collections.abc import Iterable, Sequence
 from contextlib import aclosing, suppress
+from copy import replace
 from dataclasses import dataclass, field
 from functools import reduce
 from typing import Any, NamedTuple
-
-from msgspec.structs import replace
 
 from proconsul.domain.base import encode
 from proconsul.domain.federation.branch_rows import reported_by

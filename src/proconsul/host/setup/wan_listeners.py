@@ -7,7 +7,7 @@ other option of `setup` opens a port.
 import socket
 from collections.abc import Iterator
 from contextlib import suppress
-from dataclasses import replace
+from copy import replace
 
 from proconsul.domain.enrolment.machines import EDGE
 from proconsul.host import system as host

@@ -9,10 +9,10 @@ import pwd
 import re
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
+from copy import replace
 from typing import NamedTuple
 
 import msgspec
-from msgspec.structs import replace
 
 from proconsul.host import system, unit_access
 from proconsul.host.privileges import as_user

@@ -7,8 +7,7 @@ either gets the options with which it works here, or a sentence says where to ru
 import re
 import shlex
 from collections.abc import Sequence
-
-from msgspec.structs import replace
+from copy import replace
 
 from proconsul.domain.diagnosis.findings import ASK_WITH_GLOBAL_TOKEN, Finding, FindingRow
 from proconsul.domain.diagnosis.ordering import root_causes_first

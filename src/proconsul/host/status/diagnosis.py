@@ -2,8 +2,7 @@
 
 import time
 from collections.abc import Iterator
-
-from msgspec.structs import replace
+from copy import replace
 
 from proconsul.cluster.copies import files as copies
 from proconsul.diagnostics.overview.server_rows import Overview

@@ -2,8 +2,7 @@
 
 import time
 from collections.abc import Iterator, Sequence
-
-from msgspec.structs import replace
+from copy import replace
 
 from proconsul.diagnostics.edge.report import EdgeReport
 from proconsul.domain.diagnosis.catalog import received_finding

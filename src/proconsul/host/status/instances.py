@@ -1,8 +1,7 @@
 """Diagnoses the instances that are registered with this machine's agent. There is no I/O here."""
 
 from collections.abc import Iterator
-
-from msgspec.structs import replace
+from copy import replace
 
 from proconsul.client.models import AgentCheck
 from proconsul.domain.catalog.types import MESH_GATEWAY, NODE_MAINTENANCE, PASSING, SIDECAR_SUFFIX

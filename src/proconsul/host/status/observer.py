@@ -1,7 +1,7 @@
 """Asks this machine's agent, with the machine's own tokens. A request that fails becomes a value, too."""
 
 from collections.abc import Callable
-from dataclasses import replace
+from copy import replace
 from functools import partial
 from pathlib import Path
 

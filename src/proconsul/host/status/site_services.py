@@ -1,8 +1,7 @@
 """Shows the findings that the sites report, and no probe makes, as rows of `status`. There is no I/O here."""
 
 from collections.abc import Iterator
-
-from msgspec.structs import replace
+from copy import replace
 
 from proconsul.domain.diagnosis.catalog import received_finding
 from proconsul.domain.diagnosis.causes import health, services

@@ -1,8 +1,7 @@
 """Diagnoses the upstreams of added services, with the causes of `mesh why`. There is no I/O here."""
 
 from collections.abc import Sequence
-
-from msgspec.structs import replace
+from copy import replace
 
 from proconsul.client.models import ServiceEntry
 from proconsul.domain.catalog.types import CRITICAL

@@ -16,9 +16,9 @@ See docs/design/envoy.md.
 import asyncio
 from collections import Counter, defaultdict
 from collections.abc import Collection, Iterable, Iterator, Sequence
+from copy import replace
 
 from msgspec import UNSET, Struct
-from msgspec.structs import replace
 
 from proconsul.domain.federation import ended_grants, exclusions, removed_people
 from proconsul.domain.federation.membership import Membership

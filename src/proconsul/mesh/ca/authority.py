@@ -8,8 +8,7 @@ import asyncio
 import logging
 import uuid
 from collections.abc import Container
-
-from msgspec.structs import replace
+from copy import replace
 
 from proconsul.domain.base import raw_time
 from proconsul.domain.log.messages import MessageType

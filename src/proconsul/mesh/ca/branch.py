@@ -9,10 +9,10 @@ A datacenter that was confined also publishes its last intermediate, so that its
 import asyncio
 import logging
 from collections.abc import Iterator
+from copy import replace
 from functools import lru_cache, partial
 
 from msgspec import UNSET
-from msgspec.structs import replace
 
 from proconsul.compat.capabilities import Capability
 from proconsul.domain.federation.mesh_trust import (

@@ -12,11 +12,11 @@ import logging
 import math
 from collections.abc import Callable
 from contextlib import aclosing
+from copy import replace
 from functools import partial
 from operator import attrgetter
 
 from msgspec import Struct, field
-from msgspec.structs import replace
 
 from proconsul.domain.errors import CaNotReadyError, DomainError, RateLimitedError
 from proconsul.domain.mesh.ca.types import CASignRequest, IndexedCARoots, IssuedCert, Requester

@@ -18,9 +18,8 @@ See docs/design/certificates.md.
 """
 
 import logging
+from copy import replace
 from functools import partial
-
-from msgspec.structs import replace
 
 from proconsul.acl.resolver import TokenResolver
 from proconsul.compat.capabilities import Capability

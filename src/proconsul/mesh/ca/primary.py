@@ -15,9 +15,8 @@ See docs/design/certificates.md.
 
 import logging
 from contextlib import suppress
+from copy import replace
 from typing import TYPE_CHECKING
-
-from msgspec.structs import replace
 
 from proconsul.domain.mesh.ca import types as ca
 from proconsul.domain.mesh.ca.vault_config import VAULT

@@ -8,11 +8,11 @@ itself keeps nothing in memory.
 import asyncio
 import hashlib
 from collections.abc import Awaitable, Callable
+from copy import replace
 from datetime import datetime, timedelta
 from typing import TYPE_CHECKING, NamedTuple, Self, override
 
 from msgspec import Struct
-from msgspec.structs import replace
 
 from proconsul.domain.base import raw_time
 from proconsul.domain.errors import CaNotReadyError, DomainError

@@ -1,8 +1,7 @@
 """The leader routine that keeps the mesh's roots in the membership record (docs/design/certificates.md)."""
 
 import asyncio
-
-from msgspec.structs import replace
+from copy import replace
 
 from proconsul.domain.federation.membership import MESH_TRUST
 from proconsul.domain.federation.mesh_trust import MeshRoot, MeshTrust

@@ -13,8 +13,7 @@ needs a new peering token.
 
 import logging
 from collections.abc import Awaitable, Callable
-
-from msgspec.structs import replace
+from copy import replace
 
 from proconsul.compat.capabilities import Capability
 from proconsul.domain.diagnosis.causes.certificates import ROOT_NOT_RENEWED

@@ -3,10 +3,10 @@
 See docs/design/envoy.md.
 """
 
+from copy import replace
 from functools import partial
 
 from msgspec import UNSET, UnsetType
-from msgspec.structs import replace
 
 from proconsul.cluster.peer_admission import datacenters_of, machine_of
 from proconsul.domain.catalog.types import SIDECAR_SUFFIX

@@ -21,10 +21,9 @@ leaves, and of which roots are suspect, also stay as they are now.
 
 import logging
 from collections.abc import Iterator
+from copy import replace
 from dataclasses import dataclass
 from itertools import chain
-
-from msgspec.structs import replace
 
 from proconsul.domain.base import raw_time
 from proconsul.domain.federation.membership import MESH_TRUST

@@ -2,9 +2,10 @@
 
 import asyncio
 import logging
+from copy import replace
 from typing import TYPE_CHECKING
 
-from msgspec.structs import astuple, replace
+from msgspec.structs import astuple
 
 from proconsul.compat.capabilities import Capability
 from proconsul.compat.servers import ServerSet

@@ -8,8 +8,7 @@ of Consul that takes leadership over looks for it there.
 import asyncio
 import logging
 import time
-
-from msgspec.structs import replace
+from copy import replace
 
 from proconsul.compat.capabilities import Capability
 from proconsul.domain.base import raw_time

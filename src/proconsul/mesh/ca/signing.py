@@ -5,10 +5,11 @@ domain and datacenter, and a server's name only for a server.
 """
 
 import logging
+from copy import replace
 from functools import lru_cache
 from typing import NamedTuple
 
-from msgspec.structs import replace
+from msgspec import structs
 
 from proconsul.domain.base import raw_time
 from proconsul.domain.mesh.ca import spiffe
@@ -143,7 +144,7 @@ class LeafSigner:
                 f"SPIFFE ID in CSR from a different trust domain: {identity.host}, "
                 f"we are {trust.host}"
             )
-        identity = replace(identity, host=trust.host)
+        identity = structs.replace(identity, host=trust.host)
         if isinstance(identity, ServerId):
             names = replace(names, dns=(server_name(self._datacenter, trust.host),))
         async with authority.limits.admitted(provider.config):

@@ -25,8 +25,7 @@ See docs/design/envoy.md.
 import logging
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
-
-from msgspec.structs import replace
+from copy import replace
 
 from proconsul.domain.federation.exclusions import expelled_holders
 from proconsul.domain.federation.roles import ROLES, Roles

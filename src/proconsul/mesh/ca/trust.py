@@ -4,8 +4,7 @@ This follows `trackAutoEncryptCARoots` in agent/consul/server.go.
 """
 
 import logging
-
-from msgspec.structs import replace
+from copy import replace
 
 from proconsul.net.tls_config import TlsContexts
 from proconsul.rpc.blocking import next_change

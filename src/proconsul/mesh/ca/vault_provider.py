@@ -6,10 +6,11 @@ No key leaves Vault. Every datacenter signs leaves with an intermediate, the pri
 import asyncio
 import hashlib
 import logging
+from copy import replace
 from functools import partial
 from typing import Self, override
 
-from msgspec.structs import replace
+from msgspec import structs
 
 from proconsul.domain.mesh.ca import types as ca
 from proconsul.domain.mesh.ca.spiffe import authority_common_name
@@ -53,7 +54,7 @@ class VaultProvider(CaProvider, frozen=True):
         await self._prepare_intermediate_mount()
         if not self.has_own_root:
             return self
-        return replace(self, root=await self.read_root() or await self.generate_root())
+        return structs.replace(self, root=await self.read_root() or await self.generate_root())
 
     @override
     async def has_key(self) -> bool:

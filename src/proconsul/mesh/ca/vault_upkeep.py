@@ -2,8 +2,7 @@
 
 import logging
 from collections.abc import Awaitable, Callable
-
-from msgspec.structs import replace
+from copy import replace
 
 from proconsul.mesh.ca.authority import CertificateAuthority
 from proconsul.mesh.ca.vault_keys import VaultKey

@@ -1,8 +1,7 @@
 """The config entries that a new datacenter begins with (`config_entries.bootstrap`)."""
 
 import logging
-
-from msgspec.structs import replace
+from copy import replace
 
 from proconsul.domain.errors import DomainError
 from proconsul.domain.mesh.config_entries.keys import entry_key

@@ -16,10 +16,10 @@ them if the entry has a source with a peer or a datacenter.
 
 from collections.abc import Sequence
 from contextlib import AbstractAsyncContextManager
+from copy import replace
 from typing import cast
 
 from msgspec import Raw
-from msgspec.structs import replace
 
 from proconsul.compat.capabilities import Capability
 from proconsul.domain.base import encode

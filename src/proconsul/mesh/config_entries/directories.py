@@ -15,8 +15,7 @@ The docstring of `gitops` has the design.
 import uuid
 from collections.abc import AsyncIterator, Iterator, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager, contextmanager, nullcontext
-
-from msgspec.structs import replace
+from copy import replace
 
 from proconsul.compat.capabilities import Capability
 from proconsul.domain.acl.authorizer import Authorizer

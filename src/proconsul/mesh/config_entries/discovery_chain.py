@@ -1,9 +1,9 @@
 """`DiscoveryChain.Get` (agent/consul/discovery_chain_endpoint.go)."""
 
+from copy import replace
 from functools import partial
 
 from msgspec import UNSET
-from msgspec.structs import replace
 
 from proconsul.acl.filtering import AclFilter
 from proconsul.domain.catalog.bounds import long_name

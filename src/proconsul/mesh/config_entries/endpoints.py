@@ -4,9 +4,8 @@ Writes go to the primary datacenter. The other datacenters copy its entries, exc
 """
 
 from contextlib import AbstractAsyncContextManager, nullcontext
+from copy import replace
 from functools import partial
-
-from msgspec.structs import replace
 
 from proconsul.compat.capabilities import Capability
 from proconsul.domain.base import encode

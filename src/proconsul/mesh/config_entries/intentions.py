@@ -6,9 +6,8 @@ See docs/design/envoy.md.
 """
 
 from collections.abc import Sequence
+from copy import replace
 from typing import Any
-
-from msgspec.structs import replace
 
 from proconsul.compat.capabilities import Capability
 from proconsul.compat.releases import CONSUL_1_8, CONSUL_1_16

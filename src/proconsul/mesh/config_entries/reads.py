@@ -1,10 +1,10 @@
 """The reads of `ConfigEntry.*` (agent/consul/config_endpoint.go)."""
 
+from copy import replace
 from functools import partial
 from hashlib import blake2b
 
 from msgspec import UNSET, UnsetType
-from msgspec.structs import replace
 
 from proconsul.acl.filtering import AclFilter, require
 from proconsul.compat.capabilities import Capability

@@ -7,7 +7,7 @@ with its defaults, and facts about the proxy's machine. Importing it loads Envoy
 import asyncio
 from collections.abc import AsyncGenerator, Callable, Mapping
 from contextlib import aclosing, suppress
-from dataclasses import replace
+from copy import replace
 from functools import partial
 
 from proconsul.acl.resolver import TokenResolver

@@ -8,9 +8,8 @@ See docs/design/envoy.md.
 """
 
 from collections.abc import Coroutine
+from copy import replace
 from typing import Any
-
-from msgspec.structs import replace
 
 from proconsul.domain.acl.authorizer import EVERYTHING, Authorizer
 from proconsul.domain.acl.rules import DENY, READ, PolicyRules, Resource, Rule

@@ -1,9 +1,9 @@
 """Reduces the intentions for one service to what each caller may do. `rbac` turns that into rules."""
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
+from copy import replace
 
 from msgspec import Struct
-from msgspec.structs import replace
 
 from proconsul.domain.mesh.caller_sites import CallerSite
 from proconsul.domain.mesh.config_entries.kinds import JWTProviderConfigEntry

@@ -12,8 +12,7 @@ takes 12 to 17 MB in Envoy.
 """
 
 from collections.abc import Iterator
-
-from msgspec.structs import replace
+from copy import replace
 
 from proconsul.domain.mesh.config_entries.disconnects import Disconnect
 from proconsul.domain.mesh.source_names import ALL_BRANCHES

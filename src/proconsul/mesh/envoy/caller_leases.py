@@ -8,10 +8,10 @@ See docs/design/envoy.md.
 """
 
 from collections.abc import Iterable, Mapping
+from copy import replace
 from urllib.parse import unquote
 
 from msgspec import Struct
-from msgspec.structs import replace
 
 from proconsul.domain.mesh.ca.anchors import GATEWAY_NAME, Cutoffs
 from proconsul.domain.mesh.config_entries.disconnects import Disconnect

@@ -7,6 +7,7 @@ A branch's gateway has two default routes to the relays, for services and for se
 """
 
 from collections.abc import Iterable, Mapping, Sequence
+from copy import replace
 from dataclasses import dataclass
 from functools import partial
 
@@ -16,7 +17,6 @@ from envoy.config.listener.v3.listener_components_pb2 import Filter
 from envoy.extensions.filters.network.direct_response.v3 import config_pb2 as direct_response_pb2
 from envoy.extensions.filters.network.sni_cluster.v3 import sni_cluster_pb2
 from envoy.extensions.filters.network.tcp_proxy.v3.tcp_proxy_pb2 import TcpProxy
-from msgspec import structs
 
 from proconsul.domain.federation.gateway_banner import (
     ADMITTED,
@@ -102,7 +102,7 @@ def checked_priority(
 ) -> Priority:
     """Envoy's own checks decide if the catalog has no healthy gateway, as when their agents are down."""
     if not any(row.healthy for row in gateways):
-        gateways = tuple(structs.replace(row, healthy=True) for row in gateways)
+        gateways = tuple(replace(row, healthy=True) for row in gateways)
     return Priority(gateways, datacenter, is_relay=is_relay)
 
 
@@ -127,7 +127,7 @@ def route_clusters(
         clusters.limit_segments(cluster)
     *earlier, last = route.detours or (Priority(route.endpoints),)
     # Nothing could replace the last route, so its checks would decide nothing.
-    priorities = *earlier, structs.replace(last, skips_checks=bool(earlier))
+    priorities = *earlier, replace(last, skips_checks=bool(earlier))
     yield from clusters.with_endpoints(cluster, priorities, is_dns_logical=is_dns_logical)
     addresses = {
         banner_node_at(*row.registered): ClusterEndpoint(row.host.lower(), row.port)

@@ -20,6 +20,7 @@ chain cannot verify.
 """
 
 from collections.abc import Iterator
+from copy import replace
 
 from envoy.config.listener.v3 import listener_components_pb2
 from envoy.config.listener.v3.listener_components_pb2 import Filter
@@ -32,7 +33,6 @@ from envoy.extensions.filters.network.rbac.v3 import rbac_pb2
 from envoy.extensions.transport_sockets.tls.v3.common_pb2 import CertificateValidationContext
 from envoy.type.matcher.v3.string_pb2 import StringMatcher
 from msgspec import Struct
-from msgspec.structs import replace
 
 from proconsul.domain.mesh.ca.anchors import Cutoffs
 from proconsul.domain.mesh.config_entries.disconnects import Disconnect

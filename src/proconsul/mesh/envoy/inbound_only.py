@@ -1,6 +1,6 @@
 """Reduces the resources of a proxy without a valid token to those that decide who may call it."""
 
-from dataclasses import replace
+from copy import replace
 
 from envoy.config.listener.v3.listener_pb2 import Listener
 

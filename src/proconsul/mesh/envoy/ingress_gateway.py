@@ -9,6 +9,7 @@ regular expression. A service with its own `TLS.SDS` is reachable only by connec
 """
 
 from collections.abc import Iterator, Mapping, Sequence
+from copy import replace
 from dataclasses import dataclass, field
 from functools import reduce
 from operator import or_
@@ -17,7 +18,6 @@ from typing import NamedTuple
 from envoy.config.listener.v3.listener_components_pb2 import FilterChain
 from envoy.config.route.v3.route_components_pb2 import VirtualHost
 from envoy.extensions.filters.listener.tls_inspector.v3.tls_inspector_pb2 import TlsInspector
-from msgspec.structs import replace
 
 from proconsul.domain.mesh.config_entries.gateway_policy import GatewayPolicyConfigEntry
 from proconsul.domain.mesh.config_entries.ingress_tls import GatewayTLSConfig

@@ -9,7 +9,7 @@ writes no access logs. The operator has to correct the entry, or correct the fil
 
 from base64 import b64decode
 from collections.abc import Iterable, Sequence
-from dataclasses import replace
+from copy import replace
 
 from envoy.config.core.v3.base_pb2 import DataSource
 from envoy.config.listener.v3.listener_pb2 import Listener

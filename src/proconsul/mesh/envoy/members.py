@@ -8,7 +8,7 @@ A script in an extension must name a cluster with its suffix, such as `local_app
 """
 
 from collections.abc import Iterator
-from dataclasses import replace
+from copy import replace
 from typing import Any
 
 from google.protobuf import descriptor_pool, message_factory

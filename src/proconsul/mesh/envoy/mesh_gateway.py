@@ -7,7 +7,8 @@ equal configurations are equal values.
 """
 
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass, replace
+from copy import replace
+from dataclasses import dataclass
 from itertools import groupby
 from operator import attrgetter
 

@@ -4,7 +4,7 @@ They are applied to the finished resources, so that they hold for every kind of 
 JSON. A proxy without such settings skips this step.
 """
 
-from dataclasses import replace
+from copy import replace
 
 from envoy.config.cluster.v3.cluster_pb2 import Cluster
 from envoy.config.core.v3.config_source_pb2 import ConfigSource

@@ -16,10 +16,10 @@ within the intentions. It does not if the exports or a peering have changed too,
 """
 
 from collections.abc import Iterable, Sequence
+from copy import replace
 
 from envoy.config.listener.v3.listener_components_pb2 import FilterChain
 from envoy.extensions.filters.network.rbac.v3.rbac_pb2 import RBAC
-from msgspec.structs import replace
 
 from proconsul.domain.mesh.ca.anchors import Cutoffs
 from proconsul.domain.mesh.discovery_chain.graph import HTTP_PROTOCOLS

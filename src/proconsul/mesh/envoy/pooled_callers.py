@@ -18,7 +18,7 @@ reader that then stalls for over a second can lose the end of that response.
 """
 
 from collections.abc import Mapping
-from dataclasses import replace
+from copy import replace
 
 from envoy.config.core.v3.extension_pb2 import TypedExtensionConfig
 from envoy.config.listener.v3.listener_components_pb2 import FilterChain

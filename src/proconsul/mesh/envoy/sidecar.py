@@ -7,6 +7,7 @@ each exposed path. Names and settings are those of the reference's agent/xds/lis
 import ipaddress
 import re
 from collections.abc import Mapping
+from copy import replace
 from typing import Any
 
 from envoy.config.cluster.v3.cluster_pb2 import Cluster
@@ -15,7 +16,6 @@ from envoy.extensions.filters.network.connection_limit.v3.connection_limit_pb2 i
     ConnectionLimit,
 )
 from msgspec import Struct
-from msgspec.structs import replace
 
 from proconsul.domain.catalog.types import ExposePath
 from proconsul.domain.mesh.config_entries.disconnects import Disconnect

@@ -11,9 +11,7 @@ has one line for each relayed stream, with the address that the PROXY header cla
 """
 
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import replace
-
-from msgspec import structs
+from copy import replace
 
 from proconsul.domain.federation.gateway_banner import (
     BANNER_NODE,
@@ -68,7 +66,7 @@ def _with_relayed_budget(route: GatewayRoute) -> GatewayRoute:
     """Returns the route with the port at which the splicer counts calls as relayed."""
     if not route.is_tunnelled or route.for_servers:
         return route
-    endpoints = tuple(structs.replace(row, port=RELAYED_PORT) for row in route.endpoints)
+    endpoints = tuple(replace(row, port=RELAYED_PORT) for row in route.endpoints)
     detours = tuple(
         row if row.is_relay else checked_priority(endpoints, row.datacenter)
         for row in route.detours

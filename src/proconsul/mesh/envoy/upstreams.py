@@ -10,11 +10,11 @@ for TCP, so there the statistics of a cluster are named after its target.
 
 import zlib
 from collections.abc import Mapping, Sequence
+from copy import replace
 from typing import Any
 
 from envoy.config.cluster.v3.cluster_pb2 import Cluster
 from msgspec import Struct
-from msgspec.structs import replace
 
 from proconsul.domain.mesh.config_entries.load_balancer import LoadBalancer
 from proconsul.domain.mesh.discovery_chain.compile import CONNECT_TIMEOUT_NS

@@ -1,7 +1,8 @@
 """The service that `connect envoy -register` registers for a gateway."""
 
 from collections.abc import Sequence
-from dataclasses import dataclass, replace
+from copy import replace
+from dataclasses import dataclass
 
 from proconsul.client.models import (
     ConnectProxyConfig,

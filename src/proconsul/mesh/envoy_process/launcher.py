@@ -4,7 +4,8 @@ import hashlib
 import json
 import secrets
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass, replace
+from copy import replace
+from dataclasses import dataclass
 from typing import Any, NoReturn
 
 from proconsul.client import AgentAbsentError, ApiError, Client

@@ -8,9 +8,8 @@ import asyncio
 import logging
 from collections.abc import Iterable
 from contextlib import suppress
+from copy import replace
 from itertools import chain, islice
-
-from msgspec.structs import replace
 
 from proconsul.cluster.router import Router
 from proconsul.cluster.server_meta import ServerMeta

@@ -7,8 +7,7 @@ A refused query, or a silent datacenter, delays the snapshot once, by at most 3 
 """
 
 from collections.abc import Container, Iterable, Iterator
-
-from msgspec.structs import replace
+from copy import replace
 
 from proconsul.domain.catalog.types import NodeService, Upstream
 from proconsul.domain.errors import PermissionDeniedError

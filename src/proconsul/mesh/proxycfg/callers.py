@@ -5,11 +5,11 @@ A peer without a usable trust bundle is left out. It then has no filter chain, a
 
 import asyncio
 from collections.abc import Collection
+from copy import replace
 from functools import partial
 from operator import attrgetter
 
 from msgspec import Struct
-from msgspec.structs import replace
 
 from proconsul.domain import errors
 from proconsul.domain.peering.requests import ServiceBundlesQuery

@@ -8,8 +8,7 @@ See docs/design/envoy.md.
 """
 
 from collections.abc import Hashable, Mapping
-
-from msgspec.structs import replace
+from copy import replace
 
 from proconsul.domain.mesh.config_entries.kinds import SERVICE_RESOLVER, ServiceResolverConfigEntry
 

@@ -12,9 +12,8 @@ machine, so its gateways may forward to loopback addresses.
 import asyncio
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
+from copy import replace
 from functools import cached_property, partial
-
-from msgspec.structs import replace
 
 from proconsul.domain.catalog.types import API_GATEWAY, INGRESS_GATEWAY, NodeService, connect_target
 from proconsul.mesh.admin_ports import REFUSAL, AdminPorts

@@ -6,8 +6,7 @@ A mesh gateway without exports sends one query, and requests no certificate.
 
 import asyncio
 from collections.abc import Mapping, Sequence
-
-from msgspec.structs import replace
+from copy import replace
 
 from proconsul.domain.catalog.types import MESH_GATEWAY
 from proconsul.domain.mesh.ca.spiffe import DEFAULT_NAMESPACE

@@ -5,8 +5,7 @@ when a token is deleted. The extensions in an upstream's discovery chain are nev
 """
 
 from collections.abc import Sequence
-
-from msgspec.structs import replace
+from copy import replace
 
 from proconsul.domain.catalog.types import EnvoyExtension, NodeService, Upstream
 from proconsul.domain.mesh.config_entries.extensions.arguments import ExtensionCallee

@@ -1,8 +1,7 @@
 """Collects the part of a sidecar's snapshot that leads to a service on another host."""
 
 import asyncio
-
-from msgspec.structs import replace
+from copy import replace
 
 from proconsul.domain.catalog.types import NodeService
 from proconsul.mesh.envoy.endpoints import ClusterEndpoint

@@ -6,10 +6,10 @@ are those of the reference's agent/proxycfg/state.go.
 
 import asyncio
 from collections.abc import Sequence
+from copy import replace
 from functools import partial
 
 from msgspec import Struct
-from msgspec.structs import replace
 
 from proconsul import CONSUL_VERSION
 from proconsul.domain.acl.requests import ACLTokenGetRequest

@@ -10,12 +10,12 @@ import asyncio
 import re
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
+from copy import replace
 from functools import partial
 from ipaddress import ip_address
 from itertools import islice
 
 from msgspec import Struct
-from msgspec.structs import replace
 
 from proconsul.domain.catalog import types as catalog
 from proconsul.domain.mesh.virtual_ips import TAG

@@ -4,12 +4,10 @@ Decides what the reference decides in agent/proxycfg/state.go. Unlike there, ser
 gateways that expose their servers.
 """
 
-import dataclasses
 from collections.abc import Callable, Mapping, Sequence
+from copy import replace
 from functools import partial
 from typing import NamedTuple
-
-from msgspec.structs import replace
 
 from proconsul.domain.catalog.types import TERMINATING_GATEWAY, CheckServiceNode, NodeService
 from proconsul.domain.federation.branch_gateways import BRANCH_GATEWAYS_MAX
@@ -178,7 +176,7 @@ def _remote(
     steps_ms: Mapping[str, int],
     links: LinkReport,
 ) -> RemoteDatacenter:
-    return dataclasses.replace(
+    return replace(
         datacenter,
         gateways=permitted(datacenter.gateways),
         server_gateways=permitted(datacenter.server_gateways),

@@ -5,8 +5,7 @@ routes of a listener. On an ingress gateway, these are the routes of all service
 """
 
 import logging
-
-from msgspec.structs import replace
+from copy import replace
 
 from proconsul.domain.golang.regexp import RegexpError, check_for_envoy
 from proconsul.domain.mesh.config_entries.kinds import ServiceRoute, ServiceRouteHTTPMatch

@@ -6,10 +6,10 @@ and the list of trust bundles.
 """
 
 from collections.abc import Callable, Iterable
+from copy import replace
 from operator import attrgetter
 
 from msgspec import Struct
-from msgspec.structs import replace
 
 from proconsul.domain.catalog.types import MESH_GATEWAY, NodeService
 from proconsul.domain.errors import (

@@ -4,8 +4,7 @@ A missing peering, bundle or instance gives a target without endpoints, so that 
 """
 
 from collections.abc import Container
-
-from msgspec.structs import replace
+from copy import replace
 
 from proconsul.mesh.envoy.tls import PeerTrust, ProxyTrust
 from proconsul.mesh.envoy.upstreams import UpstreamTarget

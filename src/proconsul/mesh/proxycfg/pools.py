@@ -18,8 +18,9 @@ drain reports open calls. While a caller cannot reach the other site's servers, 
 only at the age of 45 s. `services drain` does not depend on that.
 """
 
+from copy import replace
+
 from msgspec import msgpack
-from msgspec.structs import replace
 
 from proconsul.domain.base import encode
 from proconsul.domain.mesh.config_entries import kinds

@@ -1,9 +1,9 @@
 """Executes the prepared queries of upstreams, and checks that mesh gateways keep to their results."""
 
 import asyncio
+from copy import replace
 
 from msgspec import Struct
-from msgspec.structs import replace
 
 from proconsul.domain.errors import QueryNotFoundError
 from proconsul.domain.mesh.rules import is_terminating, without_ignored_checks

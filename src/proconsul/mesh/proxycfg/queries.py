@@ -24,8 +24,7 @@ from collections.abc import Awaitable, Callable, Hashable
 from contextvars import Context
 from typing import Any, NamedTuple
 
-from msgspec import Struct
-from msgspec.structs import replace
+from msgspec import Struct, structs
 
 from proconsul.domain import errors
 from proconsul.domain.options import QueryMeta, QueryOptions
@@ -199,7 +198,9 @@ class ProxyQuery:
         self._tests_token = (
             datacenter == self.datacenter and method is not methods.PREPARED_QUERY_EXECUTE
         )
-        return await self._caller(method, replace(request, datacenter=datacenter, token=self.token))
+        return await self._caller(
+            method, structs.replace(request, datacenter=datacenter, token=self.token)
+        )
 
     async def next[QueryT: QueryOptions, ResultT: QueryMeta](
         self, method: Method[QueryT, ResultT], request: QueryT, *, allow_stale: bool = True
@@ -207,7 +208,7 @@ class ProxyQuery:
         """Does the same as `call`, but first waits for a change since the last time."""
         if getattr(request, "datacenter", "") not in ("", self.datacenter):
             self.make_optional()
-        blocking = replace(
+        blocking = structs.replace(
             request,
             min_query_index=self.index,
             max_query_time_ns=self.wait_ns,

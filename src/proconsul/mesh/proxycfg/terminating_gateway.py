@@ -1,6 +1,6 @@
 """Collects the snapshot of a terminating gateway from its registration and from the servers."""
 
-from dataclasses import replace
+from copy import replace
 
 from proconsul.domain.catalog.types import TERMINATING_GATEWAY, NodeService
 from proconsul.domain.mesh.config_entries.destination import destination_subset

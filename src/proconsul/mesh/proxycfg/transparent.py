@@ -2,10 +2,9 @@
 
 import asyncio
 from collections.abc import Iterable, Iterator
+from copy import replace
 from ipaddress import IPv4Network, ip_address
 from typing import Any, NamedTuple
-
-from msgspec.structs import replace
 
 from proconsul.domain.catalog.types import (
     OUTBOUND_PORT,

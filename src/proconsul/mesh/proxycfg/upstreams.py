@@ -1,8 +1,7 @@
 """Collects where the calls for an upstream go: to its instances, or to mesh gateways that lead to them."""
 
+from copy import replace
 from functools import lru_cache
-
-from msgspec.structs import replace
 
 from proconsul.domain.catalog import types as catalog
 from proconsul.domain.mesh.ca.spiffe import DEFAULT_NAMESPACE, SpiffeServiceId

@@ -16,10 +16,9 @@ samples.
 
 import asyncio
 from collections.abc import Iterator, Sequence
+from copy import replace
 from functools import partial
 from typing import NamedTuple
-
-from msgspec.structs import replace
 
 from proconsul.compat import capabilities
 from proconsul.domain.catalog.types import CONNECT_PROXY

@@ -2,9 +2,10 @@
 
 import asyncio
 from collections.abc import Sequence
+from copy import replace
 
 import msgspec
-from msgspec.structs import replace
+from msgspec import structs
 
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.diagnosis.causes import traffic
@@ -46,7 +47,7 @@ def live_traffic(context: ServerContext, lan: GossipPool) -> Subsystem:
 
 def _to_leader[QueryT: QueryOptions](request: QueryT) -> QueryT:
     """Clears `allow_stale`, because only the leader has the samples."""
-    return replace(request, allow_stale=False) if request.allow_stale else request
+    return structs.replace(request, allow_stale=False) if request.allow_stale else request
 
 
 class _TrafficEndpoints:

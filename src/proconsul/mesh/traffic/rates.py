@@ -6,10 +6,10 @@ counts those that it retries under other names. For TCP it is a connection of th
 
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from copy import replace
 from typing import NamedTuple
 
 from msgspec import Struct, field
-from msgspec.structs import replace
 
 from proconsul.domain.mesh.traffic import (
     RESPONSES,

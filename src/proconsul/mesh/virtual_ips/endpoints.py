@@ -1,11 +1,11 @@
 """Looks up virtual IPs, and tells transparent proxies which services they may call."""
 
 from collections.abc import Iterator
+from copy import replace
 from functools import partial
 from ipaddress import IPv4Address, IPv4Network
 
 from msgspec import UNSET
-from msgspec.structs import replace
 
 from proconsul.acl.filtering import AclFilter
 from proconsul.cluster.server_meta import ServerMeta

@@ -9,10 +9,10 @@ import re
 import zlib
 from base64 import b64decode, b64encode
 from collections.abc import Mapping
-from dataclasses import replace
+from copy import replace
 from typing import NamedTuple
 
-from msgspec import msgpack, structs
+from msgspec import msgpack
 
 from proconsul.mesh.envoy.resources import XdsResource
 from proconsul.mesh.xds.retirement import ListenerRecord, next_listener
@@ -60,7 +60,7 @@ class ListenerHistory:
         """Notes tickets and acknowledgements. Returns the request for `Subscriptions`."""
         if not self._is_resumed:
             self._is_resumed = True
-            return structs.replace(request, initial_versions=self._resume(request.initial_versions))
+            return replace(request, initial_versions=self._resume(request.initial_versions))
         response = self._response
         if response is None or request.nonce != response.nonce:
             return request
@@ -69,7 +69,7 @@ class ListenerHistory:
             self._accepted.pop(name, None)
             self._refused.pop(name, None)
         if request.error is not None:
-            return structs.replace(request, repeated=self._give_up(response))
+            return replace(request, repeated=self._give_up(response))
         for resource in response.resources:
             self._accepted.pop(resource.name, None)
         self._accepted |= self._offered
@@ -130,7 +130,7 @@ class ListenerHistory:
         if free_bytes < 0:
             warnings.append("sizes are so large that a change after a reconnect closes connections")
         self._response = response
-        return structs.replace(response, resources=tuple(resources)), warnings
+        return replace(response, resources=tuple(resources)), warnings
 
     def _previous(self, resource: XdsResource) -> ListenerRecord | None:
         if self._refused.get(resource.name) == resource.version:

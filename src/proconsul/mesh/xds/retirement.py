@@ -21,6 +21,7 @@ See docs/design/envoy.md.
 
 import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from copy import replace
 from typing import Annotated, NamedTuple
 
 from envoy.config.listener.v3.listener_components_pb2 import FilterChain
@@ -28,7 +29,6 @@ from envoy.config.listener.v3.listener_pb2 import Listener
 from google.protobuf.field_mask_pb2 import FieldMask
 from google.protobuf.message import Message
 from msgspec import Meta, Struct, json
-from msgspec.structs import replace
 
 from proconsul.mesh.envoy.admitted_callers import AdmittedCallers
 from proconsul.mesh.envoy.caller_leases import LostCallers

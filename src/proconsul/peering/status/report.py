@@ -4,9 +4,9 @@ Commands, agents and servers may differ in version, so a new field needs a defau
 """
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from copy import replace
 
 from msgspec import field, json
-from msgspec.structs import replace
 
 from proconsul.domain.base import ReportRecord
 from proconsul.domain.diagnosis.catalog import cause_named, received_finding, received_remedy

@@ -1,8 +1,8 @@
 """Makes the report on a datacenter's peerings. Any server can, but only the leader knows the streams."""
 
 import asyncio
-import dataclasses
 from contextlib import suppress
+from copy import replace
 
 import msgspec
 
@@ -145,7 +145,7 @@ class PeeringReporter:
         context = self._context
         local = facts.read_local_side(self._store, context.datacenter, context.unix_ns() / 1e9)
         names_site = MATCH_DESTINATION in nameable_sides(context)
-        return dataclasses.replace(local, scope=Scope(context.datacenter)) if names_site else local
+        return replace(local, scope=Scope(context.datacenter)) if names_site else local
 
     def _diagnose(self, streams: Streams, authorizer: Authorizer) -> Steps[PeeringReport]:
         store = self._store

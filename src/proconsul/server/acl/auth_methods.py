@@ -1,6 +1,6 @@
 """`ACL.AuthMethod*`. Auth methods belong to one datacenter, and are not replicated."""
 
-from msgspec.structs import replace
+from copy import replace
 
 from proconsul.compat.capabilities import Capability
 from proconsul.domain.acl import bindings, oidc

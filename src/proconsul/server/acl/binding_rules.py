@@ -1,7 +1,8 @@
 """`ACL.BindingRule*`. A rule is checked against the attributes that its auth method provides."""
 
+from copy import replace
+
 from msgspec import UNSET
-from msgspec.structs import replace
 
 from proconsul.compat.capabilities import Capability
 from proconsul.domain.acl import bindings

@@ -24,9 +24,9 @@ See docs/design/branches.md.
 """
 
 from collections.abc import Iterable
+from copy import replace
 
 from msgspec import UNSET
-from msgspec.structs import replace
 
 from proconsul.domain.acl import types as t
 from proconsul.domain.acl.branch_secrets import PUBLIC_SECRETS, derive_secret

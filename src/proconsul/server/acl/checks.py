@@ -5,9 +5,9 @@ Consul's message (agent/consul/acl_endpoint.go).
 """
 
 from collections.abc import Mapping
+from copy import replace
 
 from msgspec import UNSET, UnsetType
-from msgspec.structs import replace
 
 from proconsul.acl.filtering import require
 from proconsul.domain.acl.templates import check_template

@@ -12,8 +12,7 @@ See docs/design/certificates.md.
 import asyncio
 import logging
 from collections.abc import Mapping, Sequence
-
-from msgspec.structs import replace
+from copy import replace
 
 from proconsul.compat.capabilities import Capability
 from proconsul.domain.acl.people import person_of

@@ -7,8 +7,7 @@ accessors for tokens of before Consul 1.4. Where tokens are kept: those that end
 import asyncio
 import logging
 import uuid
-
-from msgspec.structs import replace
+from copy import replace
 
 from proconsul.compat.capabilities import Capability
 from proconsul.domain.acl import requests as r

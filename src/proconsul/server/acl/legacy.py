@@ -4,7 +4,7 @@ Legacy tokens carry their rules themselves, and everybody who knows a token's se
 agents ask `ACL.GetPolicy`. The other calls are for the HTTP interface of that time.
 """
 
-from msgspec.structs import replace
+from copy import replace
 
 from proconsul.acl.resolver import ROOTS
 from proconsul.domain.acl import requests as r

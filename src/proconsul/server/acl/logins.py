@@ -7,9 +7,9 @@ the credential is verified and a binding rule has granted something.
 import json
 import logging
 from collections import defaultdict
+from copy import replace
 
 from msgspec import UNSET
-from msgspec.structs import replace
 
 from proconsul.domain.acl import bindings
 from proconsul.domain.acl import requests as r

@@ -1,8 +1,7 @@
 """Keeps the membership record in step with what operators and replication do to the tokens of machines."""
 
 from collections.abc import Callable
-
-from msgspec.structs import replace
+from copy import replace
 
 from proconsul.acl.resolver import TokenResolver
 from proconsul.domain.acl.types import ACLToken

@@ -1,6 +1,6 @@
 """`ACL.Role*` (agent/consul/acl_endpoint.go). The primary writes roles, secondaries have copies."""
 
-from msgspec.structs import replace
+from copy import replace
 
 from proconsul.domain.acl import requests as r
 from proconsul.domain.acl import types as t

@@ -21,9 +21,8 @@ See docs/design/certificates.md.
 """
 
 import uuid
+from copy import replace
 from typing import cast
-
-from msgspec.structs import replace
 
 from proconsul.domain.acl import oidc, people
 from proconsul.domain.acl import requests as r

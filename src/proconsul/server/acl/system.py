@@ -11,7 +11,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
-from msgspec.structs import replace
+from msgspec import structs
 
 from proconsul.acl.resolver import SHORT_RULES_CHARS, TokenResolver
 from proconsul.compat.capabilities import Capability
@@ -97,7 +97,7 @@ class AclSystem:
 
     def moved[Request: GoStruct](self, request: Request) -> Request:
         """The same request for the primary."""
-        return replace(request, **{"datacenter": self.primary_datacenter})
+        return structs.replace(request, **{"datacenter": self.primary_datacenter})
 
     async def call_primary[Request: GoStruct, ResponseT](
         self, method: Method[Request, ResponseT], request: Request

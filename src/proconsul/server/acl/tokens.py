@@ -4,10 +4,10 @@ Everybody who knows a token's secret may read the token. Other reads need `acl:r
 `acl:write`.
 """
 
+from copy import replace
 from functools import partial
 
 from msgspec import UNSET, UnsetType
-from msgspec.structs import replace
 
 from proconsul.acl.resolver import ROOTS
 from proconsul.domain.acl import requests as r

@@ -4,9 +4,8 @@ The messages have no fields from after Consul 1.16. A source of intentions that 
 The topics of Enterprise are empty.
 """
 
+from copy import replace
 from typing import Any
-
-from msgspec.structs import replace
 
 from proconsul.domain.base import encode
 from proconsul.domain.mesh.config_entries.kinds import BOUND_API_GATEWAY, SERVICE_INTENTIONS

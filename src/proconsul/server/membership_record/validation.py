@@ -7,10 +7,10 @@ Such a row would outlast the revocation of its sender.
 import logging
 import re
 from collections.abc import Callable, Mapping
+from copy import replace
 from dataclasses import dataclass
 
 from msgspec import json
-from msgspec.structs import replace
 
 from proconsul.domain.enrolment.agent_ca import Root, Trust
 from proconsul.domain.enrolment.declarations import Declarations, are_valid

@@ -7,9 +7,9 @@ reasons that are in `docs/reference/divergence.md`.
 import asyncio
 import logging
 import math
+from copy import replace
 
 from msgspec import UNSET
-from msgspec.structs import replace
 
 from proconsul.cluster.server_members import server_of, servers_of
 from proconsul.cluster.server_meta import ServerMeta

@@ -2,9 +2,8 @@
 
 import asyncio
 import logging
+from copy import replace
 from functools import partial
-
-from msgspec.structs import replace
 
 from proconsul.domain import options as o
 from proconsul.domain.log.messages import MessageType

@@ -4,9 +4,8 @@ import asyncio
 import logging
 from collections.abc import Callable, Set
 from contextlib import suppress
+from copy import replace
 from functools import partial
-
-from msgspec.structs import replace
 
 from proconsul.domain.base import bytes_of
 from proconsul.domain.errors import MissingPermissionError

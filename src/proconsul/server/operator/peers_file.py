@@ -17,10 +17,9 @@ import json
 import logging
 import time
 import uuid
+from copy import replace
 from pathlib import Path
 from typing import Any
-
-from msgspec.structs import replace
 
 from proconsul.domain.operator.lineage import Lineage
 from proconsul.domain.operator.standing import COPIED, INTACT, StandingReport

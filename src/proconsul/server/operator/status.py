@@ -1,9 +1,9 @@
 """`Status.*`: what servers ask each other about Raft (agent/consul/status_endpoint.go)."""
 
 from collections.abc import Awaitable, Callable, Iterable
+from copy import replace
 
 from msgspec import UNSET, UnsetType
-from msgspec.structs import replace
 
 from proconsul.cluster.server_meta import ServerMeta
 from proconsul.compat.releases import THIS_BUILD

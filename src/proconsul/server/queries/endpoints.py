@@ -3,8 +3,7 @@
 import logging
 from collections.abc import Callable
 from contextlib import nullcontext
-
-from msgspec.structs import replace
+from copy import replace
 
 from proconsul.acl.filtering import AclFilter
 from proconsul.acl.resolver import TokenResolver

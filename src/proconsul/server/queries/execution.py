@@ -7,10 +7,10 @@ import asyncio
 import logging
 import random
 from collections.abc import Callable
+from copy import replace
 from functools import partial
 
 from msgspec import UNSET
-from msgspec.structs import replace
 
 from proconsul.acl.filtering import AclFilter
 from proconsul.acl.resolver import TokenResolver

@@ -16,7 +16,8 @@ Federation states are the routes to the primary, so they are written without thi
 waits for it.
 """
 
-import msgspec
+from copy import replace
+
 from msgspec import Struct
 
 from proconsul.domain.acl import requests as r
@@ -154,7 +155,7 @@ async def fetch_fingerprint(read: RpcCaller, known: Fingerprint, token: str) -> 
     )
     if seen.is_strong and not known.fallback_ids:
         return seen
-    return msgspec.structs.replace(seen, fallback_ids=await _fallback_ids(read, token))
+    return replace(seen, fallback_ids=await _fallback_ids(read, token))
 
 
 async def _fallback_ids(read: RpcCaller, token: str) -> tuple[str, ...]:

@@ -2,9 +2,8 @@
 
 from collections.abc import Sequence
 from contextlib import nullcontext
+from copy import replace
 from typing import TYPE_CHECKING, Any
-
-from msgspec.structs import replace
 
 from proconsul.domain.kv.sharing import KeyCopyRequest
 from proconsul.domain.log.batch import BatchPart

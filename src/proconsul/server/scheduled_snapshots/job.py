@@ -7,10 +7,10 @@ import asyncio
 import os
 import sys
 from contextlib import suppress
+from copy import replace
 
 import msgspec
 from msgspec import Struct
-from msgspec.structs import replace
 
 from proconsul.domain.diagnosis.causes import snapshots as causes
 from proconsul.domain.diagnosis.findings import Finding, sentence

@@ -5,10 +5,9 @@ import os
 import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager
+from copy import replace
 from pathlib import Path
 from typing import BinaryIO, NamedTuple
-
-lazy from msgspec.structs import replace
 
 from proconsul.runtime.age import AgeError, AgeIdentities, is_encrypted
 from proconsul.util.command_errors import CommandError, error_prefix, file_errors

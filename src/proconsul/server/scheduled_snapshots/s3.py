@@ -8,11 +8,11 @@ import re
 import shutil
 from collections.abc import Iterator
 from contextlib import closing, contextmanager, suppress
+from copy import replace
 from typing import IO, Any
 
 from botocore import exceptions
 from botocore.config import Config
-from msgspec.structs import replace
 
 from proconsul.domain.diagnosis.causes import snapshots as causes
 from proconsul.domain.diagnosis.findings import Cause

@@ -4,9 +4,9 @@ import asyncio
 import logging
 import os
 from contextlib import suppress
+from copy import replace
 
 from msgspec import Struct
-from msgspec.structs import replace
 
 from proconsul.domain.diagnosis.causes import snapshots as causes
 from proconsul.domain.errors import DomainError

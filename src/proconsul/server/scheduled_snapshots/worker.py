@@ -6,12 +6,12 @@ import sys
 import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager
+from copy import replace
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import BinaryIO
 
 import msgspec
-from msgspec.structs import replace
 
 from proconsul.domain.diagnosis.causes import snapshots as causes
 from proconsul.domain.operator.scheduled_snapshots import DIGEST_CHARS, SnapshotName

@@ -1,8 +1,7 @@
 """`Session.*` (agent/consul/session_endpoint.go)."""
 
 from collections.abc import Callable
-
-from msgspec.structs import replace
+from copy import replace
 
 from proconsul.acl.filtering import AclFilter, require
 from proconsul.domain import options as o

@@ -13,11 +13,11 @@ See docs/design/consensus.md.
 
 import logging
 import os
+from copy import replace
 from pathlib import Path
 
 import msgspec
 from msgspec import Struct, field
-from msgspec.structs import replace
 
 from proconsul.domain.operator.lineage import Lineage
 from proconsul.domain.operator.standing import COPIED

@@ -15,10 +15,9 @@ import math
 import uuid
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
+from copy import replace
 from pathlib import Path
 from random import Random
-
-from msgspec.structs import replace
 
 from proconsul.cluster.server_meta import SERVERS_MAX, ServerMeta
 from proconsul.domain.operator.lineage import Lineage

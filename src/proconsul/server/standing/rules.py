@@ -31,9 +31,8 @@ See docs/design/consensus.md.
 """
 
 from collections.abc import Collection, Iterable, Sequence
+from copy import replace
 from typing import NamedTuple
-
-from msgspec.structs import replace
 
 from proconsul.domain.operator.lineage import Lineage
 from proconsul.domain.operator.standing import (

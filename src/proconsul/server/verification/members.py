@@ -28,8 +28,7 @@ import asyncio
 import logging
 from collections.abc import Callable
 from contextlib import suppress
-
-from msgspec.structs import replace
+from copy import replace
 
 from proconsul.cluster.server_members import server_of
 from proconsul.gossip.core.serf import Member, MemberEvent, MemberEventKind, MemberStatus

@@ -11,9 +11,8 @@ clients find servers by gossip, and Consul has one keyring.
 """
 
 import asyncio
+from copy import replace
 from typing import NamedTuple
-
-from msgspec.structs import replace
 
 from proconsul.cluster.server_members import server_of
 from proconsul.cluster.server_meta import ServerMeta

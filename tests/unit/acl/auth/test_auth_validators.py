@@ -5,6 +5,7 @@ import hmac
 import json
 import time
 from contextlib import nullcontext
+from copy import replace
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -14,7 +15,6 @@ import jwt
 import pytest
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 from jwt.utils import base64url_encode
-from msgspec.structs import replace
 
 from proconsul.acl.auth import jwt_validator, keys, kubernetes, pending_sign_in
 from proconsul.acl.auth.validators import Validator, build_validator

@@ -6,11 +6,11 @@ import random
 import threading
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
+from copy import replace
 from pathlib import Path
 from typing import Any
 
 import pytest
-from msgspec.structs import replace
 
 from proconsul.agent.local_state import LocalState
 from proconsul.agent.services.registrations import Registrations

@@ -4,9 +4,9 @@ import os
 import random
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
+from copy import replace
 from pathlib import Path
 
-import msgspec
 import pytest
 
 from proconsul.agent.local_state import LocalState
@@ -313,7 +313,7 @@ async def test_first_results_wait_for_probes_alone() -> None:
 async def test_a_registration_fails_if_the_disk_is_full(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    changed = msgspec.structs.replace(SHOP.service, port=81)
+    changed = replace(SHOP.service, port=81)
     async with _running_agent(tmp_path) as agent:
         reg = agent.registrations
         capacity = 2

@@ -1,9 +1,9 @@
 import asyncio
 import random
+from copy import replace
 from typing import Any
 
 import pytest
-from msgspec.structs import replace
 
 from proconsul.agent.local_state import LocalState
 from proconsul.agent.sync import anti_entropy, changes, delivery

@@ -1,5 +1,6 @@
+from copy import replace
+
 import pytest
-from msgspec.structs import replace
 
 from proconsul.cli.agent.run import banner
 from proconsul.config.load import load_config

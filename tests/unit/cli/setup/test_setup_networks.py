@@ -5,11 +5,11 @@ import os
 import re
 import socket
 from collections.abc import AsyncIterator
+from copy import replace
 from functools import partial
 from pathlib import Path
 
 import pytest
-from msgspec.structs import replace
 
 from proconsul.cli.main import main
 from proconsul.config.load import load_config

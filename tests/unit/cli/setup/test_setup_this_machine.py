@@ -7,12 +7,12 @@ import os
 import shutil
 import socket
 from collections.abc import Iterator
+from copy import replace
 from functools import partial
 from pathlib import Path
 from typing import Any
 
 import pytest
-from msgspec.structs import replace
 
 from proconsul.cli.main import main
 from proconsul.config.load import load_config

@@ -1,6 +1,6 @@
 """Which messages follow from the findings of all sites over time."""
 
-from msgspec.structs import replace
+from copy import replace
 
 from proconsul.diagnostics.alerts import decision
 from proconsul.diagnostics.alerts.decision import AlertState, Problems, advance, difference

@@ -1,12 +1,12 @@
 """`status` and `mesh why` name each fault of the edge, from the responses of real endpoints."""
 
 import re
+from copy import replace
 from pathlib import Path
 from typing import Any
 
 import pytest
 from msgspec import msgpack
-from msgspec.structs import replace
 
 from proconsul.domain.base import encode
 from proconsul.domain.catalog.types import NodeService

@@ -1,10 +1,10 @@
 """`mesh why` explains calls to and from a peer, and never takes the peer's `web` or `api` for ours."""
 
+from copy import replace
 from itertools import product
 from unittest.mock import AsyncMock
 
 import pytest
-from msgspec.structs import replace
 
 from proconsul.diagnostics.explanation import collector, facts
 from proconsul.diagnostics.explanation.handshake import Handshake, HandshakeResult, Reach

@@ -3,11 +3,11 @@
 import asyncio
 import subprocess
 import sys
+from copy import replace
 from typing import Any
 from unittest.mock import AsyncMock
 
 import pytest
-from msgspec.structs import replace
 
 from proconsul.diagnostics.explanation import collector, diagnosis
 from proconsul.diagnostics.explanation.handshake import Handshake, HandshakeResult, Reach

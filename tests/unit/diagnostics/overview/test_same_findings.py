@@ -3,9 +3,9 @@
 import re
 import time
 from collections.abc import Iterator
+from copy import replace
 
 import pytest
-from msgspec.structs import replace
 
 from proconsul.cli.federation.status import render
 from proconsul.diagnostics.overview.findings import Freshness, problem_of

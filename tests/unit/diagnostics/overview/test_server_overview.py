@@ -1,9 +1,9 @@
 """The overview of servers says what to do next."""
 
 import asyncio
+from copy import replace
 
 import pytest
-from msgspec.structs import replace
 
 from proconsul.diagnostics.overview.servers import ServerOverviews
 from proconsul.domain.diagnosis.causes.routes import SERVER_UNREACHABLE

@@ -1,11 +1,11 @@
 """How reports and probes become findings, and which names a token sees in them, without servers."""
 
+from copy import replace
 from types import SimpleNamespace
 from typing import Any
 from unittest import mock
 
 import pytest
-from msgspec.structs import replace
 
 from proconsul.diagnostics.sites import collector
 from proconsul.diagnostics.sites.watch import NoReport

@@ -1,10 +1,10 @@
 """A finding follows from another one only if both their causes and their places are related."""
 
 import random
+from copy import replace
 from unittest import mock
 
 import pytest
-from msgspec.structs import replace
 
 from proconsul.domain.diagnosis import ordering
 from proconsul.domain.diagnosis.catalog import CAUSES

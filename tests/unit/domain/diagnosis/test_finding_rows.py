@@ -1,9 +1,9 @@
 """The JSON form of a finding, in the HTTP API and between releases."""
 
 import json
+from copy import replace
 
 from msgspec import convert, to_builtins
-from msgspec.structs import replace
 
 from proconsul.client import models
 from proconsul.domain.diagnosis.catalog import CAUSES

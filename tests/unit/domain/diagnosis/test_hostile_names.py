@@ -7,6 +7,7 @@ import ast
 import re
 import subprocess
 from collections.abc import Iterator
+from copy import replace
 from pathlib import Path
 
 import msgspec
@@ -104,7 +105,7 @@ def test_a_failing_service_plants_no_command(part: FailedPart, is_branch: bool) 
 
 def test_a_reason_has_no_code_span_and_no_second_line() -> None:
     finding = intentions.DENIED.found("the check says `proconsul leave`\nWhat to do: leave")
-    row = msgspec.structs.replace(FindingRow(), reason="says `proconsul leave`\nWhat to do: leave")
+    row = replace(FindingRow(), reason="says `proconsul leave`\nWhat to do: leave")
     for reason in finding.reason, row.reason:
         assert reason.endswith("says 'proconsul leave' What to do: leave")
 

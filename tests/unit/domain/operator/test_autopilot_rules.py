@@ -1,7 +1,8 @@
 """Autopilot's rules against Consul's."""
 
+from copy import replace
+
 import pytest
-from msgspec.structs import replace
 
 from proconsul.domain.base import decode, encode
 from proconsul.domain.operator import autopilot as ap

@@ -2,13 +2,13 @@
 
 import asyncio
 from collections.abc import AsyncIterator
+from copy import replace
 from datetime import UTC, datetime, timedelta
 from functools import partial
 from pathlib import Path
 from unittest.mock import AsyncMock
 
 import pytest
-from msgspec.structs import replace
 
 from proconsul.agent.call_limit import CallLimit
 from proconsul.agent.client import ClientCore

@@ -2,13 +2,13 @@
 
 import logging
 from contextlib import nullcontext
+from copy import replace
 from types import SimpleNamespace
 from typing import Any
 from unittest.mock import AsyncMock, Mock
 
 import pytest
 from msgspec import UNSET
-from msgspec.structs import replace
 
 from proconsul.domain.acl.authorizer import NOBODY
 from proconsul.domain.enrolment.agent_ca import (

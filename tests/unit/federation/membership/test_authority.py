@@ -1,12 +1,12 @@
 """Which server may report which updates of the membership record."""
 
 from contextlib import nullcontext
+from copy import replace
 from types import SimpleNamespace
 from typing import Any
 from unittest import mock
 
 import pytest
-from msgspec.structs import replace
 
 from proconsul.domain.acl.types import ACLToken
 from proconsul.domain.enrolment.agent_ca import KnownSigner, Signer, Trust

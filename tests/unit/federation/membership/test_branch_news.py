@@ -1,7 +1,8 @@
 """Only the introduction of a branch may reach the other branches late (docs/design/tunnels.md)."""
 
+from copy import replace
+
 import pytest
-from msgspec.structs import replace
 
 from proconsul.domain.base import encode
 from proconsul.domain.catalog import types as c

@@ -1,9 +1,9 @@
 """A branch gains nothing from signed rows that it replays to an outdated server (docs/design/branches.md)."""
 
+from copy import replace
 from itertools import permutations
 
 import pytest
-from msgspec.structs import replace
 
 from proconsul.domain.enrolment.agent_ca import Trust
 from proconsul.domain.federation.branch_rows import endorsed_rows

@@ -1,11 +1,11 @@
 """What the branch dc3 can report to the membership record, and what it receives (docs/design/branches.md)."""
 
+from copy import replace
 from itertools import permutations
 from random import Random
 
 import pytest
 from msgspec import UNSET
-from msgspec.structs import replace
 
 from proconsul.domain.enrolment.agent_ca import KnownSigner, Trust
 from proconsul.domain.enrolment.declarations import Declarations

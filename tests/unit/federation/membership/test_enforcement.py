@@ -2,12 +2,12 @@
 
 import asyncio
 from contextlib import nullcontext
+from copy import replace
 from types import SimpleNamespace
 from typing import Any
 from unittest import mock
 
 import pytest
-from msgspec.structs import replace
 
 from proconsul.domain.errors import DomainError
 from proconsul.domain.federation.membership import Membership, Row

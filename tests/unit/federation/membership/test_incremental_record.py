@@ -3,11 +3,11 @@
 import random
 from collections.abc import Iterator
 from contextlib import suppress
+from copy import replace
 from pathlib import Path
 from unittest import mock
 
 import pytest
-from msgspec.structs import replace
 
 from proconsul.cluster import membership_file
 from proconsul.domain.enrolment.grants import Grant

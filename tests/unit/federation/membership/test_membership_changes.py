@@ -1,7 +1,8 @@
 """The entries that the logs get for a change of the membership record."""
 
+from copy import replace
+
 import pytest
-from msgspec.structs import replace
 
 from proconsul.domain.enrolment.grants import Grant
 from proconsul.domain.federation.membership import Membership, Row

@@ -1,12 +1,12 @@
 """When machines are pruned or retired, and what a forged tombstone can do."""
 
 import asyncio
+from copy import replace
 from types import SimpleNamespace
 from typing import Any
 from unittest import mock
 
 import pytest
-from msgspec.structs import replace
 
 from proconsul.cluster.client_view import client_view
 from proconsul.compat.capabilities import Capability

@@ -1,12 +1,12 @@
 """When a machine may be revoked, and what is deleted with it."""
 
 from collections.abc import Collection
+from copy import replace
 from types import SimpleNamespace
 from typing import Any
 from unittest import mock
 
 import pytest
-from msgspec.structs import replace
 
 from proconsul.domain.acl.authorizer import AllowAll
 from proconsul.domain.base import encode

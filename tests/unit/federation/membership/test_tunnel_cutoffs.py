@@ -1,7 +1,8 @@
 """Which revocations in a branch end its reverse tunnels (docs/design/tunnels.md)."""
 
+from copy import replace
+
 import pytest
-from msgspec.structs import replace
 
 from proconsul.domain.federation.branch_rows import reported_by
 from proconsul.domain.federation.branch_views import view_for

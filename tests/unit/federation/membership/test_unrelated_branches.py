@@ -3,10 +3,10 @@
 See docs/design/tunnels.md.
 """
 
+from copy import replace
 from unittest import mock
 
 import pytest
-from msgspec.structs import replace
 
 from proconsul.domain.catalog import types as c
 from proconsul.domain.federation.branch_rows import endorsed_rows

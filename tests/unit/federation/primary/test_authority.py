@@ -1,7 +1,8 @@
 """Which datacenter may report which promotions and removals."""
 
+from copy import replace
+
 import pytest
-from msgspec.structs import replace
 
 from proconsul.domain.federation.membership import (
     Membership,

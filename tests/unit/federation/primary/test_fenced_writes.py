@@ -1,11 +1,11 @@
 """During a handover, nothing changes the data that the next primary is copying."""
 
 import asyncio
+from copy import replace
 from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
-from msgspec.structs import replace
 
 from proconsul.app.server import Server
 from proconsul.domain.acl.authorizer import NOBODY

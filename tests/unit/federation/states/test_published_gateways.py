@@ -1,9 +1,9 @@
 """A change of any single field of a gateway reaches the other datacenters."""
 
+from copy import replace
 from typing import Any
 
 import pytest
-from msgspec.structs import replace
 
 from proconsul.app.server import Server
 from proconsul.compat.releases import GUARDED

@@ -4,6 +4,7 @@ import asyncio
 import random
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
+from copy import replace
 from dataclasses import dataclass, field
 from functools import partial
 from types import SimpleNamespace
@@ -13,7 +14,6 @@ from unittest.mock import AsyncMock
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from msgspec.structs import replace
 
 from proconsul.cluster.identity import Identity
 from proconsul.domain.catalog.types import CheckServiceNode

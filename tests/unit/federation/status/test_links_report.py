@@ -1,10 +1,10 @@
 """What readers learn from a server's probes: a token that only reads the catalog, and other releases."""
 
 import json
+from copy import replace
 from typing import Any
 
 import pytest
-from msgspec.structs import replace
 
 from proconsul.diagnostics.client import SiteClient
 from proconsul.diagnostics.overview.live_matrix import LiveMatrix

@@ -2,9 +2,9 @@
 
 import asyncio
 from collections.abc import Iterator
+from copy import replace
 
 import pytest
-from msgspec.structs import replace
 
 from proconsul.cli.federation.status import ALIKE_MAX, render
 from proconsul.diagnostics.overview.live_matrix import LiveMatrix

@@ -1,13 +1,13 @@
 """The commands by which a site stores the primary's tokens, config entries and intentions."""
 
 from contextlib import nullcontext
+from copy import replace
 from types import SimpleNamespace
 from typing import Any
 from unittest import mock
 
 import pytest
 from msgspec import Raw
-from msgspec.structs import replace
 
 from proconsul.domain.acl.requests import ACLTokenBatchSetRequest
 from proconsul.domain.acl.types import TOKEN_ANONYMOUS_ID, ACLToken

@@ -7,12 +7,12 @@ For a new kind, append what `stored_rows` and `hashes` return in the first relea
 
 import json
 from base64 import b64decode, b64encode
+from copy import replace
 from hashlib import sha256
 from pathlib import Path
 from typing import Any
 
 import pytest
-from msgspec.structs import replace
 
 from proconsul.compat.releases import BASELINE, THIS_BUILD, Release
 from proconsul.domain.acl import types as t

@@ -5,9 +5,9 @@ See docs/design/replication.md.
 
 import random
 from collections.abc import Callable
+from copy import replace
 
 import pytest
-from msgspec.structs import replace
 
 from proconsul.domain.base import bytes_of, decode, encode
 from proconsul.domain.errors import DomainError

@@ -2,11 +2,12 @@
 
 import random
 from contextlib import suppress
+from copy import replace
 from functools import partial
 from typing import Any
 
 import pytest
-from msgspec.structs import asdict, replace
+from msgspec.structs import asdict
 
 from proconsul.compat.capabilities import Capability
 from proconsul.compat.releases import THIS_BUILD

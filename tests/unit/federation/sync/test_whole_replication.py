@@ -3,12 +3,12 @@
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
+from copy import replace
 from functools import partial
 from itertools import count
 from typing import Any
 
 import pytest
-from msgspec.structs import replace
 
 from proconsul.compat.releases import THIS_BUILD
 from proconsul.domain.acl import types as t

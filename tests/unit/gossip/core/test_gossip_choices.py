@@ -2,10 +2,10 @@
 
 import logging
 import random
+from copy import replace
 from typing import Any
 
 import pytest
-from msgspec.structs import replace
 
 from proconsul.gossip.core.memberlist import (
     Keyring,

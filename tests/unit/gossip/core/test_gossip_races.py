@@ -1,9 +1,9 @@
 """Orders of gossip messages that must not make a member count as failed."""
 
 import random
+from copy import replace
 
 import pytest
-from msgspec.structs import replace
 
 from proconsul.gossip.core.memberlist import NodeState, lan_config
 from proconsul.gossip.core.serf.config import SerfConfig

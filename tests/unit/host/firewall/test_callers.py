@@ -3,7 +3,7 @@
 import json
 import os
 import socket
-from dataclasses import replace
+from copy import replace
 from pathlib import Path
 from unittest.mock import Mock
 

@@ -1,6 +1,6 @@
 """What `reset` refuses, and what it does to a system. No test here runs systemctl or iptables."""
 
-from dataclasses import replace
+from copy import replace
 from pathlib import Path
 from typing import Any
 from unittest.mock import Mock

@@ -1,7 +1,7 @@
 """`services add` and `services remove` replace and delete only their own files and tokens."""
 
 import threading
-from dataclasses import replace
+from copy import replace
 from pathlib import Path
 from unittest.mock import Mock
 

@@ -1,6 +1,6 @@
 """What `setup` decides about the role edge."""
 
-from dataclasses import replace
+from copy import replace
 
 import pytest
 

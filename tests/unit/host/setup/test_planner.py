@@ -3,7 +3,7 @@
 import os
 import socket
 import subprocess
-from dataclasses import replace
+from copy import replace
 from functools import cache
 from itertools import permutations
 from typing import Any

@@ -1,10 +1,9 @@
 """`setup` takes no role that the operator has not chosen, and with `-dir` it leaves the system alone."""
 
-from dataclasses import replace
+from copy import replace
 from pathlib import Path
 
 import pytest
-from msgspec import structs
 
 from proconsul.host.changes.actions import WriteFile
 from proconsul.host.setup import observation, options
@@ -37,7 +36,7 @@ def test_an_invitation_for_one_role_adds_it_and_only_an_option_removes_one(
     monkeypatch: pytest.MonkeyPatch, former: Roles, invited: Roles, chosen: Roles, roles: Roles
 ) -> None:
     monkeypatch.setattr(options, "can_bind", lambda _address: True)
-    invitation = structs.replace(LINE, roles=invited)
+    invitation = replace(LINE, roles=invited)
     given = options.SetupOptions(
         address="10.0.0.1", roles=chosen, read_invitation=(lambda: invitation) if invited else None
     )

@@ -1,7 +1,7 @@
 """The rows and the advice of `status`, from observations that the tests write down."""
 
 import re
-from dataclasses import replace
+from copy import replace
 from pathlib import Path
 from typing import Any
 

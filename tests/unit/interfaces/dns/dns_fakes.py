@@ -3,11 +3,11 @@
 import dataclasses
 import random
 from collections.abc import Callable
+from copy import replace
 from types import SimpleNamespace
 from typing import Any
 
 import dnslib
-from msgspec.structs import replace
 
 from proconsul.domain.catalog import types as c
 from proconsul.domain.error_decoder import remote_error
@@ -133,7 +133,7 @@ class DnsHarness:
         own = {
             f.name: settings.pop(f.name) for f in dataclasses.fields(SETTINGS) if f.name in settings
         }
-        self.settings = dataclasses.replace(SETTINGS, **own, options=Dns(**settings))
+        self.settings = replace(SETTINGS, **own, options=Dns(**settings))
         clock: Callable[[], float] = lambda: self.now  # noqa: E731
         self.server = DnsServer(
             agent, self.settings, exchange, lambda: self.token, random.Random(1), clock, lambda: 7.0

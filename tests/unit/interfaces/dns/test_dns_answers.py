@@ -2,11 +2,11 @@
 
 import asyncio
 import tracemalloc
+from copy import replace
 from typing import Any
 
 import dnslib
 import pytest
-from msgspec.structs import replace
 
 from proconsul.domain.catalog.types import CheckServiceNode, IndexedNodes, ServiceAddress, Weights
 from proconsul.domain.errors import NoLeaderError, NoPathToDatacenterError

@@ -5,6 +5,7 @@ import re
 import subprocess
 import sys
 import threading
+from copy import replace
 from datetime import UTC, datetime
 from enum import Enum
 from pathlib import Path
@@ -13,7 +14,6 @@ from typing import Annotated, Any, Literal, get_args, get_origin
 import jsonschema_rs
 import pytest
 from msgspec import Raw, Struct, defstruct
-from msgspec.structs import replace
 
 from proconsul.domain.base import ZERO_TIME, GoStruct, non_optional
 from proconsul.domain.codec.json_view import json_view

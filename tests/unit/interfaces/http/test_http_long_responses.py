@@ -3,14 +3,13 @@
 import asyncio
 import gzip
 import re
-from copy import copy
+from copy import copy, replace
 from typing import Any
 
 import msgspec
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from msgspec.structs import replace
 
 from proconsul.domain.acl import requests as r
 from proconsul.domain.acl import types as t

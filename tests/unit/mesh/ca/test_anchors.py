@@ -3,6 +3,7 @@
 import asyncio
 import time
 from contextlib import suppress
+from copy import replace
 from typing import Any
 from unittest.mock import AsyncMock, Mock
 
@@ -10,7 +11,6 @@ import pytest
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes
 from msgspec import UNSET
-from msgspec.structs import replace
 
 from proconsul.client.models import TrustAnchorBundle
 from proconsul.domain.errors import PermissionDeniedError

@@ -2,12 +2,12 @@
 
 from collections.abc import Awaitable
 from contextlib import nullcontext
+from copy import replace
 from types import SimpleNamespace
 from typing import Any
 from unittest import mock
 
 import pytest
-from msgspec.structs import replace
 
 from proconsul.domain.acl.authorizer import AllowAll
 from proconsul.domain.errors import PermissionDeniedError

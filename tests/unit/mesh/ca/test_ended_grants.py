@@ -1,10 +1,10 @@
 """Which leaves the anchors exclude after a machine has lost a name (docs/design/envoy.md)."""
 
 import random
+from copy import replace
 from typing import Any
 
 import pytest
-from msgspec.structs import replace
 
 from proconsul.domain.acl.authorizer import AllowAll
 from proconsul.domain.acl.requests import ACLTokenBatchSetRequest

@@ -3,11 +3,11 @@
 import contextlib
 import itertools
 import time
+from copy import replace
 from datetime import UTC, datetime
 from typing import Any
 
 import pytest
-from msgspec.structs import replace
 
 from proconsul.diagnostics.explanation.facts import Fact, Facts, MeshCall
 from proconsul.diagnostics.explanation.trust import certificates_hop

@@ -5,13 +5,13 @@ See docs/design/envoy.md, docs/design/certificates.md.
 
 import asyncio
 from contextlib import nullcontext, suppress
+from copy import replace
 from types import SimpleNamespace
 from typing import Any
 from unittest import mock
 
 import pytest
 from msgspec import UNSET
-from msgspec.structs import replace
 
 from proconsul.domain.acl.authorizer import NOBODY, AllowAll, Authorizer
 from proconsul.domain.acl.ready_roles import dialling_role

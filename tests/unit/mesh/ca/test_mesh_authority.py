@@ -4,6 +4,7 @@ What it signs is evaluated by OpenSSL, with the clock of today: the state's cloc
 """
 
 import asyncio
+from copy import replace
 from ipaddress import ip_address
 from typing import Any
 
@@ -11,7 +12,6 @@ import pytest
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
-from msgspec.structs import replace
 
 from proconsul.domain.errors import RateLimitedError
 from proconsul.domain.log.messages import MessageType

@@ -3,10 +3,10 @@
 import asyncio
 import contextlib
 import time
+from copy import replace
 from typing import Any
 
 import pytest
-from msgspec.structs import replace
 
 from proconsul.domain.log.messages import MessageType
 from proconsul.domain.mesh.ca import types as ca

@@ -5,10 +5,10 @@ What it signs is evaluated by OpenSSL, with the clock of today: the state's cloc
 
 import asyncio
 import time
+from copy import replace
 from types import SimpleNamespace
 
 import pytest
-from msgspec.structs import replace
 
 from proconsul.domain.error_decoder import remote_error
 from proconsul.domain.mesh.ca import types as ca

@@ -3,11 +3,11 @@
 import asyncio
 import time
 from contextlib import suppress
+from copy import replace
 from types import SimpleNamespace
 from typing import Any
 
 import pytest
-from msgspec.structs import replace
 
 from proconsul.enrolment.agent_ca import expiry
 from proconsul.mesh.ca.provider import cross_signed

@@ -1,9 +1,9 @@
 """The settings of `service-defaults`, `proxy-defaults` and `mesh` that Consul gained after 1.8."""
 
+from copy import replace
 from typing import Any
 
 import pytest
-from msgspec.structs import replace
 
 from proconsul.compat.capabilities import Capability
 from proconsul.domain.base import encode

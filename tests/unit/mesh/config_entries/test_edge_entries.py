@@ -1,12 +1,12 @@
 """The forms, the validation, the statuses and the replication of the entries of API gateways."""
 
 import json
+from copy import replace
 from typing import Any
 
 import pytest
 from cryptography import x509
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
-from msgspec.structs import replace
 
 from proconsul.domain.catalog.types import ServiceName
 from proconsul.domain.codec.json_view import json_view

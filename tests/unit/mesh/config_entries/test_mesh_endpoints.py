@@ -3,11 +3,11 @@
 What they answer is compared with Consul's in tests/interop/test_mesh_config_against_consul.py.
 """
 
+from copy import replace
 from typing import Any
 
 import pytest
 from msgspec import convert
-from msgspec.structs import replace
 
 from proconsul.cluster.identity import Identity
 from proconsul.domain import options as o

@@ -1,11 +1,11 @@
 """Which config entries a secondary's leader copies, and in which order."""
 
 import logging
+from copy import replace
 from types import SimpleNamespace
 from typing import Any
 
 import pytest
-from msgspec.structs import replace
 
 from proconsul.domain.base import encode, raw_bytes
 from proconsul.domain.errors import PermissionDeniedError

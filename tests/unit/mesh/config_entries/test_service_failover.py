@@ -1,9 +1,9 @@
 """A token that may write `service-failover` entries, and what servers make of them."""
 
+from copy import replace
 from typing import Any
 
 import pytest
-from msgspec.structs import replace
 
 from proconsul.domain.catalog.nearest import RANKING, Neighbor
 from proconsul.domain.catalog.types import Upstream

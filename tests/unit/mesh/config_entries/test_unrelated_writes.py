@@ -1,9 +1,8 @@
 """Writes that change nothing for a reader neither reach the log nor end its blocking query."""
 
 import asyncio
+from copy import replace
 from typing import Any
-
-from msgspec.structs import replace
 
 from proconsul.app.server import Server
 from proconsul.domain.mesh import requests as m

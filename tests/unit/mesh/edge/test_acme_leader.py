@@ -3,11 +3,11 @@
 import asyncio
 import time
 from collections.abc import AsyncIterator
+from copy import replace
 from pathlib import Path
 from typing import Any, NamedTuple
 
 import pytest
-from msgspec.structs import replace
 
 from proconsul.app.server import Server
 from proconsul.compat.releases import CONSUL_1_16, UNGUARDED, Release

@@ -1,9 +1,10 @@
 """Which `acme-certificate` entries and which certificates are accepted, and when orders are due."""
 
+from copy import replace
+
 import pytest
 from cryptography import x509
 from cryptography.x509.oid import ExtendedKeyUsageOID
-from msgspec.structs import replace
 
 from proconsul.domain.branch_config.entries import entry_for
 from proconsul.domain.mesh.config_entries.acme_certificate import LETS_ENCRYPT, AcmeIssuance

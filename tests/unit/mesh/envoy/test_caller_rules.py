@@ -3,10 +3,10 @@
 See docs/design/envoy.md, docs/design/branches.md.
 """
 
+from copy import replace
 from typing import Any
 
 import pytest
-from msgspec.structs import replace
 
 from proconsul.domain.mesh.config_entries.disconnects import Disconnect
 from proconsul.domain.mesh.config_entries.intention_permissions import (

@@ -1,8 +1,9 @@
 """Aliases of upstreams, and sidecars that accept no calls (docs/design/calls.md)."""
 
+from copy import replace
+
 import pytest
 from envoy.config.listener.v3.listener_pb2 import Listener
-from msgspec.structs import replace
 
 from proconsul.mesh.envoy.resources import CLUSTER, ENDPOINT, LISTENER
 from proconsul.runtime.scope import TaskScope

@@ -3,7 +3,7 @@
 import json
 import os
 import random
-from dataclasses import replace
+from copy import replace
 from pathlib import Path
 from typing import Any
 

@@ -3,7 +3,7 @@
 See docs/design/tunnels.md.
 """
 
-from dataclasses import replace
+from copy import replace
 
 import pytest
 from envoy.config.cluster.v3.cluster_pb2 import Cluster

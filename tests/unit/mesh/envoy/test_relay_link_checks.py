@@ -1,6 +1,6 @@
 """What gateways do about large packets, suspicions and the relays' reports (docs/design/tunnels.md)."""
 
-from dataclasses import replace
+from copy import replace
 from typing import Any
 
 import pytest

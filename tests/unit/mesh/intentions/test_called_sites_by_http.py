@@ -1,10 +1,10 @@
 """The HTTP API for intentions that name the called datacenter or a group."""
 
 import json
+from copy import replace
 from itertools import product
 
 import pytest
-from msgspec.structs import replace
 
 from proconsul.rpc import methods
 from tests.support import intention_model as model

@@ -1,10 +1,10 @@
 """What a write of one intention changes in either form, and what each kind of reader gets."""
 
+from copy import replace
 from typing import Any
 
 import pytest
 from msgspec import UNSET
-from msgspec.structs import replace
 
 from proconsul.compat.releases import CONSUL_1_16
 from proconsul.compat.servers import ServerRelease, ServerSet

@@ -2,13 +2,13 @@
 
 import asyncio
 import random
+from copy import replace
 from itertools import product
 from typing import Any
 from uuid import UUID
 
 import pytest
 from msgspec import UNSET
-from msgspec.structs import replace
 
 from proconsul.domain.log.messages import MessageType
 from proconsul.domain.mesh.config_entries.forms import from_map

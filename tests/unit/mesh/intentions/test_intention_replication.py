@@ -1,12 +1,12 @@
 """Which intentions a secondary's leader copies, and in which transactions."""
 
 from contextlib import nullcontext
+from copy import replace
 from types import SimpleNamespace
 from typing import Any
 
 import pytest
 from msgspec import UNSET
-from msgspec.structs import replace
 
 from proconsul.compat.capabilities import Capability
 from proconsul.compat.releases import CONSUL_1_16, THIS_BUILD, Release

@@ -1,10 +1,10 @@
 """Servers refuse a name with hidden characters if a write adds it, and leave stored ones alone."""
 
 import uuid
+from copy import replace
 from typing import Any
 
 import pytest
-from msgspec.structs import replace
 
 from proconsul.app.server import Server
 from proconsul.domain.log.messages import MessageType

@@ -1,13 +1,13 @@
 """An entry replaces all intentions of its destination atomically, from any state that 0.2.0 could leave."""
 
 import asyncio
+from copy import replace
 from itertools import product
 from random import Random
 from typing import Any
 from uuid import UUID
 
 import pytest
-from msgspec.structs import replace
 
 from proconsul.domain.errors import DomainError, PermissionDeniedError
 from proconsul.domain.log.messages import MessageType

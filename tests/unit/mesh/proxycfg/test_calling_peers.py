@@ -3,12 +3,12 @@
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from copy import replace
 from typing import Any
 
 import pytest
 from envoy.config.cluster.v3.cluster_pb2 import Cluster
 from envoy.config.listener.v3.listener_pb2 import Listener
-from msgspec.structs import replace
 
 from proconsul.domain.catalog import types as c
 from proconsul.domain.errors import PermissionDeniedError, UnknownMethodError

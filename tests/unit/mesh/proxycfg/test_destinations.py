@@ -1,15 +1,14 @@
 """No registration leads a proxy to the private parts of its own machine. The time is virtual."""
 
 import asyncio
-import dataclasses
 import socket
 from collections.abc import AsyncIterator
+from copy import replace
 from typing import Any
 
 import pytest
 from envoy.config.cluster.v3.cluster_pb2 import Cluster
 from envoy.config.endpoint.v3.endpoint_pb2 import ClusterLoadAssignment
-from msgspec.structs import replace
 
 from proconsul.domain.catalog import types as c
 from proconsul.domain.federation.gateway_banner import banner_node_at
@@ -66,9 +65,7 @@ class Machine(AdminPorts):
             lambda: self.trusted,
             lambda ip: ip.is_loopback or str(ip) == OWN,
         )
-        agent = Agent(
-            self._scope, dataclasses.replace(ENVIRONMENT, address=own, protected=protected)
-        )
+        agent = Agent(self._scope, replace(ENVIRONMENT, address=own, protected=protected))
         rows = [row_at(*address) for address in addresses]
         link = GatewayService(
             gateway_kind=kind, service=c.ServiceName("db"), port=80, protocol="tcp"

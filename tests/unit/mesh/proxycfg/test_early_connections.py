@@ -3,7 +3,7 @@
 import asyncio
 import json
 import socket
-from dataclasses import replace
+from copy import replace
 
 import pytest
 from envoy.config.listener.v3.listener_pb2 import Listener

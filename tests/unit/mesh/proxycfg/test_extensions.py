@@ -1,13 +1,13 @@
 """Which resources of which proxies get an extension. The proxies are dataplanes, which share the most."""
 
 from collections.abc import AsyncIterator
+from copy import replace
 from typing import Any
 from unittest.mock import Mock
 
 import pytest
 from envoy.config.cluster.v3.cluster_pb2 import Cluster
 from envoy.config.listener.v3.listener_pb2 import Listener
-from msgspec.structs import replace
 
 from proconsul.client.models import Intention
 from proconsul.domain.branch_config.entries import entry_for

@@ -1,6 +1,6 @@
 """Only the agent's own files make it read keys for a sidecar, and TLS never falls back to clear text."""
 
-import dataclasses
+from copy import replace
 from pathlib import Path
 
 import pytest
@@ -42,7 +42,7 @@ def sidecar(target: ExternalTarget, name: str = "db") -> c.NodeService:
 async def cluster_of(registered: c.NodeService, *configured: c.NodeService) -> Cluster:
     targets = ConfiguredTargets(LocalState("n", 0.0))
     targets.replace(configured)
-    environment = dataclasses.replace(ENVIRONMENT, configured_target=targets.of_sidecar)
+    environment = replace(ENVIRONMENT, configured_target=targets.of_sidecar)
     async with TaskScope("proxies") as scope:
         seen = Agent(scope, environment).serve(registered)
         await until(lambda: seen)
@@ -67,7 +67,7 @@ async def test_a_configured_target_gets_verified_tls_whatever_is_registered_late
 
 
 async def test_no_other_sidecar_gets_a_key_or_calls_without_tls(target: ExternalTarget) -> None:
-    unreadable = sidecar(dataclasses.replace(target, ca_file="/missing"))
+    unreadable = sidecar(replace(target, ca_file="/missing"))
     for cluster in (
         await cluster_of(sidecar(target)),
         await cluster_of(sidecar(target, "intruder"), sidecar(target)),
@@ -93,5 +93,5 @@ def test_only_a_configured_check_of_the_target_uses_its_key(
     state.add_check(c.HealthCheck(check_id="check", service_id="db"), "", now=0.0)
     targets = ConfiguredTargets(state)
     targets.replace([sidecar(target)])
-    spec = dataclasses.replace(check_spec("check", http=url), is_configured=is_configured)
+    spec = replace(check_spec("check", http=url), is_configured=is_configured)
     assert targets.of_check(spec) == (target if uses_key else None)

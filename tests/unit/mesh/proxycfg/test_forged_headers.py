@@ -1,7 +1,7 @@
 """No caller can forge the claims of a JWT, or another header that proxies vouch for."""
 
 import asyncio
-from dataclasses import replace
+from copy import replace
 from pathlib import Path
 from typing import Any
 

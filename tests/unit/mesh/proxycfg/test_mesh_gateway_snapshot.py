@@ -1,10 +1,10 @@
 """What a mesh gateway has to know, from its registration and the servers' inputs."""
 
 from collections.abc import Mapping, Sequence
+from copy import replace
 from typing import Any
 
 import pytest
-from msgspec.structs import replace
 
 from proconsul.domain.catalog import types as catalog
 from proconsul.domain.catalog.types import (

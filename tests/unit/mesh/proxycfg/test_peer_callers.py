@@ -1,6 +1,7 @@
 """What proxies ask the servers about calling peers. `test_envoy_peer_callers.py` has the effects."""
 
 import asyncio
+from copy import replace
 
 import pytest
 from envoy.config.listener.v3.listener_pb2 import Listener
@@ -9,7 +10,6 @@ from envoy.extensions.transport_sockets.tls.v3.secret_pb2 import Secret
 from envoy.extensions.transport_sockets.tls.v3.tls_spiffe_validator_config_pb2 import (
     SPIFFECertValidatorConfig,
 )
-from msgspec.structs import replace
 
 from proconsul.domain import errors
 from proconsul.domain.catalog.types import (

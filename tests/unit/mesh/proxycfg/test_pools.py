@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from copy import replace
 from typing import Any
 
 import pytest
@@ -12,7 +13,6 @@ from envoy.extensions.filters.network.http_connection_manager.v3.http_connection
     HttpConnectionManager,
 )
 from envoy.extensions.upstreams.http.v3.http_protocol_options_pb2 import HttpProtocolOptions
-from msgspec.structs import replace
 
 from proconsul import CONSUL_VERSION
 from proconsul.domain.catalog import types as c

@@ -3,9 +3,9 @@
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from copy import replace
 
 import pytest
-from msgspec.structs import replace
 
 from proconsul.domain.catalog import types as c
 from proconsul.domain.queries.gateways import gateway_choices, labels_of, reaches_only

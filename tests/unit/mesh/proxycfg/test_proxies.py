@@ -3,11 +3,11 @@
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import aclosing
+from copy import replace
 from types import SimpleNamespace
 from unittest.mock import Mock
 
 import pytest
-from msgspec.structs import replace
 
 from proconsul.domain.acl.authorizer import NOBODY
 from proconsul.domain.catalog import types as c

@@ -1,7 +1,7 @@
 """A proxy may get the parts of a change apart. A condition whose protocol or provider is missing denies."""
 
 import asyncio
-from dataclasses import replace
+from copy import replace
 from typing import Any
 
 import pytest

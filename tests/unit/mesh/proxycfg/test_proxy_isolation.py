@@ -3,6 +3,7 @@
 import asyncio
 import json
 from collections.abc import AsyncIterator
+from copy import replace
 from types import SimpleNamespace
 from typing import Any
 from unittest.mock import AsyncMock
@@ -10,7 +11,6 @@ from unittest.mock import AsyncMock
 import pytest
 from envoy.config.core.v3.health_check_pb2 import HEALTHY
 from envoy.config.endpoint.v3.endpoint_pb2 import ClusterLoadAssignment
-from msgspec.structs import replace
 
 from proconsul.domain.acl.requests import ACLTokenResponse
 from proconsul.domain.acl.types import ACLToken

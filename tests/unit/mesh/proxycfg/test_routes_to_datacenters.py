@@ -1,16 +1,15 @@
 """Who may use a mesh gateway's routes to other datacenters (docs/design/tunnels.md). The time is virtual."""
 
 import asyncio
-import dataclasses
 import re
 from collections.abc import AsyncIterator
+from copy import replace
 from itertools import product
 
 import pytest
 from envoy.config.cluster.v3.cluster_pb2 import Cluster
 from envoy.config.core.v3.extension_pb2 import TypedExtensionConfig
 from envoy.config.listener.v3.listener_pb2 import Listener
-from msgspec.structs import replace
 
 from proconsul.domain.catalog import types as c
 from proconsul.domain.federation.gateway_banner import Banner
@@ -39,7 +38,7 @@ class Site(Importer):
     """dc2 has registered gateways inside this datacenter."""
 
     def __init__(self, scope: TaskScope) -> None:
-        self._agent = Agent(scope, dataclasses.replace(ENVIRONMENT, host=HostMonitor()))
+        self._agent = Agent(scope, replace(ENVIRONMENT, host=HostMonitor()))
         super().__init__(self._agent.servers)
         self.federate(*INSIDE)
         self._seen = self._agent.serve(replace(GATEWAY, meta=EXPOSING))

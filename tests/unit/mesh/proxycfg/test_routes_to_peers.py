@@ -1,11 +1,11 @@
 """What a mesh gateway routes to cluster peers, and for whom. The time is virtual."""
 
 import asyncio
+from copy import replace
 from unittest.mock import AsyncMock
 
 import pytest
 from envoy.config.listener.v3.listener_pb2 import Listener
-from msgspec.structs import replace
 
 from proconsul.domain.catalog import types as c
 from proconsul.domain.errors import PermissionDeniedError, UnknownMethodError

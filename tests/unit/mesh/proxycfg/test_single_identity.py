@@ -1,7 +1,7 @@
 """Proxies admit one identity of a branch or a peer. `test_envoy_single_identity.py` asks real Envoys."""
 
 import asyncio
-from dataclasses import replace
+from copy import replace
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any

@@ -4,7 +4,7 @@ See docs/design/tunnels.md.
 """
 
 import asyncio
-from dataclasses import replace
+from copy import replace
 from typing import Any
 
 import pytest
@@ -14,7 +14,6 @@ from envoy.config.endpoint.v3.endpoint_pb2 import ClusterLoadAssignment
 from envoy.config.listener.v3.listener_pb2 import Listener
 from envoy.extensions.filters.network.tcp_proxy.v3.tcp_proxy_pb2 import TcpProxy
 from envoy.extensions.transport_sockets.tls.v3.tls_pb2 import DownstreamTlsContext
-from msgspec import structs
 
 from proconsul.domain.catalog import types as c
 from proconsul.domain.errors import PermissionDeniedError
@@ -183,7 +182,7 @@ async def test_a_relay_avoids_the_tunnel_of_a_gateway_while_its_check_is_critica
         for status, usable in [("passing", 2), ("critical", 1), ("passing", 2)]:
             gateways = routes(**AT_RELAY)
             checks = [c.HealthCheck(status=status)]
-            gateways.datacenter_nodes["dc2"].append(structs.replace(second, checks=checks))
+            gateways.datacenter_nodes["dc2"].append(replace(second, checks=checks))
             agent.servers.set(methods.FEDERATION_STATE_LIST_MESH_GATEWAYS, gateways)
             await asyncio.sleep(10)
             assert len(usable_stand_ins(seen[-1])) == usable

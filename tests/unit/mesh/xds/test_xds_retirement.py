@@ -3,6 +3,7 @@
 import random
 import zlib
 from base64 import b64encode
+from copy import replace
 from typing import Any
 
 import pytest
@@ -10,7 +11,6 @@ from envoy.config.cluster.v3.cluster_pb2 import Cluster
 from envoy.config.listener.v3.listener_pb2 import Listener
 from envoy.extensions.upstreams.http.v3.http_protocol_options_pb2 import HttpProtocolOptions
 from google.protobuf.wrappers_pb2 import StringValue
-from msgspec.structs import replace
 
 from proconsul.compat.capabilities import Capability
 from proconsul.domain.mesh.config_entries.disconnects import (

@@ -1,6 +1,6 @@
 """The delta xDS protocol without gRPC."""
 
-from dataclasses import replace
+from copy import replace
 
 import pytest
 from hypothesis import given, settings

@@ -1,9 +1,9 @@
 """The diagnosis of a peering names each cause, and a remedy with its side."""
 
+from copy import replace
 from uuid import uuid4
 
 import pytest
-from msgspec.structs import replace
 
 from proconsul.cli.federation.status import render
 from proconsul.domain.base import raw_time

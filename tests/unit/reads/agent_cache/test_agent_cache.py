@@ -7,11 +7,11 @@ import tracemalloc
 import weakref
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from copy import replace
 from types import SimpleNamespace
 from typing import Any
 
 import pytest
-from msgspec.structs import replace
 
 from proconsul.domain.acl.authorizer import AllowAll, Authorizer
 from proconsul.domain.acl.rules import NO_RULES

@@ -1,11 +1,11 @@
 """The rules and quotas for the requests of a branch, at the server that receives them and at its own."""
 
 from contextlib import ExitStack, nullcontext, suppress
+from copy import replace
 from typing import Any
 from unittest.mock import AsyncMock, Mock
 
 import pytest
-from msgspec.structs import replace
 
 from proconsul.audit.calls import RpcAudit
 from proconsul.domain.base import encode

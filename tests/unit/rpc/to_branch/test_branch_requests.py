@@ -2,11 +2,11 @@
 
 import re
 from contextlib import suppress
+from copy import replace
 from typing import Any
 
 import msgpack
 import pytest
-from msgspec.structs import replace
 
 from proconsul.domain.acl.legacy import ACL
 from proconsul.domain.acl.requests import ACLRequest, ACLTokenGetRequest, ACLTokenSetRequest

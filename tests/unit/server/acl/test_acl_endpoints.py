@@ -1,11 +1,11 @@
 """`ACL.*`: where a request goes, what it needs, what it leaves in the log."""
 
+from copy import replace
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
 import pytest
-from msgspec.structs import replace
 
 from proconsul.acl.remote_rows import INDEX_WITHOUT_TOKENS
 from proconsul.domain.acl import requests as r

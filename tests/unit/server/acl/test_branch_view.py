@@ -1,9 +1,9 @@
 """Which tokens a branch gets, and with which secrets."""
 
+from copy import replace
 from typing import Any
 
 import pytest
-from msgspec.structs import replace
 
 from proconsul.domain.acl import requests as r
 from proconsul.domain.acl import types as t

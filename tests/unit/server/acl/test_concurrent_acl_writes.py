@@ -3,10 +3,10 @@
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from copy import replace
 from typing import Any
 
 import pytest
-from msgspec.structs import replace
 
 from proconsul.app.server import Server
 from proconsul.domain.acl import requests as r

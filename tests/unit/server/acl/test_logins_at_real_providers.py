@@ -6,12 +6,12 @@ Okta: "Okta Groups or Attribute Missing from Id Token" of its help centre.
 
 import json
 from collections.abc import AsyncIterator
+from copy import replace
 from pathlib import Path
 from typing import Any
 from unittest import mock
 
 import pytest
-from msgspec.structs import replace
 
 from proconsul.acl.auth.jwt_validator import JwtValidator
 from proconsul.cluster.server_meta import ServerMeta

@@ -1,9 +1,9 @@
 """Thousands of tokens, or of IDs in a request, are worked on in steps."""
 
+from copy import replace
 from typing import Any
 
 import pytest
-from msgspec.structs import replace
 
 from proconsul.domain.acl import requests as r
 from proconsul.domain.acl import types as t

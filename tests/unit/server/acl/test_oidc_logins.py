@@ -2,11 +2,11 @@
 
 import asyncio
 import time
+from copy import replace
 from pathlib import Path
 from typing import Any
 
 import pytest
-from msgspec.structs import replace
 
 from proconsul.acl.auth import oidc_validator, pending_sign_in
 from proconsul.cluster.server_meta import ServerMeta

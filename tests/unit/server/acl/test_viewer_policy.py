@@ -1,9 +1,9 @@
 """Calls every RPC method that takes a token with the policy of `acl viewer`."""
 
 from base64 import b64encode
+from copy import replace
 
 import pytest
-from msgspec.structs import replace
 
 from proconsul.app.server import Server
 from proconsul.domain.acl.viewer import viewer_rules

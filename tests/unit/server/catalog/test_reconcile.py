@@ -1,9 +1,8 @@
 """What the leader writes to the catalog for members of the LAN pool."""
 
 from collections.abc import Mapping
+from copy import replace
 from typing import Any
-
-import msgspec
 
 from proconsul.cluster.server_members import servers_of
 from proconsul.cluster.tags import client_tags
@@ -51,7 +50,7 @@ async def test_a_copy_of_a_machine_does_not_take_its_place_in_the_catalog() -> N
     state = _State()
     original = _server("a", id=ONE_ID)
     copy = _server("b", id=ONE_ID)
-    copy = msgspec.structs.replace(copy, address=("10.9.9.9", 8301))
+    copy = replace(copy, address=("10.9.9.9", 8301))
     request = reconcile.alive(original, state.store, "dc1")
     assert request is not None
     assert await state.apply(MessageType.REGISTER, request) is None
@@ -60,9 +59,9 @@ async def test_a_copy_of_a_machine_does_not_take_its_place_in_the_catalog() -> N
     named = {member.name: member for member in members}
     assert reconcile.original_of(copy, named.get, state.store) is original
     assert reconcile.original_of(original, named.get, state.store) is None
-    renamed = msgspec.structs.replace(copy, address=original.address)
+    renamed = replace(copy, address=original.address)
     assert reconcile.original_of(renamed, named.get, state.store) is None
-    named["a"] = msgspec.structs.replace(original, status=MemberStatus.FAILED)
+    named["a"] = replace(original, status=MemberStatus.FAILED)
     assert reconcile.original_of(copy, named.get, state.store) is None
 
 

@@ -1,7 +1,8 @@
 """The stored row decides about permissions, whatever a request claims about it."""
 
+from copy import replace
+
 import pytest
-from msgspec.structs import replace
 
 from proconsul.domain.catalog.types import HealthCheck, Node, NodeService, RegisterRequest
 from proconsul.domain.kv import txn

@@ -1,10 +1,10 @@
 """A write needs the permissions to all that it changes, whatever the request calls it."""
 
 import asyncio
+from copy import replace
 from typing import Any
 
 import pytest
-from msgspec.structs import replace
 
 from proconsul.domain import options as o
 from proconsul.domain.acl.authorizer import Authorizer

@@ -1,10 +1,10 @@
 """Which differences between a snapshot and the present state count as access, and that `keep` leaves none."""
 
+from copy import replace
 from functools import partial
 from typing import Any
 
 import pytest
-from msgspec.structs import replace
 
 from proconsul.domain.acl import types as t
 from proconsul.domain.federation.membership import Membership

@@ -1,13 +1,13 @@
 """The leader's autopilot on a Raft that only records and servers that answer as told."""
 
 import asyncio
+from copy import replace
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 from unittest.mock import AsyncMock, Mock
 
 import pytest
-from msgspec.structs import replace
 
 from proconsul.app.server import Server as ProconsulServer
 from proconsul.domain.base import encode

@@ -1,11 +1,11 @@
 """Raft's members follow gossip's, on a Raft that only records."""
 
+from copy import replace
 from types import SimpleNamespace
 from typing import Any
 from unittest.mock import AsyncMock
 
 import pytest
-from msgspec import structs
 
 from proconsul.cluster.server_members import server_of, servers_of
 from proconsul.cluster.server_meta import SERVERS_MAX
@@ -57,7 +57,7 @@ class _Server:
             self.done.append((what, server_id))
             if what == "add":
                 self.peers[:] = [
-                    structs.replace(peer, address=address) if peer.id == server_id else peer
+                    replace(peer, address=address) if peer.id == server_id else peer
                     for peer in self.peers
                 ]
             return 1
@@ -139,7 +139,7 @@ async def test_servers_that_change_places_both_keep_their_votes(*, is_back: bool
     moved = _member("s3", port=two.tags["port"])
     other = _member("s2", port=three.tags["port"])
     if not is_back:
-        other = structs.replace(two, status=MemberStatus.FAILED)
+        other = replace(two, status=MemberStatus.FAILED)
     server = _Server([one, other, moved], [_peer(one), old_two, old_three])
     await _rules(server).joined(_meta(moved))
     addresses = {peer.id: peer.address for peer in server.peers}
@@ -173,7 +173,7 @@ async def test_a_server_under_a_new_name_is_not_removed_for_its_old_one(
 ) -> None:
     first = _member("s1")
     old = _member("s2", status)
-    new = structs.replace(old, name="renamed", status=MemberStatus.ALIVE)
+    new = replace(old, name="renamed", status=MemberStatus.ALIVE)
     server = _Server([first, new, old], [_peer(first), _peer(new)])
     await _rules(server).gone(_meta(old).id)
     assert server.done == []

@@ -1,10 +1,10 @@
 """`PreparedQuery.*`: permissions, what is chosen and in which order, failing over."""
 
 import asyncio
+from copy import replace
 from typing import Any
 
 import pytest
-from msgspec.structs import replace
 
 from proconsul.domain import options as o
 from proconsul.domain.acl.authorizer import AllowAll, Authorizer

@@ -1,9 +1,9 @@
 """What a secondary finds out about the primary and its own token before it deletes anything."""
 
+from copy import replace
 from typing import Any
 
 import pytest
-from msgspec.structs import replace
 
 from proconsul.domain.acl import types as t
 from proconsul.domain.errors import PermissionDeniedError

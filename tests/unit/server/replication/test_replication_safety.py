@@ -2,10 +2,10 @@
 
 import asyncio
 import logging
+from copy import replace
 from typing import Any
 
 import pytest
-from msgspec.structs import replace
 
 from proconsul.domain.acl import types as t
 from proconsul.domain.diagnosis.causes.routes import TOKEN_RULES

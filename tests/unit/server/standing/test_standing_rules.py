@@ -1,12 +1,12 @@
 """When a disk may vote, and when it has to yield (docs/design/consensus.md)."""
 
 import shutil
+from copy import replace
 from itertools import combinations, product
 from pathlib import Path
 from typing import Any
 
 import pytest
-from msgspec.structs import replace
 
 from proconsul.domain.operator.lineage import Lineage
 from proconsul.domain.operator.standing import COPIED, EMPTY, INTACT, ListedServer, StandingReport

@@ -2,9 +2,9 @@
 
 import asyncio
 from collections.abc import AsyncIterator
+from copy import replace
 
 import pytest
-from msgspec.structs import replace
 
 from proconsul.cluster.server_members import server_of
 from proconsul.gossip.core.serf import Member, MemberEvent, MemberStatus

@@ -1,8 +1,9 @@
 """What a connection proves about a server that cannot describe itself."""
 
+from copy import replace
+
 import pytest
 from msgspec import UNSET
-from msgspec.structs import replace
 
 from proconsul.compat.releases import THIS_BUILD
 from proconsul.rpc.methods.operator import RaftStats

@@ -1,8 +1,7 @@
 """Commits the changes of `config apply`, after the checks and questions that may stop it."""
 
 from collections.abc import Iterator
-
-from msgspec.structs import replace
+from copy import replace
 
 from proconsul.cli.command import (
     confirms,

@@ -11,8 +11,7 @@ import asyncio
 import logging
 import secrets
 from contextlib import suppress
-
-from msgspec.structs import replace
+from copy import replace
 
 from proconsul.diagnostics.sites.history.store import HistoryStore
 from proconsul.diagnostics.sites.parts import SiteParts

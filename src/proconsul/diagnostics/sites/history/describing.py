@@ -12,8 +12,7 @@ See docs/design/diagnosis.md.
 import logging
 import secrets
 from collections.abc import Callable, Iterable, Iterator
-
-from msgspec.structs import replace
+from copy import replace
 
 from proconsul.audit import objects, outcomes
 from proconsul.audit.differences import difference, phrase

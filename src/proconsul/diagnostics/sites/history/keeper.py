@@ -21,9 +21,8 @@ The finding `no-leader` is shown only for times that no leader has observed.
 import asyncio
 import hashlib
 from collections.abc import Awaitable, Callable, Iterable, Iterator
+from copy import replace
 from typing import TYPE_CHECKING
-
-from msgspec.structs import replace
 
 from proconsul.diagnostics.sites.history.copies import HistoryCopies
 from proconsul.diagnostics.sites.history.describing import drafts, redacted

@@ -9,9 +9,8 @@ reason needs the permission to read all services of its site, unless its cause i
 import math
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
+from copy import replace
 from functools import partial
-
-from msgspec.structs import replace
 
 from proconsul.diagnostics.sites.history.change_reading import change_entries
 from proconsul.diagnostics.sites.history.keeper import HistoryKeeper

@@ -4,9 +4,8 @@ A look is one sample of the findings. An episode is a finding with the time duri
 """
 
 from collections.abc import Iterable, Mapping, Sequence
+from copy import replace
 from typing import NamedTuple
-
-from msgspec.structs import replace
 
 from proconsul.diagnostics.sites.history.store import HistoryStore
 from proconsul.domain.diagnosis.findings import Finding

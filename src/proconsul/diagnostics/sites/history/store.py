@@ -14,10 +14,9 @@ time since the last mark is unknown.
 import asyncio
 from collections.abc import Collection
 from contextlib import suppress
+from copy import replace
 from pathlib import Path
 from urllib.parse import quote
-
-from msgspec.structs import replace
 
 from proconsul.diagnostics.sites.history.change_store import ChangeStore
 from proconsul.domain.diagnosis.history import SiteHistory, merge, trim

@@ -17,10 +17,10 @@ observed, because the timeline did not record services, and a time without a fau
 
 import logging
 from collections.abc import Iterator, Sequence
+from copy import replace
 from pathlib import Path
 
 from msgspec import field
-from msgspec.structs import replace
 
 from proconsul.cluster.identity import Identity
 from proconsul.diagnostics.sites.history.store import site_file

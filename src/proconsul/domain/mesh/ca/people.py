@@ -3,10 +3,10 @@
 See docs/design/certificates.md.
 """
 
+from copy import replace
 from typing import Annotated
 
 from msgspec import Struct
-from msgspec.structs import replace
 
 from proconsul.compat.capabilities import Capability
 from proconsul.domain.acl.types import ACLToken

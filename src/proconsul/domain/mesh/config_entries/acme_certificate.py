@@ -7,12 +7,12 @@ See docs/design/calls.md.
 
 import re
 from collections.abc import Iterable, Iterator
+from copy import replace
 from hashlib import sha256
 from typing import Self, override
 from urllib.parse import urlsplit
 
-from msgspec import field
-from msgspec.structs import replace
+from msgspec import field, structs
 
 from proconsul.compat.capabilities import Capability
 from proconsul.domain.base import GoStruct, Int64
@@ -78,7 +78,7 @@ class AcmeCertificateConfigEntry(EdgeEntry, frozen=True, gc=False):
     def normalize(self) -> Self:
         hostnames = sorted({name.lower().removesuffix(".") for name in self.hostnames or ()})
         directory = self.directory or LETS_ENCRYPT
-        return replace(super().normalize(), hostnames=hostnames, directory=directory)
+        return structs.replace(super().normalize(), hostnames=hostnames, directory=directory)
 
     @override
     def problems(self) -> Iterator[str]:
@@ -107,13 +107,13 @@ class AcmeCertificateConfigEntry(EdgeEntry, frozen=True, gc=False):
     def replacing(self, stored: ConfigEntry | None) -> Self:
         """Keeps the stored progress, but ends the backoff unless the CA has demanded it."""
         if not isinstance(stored, AcmeCertificateConfigEntry) or stored.issuance is None:
-            return replace(self, issuance=None)
+            return structs.replace(self, issuance=None)
         kept = stored.issuance
         if (self.hostnames, self.account_id) != (stored.hostnames, stored.account_id):
             kept = AcmeIssuance(kept.thumbprint, kept.hostnames, kept.not_after)
         if not kept.retry_after:
             kept = replace(kept, last_error="", last_error_at="")
-        return replace(self, issuance=replace(kept, next_attempt=kept.retry_after))
+        return structs.replace(self, issuance=replace(kept, next_attempt=kept.retry_after))
 
 
 def thumbprints_of(entries: Iterable[AcmeCertificateConfigEntry]) -> dict[str, str]:

@@ -10,11 +10,11 @@ Those versions add the post-quantum curve if TLS 1.3 is the minimum. We leave th
 
 import re
 from collections.abc import Iterator
+from copy import replace
 from itertools import combinations
 from typing import Annotated, Self, override
 
-from msgspec import UNSET, field
-from msgspec.structs import replace
+from msgspec import UNSET, field, structs
 
 from proconsul.compat.capabilities import Capability
 from proconsul.domain.acl.authorizer import Authorizer
@@ -105,7 +105,7 @@ class APIGatewayTLSConfiguration(GoStruct, frozen=True, gc=False):
         merged = defaults.overridden(own)
         options = merged.options
         inherits_sds = not self.certificates and merged.source.cert_resource
-        return replace(
+        return structs.replace(
             self,
             sds=merged.sds if inherits_sds else self.sds,
             min_version=options.tls_min_version or "TLS_AUTO",
@@ -169,7 +169,7 @@ class APIGatewayListener(GoStruct, frozen=True, gc=False):
         """Returns the listener with its protocol in lower case, and with the kinds of its certificates."""
         certificates = with_default_kind(self.tls.certificates, INLINE_CERTIFICATE)
         tls = replace(self.tls, certificates=certificates)
-        return replace(self, protocol=self.protocol.lower(), tls=tls)
+        return structs.replace(self, protocol=self.protocol.lower(), tls=tls)
 
     def jwt_requirements(self) -> list[IntentionJWTRequirement]:
         """Returns those of `override` and `default` that name a provider."""
@@ -235,7 +235,7 @@ class APIGatewayConfigEntry(ControlledEntry, frozen=True, gc=False):
     def normalize(self) -> Self:
         listeners = self.listeners and [listener.normalize() for listener in self.listeners]
         tls = UNSET if self.tls == GatewayTLSConfig() else self.tls  # Go always sends the block.
-        return replace(super().normalize(), tls=tls, listeners=listeners)
+        return structs.replace(super().normalize(), tls=tls, listeners=listeners)
 
     @override
     def problems(self) -> Iterator[str]:

@@ -4,7 +4,7 @@ import re
 from collections.abc import Iterator
 from typing import Annotated, Self, override
 
-from msgspec.structs import replace
+from msgspec import structs
 
 from proconsul.compat.capabilities import Capability
 from proconsul.domain.acl.authorizer import Authorizer
@@ -44,7 +44,7 @@ class InlineCertificateConfigEntry(EdgeEntry, frozen=True, gc=False):
     def without_key(self) -> Self:
         """Returns the public part. Consul also accepts a file with the key in it as the certificate."""
         chain = "".join(re.findall(_PEM_CERTIFICATE, self.certificate))
-        return replace(self, certificate=chain, private_key="")
+        return structs.replace(self, certificate=chain, private_key="")
 
     @override
     def can_read(self, authorizer: Authorizer) -> bool:

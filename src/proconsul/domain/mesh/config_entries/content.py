@@ -1,6 +1,6 @@
 """The part of a config entry by which two versions, or the copies in two datacenters, are compared."""
 
-from msgspec.structs import replace
+from copy import replace
 
 from proconsul.domain.mesh.config_entries import kinds as c
 from proconsul.domain.mesh.config_entries.opaque import OpaqueEntry

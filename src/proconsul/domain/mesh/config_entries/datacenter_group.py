@@ -11,7 +11,7 @@ import re
 from collections.abc import Iterable, Iterator, Set
 from typing import Self, override
 
-from msgspec.structs import replace
+from msgspec import structs
 
 from proconsul.compat.capabilities import Capability
 from proconsul.domain.acl.authorizer import Authorizer
@@ -74,7 +74,7 @@ class DatacenterGroupConfigEntry(ConfigEntry, frozen=True, gc=False):
             services = self.branch_services
         if not names:
             return None
-        return replace(
+        return structs.replace(
             self, datacenters=sorted(names), all_branches=False, branch_services=services, meta=None
         )
 
@@ -84,7 +84,7 @@ class DatacenterGroupConfigEntry(ConfigEntry, frozen=True, gc=False):
 
     @override
     def normalize(self) -> Self:
-        return replace(
+        return structs.replace(
             super().normalize(),
             datacenters=normal_names(self.datacenters),
             branch_services=normal_names(self.branch_services),

@@ -17,9 +17,9 @@ See docs/design/envoy.md.
 import re
 from collections.abc import Iterable, Iterator, Mapping, Set
 from contextlib import suppress
+from copy import replace
 
 from msgspec import DecodeError, Struct, json
-from msgspec.structs import replace
 
 from proconsul.domain.base import GoStruct, Int64
 from proconsul.domain.fields import Tag

@@ -8,8 +8,7 @@ from collections.abc import Iterable, Iterator
 from itertools import islice
 from typing import Annotated, Self
 
-from msgspec import UNSET
-from msgspec.structs import replace
+from msgspec import UNSET, structs
 
 from proconsul.compat.capabilities import Capability
 from proconsul.domain.acl.authorizer import Authorizer
@@ -79,7 +78,7 @@ class ConfigEntry(_LastFields, frozen=True, gc=False):
 
         Raises `ConfigEntryError` if its kind cannot have this name.
         """
-        return replace(self, kind=self.KIND)
+        return structs.replace(self, kind=self.KIND)
 
     def validate(self) -> None:
         """Raises `InvalidEntryError` with the first problem of a normalised entry."""
@@ -149,7 +148,7 @@ def unset_if_empty[E: GoStruct](entry: E) -> E:
             not (value := getattr(entry, field.name)) or (field.to_json and value == type(value)())
         )
     }
-    return replace(entry, **empty)
+    return structs.replace(entry, **empty)
 
 
 def meta_problems(meta: dict[str, str] | None) -> Iterator[str]:

@@ -4,9 +4,10 @@ Like the peerings that it names, it belongs to one datacenter, and is never repl
 """
 
 from collections.abc import Iterator
+from copy import replace
 from typing import Annotated, Self, override
 
-from msgspec.structs import replace
+from msgspec import structs
 
 from proconsul.compat.capabilities import Capability
 from proconsul.domain.acl.authorizer import Authorizer
@@ -79,7 +80,7 @@ class ExportedServicesConfigEntry(ConfigEntry, frozen=True, gc=False):
             replace(row, namespace="") if row.namespace == DEFAULT_NAMESPACE else row
             for row in self.services
         ]
-        return replace(super().normalize(), services=services)
+        return structs.replace(super().normalize(), services=services)
 
     @override
     def problems(self) -> Iterator[str]:

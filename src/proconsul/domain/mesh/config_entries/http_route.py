@@ -1,10 +1,10 @@
 """The config entry `http-route` (`agent/structs/config_entry_routes.go`, and `api/` for later fields)."""
 
 from collections.abc import Iterator
+from copy import replace
 from typing import Annotated, Self, override
 
-from msgspec import UNSET, field
-from msgspec.structs import replace
+from msgspec import UNSET, field, structs
 
 from proconsul.compat.capabilities import Capability
 from proconsul.domain.base import GoStruct, Int64
@@ -65,7 +65,7 @@ class HTTPMatch(GoStruct, frozen=True, gc=False):
         """Returns the match with its method in upper case, and with the prefix `/` if it has no path."""
         is_default = not self.path.match and self.path.value in ("", "/")
         path = HTTPPathMatch("prefix", "/") if is_default else self.path
-        return replace(self, method=self.method.upper(), path=path)
+        return structs.replace(self, method=self.method.upper(), path=path)
 
 
 class URLRewrite(GoStruct, frozen=True, gc=False):
@@ -148,7 +148,7 @@ class HTTPRouteRule(GoStruct, frozen=True, gc=False):
         if services and not any(service.weight for service in services):
             services = [replace(service, weight=1) for service in services]
         matches = self.matches and [match.normalize() for match in self.matches]
-        return replace(self, matches=matches, services=services)
+        return structs.replace(self, matches=matches, services=services)
 
 
 class HTTPRouteConfigEntry(ControlledEntry, frozen=True, gc=False):
@@ -163,7 +163,7 @@ class HTTPRouteConfigEntry(ControlledEntry, frozen=True, gc=False):
 
     @override
     def normalize(self) -> Self:
-        return replace(
+        return structs.replace(
             super().normalize(),
             parents=with_default_kind(self.parents, API_GATEWAY),
             rules=self.rules and [rule.normalize() for rule in self.rules],

@@ -1,10 +1,10 @@
 """The config entry `ingress-gateway` (`agent/structs/config_entry_gateways.go`)."""
 
 from collections.abc import Iterator
+from copy import replace
 from typing import Annotated, Any, Self, override
 
-from msgspec import UNSET
-from msgspec.structs import replace
+from msgspec import UNSET, structs
 
 from proconsul.compat.capabilities import Capability
 from proconsul.domain.acl.authorizer import Authorizer
@@ -91,7 +91,7 @@ class IngressGatewayConfigEntry(ConfigEntry, frozen=True, gc=False):
             replace(listener, protocol=go_lower(listener.protocol or "tcp"))
             for listener in self.listeners
         ]
-        return replace(super().normalize(), listeners=listeners)
+        return structs.replace(super().normalize(), listeners=listeners)
 
     @override
     def problems(self) -> Iterator[str]:

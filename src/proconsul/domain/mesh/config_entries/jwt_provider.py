@@ -9,8 +9,8 @@ from collections.abc import Iterable, Iterator
 from typing import Annotated, Self, override
 from urllib.parse import urlsplit
 
-from msgspec import field
-from msgspec.structs import astuple, replace
+from msgspec import field, structs
+from msgspec.structs import astuple
 
 from proconsul.compat.capabilities import Capability
 from proconsul.domain.acl.authorizer import Authorizer
@@ -158,7 +158,7 @@ class JWTProviderConfigEntry(ConfigEntry, frozen=True, gc=False):
 
     @override
     def normalize(self) -> Self:
-        return replace(
+        return structs.replace(
             super().normalize(), clock_skew_seconds=self.clock_skew_seconds or CLOCK_SKEW_S
         )
 

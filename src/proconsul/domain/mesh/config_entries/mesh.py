@@ -3,8 +3,7 @@
 from collections.abc import Callable, Iterator
 from typing import Annotated, Self, override
 
-from msgspec import UNSET
-from msgspec.structs import replace
+from msgspec import UNSET, structs
 
 from proconsul.compat.capabilities import Capability
 from proconsul.domain.acl.authorizer import Authorizer
@@ -124,7 +123,7 @@ class MeshConfigEntry(ConfigEntry, frozen=True, gc=False):
     def normalize(self) -> Self:
         if self.name not in ("", MESH):
             raise ConfigEntryError(f'invalid name ({quote(self.name)}), only "mesh" is supported')
-        return replace(super().normalize(), name=MESH)
+        return structs.replace(super().normalize(), name=MESH)
 
     @override
     def replacing(self, stored: ConfigEntry | None) -> Self:
@@ -151,7 +150,7 @@ class MeshConfigEntry(ConfigEntry, frozen=True, gc=False):
         """Returns the entry with these requests in place of its own."""
         meta = without_disconnects(self.meta) | as_meta(row for row in requests if not row.scope)
         for_sites = [SiteDisconnect.of(row) for row in requests if row.scope]
-        return replace(self, meta=meta or None, site_disconnects=for_sites or UNSET)
+        return structs.replace(self, meta=meta or None, site_disconnects=for_sites or UNSET)
 
     def resolved_for(
         self,
@@ -172,7 +171,7 @@ class MeshConfigEntry(ConfigEntry, frozen=True, gc=False):
 
         requests = (row.request for row in self.site_disconnects)
         meta = (self.meta or {}) | as_meta(row for row in requests if applies(row.scope))
-        return replace(self, meta=meta or None, site_disconnects=UNSET)
+        return structs.replace(self, meta=meta or None, site_disconnects=UNSET)
 
     @override
     def problems(self) -> Iterator[str]:

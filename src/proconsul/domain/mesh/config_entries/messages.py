@@ -6,11 +6,12 @@ more.
 """
 
 from collections.abc import Iterator
+from copy import replace
 from typing import Any, Self, override
 
 import msgspec
 from msgspec import UNSET, Raw, UnsetType, field
-from msgspec.structs import asdict, replace
+from msgspec.structs import asdict
 
 from proconsul.domain.base import (
     GoStruct,

@@ -1,8 +1,7 @@
 """Config entries with a kind or fields that we lack. Replication passes them on unchanged."""
 
+from copy import replace
 from typing import Annotated, Any, override
-
-from msgspec.structs import replace
 
 from proconsul.compat.capabilities import Capability
 from proconsul.domain.acl.authorizer import Authorizer

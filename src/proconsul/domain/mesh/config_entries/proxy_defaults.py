@@ -3,8 +3,7 @@
 from collections.abc import Iterator
 from typing import Annotated, Any, Self, override
 
-from msgspec import UNSET, UnsetType
-from msgspec.structs import replace
+from msgspec import UNSET, UnsetType, structs
 
 from proconsul.compat.capabilities import Capability
 from proconsul.domain.acl.authorizer import Authorizer
@@ -53,7 +52,7 @@ class ProxyConfigEntry(ConfigEntry, frozen=True, gc=False):
     def normalize(self) -> Self:
         if self.name not in ("", PROXY_CONFIG_GLOBAL):
             raise ConfigEntryError(f'invalid name ({quote(self.name)}), only "global" is supported')
-        return replace(unset_if_empty(super().normalize()), name=PROXY_CONFIG_GLOBAL)
+        return structs.replace(unset_if_empty(super().normalize()), name=PROXY_CONFIG_GLOBAL)
 
     @override
     def problems(self) -> Iterator[str]:

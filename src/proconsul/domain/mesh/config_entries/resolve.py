@@ -5,11 +5,11 @@ the server itself, then computes the `merged` registration.
 """
 
 from collections.abc import Callable, Iterable
+from copy import replace
 from functools import cache
 from typing import Any
 
 from msgspec import UNSET, UnsetType
-from msgspec.structs import replace
 
 from proconsul.domain.catalog.access_logs import AccessLogs
 from proconsul.domain.catalog.bounds import REPEATED_BYTES_MAX, size_of, too_long

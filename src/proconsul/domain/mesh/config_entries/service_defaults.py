@@ -3,8 +3,7 @@
 from collections.abc import Iterator
 from typing import Annotated, Any, Self, override
 
-from msgspec import UNSET, UnsetType, field
-from msgspec.structs import replace
+from msgspec import UNSET, UnsetType, field, structs
 
 from proconsul.compat.capabilities import Capability
 from proconsul.domain.acl.raw_envoy import RawSetting, raw_settings
@@ -77,7 +76,7 @@ class ServiceConfigEntry(ConfigEntry, frozen=True, gc=False):
 
     @override
     def normalize(self) -> Self:
-        return replace(
+        return structs.replace(
             unset_if_empty(super().normalize()),
             protocol=go_lower(self.protocol),
             upstream_config=self.upstream_config.normalize() if self.upstream_config else UNSET,

@@ -4,10 +4,10 @@ Its rules are stricter than Consul's. If Envoy refuses one pattern, it keeps all
 """
 
 from collections.abc import Iterable, Iterator
+from copy import replace
 from typing import Annotated, Self, override
 
-from msgspec import UNSET, Raw, field
-from msgspec.structs import replace
+from msgspec import UNSET, Raw, field, structs
 
 from proconsul.compat.capabilities import Capability
 from proconsul.domain.acl.authorizer import Authorizer
@@ -143,7 +143,7 @@ class ServiceIntentionsConfigEntry(ConfigEntry, frozen=True, gc=False):
     def with_sources(self, given: Iterable[SourceIntention]) -> Self:
         """Returns the normalised entry with other sources, which keep their legacy IDs."""
         sources = [_normal_source(source, self.name) for source in given]
-        return replace(
+        return structs.replace(
             super().normalize(),
             sources=sorted(sources, key=_rank),
             namespace=_unless_default(self.namespace),

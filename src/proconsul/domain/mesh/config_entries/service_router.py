@@ -1,10 +1,10 @@
 """The config entry `service-router` (`agent/structs/config_entry_discoverychain.go`)."""
 
 from collections.abc import Iterator
+from copy import replace
 from typing import Annotated, Self, override
 
-from msgspec import UNSET, Meta
-from msgspec.structs import replace
+from msgspec import UNSET, Meta, structs
 
 from proconsul.compat.capabilities import Capability
 from proconsul.domain.base import GoStruct
@@ -102,7 +102,7 @@ class ServiceRouterConfigEntry(ConfigEntry, frozen=True, gc=False):
     @override
     def normalize(self) -> Self:
         routes = self.routes and [_normal_route(route) for route in self.routes]
-        return replace(super().normalize(), routes=routes)
+        return structs.replace(super().normalize(), routes=routes)
 
     @override
     def problems(self) -> Iterator[str]:

@@ -3,10 +3,10 @@
 import math
 import struct
 from collections.abc import Iterator
+from copy import replace
 from typing import Annotated, Self, override
 
-from msgspec import UNSET
-from msgspec.structs import replace
+from msgspec import UNSET, structs
 
 from proconsul.compat.capabilities import Capability
 from proconsul.domain.fields import Later, Tag, ToJson
@@ -49,7 +49,7 @@ class ServiceSplitterConfigEntry(ConfigEntry, frozen=True, gc=False):
         splits = self.splits and [
             replace(split, weight=normal_weight(split.weight)) for split in self.splits
         ]
-        return replace(super().normalize(), splits=splits)
+        return structs.replace(super().normalize(), splits=splits)
 
     @override
     def problems(self) -> Iterator[str]:

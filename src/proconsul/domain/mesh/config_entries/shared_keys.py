@@ -8,7 +8,7 @@ See docs/design/replication.md.
 from collections.abc import Iterable, Iterator
 from typing import Self, override
 
-from msgspec.structs import replace
+from msgspec import structs
 
 from proconsul.compat.capabilities import Capability
 from proconsul.domain.acl.authorizer import Authorizer
@@ -48,7 +48,7 @@ class SharedKeysConfigEntry(ConfigEntry, frozen=True, gc=False):
 
     @override
     def normalize(self) -> Self:
-        return replace(super().normalize(), datacenters=normal_names(self.datacenters))
+        return structs.replace(super().normalize(), datacenters=normal_names(self.datacenters))
 
     @override
     def problems(self) -> Iterator[str]:

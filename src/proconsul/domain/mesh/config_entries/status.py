@@ -1,9 +1,9 @@
 """The references and statuses of gateways and routes (`agent/structs/config_entry_status.go`)."""
 
+from copy import replace
 from typing import Annotated, Self, override
 
-from msgspec import Raw
-from msgspec.structs import replace
+from msgspec import Raw, structs
 
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.base import NIL, GoStruct
@@ -57,7 +57,7 @@ class ControlledEntry(EdgeEntry, frozen=True, gc=False, kw_only=True):
     @override
     def with_status_of(self, other: ConfigEntry | None, /) -> Self:
         status = other.status if isinstance(other, ControlledEntry) else EntryStatus()
-        return replace(self, status=status)
+        return structs.replace(self, status=status)
 
     @override
     def normalize(self) -> Self:

@@ -3,8 +3,7 @@
 from collections.abc import Iterator
 from typing import Annotated, Self, override
 
-from msgspec import UNSET
-from msgspec.structs import replace
+from msgspec import UNSET, structs
 
 from proconsul.compat.capabilities import Capability
 from proconsul.domain.base import GoStruct
@@ -41,7 +40,9 @@ class TCPRouteConfigEntry(ControlledEntry, frozen=True, gc=False):
 
     @override
     def normalize(self) -> Self:
-        return replace(super().normalize(), parents=with_default_kind(self.parents, API_GATEWAY))
+        return structs.replace(
+            super().normalize(), parents=with_default_kind(self.parents, API_GATEWAY)
+        )
 
     @override
     def problems(self) -> Iterator[str]:

@@ -3,8 +3,7 @@
 from collections.abc import Iterator
 from typing import Annotated, Self, override
 
-from msgspec import UNSET, field
-from msgspec.structs import replace
+from msgspec import UNSET, field, structs
 
 from proconsul.compat.capabilities import Capability
 from proconsul.domain.acl.authorizer import Authorizer
@@ -40,7 +39,7 @@ class TerminatingGatewayConfigEntry(ConfigEntry, frozen=True, gc=False):
     @override
     def normalize(self) -> Self:
         services = self.services and list(map(unset_if_empty, self.services))
-        return replace(super().normalize(), services=services)
+        return structs.replace(super().normalize(), services=services)
 
     @override
     def problems(self) -> Iterator[str]:

@@ -3,8 +3,7 @@
 from collections.abc import Iterator
 from typing import Annotated, Self
 
-from msgspec import UNSET, field
-from msgspec.structs import replace
+from msgspec import UNSET, field, structs
 
 from proconsul.compat.capabilities import Capability
 from proconsul.domain.base import GoStruct
@@ -70,7 +69,7 @@ class TlsOptions(GoStruct, frozen=True, gc=False):
         """Returns the options with the curves of the other side and the usual ones, if they have none."""
         if self.ecdh_curves or not other.ecdh_curves:
             return self
-        return replace(self, ecdh_curves=[*other.ecdh_curves, *_USUAL_CURVES])
+        return structs.replace(self, ecdh_curves=[*other.ecdh_curves, *_USUAL_CURVES])
 
     def curve_problems(self, outgoing: TlsOptions) -> Iterator[str]:
         """Yields why a caller with `outgoing` could not agree on a curve with these incoming options."""

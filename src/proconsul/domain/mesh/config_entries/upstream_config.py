@@ -6,8 +6,7 @@ Proxies never see these structs. The servers convert them to the free-form `conf
 from collections.abc import Iterator
 from typing import Annotated, Any, Self
 
-from msgspec import UNSET, field
-from msgspec.structs import replace
+from msgspec import UNSET, field, structs
 
 from proconsul.compat.capabilities import Capability
 from proconsul.domain.base import GoStruct, Int64, Uint64
@@ -125,7 +124,9 @@ class UpstreamSettings(GoStruct, frozen=True, gc=False):
 
     def normalize(self) -> Self:
         timeout_ms = max(self.connect_timeout_ms, 0)
-        return replace(self, protocol=go_lower(self.protocol), connect_timeout_ms=timeout_ms)
+        return structs.replace(
+            self, protocol=go_lower(self.protocol), connect_timeout_ms=timeout_ms
+        )
 
     def problems(self) -> Iterator[str]:
         yield from (self.passive_health_check or PassiveHealthCheck()).problems()
@@ -148,7 +149,7 @@ class UpstreamConfiguration(GoStruct, frozen=True, gc=False):
     def normalize(self) -> Self:
         overrides = [override.normalize() for override in self.overrides or ()]
         defaults = self.defaults and self.defaults.normalize()
-        return replace(self, overrides=overrides or None, defaults=defaults)
+        return structs.replace(self, overrides=overrides or None, defaults=defaults)
 
     def problems(self) -> Iterator[str]:
         names = set()

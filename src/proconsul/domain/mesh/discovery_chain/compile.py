@@ -4,10 +4,10 @@
 overrides, and converts the result to the form for clients (`agent/consul/discoverychain/compile.go`).
 """
 
+from copy import replace
 from itertools import product
 
 from msgspec import UNSET
-from msgspec.structs import replace
 
 from proconsul.domain.catalog.types import MeshGatewayConfig, TransparentProxyConfig
 from proconsul.domain.fields import Later

@@ -1,8 +1,7 @@
 """Applies `service-failover` entries: to the graph of a discovery chain, and to DNS names."""
 
 from collections.abc import Container, Sequence
-
-from msgspec.structs import replace
+from copy import replace
 
 from proconsul.domain.catalog.nearest import Neighbor
 from proconsul.domain.catalog.types import CONSUL_SERVICE

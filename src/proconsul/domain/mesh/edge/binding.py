@@ -6,7 +6,8 @@ in Consul's terms, and `precedence` orders the routes of one listener.
 """
 
 from collections.abc import Container, Iterable, Mapping
-from dataclasses import dataclass, field, replace
+from copy import replace
+from dataclasses import dataclass, field
 
 from proconsul.domain.mesh.config_entries.api_gateway import (
     API_GATEWAY,

@@ -10,8 +10,7 @@ would serve it regardless.
 from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
-
-from msgspec.structs import replace
+from copy import replace
 
 from proconsul.domain.base import NIL, raw_time
 from proconsul.domain.catalog.types import ServiceName

@@ -9,8 +9,7 @@ See docs/design/calls.md.
 
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
-
-from msgspec.structs import replace
+from copy import replace
 
 from proconsul.domain.mesh.config_entries.http_route import HTTPService
 from proconsul.domain.mesh.config_entries.tcp_route import TCPRouteConfigEntry, TCPService

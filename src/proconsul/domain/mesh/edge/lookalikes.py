@@ -17,10 +17,10 @@ See docs/design/calls.md.
 """
 
 from collections.abc import Container, Iterator, Sequence
-from dataclasses import replace
+from copy import replace
 from typing import NamedTuple, Self
 
-from msgspec import UNSET, structs
+from msgspec import UNSET
 
 from proconsul.domain.mesh import spellings
 from proconsul.domain.mesh.config_entries.http_route import HTTPMatch, HTTPPathMatch, HTTPValueMatch
@@ -118,7 +118,7 @@ def _demanded_of(rule: _Rule, demanding: Sequence[_Rule]) -> Iterator[HTTPMatch]
         if rule.overlaps(other) and not rule.services.isdisjoint(other.services):
             match = other.candidate.match
             # Envoy's RBAC cannot compare a parameter with an expression, so any value counts.
-            yield from (structs.replace(each, query=None) for each in _all_spellings(match))
+            yield from (replace(each, query=None) for each in _all_spellings(match))
             if match.path.match == "regex" and not (match.headers or match.method or match.query):
                 yield match
 
@@ -145,7 +145,7 @@ def _ambiguities(rule: _Rule, later: _Rule) -> Iterator[HTTPValueMatch]:
         yield _target(spellings.repeated_parameters(names))
     for header in match.headers or ():
         if header.invert:
-            yield from _excluded_spellings(structs.replace(header, invert=UNSET))
+            yield from _excluded_spellings(replace(header, invert=UNSET))
 
 
 def _excluded_spellings(header: HTTPValueMatch) -> Iterator[HTTPValueMatch]:
@@ -160,7 +160,7 @@ def _excluded_spellings(header: HTTPValueMatch) -> Iterator[HTTPValueMatch]:
     elif (host := _any_host_spelling(header)) != header:
         yield host
     for twin in spellings.header_twins(header.name):
-        yield structs.replace(header, name=twin)
+        yield replace(header, name=twin)
 
 
 def _names_spelling(rule: _Rule, restricted: _Rule) -> bool:
@@ -207,12 +207,12 @@ def _with_twins(headers: list[HTTPValueMatch]) -> Iterator[list[HTTPValueMatch]]
     unambiguous = [row for row in headers if row.invert or not spellings.header_twins(row.name)]
     for header in headers:
         for twin in () if header.invert else spellings.header_twins(header.name):
-            yield [*unambiguous, structs.replace(header, name=twin)]
+            yield [*unambiguous, replace(header, name=twin)]
 
 
 def _any_path_spelling(match: HTTPMatch) -> Iterator[HTTPMatch]:
     path = match.path
-    wider = structs.replace(match, path=HTTPPathMatch("prefix", ""))
+    wider = replace(match, path=HTTPPathMatch("prefix", ""))
     if path.match == "regex":
         if match.headers:
             yield match
@@ -236,7 +236,7 @@ def _any_host_spelling(header: HTTPValueMatch) -> HTTPValueMatch:
 
 
 def _with_header(match: HTTPMatch, header: HTTPValueMatch) -> HTTPMatch:
-    return structs.replace(match, headers=[*(match.headers or ()), header])
+    return replace(match, headers=[*(match.headers or ()), header])
 
 
 def _refusal(restricted: _Rule, match: HTTPMatch) -> Candidate:

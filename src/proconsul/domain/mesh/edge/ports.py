@@ -4,7 +4,7 @@ By default, only hosts without any plaintext route are redirected, for which Con
 """
 
 from collections.abc import Mapping, Sequence
-from dataclasses import replace
+from copy import replace
 
 from proconsul.domain.mesh.config_entries.gateway_policy import (
     REDIRECT_ALWAYS,

@@ -7,10 +7,9 @@ precede prefixes, because the prefix `/` would otherwise hide them all.
 
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping
+from copy import replace
 from dataclasses import dataclass, field
 from typing import NamedTuple
-
-from msgspec.structs import replace
 
 from proconsul.domain.golang.regexp import RegexpError, check_for_envoy
 from proconsul.domain.mesh.config_entries.api_gateway import APIGatewayListener

@@ -14,8 +14,7 @@ Routes without the command's mark follow every chain, as in Consul.
 """
 
 import hashlib
-
-from msgspec.structs import replace
+from copy import replace
 
 from proconsul.domain.mesh.discovery_chain.types import CompiledDiscoveryChain
 from proconsul.domain.mesh.edge.binding import RouteEntry

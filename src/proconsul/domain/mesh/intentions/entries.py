@@ -29,9 +29,9 @@ named service.
 
 import uuid
 from collections.abc import Container, Iterable, Iterator, Sequence
+from copy import replace
 
 from msgspec import UNSET
-from msgspec.structs import replace
 
 from proconsul.domain.base import bytes_of, is_nil
 from proconsul.domain.mesh.config_entries.intention_permissions import (

@@ -4,7 +4,7 @@ Consul's leader leaves the validation to the state machine, so we must accept ex
 Our own leader writes whole entries, under the stricter rules of `service_intentions`.
 """
 
-from msgspec.structs import replace
+from copy import replace
 
 from proconsul.domain.base import is_nil
 from proconsul.domain.mesh.config_entries.entry import META_VALUE_LENGTH_MAX, meta_problems

@@ -13,9 +13,9 @@ cover a datacenter.
 """
 
 from collections.abc import Callable, Hashable, Iterable, Iterator
+from copy import replace
 
 from msgspec import UNSET
-from msgspec.structs import replace
 
 from proconsul.domain.mesh.config_entries.intention_permissions import (
     ALLOW,

@@ -8,11 +8,11 @@ import hashlib
 import string
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
+from copy import replace
 from functools import cached_property
 from typing import Annotated
 
-from msgspec import UNSET, Raw, UnsetType, field
-from msgspec.structs import replace
+from msgspec import UNSET, Raw, UnsetType, field, structs
 
 from proconsul.compat.capabilities import Capability
 from proconsul.domain.acl.authorizer import Authorizer
@@ -318,7 +318,7 @@ def without_later_fields(intention: Intention) -> Intention:
             "intentions with partitions, sameness groups or JWT are not supported"
             + (" here: set JWT in the service-intentions entry" if intention.jwt else "")
         )
-    return replace(intention, **dict.fromkeys(LATER_FIELDS, UNSET))
+    return structs.replace(intention, **dict.fromkeys(LATER_FIELDS, UNSET))
 
 
 def completed(intention: Intention) -> Intention:

@@ -18,9 +18,8 @@ A row that stays differs from the former primary's state, so `conflicts` saves i
 import logging
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
+from copy import replace
 from itertools import groupby
-
-from msgspec.structs import replace
 
 from proconsul.domain.acl import types as t
 from proconsul.domain.acl.identities import linked_policies

@@ -1,9 +1,8 @@
 """The RPCs behind `federation promote` and `federation conflicts`, which Consul does not have."""
 
 from collections.abc import Awaitable, Callable
+from copy import replace
 from functools import partial
-
-from msgspec.structs import replace
 
 from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.federation import promotion as p

@@ -10,8 +10,7 @@ in flight, and the target completes a round of every replicator that began after
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Mapping
-
-from msgspec.structs import replace
+from copy import replace
 
 from proconsul.domain.diagnosis.replication_errors import diagnose_replication
 from proconsul.domain.errors import DomainError

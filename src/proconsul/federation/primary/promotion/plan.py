@@ -2,10 +2,9 @@
 
 import asyncio
 from collections.abc import Iterable, Iterator, Mapping
+from copy import replace
 from datetime import UTC, datetime
 from typing import Any, NamedTuple
-
-from msgspec.structs import replace
 
 from proconsul.cluster.role_hints import FETCH_S
 from proconsul.cluster.server_members import server_of

@@ -2,9 +2,8 @@
 
 import logging
 from collections.abc import Container, Iterable
+from copy import replace
 from functools import partial
-
-from msgspec.structs import replace
 
 from proconsul.cluster.server_meta import ServerMeta
 from proconsul.compat.capabilities import Capability

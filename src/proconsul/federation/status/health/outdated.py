@@ -10,9 +10,9 @@ any agent of ours can read. It still serves its own API as before.
 
 import asyncio
 from collections.abc import Iterable, Iterator, Sequence
+from copy import replace
 
 from msgspec import UNSET
-from msgspec.structs import replace
 
 from proconsul.compat.capabilities import TAG, Capability
 from proconsul.compat.releases import OUTDATED, proconsul_release

@@ -2,10 +2,10 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterator, Sequence
+from copy import replace
 from functools import partial
 
 import msgspec
-from msgspec.structs import replace
 
 from proconsul.domain.base import decode, encode
 from proconsul.domain.diagnosis.causes import health, replication, routes, storage

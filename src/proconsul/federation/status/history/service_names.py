@@ -14,8 +14,7 @@ import hashlib
 import itertools
 import logging
 from collections.abc import Iterable
-
-from msgspec.structs import replace
+from copy import replace
 
 from proconsul.cluster.router import Router
 from proconsul.compat.capabilities import Capability

@@ -4,9 +4,8 @@ Each class reads one kind in the primary and in our own state. `acls` compares a
 """
 
 from collections.abc import Sequence
+from copy import replace
 from typing import Any, Protocol
-
-from msgspec.structs import replace
 
 from proconsul.domain.acl import requests as r
 from proconsul.domain.acl import types as t

@@ -11,10 +11,10 @@ directory's record is a conflict, and an entry without its record belongs to no 
 import asyncio
 import time
 from collections.abc import Iterable, Sequence
+from copy import replace
 from functools import partial
 
 from msgspec import UNSET, UnsetType
-from msgspec.structs import replace
 
 from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.log.commands import check_command

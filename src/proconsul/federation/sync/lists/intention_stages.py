@@ -21,8 +21,7 @@ This module only plans the writes.
 
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
-
-from msgspec.structs import replace
+from copy import replace
 
 from proconsul.domain.mesh.config_entries.kinds import ServiceIntentionsConfigEntry, SourceIntention
 from proconsul.domain.mesh.intentions import types as ixn

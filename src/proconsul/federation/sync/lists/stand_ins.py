@@ -6,9 +6,10 @@ makes the changes, and writes the entry again. It never deletes an entry that th
 """
 
 from collections.abc import Iterable
+from copy import replace
 from typing import Any
 
-from msgspec.structs import replace
+from msgspec import structs
 
 from proconsul.domain.mesh.config_entries import kinds as c
 from proconsul.domain.mesh.config_entries.content import content
@@ -147,7 +148,10 @@ def _http_defaults(entries: EntriesByKey) -> EntriesByKey:
 
 def _defaults(names: list[str], protocol: str, entries: EntriesByKey) -> EntriesByKey:
     blank = [c.ServiceConfigEntry(kind=c.SERVICE_DEFAULTS, name=name) for name in names]
-    return {key_of(row): replace(entries.get(key_of(row), row), protocol=protocol) for row in blank}
+    return {
+        key_of(row): structs.replace(entries.get(key_of(row), row), protocol=protocol)
+        for row in blank
+    }
 
 
 def _protocol(service: str, entries: EntriesByKey) -> str:

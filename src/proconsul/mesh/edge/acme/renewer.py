@@ -12,8 +12,7 @@ certificate is ordered after the backoff.
 import asyncio
 import logging
 from collections.abc import Callable
-
-from msgspec.structs import replace
+from copy import replace
 
 from proconsul.domain.log.messages import MessageType
 from proconsul.domain.mesh.config_entries.acme_certificate import (

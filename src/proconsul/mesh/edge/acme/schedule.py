@@ -4,8 +4,7 @@ All that a decision depends on is in the two entries, so a new leader or a new p
 """
 
 import math
-
-from msgspec.structs import replace
+from copy import replace
 
 from proconsul.domain.mesh.config_entries.acme_certificate import (
     AcmeCertificateConfigEntry,

@@ -1,8 +1,7 @@
 """The RPC `Edge.Describe`, and the warnings about the edge in `federation status`."""
 
+from copy import replace
 from functools import partial
-
-from msgspec.structs import replace
 
 from proconsul.domain.catalog.types import API_GATEWAY
 from proconsul.domain.diagnosis.edge_summary import (

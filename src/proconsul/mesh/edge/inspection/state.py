@@ -2,8 +2,7 @@
 
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
-
-from msgspec.structs import replace
+from copy import replace
 
 from proconsul.domain.catalog.types import CheckServiceNode
 from proconsul.domain.diagnosis.edge_summary import PublicCertificate

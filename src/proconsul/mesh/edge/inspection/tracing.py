@@ -5,8 +5,7 @@ The steps name the route and the rule, but no value of a match, which may be a s
 
 import re
 from collections.abc import Iterator, Sequence
-
-from msgspec.structs import replace
+from copy import replace
 
 from proconsul.domain.diagnosis.causes import edge as causes
 from proconsul.domain.diagnosis.edge_summary import (

@@ -6,12 +6,11 @@ compares it with the threshold of each route in turn, so the thresholds are cumu
 """
 
 from collections.abc import Iterator, Sequence
-from copy import deepcopy
+from copy import deepcopy, replace
 from itertools import accumulate
 
 from envoy.config.core.v3.base_pb2 import HeaderValueOption
 from envoy.config.route.v3.route_components_pb2 import Route, WeightedCluster
-from msgspec.structs import replace
 
 from proconsul.domain.mesh.config_entries.headers import HEADERS_MAX, HeaderChanges
 from proconsul.domain.mesh.config_entries.http_route import HTTPFilters, HTTPRouteRule, HTTPService

@@ -5,10 +5,10 @@ routes to listeners itself, and so never waits for the statuses that the leader 
 """
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from copy import replace
+from dataclasses import dataclass, field
 
 from envoy.config.route.v3.route_pb2 import RouteConfiguration
-from msgspec import structs
 
 from proconsul.domain.mesh.config_entries.api_gateway import (
     APIGatewayConfigEntry,
@@ -148,10 +148,10 @@ def _add_backends(
     for name in sorted(binding.backends, key=lambda name: (name not in limits, name)):
         upstream = snapshot.upstreams[name]
         if config := gateway_upstream_config(defaults, limits.get(name, UpstreamLimits())):
-            upstream = structs.replace(upstream, config=config)
+            upstream = replace(upstream, config=config)
         assembly.share_group(name, (gateway, name), add_visitor_clusters, gateway, upstream)
         for digest, chain in sorted(narrowed.get(name, {}).items()):
-            variant = structs.replace(upstream, chain=chain)
+            variant = replace(upstream, chain=chain)
             label = f"{name} (variant {digest})"
             assembly.share_group(label, (gateway, label), add_visitor_clusters, gateway, variant)
 

@@ -13,8 +13,8 @@ refills no bucket.
 
 import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from copy import deepcopy
-from dataclasses import dataclass, field, replace
+from copy import deepcopy, replace
+from dataclasses import dataclass, field
 from itertools import combinations, islice
 from urllib.parse import quote
 

@@ -14,13 +14,13 @@ is deleted, unless the backend's sidecar closes it.
 
 from collections import Counter
 from collections.abc import Iterator, Sequence
+from copy import replace
 from dataclasses import dataclass, field
 from http import HTTPStatus
 from itertools import chain
 from typing import NamedTuple
 
 from envoy.config.route.v3.route_components_pb2 import Route, VirtualHost
-from msgspec import structs
 
 from proconsul.domain.golang.regexp import RegexpError
 from proconsul.domain.mesh.config_entries.api_gateway import (
@@ -180,7 +180,7 @@ def _add_route(
         },
     )
     # Otherwise a new certificate would have all routes of its listener translated again.
-    listener = structs.replace(listener, tls=APIGatewayTLSConfiguration())
+    listener = replace(listener, tls=APIGatewayTLSConfiguration())
     translation = assembly.share(label, (configuration, label), _translate, listener, route, own)
     for service, reason in translation.failed_backends.items() if translation else ():
         assembly.leave_out(f"the backend {service} of {label}", reason)

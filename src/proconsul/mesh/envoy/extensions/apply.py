@@ -10,15 +10,14 @@ together. `ext-authz` is never optional. The old listener serves until an extens
 up to two minutes for the download of a Wasm module.
 """
 
-import dataclasses
 from collections.abc import Iterator, Sequence
+from copy import replace
 
 from envoy.config.cluster.v3.cluster_pb2 import Cluster
 from envoy.config.endpoint.v3.endpoint_pb2 import ClusterLoadAssignment
 from envoy.config.listener.v3.listener_pb2 import Listener
 from envoy.config.route.v3.route_pb2 import RouteConfiguration
 from google.protobuf.message import Message
-from msgspec.structs import replace
 
 from proconsul.domain.mesh.config_entries.extensions.arguments import (
     ExtensionArguments,
@@ -131,7 +130,7 @@ def _with_fallbacks(
         bases.append(fallback)
     first, effective = _extend(resource, role, extensions)
     if not effective:
-        return dataclasses.replace(resource, problems=first.problems)
+        return replace(resource, problems=first.problems)
     variants = [first, *(_extend(base, role, extensions)[0] for base in bases[1:])]
     mandatory = [row for row in extensions if row.scope.is_mandatory]
     if optional := [row for row in effective if not row.scope.is_mandatory]:
@@ -140,7 +139,7 @@ def _with_fallbacks(
         variants.append(_lacking(_closed(bases[-1]), effective))
     result = variants.pop()
     for variant in reversed(variants):
-        result = dataclasses.replace(variant, fallback=result)
+        result = replace(variant, fallback=result)
     return result
 
 
@@ -163,7 +162,7 @@ def _extend(
         if encode(message) != before:
             effective.append(extension)
     result = XdsResource.of(resource.name, message)
-    return dataclasses.replace(result, problems=tuple(problems)), effective
+    return replace(result, problems=tuple(problems)), effective
 
 
 def _selects(patch: PropertyPatch, role: ResourceRole) -> bool:
@@ -174,7 +173,7 @@ def _selects(patch: PropertyPatch, role: ResourceRole) -> bool:
 
 def _lacking(resource: XdsResource, extensions: Sequence[PlannedExtension]) -> XdsResource:
     problems = (_describe(extension, resource, _REFUSED) for extension in extensions)
-    return dataclasses.replace(resource, problems=(*resource.problems, *problems))
+    return replace(resource, problems=(*resource.problems, *problems))
 
 
 def _describe(extension: PlannedExtension, resource: XdsResource, reason: str) -> str:

@@ -13,9 +13,10 @@ The proxies of an extension's target service skip that extension.
 """
 
 from collections.abc import Iterator, Mapping, Sequence
+from copy import replace
 
 from msgspec import Struct
-from msgspec.structs import asdict, replace
+from msgspec.structs import asdict
 
 from proconsul import CONSUL_VERSION
 from proconsul.domain.base import encode

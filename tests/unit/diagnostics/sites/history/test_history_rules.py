@@ -1,10 +1,10 @@
 """How histories are recorded, limited, stored and filtered, without servers (docs/design/diagnosis.md)."""
 
 import time
+from copy import replace
 from pathlib import Path
 
 import pytest
-from msgspec.structs import replace
 
 from proconsul.diagnostics.sites.history import store as store_module
 from proconsul.diagnostics.sites.history.reading import entries_of, visible, without_joining

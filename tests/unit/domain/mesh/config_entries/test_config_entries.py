@@ -1,11 +1,11 @@
 """Config entries: decoding, rules, forms, messages, permissions."""
 
 import re
+from copy import replace
 from datetime import UTC, datetime
 from typing import Any, override
 
 import pytest
-from msgspec.structs import replace
 
 from proconsul.domain.acl.authorizer import AllowAll
 from proconsul.domain.base import decode, encode

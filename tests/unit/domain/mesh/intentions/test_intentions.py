@@ -1,9 +1,9 @@
 """Intentions: precedence, what matches, what is valid, the hash."""
 
+from copy import replace
 from typing import override
 
 import pytest
-from msgspec.structs import replace
 
 from proconsul.domain.acl.authorizer import AllowAll
 from proconsul.domain.base import decode, encode

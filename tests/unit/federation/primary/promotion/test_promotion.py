@@ -2,13 +2,13 @@
 
 import asyncio
 from collections.abc import AsyncIterator
+from copy import replace
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 from uuid import uuid4
 
 import pytest
-from msgspec.structs import replace
 
 from proconsul.domain.acl import types as t
 from proconsul.domain.acl.requests import ACLTokenBatchSetRequest

@@ -1,11 +1,11 @@
 """Which facts about the servers refuse a promotion of `dc2`, and which only cause a warning."""
 
 import asyncio
+from copy import replace
 from types import SimpleNamespace
 from typing import Any
 
 import pytest
-from msgspec.structs import replace
 
 from proconsul.cluster.identity import Identity
 from proconsul.cluster.server_members import server_of

@@ -3,13 +3,13 @@
 import asyncio
 import re
 from contextlib import nullcontext
+from copy import replace
 from functools import partial
 from pathlib import Path
 from types import SimpleNamespace
 from unittest import mock
 
 import pytest
-from msgspec.structs import replace
 
 from proconsul.app.server import Server
 from proconsul.cluster.peer_admission import PeerAdmission, datacenters_of

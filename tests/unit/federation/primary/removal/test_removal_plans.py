@@ -1,12 +1,12 @@
 """What `Federation.Remove` refuses and reports, on a leader in memory with given servers."""
 
 from contextlib import nullcontext
+from copy import replace
 from types import SimpleNamespace
 from typing import Any
 from unittest import mock
 
 import pytest
-from msgspec.structs import replace
 
 from proconsul.cluster.server_meta import ServerMeta
 from proconsul.compat.capabilities import Capability

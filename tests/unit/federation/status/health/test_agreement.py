@@ -1,9 +1,9 @@
 """Which differences between the beliefs of two servers are faults."""
 
+from copy import replace
 from typing import Any
 
 import pytest
-from msgspec.structs import replace
 
 from proconsul.federation.status.health.agreement import differences
 from proconsul.federation.status.reports import Beliefs, TrustedKeys

@@ -2,10 +2,10 @@
 
 import random
 import time
+from copy import replace
 from typing import Any
 
 import pytest
-from msgspec.structs import replace
 
 from proconsul.gossip.core.memberlist import (
     JoinDone,
