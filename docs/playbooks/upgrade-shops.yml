@@ -22,24 +22,6 @@
         fail_msg: "Not started, because of {{ ansible_play_hosts_all | difference(ansible_play_hosts) }}"
         quiet: true
 
-    - name: Look for Python 3.15
-      command: python3.15 --version
-      register: python
-      changed_when: false
-      failed_when: false
-
-    - name: Give the shop Python 3.15, from the archive that docs/tutorials/install.md packs
-      when: python.rc != 0
-      block:
-        - name: Unpack Python 3.15
-          unarchive:
-            src: "{{ packages }}/python3.15.tar.gz"
-            dest: /
-
-        - name: Check that this Python runs on the shop's architecture
-          command: python3.15 --version
-          changed_when: false
-
     - name: Copy the packages
       copy:
         src: "{{ item }}"

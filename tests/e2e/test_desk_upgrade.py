@@ -17,7 +17,7 @@ MACHINES = (("dc1", "s1", BOTH), ("dc1", "s2", "server"), ("dc2", "t1", BOTH), (
 ENTRY = 'Kind = "shared-keys"\nName = "prices"\nPrefix = "prices/"\nDatacenters = ["*"]'
 SHARE = f"echo '{ENTRY}' | proconsul config write -"
 REPLACE = "proconsul federation invite -replace u1 shop"
-STEP = r"agents of {} to proconsul 0\.4\.0 first"
+STEP = r"agents of {} to proconsul 0\.5\.0 first"
 SCRAPE = f"{GET}/internal/federation/metrics"
 
 

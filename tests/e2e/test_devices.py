@@ -1,4 +1,4 @@
-"""Devices in a branch share one Envoy, from the packages under real systemd, after an upgrade from 0.4.0."""
+"""Devices in a branch share one Envoy, from the packages under real systemd, also across an upgrade."""
 
 import re
 from collections.abc import Iterator
@@ -89,11 +89,9 @@ def test_devices_share_an_envoy_and_fail_alone(site: list[Machine]) -> None:
     others = (_add("scale", "-check-interval 2s"), _add("camera", "-protocol http"), _add("press"))
     box.types(f"printf '%s\\n' {' '.join(map(repr, others))} | xargs -P 3 -I % sh -c %", SLOW_S)
     box.types("proconsul services add old", SLOW_S)
-    assert _envoys(box) == ["_external", "old"]
+    assert _envoys(box) == ["_external"]
     assert _is_held(hub, "old")
 
-    box.types("systemctl restart proconsul-sidecar@old", SLOW_S)
-    assert _envoys(box) == ["_external"]
     _call(hub, "old", "scale")
     assert "box" not in hub.tries(f"curl -sm 5 127.0.0.1:{DEVICES['press']}")[0]
     _check_reports(hub, box)

@@ -1,7 +1,7 @@
 """Shops of the previous release stay in reach of a hub of this build, which then upgrades them.
 
-The world is that of tutorials/shops.md. The boxes have the real packages of that release, and only Debian's
-Python. The test types only at the hub.
+The world is that of tutorials/shops.md. The boxes have the real packages of that release.
+The test types only at the hub.
 """
 
 import re
@@ -11,10 +11,9 @@ from pathlib import Path
 import pytest
 
 from proconsul.compat.releases import BASELINE_VERSION
-from tests.e2e.bare_machines import NEW, SLOW_S, add_layer, install_oldest, packages, steps_of
+from tests.e2e.bare_machines import NEW, SLOW_S, install_oldest, packages, steps_of
 from tests.e2e.test_shops_tutorial import Retailer
 from tests.e2e.typed_machines import Machine, until_seen
-from tests.support import peers
 
 __all__ = ["packages"]
 
@@ -23,7 +22,6 @@ pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.nightly, pytest.m
 SHOPS = ("shop1", "shop2")
 OLDEST = BASELINE_VERSION
 UPGRADE = steps_of("how-to/upgrading.md")["upgrade_shops"]
-PACK_PYTHON = steps_of("tutorials/install.md")["pack_python"].strip()
 UNITS = "proconsul proconsul-gateway proconsul-sidecar@ssh"
 DROP_IN = "/run/systemd/system/proconsul.service.d/fault.conf"
 NEW_AGENT_FAILS = f'[Service]\nExecStartPre=sh -c "! proconsul version | grep {NEW}"'
@@ -32,9 +30,7 @@ NEW_AGENT_FAILS = f'[Service]\nExecStartPre=sh -c "! proconsul version | grep {N
 @pytest.fixture
 def retailer(tmp_path: Path, packages: Path) -> Iterator[Retailer]:
     oldest = install_oldest(tmp_path / "oldest")
-    script = "rm -r /opt/python3.15 /usr/local/bin/python3.15"
-    add_layer(tmp_path / "no-python", script, root=Path(f"{oldest}:{peers.debian_root()}"))
-    with Retailer(tmp_path, packages, Path(f"{tmp_path}/no-python/upper:{oldest}")) as found:
+    with Retailer(tmp_path, packages, oldest) as found:
         found.start()
         yield found
 
@@ -59,8 +55,6 @@ def test_old_shops_are_reached_after_rotations_and_upgraded_from_the_hub(
     hub.types("cd $(mktemp -d) && mkdir new && cp ~/new/*.deb new")
     _stop_at_a_shop_that_does_not_respond(hub)
     hub.types("echo 'shop[1:2]' > shops.ini")
-    _stop_at_a_shop_without_python(hub)
-    hub.types(f"(cd new && {PACK_PYTHON})", SLOW_S)
     _stop_at_a_shop_whose_new_agent_fails(hub)
     _upgrade_all(hub)
 
@@ -88,14 +82,6 @@ def _stop_at_a_shop_that_does_not_respond(hub: Machine) -> None:
     assert status != 0
     assert "unreachable=1" in output
     assert re.search(r"shop1 +: ok=0 +changed=0", output)
-
-
-def _stop_at_a_shop_without_python(hub: Machine) -> None:
-    before = _processes(hub, "shop1")
-    output, status = hub.tries(UPGRADE, SLOW_S)
-    assert status != 0
-    assert "new/python3.15.tar.gz" in output
-    assert _processes(hub, "shop1") == before
 
 
 def _stop_at_a_shop_whose_new_agent_fails(hub: Machine) -> None:

@@ -80,7 +80,7 @@ def test_a_branch_denies_what_it_cannot_read_until_its_last_server_is_upgraded(
         assert_a_transaction_arrives_whole(federation, "upgraded")
 
 
-def test_an_intention_for_a_group_waits_for_an_older_full_member_but_not_for_a_branch(
+def test_a_branch_of_the_previous_release_follows_an_intention_for_a_group(
     tmp_path: Path,
 ) -> None:
     def write(**entry: object) -> str:
@@ -93,10 +93,6 @@ def test_an_intention_for_a_group_waits_for_an_older_full_member_but_not_for_a_b
         restart(hub, Path(__file__).parents[2] / "src")
         hub.until(write(Kind="datacenter-group", Name="eu", Datacenters=["dc1"]))
         hub.until(CALL, "hello from dc2")
-        output, status = hub.shell.tries(rule)
-        assert status
-        assert "upgrade the server t1" in output
-
         hub.until("proconsul federation confine dc2")
         hub.until(rule)
         hub.until(f"! {GET}/config/service-intentions/api?dc=dc2 -f")
@@ -110,29 +106,3 @@ def test_an_intention_for_a_group_waits_for_an_older_full_member_but_not_for_a_b
         hub.run(write(Kind="datacenter-group", Name="eu", Datacenters=["dc1"]))
         hub.until("test -e closed")
         hub.until(f"! {CALL}")
-
-
-def test_a_branch_that_does_not_know_a_server_keeps_its_rows_and_is_reported(
-    tmp_path: Path,
-) -> None:
-    branch = {"t1": BOTH, "t2": "server", "t3": "server", "c2": "client"}
-    with setup_federation(tmp_path, HUB, branch, extract_previous(tmp_path)) as federation:
-        hub, t1, t2, t3, client = federation.nodes
-        hub.until("proconsul federation confine dc2")
-        restart(hub, Path(__file__).parents[2] / "src")
-        assert_a_transaction_arrives_whole(federation, "known")
-        hub.until(f"{GET}/operator/raft/configuration?dc=dc2", '("Voter":true.*){3}')
-        for node in (t3, t2, t1, client):
-            node.stop("agent")
-        for node in (t1, t2):
-            node.run("rm own/data/raft/capabilities.json")
-        for node in (t1, t2, client):
-            node.start("agent")
-        remedy = "start the missing server of dc2"
-        hub.until("{ proconsul federation status dc2; true; }", remedy)
-        hub.until(CALL, "hello from dc2")
-        hub.until(f"{GET}/acl/policies?dc=dc2", '"known"')
-
-        t3.start("agent")
-        assert_a_transaction_arrives_whole(federation, "returned")
-        hub.until("proconsul federation status")

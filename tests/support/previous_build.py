@@ -9,14 +9,14 @@ import pytest
 from proconsul.compat.capabilities import Capability
 from proconsul.compat.releases import proconsul_release
 
-PREVIOUS = "fc58f76ca"
-"""Release 0.4.0."""
+PREVIOUS = "42035b094"
+"""Release 0.5.0."""
 OUTDATED = "ebf0695aa"
 """Release 0.2.0, whose data stay readable."""
-TOO_OLD_COMMIT = "78fef59ed"
-"""Release 0.3.0, whose sites get a finding."""
+TOO_OLD_COMMIT = "fc58f76ca"
+"""Release 0.4.0, whose sites get a finding."""
 TOO_OLD = proconsul_release(Capability(0x38E8FC7BFFFFFF))
-"""What release 0.3.0 announces."""
+"""What release 0.3.0 announces. It can neither replicate by changes nor sign people in."""
 
 
 def extract_previous(directory: Path, part: str = "src", commit: str = PREVIOUS) -> Path:

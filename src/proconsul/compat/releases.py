@@ -52,9 +52,9 @@ CONSUL_1_16 = Release(
     | Capability.PEERING,
 )
 CONSUL_2_1 = Release("Consul 2.1", CONSUL_1_16.capabilities | Capability.FEATURE_GATES)
-BASELINE_VERSION = "0.4.0"
+BASELINE_VERSION = "0.5.0"
 """The oldest release that we talk to."""
-BASELINE = Release("an older proconsul", Capability(0x59F8E8FC7BFFFFFF))
+BASELINE = Release("an older proconsul", Capability(0xFD9F8E8FC7BFFFFFF))
 """That release. A server of ours that lacks one of its capabilities is outdated."""
 OUTDATED = Release(f"proconsul before {BASELINE_VERSION}", Capability(0x1C7BFFFFFF))
 """The least that an agent of ours can read. We never credit an agent with more than it announces, so a

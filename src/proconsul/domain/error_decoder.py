@@ -55,10 +55,6 @@ class UnsupportedRowsError(ProconsulError):
     """A secondary cannot store or apply some rows of the primary."""
 
 
-class BranchListsError(ProconsulError):
-    """A branch has asked for whole lists, which the primary does not serve to it."""
-
-
 class GossipEncryptionError(ProconsulError):
     """A join failed because the gossip keys differ, or because only one side has a key."""
 
@@ -114,7 +110,6 @@ _TRAITS: dict[type[ProconsulError], str] = {
     AclRowMissingError: f"does not exist: {errors.AclNotFoundError.MESSAGE}",
     ProtocolConflictError: "permit advanced routing|inconsistent protocols|listener protocol",
     UnsupportedRowsError: "cannot store|cannot apply",
-    BranchListsError: rf"{errors.UnknownMethodError.MESSAGE} method Branch\.",
     GossipKeyError: "No installed keys could decrypt the message",
     GossipEncryptionError: "[Rr]emote state is",
     SilentMembersError: "nodes reported success",

@@ -155,7 +155,7 @@ class ServiceDumpRequest(QueryOptions, frozen=True, gc=False):
     mesh_cursor: str | UnsetType = UNSET
     """The `cursor` of the last response, or "". A server that can use it ignores `mesh_since`."""
     service_names: list[str] | UnsetType = UNSET
-    """Asks only for the instances of these services. Consul and older servers return all."""
+    """Asks only for the instances of these services. Consul returns all."""
     related_to: str | UnsetType = UNSET
     """Adds to those the proxies of this service, those with it as an upstream, and all API gateways."""
     peer_name: str | UnsetType = UNSET

@@ -200,7 +200,7 @@ def _is_used(field: Field, value: Any) -> bool:
         inner = declared_fields(type(value))
         return any(_is_used(part, getattr(value, part.name)) for part in inner)
     if field.needs is Capability.CHECK_AND_SET:
-        return False  # No server stores it, and an older one must not keep anybody from denying a call.
+        return False  # No server stores it, and one of Consul must not keep anybody from denying a call.
     if value == 0 and field.default is None:  # such as a limit of 0
         return True
     if (field.name, value) in (("mode", DIRECT), ("mutual_tls_mode", STRICT)):

@@ -23,8 +23,7 @@ differs from the primary's entry. Ada's commit is no ancestor of his HEAD, and h
 and reverts her commit, he gets none.
 
 The record also lists the last 4,096 deleted entries. With one commit for the whole record, an outdated
-checkout could replace that commit by a harmless change, and then prune. While a server of a full member lacks
-the capability `CHECKOUTS`, `apply` records no checkouts, and says so.
+checkout could replace that commit by a harmless change, and then prune.
 """
 
 import os

@@ -73,7 +73,7 @@ def _place(directory: EntryDirectory, changes: Changes, key: EntryKey) -> str:
 
 
 def commit(
-    client: Client, ownership: Ownership, changes: Changes, checkout: Checkout | None
+    client: Client, ownership: Ownership, changes: Changes, checkout: Checkout
 ) -> models.DirectoryTransactionResult:
     """Sends the transaction. Raises `CommandError`, which says whether the outcome is known."""
     body: dict[str, Any] = {
@@ -81,9 +81,8 @@ def commit(
         "Revision": ownership.record.revision,
         "Export": ownership.export,
         "Changes": [_request(change, ownership.owner_of(key)) for key, change in changes.items()],
+        "Checkout": to_builtins(checkout),
     }
-    if checkout:
-        body["Checkout"] = to_builtins(checkout)
     try:
         return client.using(timeout_s=_TIMEOUT_S).config.transact(body=body)
     except ApiError as error:

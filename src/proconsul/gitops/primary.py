@@ -36,7 +36,7 @@ class PrimaryState:
     """The entries that users can write, and the records of all directories, as one token sees them."""
 
     records: DirectoryRecords | None
-    """None if the agent or the servers are too old to have any."""
+    """None if the agent or the servers run Consul, which has none."""
     stored: Versions = field(default_factory=dict)
     unknown_kinds: set[str] = field(default_factory=set)
     """The kinds that count as empty, because the agent or the servers lack them."""

@@ -42,7 +42,7 @@ class RelayGateway(NamedTuple):
     port: int
     exit_host: str
     reserved: str = ""
-    """Unused. An agent of the previous release sends an address here, and its gateway may be newer."""
+    """Unused. It keeps the position of the next field, on which agents and splicers of all releases agree."""
     spare_s_max: float = 0.0
     """If it is not 0, the site replaces a spare connection before it has been idle for this long."""
 

@@ -343,7 +343,7 @@ class Forwarder:
             return cast("ResponseT", await self._local.serve(substitute, request, None))
         if not method.is_read:
             self._check_write(datacenter, request)
-            await self._check_remote_write(datacenter, request)
+            self._check_remote_write(datacenter, request)
         request = self._without_local_token(method, request)
 
         def send(sent: RequestT) -> Awaitable[bytes]:
@@ -355,10 +355,10 @@ class Forwarder:
             response = await send(request)
         return await decode_response(method, response, request)
 
-    async def _check_remote_write(self, datacenter: str, request: Any) -> None:
+    def _check_remote_write(self, datacenter: str, request: Any) -> None:
         for hooks in self._hooks:
             if hooks.check_remote_write:
-                await hooks.check_remote_write(datacenter, request)
+                hooks.check_remote_write(datacenter, request)
 
     def _substitute(self, method: Method, *, is_own: bool, name: str = "") -> Endpoint | None:
         """Returns the endpoint that answers here in place of another datacenter, or None to send the call."""
@@ -426,7 +426,7 @@ class Forwarder:
             if substitute := self._substitute(method, is_own=is_own, name=datacenter):
                 return await self._local.serve(substitute, request, source)
             if not method.is_read:
-                await self._check_remote_write(datacenter, request)
+                self._check_remote_write(datacenter, request)
             if (stripped := self._without_local_token(method, request)) is not request:
                 request = stripped
                 body = b""

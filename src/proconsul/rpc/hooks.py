@@ -26,7 +26,7 @@ class CallHooks(Struct, frozen=True):
     substitute: Callable[[Method, bool], Endpoint | None] | None = None
     """Returns the endpoint that answers here in place of another datacenter, or None to send the call.
     The flag is True if the server itself needs the call, and not its agent or a user."""
-    check_remote_write: Callable[[str, Any], Awaitable[None]] | None = None
+    check_remote_write: Callable[[str, Any], None] | None = None
     """Sees the datacenter and the request of a write before it is sent there."""
     senders: Mapping[Method, Callable[[Any, Send], Awaitable[bytes]]] = {}
     """Each wraps the requests of `call_datacenter` to the primary, and returns the plain response."""

@@ -8,10 +8,9 @@ import pytest
 from proconsul.compat import releases
 from proconsul.compat.capabilities import Capability
 from proconsul.compat.servers import ServerSet
-from proconsul.domain.errors import UnknownMethodError
 from proconsul.domain.mesh.intentions.types import ClaimForwarding
+from proconsul.federation.branch_copies import forwarded_writes
 from proconsul.mesh.config_entries.jwt_providers import claim_forwarding
-from proconsul.rpc import methods
 from tests.sim.federation.layouts import hub_and_branch, starts_from
 from tests.support.edge_routes import gateway, provider
 from tests.support.simulation.administration import administrator
@@ -162,26 +161,20 @@ def test_an_older_branch_blocks_no_write_and_has_a_denial_until_its_upgrade(
 
 
 @starts_from(hub_and_branch)
-def test_a_write_into_an_older_branch_is_refused_if_it_would_lose_a_field(
-    federation: Federation,
+def test_a_write_into_a_branch_is_refused_if_the_oldest_release_would_lose_a_field(
+    federation: Federation, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async def as_before(method: str, body: bytes) -> bytes:  # noqa: ASYNC124 - the hook is awaited
-        if method == methods.CONNECT_CA_LEAF_HOLDERS.name:
-            raise UnknownMethodError(f"method {method}")
-        return body
-
     s1 = federation["s1"]
-    t1 = federation["t1"]
     node = {"Datacenter": "dc2", "Node": "till", "Address": "10.9.9.9"}
     check = {"Name": "held", "Type": "session", "Definition": {"SessionName": "lock"}}
-    t1.tamper = as_before
-    s1.restart()
-    federation.until(lambda: s1.http("PUT", "/v1/catalog/register", node))
-    refused = s1.http("PUT", "/v1/catalog/register", node | {"Check": check})
-    assert "before 0.4.0, which cannot store Check.Definition.SessionName" in str(refused)
+    # `SessionName` stands for a field that is newer than the oldest release.
+    older = releases.Release("older", releases.BASELINE.capabilities & ~Capability.SESSION_CHECKS)
+    with monkeypatch.context() as before_upgrade:
+        before_upgrade.setattr(forwarded_writes, "BASELINE", older)
+        federation.until(lambda: s1.http("PUT", "/v1/catalog/register", node))
+        refused = s1.http("PUT", "/v1/catalog/register", node | {"Check": check})
+    assert "older, which cannot store Check.Definition.SessionName" in str(refused)
     assert s1.get("/v1/health/node/till?dc=dc2") == []
-    t1.tamper = None
-    s1.restart()
     federation.until(lambda: s1.http("PUT", "/v1/catalog/register", node | {"Check": check}))
     (stored,) = s1.get("/v1/health/node/till?dc=dc2")
     assert stored["Definition"]["SessionName"] == "lock"

@@ -108,7 +108,7 @@ def test_garbled_rules_are_refused_and_stored_ones_keep_working_with_a_finding(
     federation: Federation,
 ) -> None:
     s1 = federation["s1"]
-    # Go's clients, and agents of 0.4.0, pass on this character for a byte of Windows-1252.
+    # Go's clients pass on this character for a byte of Windows-1252.
     rules = 'key_prefix "" { policy = "read" } key_prefix "b\ufffdro/" { policy = "deny" }'
     policy = {"Name": "office", "Rules": rules}
     assert b"save the rules as UTF-8" in s1.http("PUT", "/v1/acl/policy", policy).body

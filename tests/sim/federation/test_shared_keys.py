@@ -543,7 +543,7 @@ def test_a_branch_that_does_not_ask_for_its_keys_is_reported(federation: Federat
 
 @pytest.mark.ci
 @starts_from(hub_and_branch)
-def test_a_site_that_returns_to_a_downgraded_primary_keeps_local_keys(
+def test_a_site_that_returns_to_a_primary_of_consul_keeps_local_keys(
     federation: Federation,
 ) -> None:
     t1 = federation["t1"]

@@ -183,7 +183,7 @@ def test_a_shop_that_still_calls_is_not_taken_to_be_switched_off(federation: Fed
 @starts_from(two_shops)
 def test_a_site_without_a_report_never_looks_healthy(federation: Federation, fault: str) -> None:
     async def refuse(method: str, body: bytes) -> bytes:  # noqa: ASYNC124 - the hook is awaited
-        if method in (methods.STATUS_FINDINGS.name, methods.CONNECT_CA_LEAF_HOLDERS.name):
+        if method == methods.STATUS_FINDINGS.name:
             raise UnknownMethodError(f"method {method}")
         return body
 
@@ -204,7 +204,7 @@ def test_a_site_without_a_report_never_looks_healthy(federation: Federation, fau
     shows(s1, "down dc3", f"dc3 {cause}", timeout_s=45)
     if fault == "is too old":
         for result in (s1.as_root("status"), s1.status(), s1.try_run("federation status dc3")):
-            assert "agents of dc3 to proconsul 0.4.0 first" in " ".join(result.output.split())
+            assert "agents of dc3 to proconsul 0.5.0 first" in " ".join(result.output.split())
         u1.tamper = None
         shows(s1, timeout_s=75)
 
@@ -216,13 +216,14 @@ def test_a_branch_whose_report_lacks_a_field_of_the_baseline_is_too_old(
 ) -> None:
     async def as_before(method: str, body: bytes) -> bytes:  # noqa: ASYNC124 - the hook is awaited
         if method == methods.STATUS_FINDINGS.name:
-            return encode(replace(decode(body, SiteReport), leader=UNSET))
+            return encode(replace(decode(body, SiteReport), weakened=UNSET))
         return body
 
     s1 = federation["s1"]
     federation["u1"].tamper = as_before
     s1.restart()
     shows(s1, "dc3 release-outdated critical", timeout_s=45)
+    assert "agents of dc3 to proconsul 0.5.0 first" in " ".join(s1.status().output.split())
 
 
 @pytest.mark.ci
@@ -234,7 +235,7 @@ def test_an_outdated_agent_is_named_until_it_is_upgraded(federation: Federation)
     shows(s1, "dc2 release-outdated critical")
     output = " ".join(s1.status().output.split())
     assert "runs on c2 in dc2" in output
-    assert "agents of dc2 to proconsul 0.4.0 first" in output
+    assert "agents of dc2 to proconsul 0.5.0 first" in output
     c2.wait(lan.update_tags({"caps": BASELINE.capabilities.to_tag()}), unit="agent")
     shows(s1)
 

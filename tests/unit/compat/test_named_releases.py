@@ -1,4 +1,4 @@
-"""The source names a release of ours only where it reads stored data, or reports a site as too old."""
+"""The source names a release of ours only where it reads stored data. Messages use `BASELINE_VERSION`."""
 
 import re
 from pathlib import Path
@@ -9,8 +9,6 @@ ROOT = Path(__file__).parents[3]
 SOURCE = ROOT / "src/proconsul"
 SUFFIXES = (".py", ".js", ".toml")
 DEFINE_VERSIONS = {"__init__.py", "compat/releases.py"}
-REPORT_TOO_OLD = {"cli/snapshot/restore.py"}
-"""Other such reports take the number from `BASELINE_VERSION`."""
 READ_STORED_DATA = {
     "cluster/copies/files.py",
     "cluster/unfinished_migration.py",
@@ -39,7 +37,7 @@ def test_only_the_readers_of_stored_data_name_a_release() -> None:
         for path in SOURCE.rglob("*")
         if path.suffix in SUFFIXES and mention.search(path.read_text())
     }
-    unexpected = sorted(naming - DEFINE_VERSIONS - REPORT_TOO_OLD - READ_STORED_DATA)
+    unexpected = sorted(naming - DEFINE_VERSIONS - READ_STORED_DATA)
     assert not unexpected, "ask for a capability instead, or list a file that reads stored data"
 
 

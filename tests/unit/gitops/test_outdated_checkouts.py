@@ -13,7 +13,6 @@ import pytest
 from proconsul.domain.mesh.config_entries.directories import DirectoryRecord
 from proconsul.gitops.git_files import Commit, git_directory, read_head
 from proconsul.state import directories
-from proconsul.util.refusal import Refusal
 from tests.support.gitops.desk import Desk, lose_response
 
 REMOTE = "https://git.example/acme/infra"
@@ -382,17 +381,6 @@ async def test_a_lost_response_does_not_outdate_a_directory_outside_of_git(desk:
     await desk.run("apply", 1)
     desk.primary.after_write = lambda: None
     await ada.allow("db", "web").apply()
-
-
-async def test_beside_an_older_server_the_record_stays_as_that_one_would_store_it(
-    desk: Desk,
-) -> None:
-    ada = Clone(desk, desk.root.parent)
-    await ada.allow("db", "vendor").apply()
-    desk.primary.context.replicas.refusal_anywhere = lambda *_: Refusal("an older server")
-    ada.allow("db", "web")
-    assert "An outdated checkout can undo this" in (await desk.run("apply")).output
-    assert (ada.allowed(), record(desk).checkouts) == ({"db": {"web"}}, ())
 
 
 async def test_the_record_has_each_entry_once_and_only_the_last_deletions(

@@ -15,8 +15,10 @@ from proconsul.compat.releases import THIS_BUILD
 from proconsul.domain.acl.types import ACLToken
 from proconsul.domain.log.guard import encode_guard
 from proconsul.domain.log.messages import MessageType, encode_command
+from proconsul.domain.mesh.config_entries.directories import Checkout
 from proconsul.domain.mesh.config_entries.forms import from_map
 from proconsul.domain.mesh.config_entries.messages import ConfigEntryRequest
+from proconsul.domain.mesh.config_entries.transaction import EntryTransaction
 from proconsul.gossip.core.serf import Member, MemberStatus
 from proconsul.server.capabilities.replicas import ReplicaTracker
 from proconsul.server.verification.verifier import VerifiedServer
@@ -157,5 +159,15 @@ def test_a_write_is_passed_only_to_a_server_that_can_check_it() -> None:
 @pytest.mark.parametrize("caps", ["1fffffffff", "", "no number"])
 def test_an_outdated_server_is_credited_with_nothing_of_the_oldest_release(caps: str) -> None:
     leader = Leader(RELEASE_0_2 | {"caps": caps})
-    with pytest.raises(ProconsulError, match=r"store Name: upgrade the server s2 to 0\.4\.0 first"):
+    with pytest.raises(ProconsulError, match=r"store Name: upgrade the server s2 to 0\.5\.0 first"):
         leader.replicas.check_command(MessageType.ACL_TOKEN_SET, ACLToken(name="deploy"))
+
+
+def test_a_checkout_is_refused_beside_an_outdated_full_member_that_would_drop_it() -> None:
+    leader = Leader(CURRENT)
+    applied = MessageType.ENTRY_TRANSACTION, EntryTransaction(checkout=Checkout(time=1))
+    assert leader.replicas.check_command(*applied)
+    caps = (THIS_BUILD.capabilities & ~Capability.CHECKOUTS).to_tag()
+    leader.router.add_server(AREA_WAN, server("far", CURRENT | {"caps": caps}, "dc3"))
+    with pytest.raises(ProconsulError, match="cannot store Checkout: upgrade the server far to"):
+        leader.replicas.check_command(*applied)

@@ -97,15 +97,15 @@ def _callers(flags: Parsed) -> list[str]:
 def _called_datacenter(client: Client) -> str:
     """Returns the datacenter to which the intentions are limited, or "" if there is no other."""
     here = exports.datacenter_of(client)
-    with suppress(ApiError):  # Consul and older agents lack this route.
+    with suppress(ApiError):  # Consul lacks this route.
         rule = client.intention.narrowest(source="*", destination=f"dc:{here}/*")
         if rule.destination.startswith(SCOPE_PREFIXES):
             return here
     if len(client.catalog.datacenters()) == 1:
         return ""
     raise CommandError(
-        f"-allow cannot be limited to {here} while this agent or a full member runs Consul or an older"
-        " release. Upgrade it, or export without -allow, and allow the callers in all datacenters with"
+        f"-allow cannot be limited to {here} while this agent or a full member runs Consul."
+        " Upgrade it, or export without -allow, and allow the callers in all datacenters with"
         " `proconsul intention create peer:PEER/CALLER SERVICE`"
     )
 

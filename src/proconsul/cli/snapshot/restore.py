@@ -8,6 +8,7 @@ from proconsul.cli.command import API_FLAGS, columnize, command, connect, out
 from proconsul.cli.snapshot.keys import DECRYPT_FLAG
 from proconsul.cli.snapshot.sources import STORE_FLAGS, file_argument, open_snapshot
 from proconsul.client import ApiError, Client, calls
+from proconsul.compat.releases import BASELINE_VERSION
 from proconsul.config.goflags import Parsed, bool_flag, string_flag
 from proconsul.domain.errors import AccessChoiceError
 from proconsul.domain.operator.restore import KEEP, RESTORE
@@ -119,7 +120,7 @@ def _dry_run(client: Client, file: BinaryIO, *, force: bool) -> RestoreReport:
             if error.status == 404 or "unrecognized snapshot op" in error.body:
                 raise CommandError(
                     "Nothing was restored. -dry-run and -access=keep need an agent and a leader that"
-                    " run a later release than proconsul 0.4.0"
+                    f" run proconsul {BASELINE_VERSION} or later"
                 ) from None
             raise
 

@@ -239,7 +239,7 @@ class AclOperations[ClientT](ApiGroup[ClientT]):
         Args:
             cas: Writes only if the object has this `ModifyIndex`, or with 0 if it does not exist.
                 Read a replicated object in the primary, because its copies have other indexes.
-                Servers of Consul and of older releases ignore it
+                Servers of Consul ignore it
         """
         return ApiCall(
             "PUT",
@@ -487,7 +487,7 @@ class AclOperations[ClientT](ApiGroup[ClientT]):
         Args:
             cas: Writes only if the object has this `ModifyIndex`, or with 0 if it does not exist.
                 Read a replicated object in the primary, because its copies have other indexes.
-                Servers of Consul and of older releases ignore it
+                Servers of Consul ignore it
         """
         return ApiCall(
             "PUT",
@@ -676,7 +676,7 @@ class AclOperations[ClientT](ApiGroup[ClientT]):
         Args:
             cas: Writes only if the object has this `ModifyIndex`, or with 0 if it does not exist.
                 Read a replicated object in the primary, because its copies have other indexes.
-                Servers of Consul and of older releases ignore it
+                Servers of Consul ignore it
         """
         return ApiCall(
             "PUT",
@@ -996,7 +996,7 @@ class AclOperations[ClientT](ApiGroup[ClientT]):
         Args:
             cas: Writes only if the object has this `ModifyIndex`, or with 0 if it does not exist.
                 Read a replicated object in the primary, because its copies have other indexes.
-                Servers of Consul and of older releases ignore it
+                Servers of Consul ignore it
         """
         return ApiCall(
             "PUT",
@@ -1159,7 +1159,7 @@ class AclOperations[ClientT](ApiGroup[ClientT]):
         Args:
             cas: Writes only if the object has this `ModifyIndex`, or with 0 if it does not exist.
                 Read a replicated object in the primary, because its copies have other indexes.
-                Servers of Consul and of older releases ignore it
+                Servers of Consul ignore it
         """
         return ApiCall(
             "PUT",

@@ -174,7 +174,7 @@ class IntentionOperations[ClientT](ApiGroup[ClientT]):
             destination: The called service
             cas: Writes only if the object has this `ModifyIndex`, or with 0 if it does not exist.
                 Read a replicated object in the primary, because its copies have other indexes.
-                Servers of Consul and of older releases ignore it
+                Servers of Consul ignore it
         """
         return ApiCall(
             "PUT",
@@ -262,7 +262,7 @@ class IntentionOperations[ClientT](ApiGroup[ClientT]):
             destination: The called service
             cas: Writes only if the object has this `ModifyIndex`, or with 0 if it does not exist.
                 Read a replicated object in the primary, because its copies have other indexes.
-                Servers of Consul and of older releases ignore it
+                Servers of Consul ignore it
         """
         return ApiCall(
             "DELETE",
@@ -469,7 +469,7 @@ class IntentionOperations[ClientT](ApiGroup[ClientT]):
         Args:
             cas: Writes only if the object has this `ModifyIndex`, or with 0 if it does not exist.
                 Read a replicated object in the primary, because its copies have other indexes.
-                Servers of Consul and of older releases ignore it
+                Servers of Consul ignore it
         """
         return ApiCall(
             "PUT",
@@ -519,7 +519,7 @@ class IntentionOperations[ClientT](ApiGroup[ClientT]):
         Args:
             cas: Writes only if the object has this `ModifyIndex`, or with 0 if it does not exist.
                 Read a replicated object in the primary, because its copies have other indexes.
-                Servers of Consul and of older releases ignore it
+                Servers of Consul ignore it
         """
         return ApiCall(
             "DELETE", f"/v1/connect/intentions/{intention_id}", query={"cas": cas}, returns="bool"

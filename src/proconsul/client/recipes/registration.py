@@ -125,7 +125,7 @@ class Registrant:
             except ApiError as error:
                 if is_worth_logging(backoff):
                     warn(f"send the heartbeat of {self.id}, and will try again", error)
-                # For an unknown check, older agents respond with 500 and one of several messages.
+                # For an unknown check, older agents of Consul respond with 500 and one of several messages.
                 self._is_missing |= error.status in {404, 500}
                 yield min(backoff.fail(), self._interval_s)
             else:

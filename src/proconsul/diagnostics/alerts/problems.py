@@ -75,7 +75,9 @@ def observe(sites: Sites, here: str) -> ObservedProblems:
 def _with_urgent_devices(findings: Sequence[Finding], report: SiteReport | None) -> list[Finding]:
     """A device without known callers is only a warning, but no agent there could report its death."""
     devices = (
-        {row.name for row in (*report.down, *report.weakened) if row.address} if report else ()
+        {row.name for row in (*report.down, *(report.weakened or ())) if row.address}
+        if report
+        else ()
     )
     return [
         replace(row, severity=Severity.CRITICAL)
@@ -97,7 +99,7 @@ def _key(site: str, finding: Finding) -> ProblemKey:
 
 def _is_incomplete(findings: Sequence[Finding], report: SiteReport | None) -> bool:
     """Only a leader makes most findings. An inspection may also fail, and a long report is cut."""
-    if report is None or report.leader == "":
+    if report is None or not report.leader:
         return True
     return any(
         row.cause in (health.UNCHECKED, health.BRANCH_REPORTS)

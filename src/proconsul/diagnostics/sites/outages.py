@@ -161,7 +161,7 @@ def find_outages(
     found += (
         Outage(services.DEVICE_FAILS, site, row.name, row)
         for site, report in reports.items()
-        for row in report.weakened
+        for row in report.weakened or ()
     )
     first: dict[tuple[str, str, bool], Outage] = {}
     for outage in found:

@@ -97,7 +97,7 @@ class OwnSite:
         if request.only_server:
             found = await (self._upkeep() if request.only_services else self._of_this_server())
             rows = tuple(map(FindingRow.of, found))
-            return SiteReport(findings=rows, sends_alerts=config.alerts.is_enabled)
+            return SiteReport(findings=rows, sends_alerts=config.alerts.is_enabled, weakened=())
         if config.acl.enabled and not config.verifies_calling_servers:
             raise PermissionDeniedError("its servers do not set verify_server_hostname")
         return await self.report(request)
@@ -117,8 +117,10 @@ class OwnSite:
         findings = await (self._site_upkeep if request.only_services else self._findings(request))
         findings = (*self._clock_skew(request, asked_at), *findings)
         leader = self._parts.routes.leader()
+        services = await self._current_services(request)
         report = replace(
-            await self._current_services(request),
+            services,
+            weakened=services.weakened or (),
             findings=tuple(row for row in findings if not self._is_of_other_site(row)),
             about_others=tuple(filter(self._is_of_other_site, findings)),
             default_allow=context.config.acl.allows_by_default,

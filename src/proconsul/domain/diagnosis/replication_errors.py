@@ -5,7 +5,7 @@ from copy import replace
 
 from proconsul.domain.diagnosis.causes import replication
 from proconsul.domain.diagnosis.findings import Finding
-from proconsul.domain.error_decoder import BranchListsError, UnsupportedRowsError, is_error
+from proconsul.domain.error_decoder import UnsupportedRowsError, is_error
 from proconsul.domain.errors import AclNotFoundError, ForeignPrimaryError, PermissionDeniedError
 
 
@@ -22,8 +22,6 @@ def diagnose_replication(reason: str, datacenter: str = "this datacenter") -> Fi
     """Returns the finding for an error of replication in `datacenter`."""
     if is_error(reason, ForeignPrimaryError):
         cause = replication.FOREIGN_PRIMARY
-    elif is_error(reason, BranchListsError):
-        cause = replication.BRANCH_NEEDS_LISTS
     elif is_error(reason, UnsupportedRowsError):
         cause = replication.UNSUPPORTED_ROWS
     else:

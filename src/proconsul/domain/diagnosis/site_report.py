@@ -111,20 +111,20 @@ class SiteReport(GoStruct, frozen=True):
     """The default ACL policy of the site."""
     about_others: tuple[FindingRow, ...] = field(default=(), name="Lagging")
     """Its findings about other sites. Readers use only those of the primary."""
-    leader: str | UnsetType = UNSET
-    """The node of its leader, for the history. It is empty if none is known, and a site that leaves it
-    out of its report is too old."""
+    leader: str = ""
+    """The node of its leader, for the history. It is empty if none is known."""
     sends_alerts: bool | UnsetType = UNSET
     """In the response to `only_server`, True if that server has the settings for alerts."""
-    weakened: tuple[DownService, ...] = ()
-    """The services that still work although a device of theirs fails. `instances` counts the failing ones."""
+    weakened: tuple[DownService, ...] | UnsetType = UNSET
+    """The services that still work although a device of theirs fails. `instances` counts the failing ones.
+    A server that leaves it out of a response is older than `BASELINE`."""
 
     def bounded(self, limits: ReportLimits) -> SiteReport:
         """Returns the report within the limits. If a list is cut, a finding says so."""
         findings = self.findings
         if (
             len(findings) > limits.findings
-            or max(len(self.down), len(self.weakened)) > limits.down
+            or max(len(self.down), len(self.weakened or ())) > limits.down
             or len(self.paths) > limits.paths
         ):
             cut = health.UNCHECKED.found("it has more faults or calls than a report can list")
@@ -133,7 +133,7 @@ class SiteReport(GoStruct, frozen=True):
             self,
             findings=findings,
             down=self.down[: limits.down],
-            weakened=self.weakened[: limits.down],
+            weakened=self.weakened and self.weakened[: limits.down],
             paths=self.paths[: limits.paths],
             serving=self.serving if len(self.serving or ()) <= limits.serving else None,
         )

@@ -35,7 +35,7 @@ class RestoreReport(GoStruct, frozen=True):
     """The result of a restore or of its dry run."""
 
     compared: bool = False
-    """False if the snapshot is of another cluster, or if the leader runs Consul or an older release."""
+    """False if the snapshot is of another cluster, or if the leader runs Consul."""
     differences: tuple[RestoreDifference, ...] = ()
     """Those that give access come first. With the choice `keep`, none of them is restored."""
     lost_features: tuple[str, ...] = ()

@@ -171,7 +171,7 @@ class Copies:
         except UnknownMethodError:
             if self._entries():
                 raise
-            # The primary was downgraded after the sharing ended.
+            # The primary has returned to Consul after the sharing ended.
             return ChangesResponse(tag="none")
 
     async def commit(self, rows: ChangesResponse, last_index: int, progress: RoundProgress) -> None:

@@ -12,7 +12,7 @@ from typing import NamedTuple, Protocol
 from msgspec import Struct
 
 from proconsul.compat.capabilities import Capability
-from proconsul.compat.releases import BASELINE
+from proconsul.compat.releases import THIS_BUILD
 from proconsul.domain.base import raw_bytes
 from proconsul.domain.federation.sync import RowKind
 from proconsul.domain.kv.sharing import SharedRow
@@ -22,6 +22,10 @@ from proconsul.state.sorted_rows import SortedRows
 from proconsul.state.store import Store
 from proconsul.state.watch import Watch
 from proconsul.util.steps import Steps
+
+_OF_EVERY_SITE = Capability(THIS_BUILD.capabilities.value % (2 * Capability.SYNCHRONISATION.value))
+"""The capabilities up to `SYNCHRONISATION`, which any site that asks for changes has. `BASELINE` would not
+do: an outdated site still gets changes, and must not get a restriction that it would ignore."""
 
 
 class EncodedRow(NamedTuple):
@@ -130,7 +134,7 @@ class UnitSource:
         for rows in self._reader.encode():
             for kind, key, value, for_branches, needs in rows:
                 self._needs.pop(key, None)
-                if not BASELINE.has(needs):
+                if needs not in _OF_EVERY_SITE:
                     self._needs[key] = needs
                 row = None if value is None else SharedRow(key, 0, raw_bytes(value))
                 changed = (

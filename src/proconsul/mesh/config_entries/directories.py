@@ -70,11 +70,7 @@ class Directories:
         """Returns the records, with the claims for the entries that the caller may read."""
         await self._context.consistent_read()
         records = await run_steps(self._visible_records(call.authorizer))
-        return DirectoryRecords(self._context.datacenter, records, self._stores_checkouts())
-
-    def _stores_checkouts(self) -> bool:
-        """A full member that dropped them from its copies would never be in sync."""
-        return not self._context.replicas.refusal_anywhere(Capability.CHECKOUTS, "drops checkouts")
+        return DirectoryRecords(self._context.datacenter, records, stores_checkouts=True)
 
     def _visible_records(self, authorizer: Authorizer) -> Steps[tuple[DirectoryRecord, ...]]:
         def is_visible(claim: EntryClaim | ChangedEntry) -> bool:
@@ -109,8 +105,7 @@ class Directories:
         changes = [await self._validated(change, call.authorizer) for change in request.changes]
         request = replace(request, token="", changes=tuple(changes))
         if request.checkout in (None, Checkout()):
-            unknown = Checkout(time=context.unix_ns() // 10**9)
-            request = replace(request, checkout=unknown if self._stores_checkouts() else None)
+            request = replace(request, checkout=Checkout(time=context.unix_ns() // 10**9))
         for problem in request.problems():  # Normalising may have changed a name.
             raise RequestError(problem)
         async with self._alone(request):

@@ -8,11 +8,7 @@ from msgspec.structs import replace
 
 from proconsul.domain.diagnosis import history as h
 from proconsul.domain.diagnosis.catalog import CAUSES
-from proconsul.domain.diagnosis.causes import (
-    health,
-    replication,
-    services,
-)
+from proconsul.domain.diagnosis.causes import health, services
 from proconsul.domain.diagnosis.findings import FindingRow, Severity, declared_in
 from proconsul.domain.diagnosis.site_report import (
     BRANCH_LIMITS,
@@ -20,7 +16,6 @@ from proconsul.domain.diagnosis.site_report import (
     DownService,
     SiteReport,
 )
-from proconsul.domain.error_decoder import BranchListsError, is_error
 from proconsul.util.printable import plain_name, plain_text
 
 TARGETS_MAX = 32
@@ -42,12 +37,12 @@ def checked_site_report(report: SiteReport, branch: str) -> SiteReport:
         report,
         findings=tuple(dict.fromkeys(_checked_finding(row, branch) for row in report.findings)),
         down=tuple(map(_checked_service, report.down)),
-        weakened=tuple(map(_checked_service, report.weakened)),
+        weakened=report.weakened and tuple(map(_checked_service, report.weakened)),
         paths=tuple(map(_checked_path, report.paths)),
         serving=report.serving and tuple(map(plain_name, report.serving)),
         about_others=(),
         default_allow=False,
-        leader=report.leader and plain_name(report.leader),
+        leader=plain_name(report.leader),
     )
 
 
@@ -87,9 +82,6 @@ def _checked_episode(row: h.Episode, branch: str) -> h.Episode:
 
 
 def _checked_finding(row: FindingRow, branch: str) -> FindingRow:
-    if row.cause == replication.FAILS.code and is_error(row.reason, BranchListsError):
-        reason = f"the branch {branch} gets no changes, because it does not know one of its servers"
-        return FindingRow.of(replication.BRANCH_NEEDS_LISTS.found(reason, datacenter=branch))
     finding = _REPORTABLE.get(row.cause, health.BRANCH_REPORTS).found(
         quoted_reason(branch, row.reason),
         datacenter=branch,

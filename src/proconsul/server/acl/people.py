@@ -11,6 +11,7 @@ from datetime import UTC, datetime
 from itertools import filterfalse
 
 from proconsul.compat.capabilities import Capability
+from proconsul.compat.releases import BASELINE
 from proconsul.domain.acl import oidc
 from proconsul.domain.acl.people import LATER_CHARACTERS, NAME, person_of
 from proconsul.domain.acl.requests import ACLTokenBatchDeleteRequest
@@ -104,10 +105,8 @@ class _People:
             raise RequestError(f"{name} cannot remove herself: run this with another token")
         person = self._summarize(name, tokens)
         # A branch copies the exclusions from the primary.
-        outdated = self._context.replicas.datacenters_without(Capability.PEOPLE)
+        outdated = self._context.replicas.datacenters_without(BASELINE.capabilities)
         outdated = tuple(filterfalse(self._context.membership.roles.is_branch, outdated))
-        if not LATER_CHARACTERS.isdisjoint(name):  # An older branch has not marked her leaves.
-            outdated = self._context.replicas.datacenters_without(Capability.PERSON_NAMES)
         report = p.PersonRemovalReport(person, await self._providers(person), outdated)
         if not request.dry_run:
             await self._commit(name, tokens, closes=not request.keep_connections)

@@ -13,7 +13,7 @@ A secondary follows the same rules, although replication later corrects its copi
 
 The comparison needs no record of deletions. Keeping access keeps all ACLs, intentions and config entries,
 because they refer to each other. That choice and the dry run are operations of their own in the RPC, and the
-dry run has its own route. Older servers ignore an unknown parameter, and would restore everything. The
+dry run has its own route. Consul ignores an unknown parameter, and would restore everything. The
 command therefore makes a dry run before it sends `keep`.
 """
 

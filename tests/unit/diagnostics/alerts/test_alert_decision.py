@@ -10,7 +10,7 @@ from proconsul.domain.diagnosis.causes import health, routes, services
 from proconsul.domain.diagnosis.findings import Cause, FaultPlace, Finding
 from proconsul.domain.diagnosis.site_report import DownService, SiteReport
 
-FINE = [], SiteReport()
+FINE = [], SiteReport(leader="s1")
 DOWN = "Problem: in shop, plc is down"
 UP = "Ended: in shop, plc is down"
 
@@ -38,7 +38,7 @@ def dead(
 ) -> tuple[list[Finding], SiteReport]:
     findings = [cause.found(datacenter="shop", node="box", service=name) for name in names]
     down = tuple(DownService(name, "box", "application", 1, address) for name in names)
-    return findings, SiteReport(down=down)
+    return findings, SiteReport(down=down, leader="s1")
 
 
 def silent(cause: Cause = routes.SITE_SILENT, fault: str = "") -> tuple[list[Finding], None]:
@@ -73,7 +73,7 @@ def test_a_warning_is_sent_only_for_a_device() -> None:
 def test_a_device_is_sent_although_another_one_takes_its_calls() -> None:
     findings, report = dead("plc", cause=services.DEVICE_FAILS)
     chat = Chat()
-    one = findings, SiteReport(weakened=report.down)
+    one = findings, SiteReport(weakened=report.down, leader="s1")
     assert chat.during(100, shop=one) == ["Problem: in shop, a device of plc fails"]
     assert chat.during(600, shop=dead("plc")) == [DOWN]
     assert chat.during(100, shop=one) == [UP]
@@ -134,7 +134,7 @@ def test_a_better_diagnosis_of_a_dead_site_is_no_new_problem() -> None:
 
 
 def test_a_problem_does_not_end_while_it_cannot_be_seen() -> None:
-    cut = [health.UNCHECKED.found("the report is cut")], SiteReport()
+    cut = [health.UNCHECKED.found("the report is cut")], SiteReport(leader="s1")
     leaderless: tuple[list[Finding], SiteReport] = [], SiteReport(leader="")
     for hidden in (silent(routes.OFFLINE), cut, leaderless):
         chat = Chat()

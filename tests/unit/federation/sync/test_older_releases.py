@@ -10,18 +10,15 @@ from proconsul.compat.releases import BASELINE, THIS_BUILD, proconsul_release
 from proconsul.compat.servers import ServerRelease, ServerSet
 from proconsul.domain.acl import types as t
 from proconsul.domain.base import bytes_of, decode, encode
-from proconsul.domain.diagnosis.causes import replication
-from proconsul.domain.diagnosis.findings import FindingRow, Severity
+from proconsul.domain.diagnosis.findings import Severity
 from proconsul.domain.diagnosis.replication_errors import diagnose_replication
-from proconsul.domain.diagnosis.site_report import SiteReport
-from proconsul.domain.errors import AclDisabledError, UnknownMethodError
+from proconsul.domain.errors import AclDisabledError
 from proconsul.domain.federation.sync import ChangesRequest, KnownRows, RowKind
 from proconsul.domain.log.batch import BatchPart
 from proconsul.domain.log.messages import MessageType
 from proconsul.domain.mesh.config_entries import kinds as c
 from proconsul.domain.mesh.config_entries.service_intentions import SourceIntention
 from proconsul.domain.requirements import command_requirements, guarded_needs
-from proconsul.federation.sync import source
 from proconsul.federation.sync.acl_rows import decode_acl
 from proconsul.federation.sync.branch_rows import BranchValues
 from proconsul.federation.sync.config_rows import row_key
@@ -29,7 +26,6 @@ from proconsul.federation.sync.publisher import SiteProgress
 from proconsul.federation.sync.reduction import ReducedTable, as_release
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call
-from proconsul.rpc.to_branch.findings import checked_site_report
 from proconsul.settings.acl import AclSettings
 from proconsul.state.sorted_rows import SortedRows
 from proconsul.util.steps import run_to_completion
@@ -179,10 +175,9 @@ async def test_a_full_member_that_lacks_a_capability_gets_changes_and_reports_it
         assert await publisher.progress("dc2", mark) is SiteProgress.ARRIVED
 
 
-async def test_a_full_member_that_would_ignore_a_restriction_gets_only_acls_until_its_upgrade(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    monkeypatch.setattr(source, "BASELINE", proconsul_release(OLDER))
+async def test_a_full_member_that_would_ignore_a_restriction_gets_only_acls_until_its_upgrade() -> (
+    None
+):
     async with federated() as pair:
         primary = pair.primary
         member = pair.secondary
@@ -240,11 +235,3 @@ async def test_a_primary_without_acls_or_a_mesh_serves_a_branch_but_no_real_secr
             await request_changes(
                 primary, [RowKind.TOKENS], Call(authorizer_for(RULES), None), request
             )
-
-
-def test_a_branch_that_asks_for_lists_is_reported_once_with_the_remedy() -> None:
-    errors = (UnknownMethodError(f"method Branch.{name}") for name in ("TokenList", "Roles"))
-    reported = tuple(FindingRow.of(replication.FAILS.found(str(error))) for error in errors)
-    (row,) = checked_site_report(SiteReport(findings=reported), "shop").findings
-    assert row.remedy.startswith("start the missing server of shop")
-    assert (row.cause, row.severity) == ("branch-needs-lists", Severity.CRITICAL)

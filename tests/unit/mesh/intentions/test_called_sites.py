@@ -7,7 +7,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from proconsul.compat.releases import BASELINE, CONSUL_1_16, THIS_BUILD, Release
+from proconsul.compat.releases import CONSUL_1_16, OUTDATED, THIS_BUILD, Release
 from proconsul.domain.base import encode
 from proconsul.domain.branch_config.entries import entry_for
 from proconsul.domain.codec.json_view import json_view
@@ -228,7 +228,7 @@ def test_a_reader_that_drops_the_scope_cannot_write_the_source_back_for_all_site
     assert misread.denies_everything
 
 
-@pytest.mark.parametrize("release", [BASELINE, CONSUL_1_16])
+@pytest.mark.parametrize("release", [OUTDATED, CONSUL_1_16])
 def test_a_scope_is_refused_beside_a_full_member_that_could_not_enforce_it(
     release: Release,
 ) -> None:

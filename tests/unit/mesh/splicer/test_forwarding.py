@@ -130,7 +130,7 @@ def test_a_plan_without_proxied_gateways_is_still_read() -> None:
     assert plan == SplicerPlan(relays=(RelayGateway(*relay),))  # type: ignore[arg-type]
 
 
-def test_the_address_that_an_older_agent_appends_is_no_limit_for_spares() -> None:
-    row = ["hub", "/a", "label", "hq", 443, "127.0.0.2", "127.140.1.1"]
+def test_the_limit_for_spares_keeps_its_position_after_the_reserved_field() -> None:
+    row = ["hub", "/a", "label", "hq", 443, "127.0.0.2", "", 25.0]
     (relay,) = SplicerPlan.decode(json.dumps([[], [row]]).encode()).relays
-    assert relay.spare_s_max == 0
+    assert relay.spare_s_max == 25.0

@@ -26,10 +26,6 @@ from proconsul.gitops.planner import commit
 from proconsul.util.command_errors import CommandError
 from proconsul.util.printable import printable
 
-_NO_CHECKOUTS = (
-    "An outdated checkout can undo this until this agent and all full members are upgraded"
-)
-
 
 def commit_changes(parsed: Parsed, sides: Sides, comparison: Comparison) -> bool:
     """Returns False if somebody else has changed one of the entries since they were read."""
@@ -47,11 +43,7 @@ def commit_changes(parsed: Parsed, sides: Sides, comparison: Comparison) -> bool
     if parsed["prune"] and _confirm_pruning(parsed, sides, comparison):
         changes = _with_new_origin(sides, comparison)
     _confirm_protocols(parsed, changed_protocols(sides, comparison))
-    checkout = None
-    if sides.state.records and sides.state.records.stores_checkouts:
-        checkout = sides.files.checkout(changes)
-    else:
-        err(f"Warning: {_NO_CHECKOUTS}")
+    checkout = sides.files.checkout(changes)
     update_manifest(parsed, sides, checkout)
     result = commit(sides.client, sides.ownership, changes, checkout)
     for warning in result.warnings:
@@ -72,7 +64,7 @@ def record_commit(parsed: Parsed, earlier: Sides) -> None:
         if compare(directory.versions, state.stored, ownership, prunes=False).changes:
             return
         changes = {key: kept(key, state.stored, ownership) for key in files.newly_committed()}
-        if changes and state.records and state.records.stores_checkouts:
+        if changes:
             commit(client, ownership, changes, files.checkout(changes))
     except CommandError as error:
         err(

@@ -54,17 +54,6 @@ UNSUPPORTED_ROWS = PlainCause(
     ),
     reported_as="replication",
 )
-BRANCH_NEEDS_LISTS = PlainCause(
-    "branch-needs-lists",
-    Component.REPLICATION,
-    Severity.CRITICAL,
-    "A branch that is too old for this primary gets no changes while it does not know one of its own servers."
-    " It keeps all that it has.",
-    investigate(
-        "start the missing server of {datacenter}, or remove it there with"
-        " `proconsul operator raft remove-peer`. Upgrading the servers of {datacenter} also ends this"
-    ),
-)
 TOKEN = PlainCause(
     "replication-token",
     Component.REPLICATION,

@@ -98,4 +98,4 @@ class DirectoryRecords(GoStruct, frozen=True):
     datacenter: str = ""
     directories: tuple[DirectoryRecord, ...] = ()
     stores_checkouts: bool = False
-    """False while the agent or a server of a full member lacks `Capability.CHECKOUTS`."""
+    """Servers always set it. It is a part of the API, and a client may send a checkout only if it is set."""

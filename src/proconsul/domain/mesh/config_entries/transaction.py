@@ -113,8 +113,7 @@ class EntryTransaction(SelfMarshalled, frozen=True, gc=False):
     """The ID of the export that the directory has, if any."""
     changes: tuple[TransactionChange, ...] = ()
     checkout: Annotated[Checkout | None, Capability.CHECKOUTS, Tag.DROPPABLE] = None
-    """Where the changes come from. With None, the record loses its checkouts, as it does on a server that
-    lacks the capability. The leader therefore sets it if all servers have that."""
+    """Where the changes come from. With None, the record loses its checkouts, so the leader sets it."""
 
     def problems(self) -> Iterator[str]:
         """Yields what makes the request malformed. It does not validate the entries."""

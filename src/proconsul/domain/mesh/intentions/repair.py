@@ -26,7 +26,7 @@ class DeniedCall(NamedTuple):
     ) -> tuple[str, str]:
         """Returns the source and the destination as commands spell them.
 
-        `nameable` has the sides that should name their site. Servers leave a side out if an older
+        `nameable` has the sides that should name their site. Servers leave a side out if a
         datacenter could not enforce that, or if there is no other site. It names its site nevertheless if the
         intention that is `deciding` does so, since it could not outrank that one otherwise.
         """

@@ -20,7 +20,6 @@ from proconsul.domain.base import bytes_of
 from proconsul.domain.codec.json_view import json_view
 from proconsul.domain.diagnosis.causes import health
 from proconsul.domain.diagnosis.findings import Finding
-from proconsul.domain.errors import UnknownMethodError
 from proconsul.domain.federation.deletions import InheritedKeysRequest
 from proconsul.domain.federation.promotion import CONFLICTS, RECONCILED, Conflict
 from proconsul.domain.federation.roles import Promotion
@@ -201,10 +200,7 @@ async def save_deleted_keys(context: ServerContext, epoch: int, keys: Sequence[s
     for batch in batches(keys, len):
         token = context.config.replication_token()
         request = InheritedKeysRequest(token=token, epoch=epoch, keys=tuple(batch))
-        try:
-            inherited = await context.primary.read(methods.FEDERATION_INHERITED_KEYS, request)
-        except UnknownMethodError:
-            inherited = list(batch)
+        inherited = await context.primary.read(methods.FEDERATION_INHERITED_KEYS, request)
         await _save(
             context, [Conflict(latest.epoch, SHARED_KEYS, key, "missing-here") for key in inherited]
         )

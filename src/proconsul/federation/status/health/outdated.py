@@ -1,7 +1,7 @@
 """Finds the agents and sites whose release is older than `BASELINE` (docs/design/compatibility.md).
 
-Servers find agents by their tags in the LAN pool. Another site counts as outdated if its server lacks a
-method of the baseline, or its report lacks a field. A forged tag can cause or hide the finding, and a branch
+Servers find agents by their tags in the LAN pool. Another site counts as outdated if its server makes no
+report, or one that lacks a field of the baseline. A forged tag can cause or hide the finding, and a branch
 can lie only about itself.
 
 An outdated agent is never credited with more than it announces, and a missing tag counts as the least that
@@ -16,12 +16,11 @@ from msgspec import UNSET
 
 from proconsul.compat.capabilities import TAG, Capability
 from proconsul.compat.releases import OUTDATED, proconsul_release
-from proconsul.domain.base import encode
+from proconsul.domain.base import decode, encode
 from proconsul.domain.diagnosis.causes.health import RELEASE_OUTDATED
 from proconsul.domain.diagnosis.findings import Finding, FindingRow
-from proconsul.domain.diagnosis.site_report import SiteReport
+from proconsul.domain.diagnosis.site_report import SiteReport, SiteReportRequest
 from proconsul.domain.errors import UnknownMethodError
-from proconsul.domain.options import DCSpecificRequest
 from proconsul.federation.status.vantage import Vantage, WanServer
 from proconsul.gossip.core.serf import Member, MemberStatus
 from proconsul.rpc import methods
@@ -52,7 +51,7 @@ def outdated_site(datacenter: str) -> Finding:
 
 def with_outdated_site(report: SiteReport, datacenter: str) -> SiteReport:
     """Returns a received report, and adds `outdated_site` if it lacks a field of the baseline."""
-    if report.leader is not UNSET:
+    if report.weakened is not UNSET:
         return report
     return replace(report, findings=(FindingRow.of(outdated_site(datacenter)), *report.findings))
 
@@ -60,7 +59,7 @@ def with_outdated_site(report: SiteReport, datacenter: str) -> SiteReport:
 async def probe_release(
     server: Vantage, datacenter: str, reached: Sequence[WanServer], deadline: float
 ) -> Finding | None:
-    """Returns `outdated_site` if a server of ours in another site lacks a method of the baseline.
+    """Returns `outdated_site` if a server of ours in another site cannot report as the baseline does.
 
     A branch announces no capabilities in gossip, so it has to be asked. One server is enough, because an
     upgraded one names the others. Other failures return None, since the inspection reports them.
@@ -69,12 +68,13 @@ async def probe_release(
     if asked is None or server.is_quiet or datacenter == server.datacenter:
         return None
     to = Destination(datacenter, asked.node, asked.address)
-    request = DCSpecificRequest(datacenter=datacenter, allow_stale=True, max_query_time_ns=1)
+    request = encode(SiteReportRequest(only_server=True, only_services=True))
     try:
         async with asyncio.timeout_at(deadline):
-            await server.send(to, methods.CONNECT_CA_LEAF_HOLDERS.name, encode(request), deadline)
+            response = await server.send(to, methods.STATUS_FINDINGS.name, request, deadline)
+        is_outdated = decode(response, SiteReport).weakened is UNSET
     except UnknownMethodError:
-        return outdated_site(datacenter)
+        is_outdated = True
     except ProconsulError, TimeoutError:
-        pass
-    return None
+        return None
+    return outdated_site(datacenter) if is_outdated else None

@@ -36,7 +36,7 @@ CAS = QueryParameter(
     Uint64,
     "Writes only if the object has this `ModifyIndex`, or with 0 if it does not exist. Read a "
     "replicated object in the primary, because its copies have other indexes. Servers of "
-    "Consul and of older releases ignore it",
+    "Consul ignore it",
 )
 CHANGED = ResponseStatus(409, "`cas` is not the object's index, so nothing was written.")
 RELAY_FACTOR = QueryParameter(
