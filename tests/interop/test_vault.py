@@ -4,7 +4,6 @@ import contextlib
 import re
 import time
 from collections.abc import Iterator
-from copy import replace
 from pathlib import Path
 from typing import Any
 
@@ -46,8 +45,7 @@ async def use(datacenter: Datacenter, config: dict[str, Any]) -> None:
 
 
 async def follow(datacenter: Datacenter, primary: Datacenter) -> None:
-    config = datacenter.config
-    config.identity = replace(config.identity, primary_datacenter=primary.datacenter)
+    datacenter.config.identity.primary_datacenter = primary.datacenter
     if datacenter is primary:
         await primary.ca.initialize_primary()
     else:

@@ -74,7 +74,7 @@ class _History:
 
     async def run(self, index: int) -> Leader:
         leader = self._leader = await _victim(index)
-        leader.commit_s = self._rng.choice((0.0, 0.03))
+        leader.raft.commit_s = self._rng.choice((0.0, 0.03))
         for _ in range(_STREAMS):
             if (row := leader.store.tables.peerings.get("east")) and (
                 row.has_ended or self._rng.random() < 0.1
@@ -95,9 +95,7 @@ class _History:
         secret = leader.store.peerings.stream_secret(row.id)
         record = StreamRecord()
         self._inbox = asyncio.Queue()
-        session = asyncio.ensure_future(
-            PeeringSession(leader.context, row, secret, self, record).run()
-        )
+        session = asyncio.ensure_future(PeeringSession(leader, row, secret, self, record).run())
         for _ in range(_BURSTS):
             await self._change_our_side()
             before = _protected_state(leader)
@@ -202,7 +200,7 @@ def _check_imports(leader: Leader) -> None:
     catalog = leader.catalog()
     usage = run_to_completion(measure(catalog))
     assert usage.instances <= r.INSTANCES_MAX
-    assert usage.memory_bytes <= leader.context.config.peering.max_import_bytes
+    assert usage.memory_bytes <= leader.config.peering.max_import_bytes
     assert len(catalog.service_names) <= r.SERVICES_MAX
     assert catalog.nodes.keys() == catalog.services.keys()
     ids = [service_id for rows in catalog.services.values() for service_id in rows]

@@ -173,12 +173,12 @@ async def _read(world: World, path: str, token: str) -> int:
     recalled = 0
     for _ in range(4):
         request = _vary(world.rng, path, token)
-        verified = world.context.consistent
+        verified = world.context.raft.verifications
         evaluations = world.evaluations
         response = await world.send(request)
         if world.evaluations == evaluations:
             recalled += 1
-            assert world.context.consistent - verified == ("consistent" in path)
+            assert world.context.raft.verifications - verified == ("consistent" in path)
             fresh = await world.send(request, is_stored=False)
             assert _shown(response) == _shown(fresh), (path, request.headers)
     return recalled

@@ -1,14 +1,10 @@
 """The ACLs of one server, on a state in memory."""
 
-import asyncio
 from collections.abc import Callable
 from pathlib import Path
-from types import SimpleNamespace
 from typing import Any
 
-from proconsul.cluster.identity import Identity
 from proconsul.rpc.table import Method
-from proconsul.runtime.wakeup import Signal
 from proconsul.server.acl.source import resolver
 from proconsul.server.acl.system import AclSystem
 from proconsul.settings.acl import AclSettings
@@ -33,19 +29,14 @@ class AclInMemory:
         """Secrets and ids of rows by which nobody may be authorized any more."""
         self.elsewhere: list[tuple[str, str]] = []
         """Calls to other datacenters."""
-        self.server: Any = ServerInMemory()
-        self.server.datacenter = datacenter
         defaults = {"enabled": True, "default_policy": "deny", "enable_token_replication": True}
-        self.server.config = SimpleNamespace(
-            agent_ca=SimpleNamespace(enabled=False),
-            acl=AclSettings(**{**defaults, **settings}),
-            identity=Identity("n", "id", datacenter, "dc1"),
-            state_dir=data_dir,
+        self.server = ServerInMemory(
+            datacenter,
+            acl=AclSettings(**defaults | settings),
+            data_dir=str(data_dir or ""),
             replication_token=lambda: self.replication_token,
         )
-        self.server.primary_appeared = Signal()
         self.server.unix_ns = unix_ns or (lambda: self.now_ns)
-        self.server.spawn = lambda _name, work: asyncio.ensure_future(work)
         self.server.call_datacenter = self._call_datacenter
         self.system = AclSystem(self.server, resolver(self.server))
         self.system.resolver.forget = lambda _noun, row_id: self.forgotten.append(row_id)  # type: ignore[method-assign]

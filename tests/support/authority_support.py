@@ -4,15 +4,9 @@ import os
 import ssl
 import tempfile
 import time
-from types import SimpleNamespace
 from typing import Any
 
-from proconsul.cluster.identity import Identity
-from proconsul.compat.releases import CONSUL_1_8, THIS_BUILD
-from proconsul.compat.servers import ServerRelease, ServerSet
-from proconsul.domain.federation.membership import Membership
-from proconsul.domain.federation.roles import Roles
-from proconsul.domain.log.messages import MessageType, encode_command
+from proconsul.compat.releases import THIS_BUILD
 from proconsul.domain.mesh.ca import types as ca
 from proconsul.domain.mesh.ca.config import DEFAULTS
 from proconsul.domain.mesh.ca.spiffe import AgentId, SpiffeServiceId
@@ -26,80 +20,33 @@ from proconsul.pki.certificates import key_pem_of
 from proconsul.pki.mesh_keys import generate
 from proconsul.rpc import methods
 from proconsul.rpc.table import Method
-from proconsul.runtime.wakeup import Signal
-from proconsul.server.context import ServerContext
 from proconsul.server.replication.replicator import ReplicationSource
-from proconsul.server.replication.source import Primary
 from proconsul.server.timers.expiry import ExpiryClock
 from proconsul.settings.services import Connect
-from proconsul.state.errors import StateError
-from proconsul.state.fsm import Fsm
-from proconsul.telemetry.metrics import Metrics
+from tests.support.endpoint_support import ServerInMemory
 
 CLUSTER = "11111111-2222-3333-4444-555555555555"
 
 
-class Datacenter:
-    """Commands applied synchronously; time stands still unless a test moves it."""
+class Datacenter(ServerInMemory):
+    """A leader with a CA, whose calls go to `remote`. Time stands still unless a test moves it."""
 
     def __init__(self, name: str = "dc1", *, is_primary: bool = True, **initial: Any) -> None:
-        self.datacenter = name
-        self.names_holders = True
-        """False for a primary of Consul or of an earlier release."""
-        self.replicas = SimpleNamespace(
-            primary_has=lambda _needed: self.remote.names_holders,
-            refusal_in_federation=lambda *_: None,
-        )
-        self.index = 0
-        self.config = SimpleNamespace(
-            identity=Identity("s1", "i", name, name if is_primary else "dc1"),
-            connect=Connect(ca_provider="consul", ca_config=initial),
-            replication_token=str,
-            agent_ca=SimpleNamespace(enabled=False),
-        )
-        self.is_branch = False
-        self.membership = SimpleNamespace(roles=Roles(), current=Membership())
+        connect = Connect(ca_provider="consul", ca_config=initial)
+        super().__init__(name, name if is_primary else "dc1", connect=connect)
         self.remote: Datacenter = self
-        self.metrics = Metrics()
-        self.primary = SimpleNamespace(
-            read=Primary(self).read, source=lambda: ReplicationSource(str, self.primary_appeared)
-        )
-        self.primary_appeared = Signal()
         self.now_ns = 1_900_000_000_000_000_000
-        self.fsm = Fsm()
-        self.store = self.fsm.store
-        self.ca = CertificateAuthority(self)  # type: ignore[arg-type]
+        # `remote` does not serve the fingerprint by which a secondary recognises its primary.
+        self.primary.source = lambda: ReplicationSource(str, self.primary_appeared)
+        self.ca = CertificateAuthority(self)
         self.signer = LeafSigner(self.ca)
         self.refusal: Exception | None = None
-
-    put_record = ServerContext.put_record
-
-    def raft_servers(self) -> ServerSet:
-        release = CONSUL_1_8 if self.has_consul_servers() else THIS_BUILD
-        return ServerSet(self.datacenter, [ServerRelease("s2", release)])
-
-    def has_consul_servers(self) -> bool:
-        return False
 
     def believed_clock(self) -> ExpiryClock:
         """Returns the clock of a leader that has seen `now_ns` arrive without a jump."""
         clock = ExpiryClock(self.unix_ns)
         clock._began -= PROBATION_S
         return clock
-
-    @property
-    def applied_index(self) -> int:
-        return self.index
-
-    def unix_ns(self) -> int:
-        return self.now_ns
-
-    async def apply(self, type_: MessageType, request: Any, *, may_ignore: bool = False) -> Any:
-        self.index += 1
-        result = self.fsm.apply(self.index, encode_command(type_, request))
-        if isinstance(result, StateError):
-            raise result
-        return result
 
     @property
     def root_ids(self) -> list[str]:
@@ -128,12 +75,13 @@ class Datacenter:
         assert method == methods.CONNECT_CA_SIGN_INTERMEDIATE
         if primary.refusal is not None:
             raise primary.refusal
-        return await primary.ca.provider().sign_intermediate(
-            request.csr, f"{self.datacenter}.0" * primary.names_holders
-        )
+        names_holders = self.replicas.primary().has(THIS_BUILD.capabilities)
+        holder = f"{self.datacenter}.0" if names_holders else ""
+        return await primary.ca.provider().sign_intermediate(request.csr, holder)
 
     def secondary_of(self, primary: Datacenter) -> SecondaryCa:
         self.remote = primary
+        self.run_beside(THIS_BUILD, self.config.identity.primary_datacenter)
         return SecondaryCa(self.ca)
 
     async def leaf(self, service: str = "web") -> tuple[ca.IssuedCert, str]:

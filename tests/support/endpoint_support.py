@@ -1,51 +1,50 @@
 """Endpoints on a real state without Raft, for the tests of each."""
 
-import asyncio
 import random
 from collections.abc import Callable
-from types import MethodType, SimpleNamespace
+from functools import cached_property
+from types import SimpleNamespace
 from typing import Any
 
 from msgspec.structs import asdict
 
 from proconsul.cluster.identity import Identity
-from proconsul.cluster.router import Router
-from proconsul.compat.releases import CONSUL_1_8, THIS_BUILD
-from proconsul.compat.servers import ServerRelease, ServerSet
+from proconsul.cluster.router import AREA_WAN, Router
+from proconsul.cluster.server_meta import ServerMeta
+from proconsul.compat.releases import CONSUL_1_8, CONSUL_1_9, CONSUL_1_16, Release
 from proconsul.domain.acl.authorizer import AllowAll, Authorizer, authorizer
 from proconsul.domain.acl.names import NameScope
 from proconsul.domain.acl.parsing import parse_rules
 from proconsul.domain.catalog import types as c
-from proconsul.domain.log.messages import IGNORE_UNKNOWN_TYPE_FLAG, MessageType, encode_command
+from proconsul.domain.federation.membership import Membership
+from proconsul.domain.log.messages import MessageType, encode_command
+from proconsul.federation.primary.fence import WriteFence
 from proconsul.federation.states.anti_entropy import FederationStateAntiEntropy
 from proconsul.federation.states.endpoints import federation_states
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call, EndpointTable, Method
-from proconsul.runtime.scheduler import FairSemaphore
-from proconsul.runtime.wakeup import Signal
+from proconsul.runtime.scope import TaskScope
+from proconsul.server.capabilities.replicas import ReplicaTracker
 from proconsul.server.catalog.endpoints import catalog
 from proconsul.server.config import ServerConfig
-from proconsul.server.context import LARGE_WRITES_MAX, ServerContext
-from proconsul.server.health.stall import StallMonitor
+from proconsul.server.context import ServerContext
+from proconsul.server.health.readiness import Readiness
 from proconsul.server.kv.endpoints import key_value_store
-from proconsul.server.membership_record.local_copy import MembershipTracker
 from proconsul.server.operator.endpoints import operator
 from proconsul.server.operator.status import RaftViews
-from proconsul.server.replication.source import Primary
 from proconsul.server.sessions.endpoints import sessions
-from proconsul.server.sites.groups import GroupNames
-from proconsul.server.writes.change_queue import ChangeQueue
-from proconsul.server.writes.in_flight import WritesInFlight
-from proconsul.server.writes.writers import Writers
-from proconsul.settings.limits import BlockingLimits
-from proconsul.state.errors import StateError
-from proconsul.state.fsm import Fsm
-from proconsul.state.store import Store
+from proconsul.server.subsystem import Subsystem
 from proconsul.telemetry.metrics import Metrics
-from proconsul.util.errors import ProconsulError
-from proconsul.wire.raft import Configuration, RaftPeer, Suffrage
+from proconsul.wire.raft import RaftPeer, Suffrage
 from tests.support.blocking import run_blocking
-from tests.support.configs import runtime_config
+from tests.support.configs import changed, runtime_config
+from tests.support.raft_in_memory import RaftInMemory
+
+_DEFAULTS = runtime_config(
+    "s1", rpc_advertise=("127.0.0.1", 8300), coordinate_update_period_s=0.001
+)
+_CONFIG = ServerConfig(**asdict(_DEFAULTS), lan=None)  # type: ignore[arg-type]
+_CONSUL_BUILDS = {CONSUL_1_8: "1.8.7", CONSUL_1_9: "1.9.0", CONSUL_1_16: "1.16.4"}
 
 
 class Only:
@@ -64,154 +63,132 @@ class Only:
         return [NameScope(prefix, is_prefix=True)]
 
 
-class RaftInMemory:
-    """Raft with a single server. Records what operators change."""
-
-    leader = ("i", "127.0.0.1:8300")
-    last_index = 3
-    last_term = 1
-    last_contact_s = 0.0
-    abstains = False
-
-    def __init__(self) -> None:
-        self.refuses = False
-        self.removed: list[str] = []
-        self.led_by: list[str | None] = []
-
-    def configuration(self) -> tuple[Configuration, int]:
-        return Configuration((RaftPeer(Suffrage.VOTER, *self.leader),)), 1
-
-    async def remove_server(self, server_id: str, _deadline: float) -> None:
-        if self.refuses:
-            raise ProconsulError("not now")
-        self.removed.append(server_id)
-
-    async def leadership_transfer(self, _deadline: float, server_id: str | None) -> None:
-        self.led_by.append(server_id)
-
-
 async def _no_work(*_: object) -> None:
     """Replaces `AsyncMock`, which takes longer to create than the whole server."""
 
 
-class ServerInMemory:
-    """Stands for a `ServerContext`, with the subsystems that need no other parts of a server.
+class ServerInMemory(ServerContext):
+    """The real context of an established leader, with the real trackers and write fence.
 
-    Writes are committed synchronously.
+    Only Raft, the network (`call`, `call_datacenter`), the wall clock and randomness are replaced.
+    `settings` are the `values` of `changed`.
     """
 
-    def __init__(self) -> None:
-        self.fsm = Fsm()
-        self.index = 10
-        self.stall = StallMonitor(RaftInMemory())
-        self.metrics = Metrics()
+    def __init__(
+        self,
+        datacenter: str = "dc1",
+        primary: str = "dc1",
+        raft: RaftInMemory | None = None,
+        **settings: Any,
+    ) -> None:
+        self.raft: Any = raft or RaftInMemory()
+        self.fsm = self.raft.fsm
+        self.now_ns = 1_600_000_000_000_000_000
+        self.readiness = Readiness(self.raft, lambda: None)
+        self.readiness.became_whole()
+        self.readiness.establish(established=True)
+        self.router = Router(datacenter, random.Random(0))
+        identity = Identity("s1", self.raft.peers[0].id, datacenter, primary)
+        config = changed(_CONFIG, **{"identity": identity} | settings)
+        replicas = ReplicaTracker(
+            config.identity,
+            self.raft,
+            self.fsm.store,
+            self.router,
+            lambda _peers: self.router.servers(datacenter),
+            lambda: self.is_branch,
+        )
+        super().__init__(
+            config=config,
+            metrics=Metrics(),
+            store=self.fsm.store,
+            raft=self.raft,
+            readiness=self.readiness,
+            scope=TaskScope("server"),
+            call=self.call,
+            call_datacenter=self.call_datacenter,
+            replicas=replicas,
+            fence=WriteFence,
+        )
         self.rng = random.Random(0)
-        self._large_writes = FairSemaphore(LARGE_WRITES_MAX)
-        self.write_slot = MethodType(ServerContext.write_slot, self)
-        self.writers = Writers(WritesInFlight(self.consistent_read))
-        self._locks = WritesInFlight(_no_work)
-        self.replicas: Any = SimpleNamespace(
-            refusal_among_ours=lambda *_: None, refusal_in_federation=lambda *_: None
-        )
-        address = ("127.0.0.1", 8300)
-        identity = Identity("s1", "i", "dc1", "dc1")
-        common = runtime_config(
-            "s1", identity=identity, rpc_advertise=address, coordinate_update_period_s=0.001
-        )
-        self.config = ServerConfig(**asdict(common), lan=None)  # type: ignore[arg-type]
-        self.datacenter = "dc1"
-        self.blocking_limits = BlockingLimits()
-        self.spawn: Any = lambda _name, work: asyncio.ensure_future(work)
-        self.consistent = 0
-        self.is_empty = False
-        self.recovered_ms = 0
-        self.restores = 0
-        self.changes = ChangeQueue()
-        self.is_branch = False
-        self.is_leader = True
-        self.refuses = 0
-        self.raft: Any = RaftInMemory()
-        context: Any = self
-        self.primary_appeared = Signal()
-        self.membership = MembershipTracker(self)
-        self.groups = GroupNames(context)
-        self.primary = Primary(context)
+
+    def unix_ns(self) -> int:
+        return self.now_ns
+
+    async def call(self, method: Method, request: Any) -> Any:
+        return await self._dispatch(method, request, AllowAll())
+
+    async def call_datacenter(self, method: Method, datacenter: str, request: Any) -> Any:
+        raise AssertionError(f"unexpected call of {method} in {datacenter}: {request}")
+
+    @property
+    def index(self) -> int:
+        """The last index of the log. A test moves it when it writes to the state directly."""
+        return self.raft.applied_index
+
+    @index.setter
+    def index(self, index: int) -> None:
+        self.raft.applied_index = index
+
+    def commit(self, type_: MessageType, request: Any) -> object:
+        """Applies a command as a follower does, without the leader's checks. An error is returned."""
+        return self.raft.commit(encode_command(type_, request))
+
+    def run_beside(self, release: Release, datacenter: str = "") -> None:
+        """Sets the release of the server s2 in a datacenter. In our own, which is the default, it votes."""
+        datacenter = datacenter or self.datacenter
+        build = _CONSUL_BUILDS.get(release, "")
+        other = ServerMeta(
+            "s2", "s2", datacenter, ("127.0.0.2", 8300), "i2", build,
+            is_proconsul=not build, announced=None if build else release.capabilities,
+        )  # fmt: skip
+        self.router.add_server(AREA_WAN, other)
+        if datacenter == self.datacenter:
+            self.raft.peers[1:] = [RaftPeer(Suffrage.VOTER, other.id, "127.0.0.2:8300")]
+
+    def confine(self) -> None:
+        """Makes this datacenter a branch."""
+        self.membership.learn(Membership(self.membership.roles.with_branch(self.datacenter)))
+
+    @cached_property
+    def subsystems(self) -> dict[str, Subsystem]:
+        """The subsystems that need no other parts of a server."""
         network: Any = SimpleNamespace(
             witness=SimpleNamespace(respond=_no_work, has_left=lambda _: False),
             gossip=SimpleNamespace(lan=None, wan=None, describe=None),
             connections=None,
-            router=Router("dc1", self.rng),
+            router=self.router,
         )
         views = RaftViews(self.raft, lambda _peers: [])
         standing: Any = SimpleNamespace(report=_no_work, check_joining=_no_work)
-        self.subsystems = {
-            "catalog": catalog(context, None, list),
-            "kv": key_value_store(context),
-            "sessions": sessions(context),
-            "operator": operator(context, self.raft, views, network, standing),
-            "federation": federation_states(
-                context, context, FederationStateAntiEntropy(context), None
-            ),
+        routes: Any = SimpleNamespace(runs_consul=lambda _datacenter: False)
+        return {
+            "catalog": catalog(self, None, list),
+            "kv": key_value_store(self),
+            "sessions": sessions(self),
+            "operator": operator(self, self.raft, views, network, standing),
+            "federation": federation_states(self, routes, FederationStateAntiEntropy(self), None),
         }
-        self.table = EndpointTable(
-            endpoint for subsystem in self.subsystems.values() for endpoint in subsystem.endpoints
-        )
 
-    @property
-    def store(self) -> Store:
-        return self.fsm.store
+    @cached_property
+    def table(self) -> EndpointTable:
+        return EndpointTable(row for each in self.subsystems.values() for row in each.endpoints)
 
-    def unix_ns(self) -> int:
-        return 1_600_000_000_000_000_000
+    def serve(self, *subsystems: Subsystem) -> None:
+        """Adds the endpoints of further subsystems."""
+        added = (endpoint for subsystem in subsystems for endpoint in subsystem.endpoints)
+        self.table = EndpointTable([*self.table, *added])
 
-    put_record = ServerContext.put_record
-    update_record = ServerContext.update_record
-    set_flags = ServerContext.set_flags
-    set_metadata = ServerContext.set_metadata
+    def handle(self, method: Method, request: Any, permissions: Authorizer | None = None) -> Any:
+        """Returns the response of an endpoint synchronously. By default, the caller may do everything."""
+        allowed = permissions if permissions is not None else AllowAll()
+        return run_blocking(self._dispatch(method, request, allowed))
 
-    def raft_servers(self) -> ServerSet:
-        release = CONSUL_1_8 if self.has_consul_servers() else THIS_BUILD
-        return ServerSet(self.datacenter, [ServerRelease("s2", release)])
-
-    def has_consul_servers(self) -> bool:
-        return False
-
-    def runs_consul(self, _datacenter: str) -> bool:
-        return False
-
-    def contact(self) -> tuple[bool, int]:
-        return True, 5
-
-    async def consistent_read(self) -> None:
-        self.consistent += 1
-
-    def exclusively(self, key: Any) -> Any:
-        return self._locks.exclusively(key)
-
-    async def settled(self, _type: MessageType, _request: Any) -> None:
-        """Nothing is ever in flight."""
-
-    async def apply(
-        self, type_: MessageType, request: Any, *, may_ignore: bool = False, encoded: bytes = b""
-    ) -> Any:
-        if self.refuses:
-            self.refuses -= 1
-            raise ProconsulError("not now")
-        self.index += 1
-        data = bytes((type_,)) + encoded if encoded else encode_command(type_, request)
-        if may_ignore:
-            data = bytes((data[0] | IGNORE_UNKNOWN_TYPE_FLAG,)) + data[1:]
-        result = self.fsm.apply(self.index, data)
-        if isinstance(result, StateError):
-            raise result
-        return result
-
-    def call(self, method: Method, request: Any, permissions: Authorizer | None = None) -> Any:
+    async def _dispatch(self, method: Method, request: Any, permissions: Authorizer) -> Any:
         endpoint = self.table[method]
         if endpoint.prepare is not None:
             request = endpoint.prepare(request)
-        call = Call(permissions if permissions is not None else AllowAll(), None)
-        return run_blocking(endpoint.handler(request, call))  # type: ignore[arg-type]
+        return await endpoint.handler(request, Call(permissions, None))
 
 
 def only_ok() -> Authorizer:
@@ -236,7 +213,7 @@ def filled() -> ServerInMemory:
                 check_id=f"{name}-up", name="up", status=c.PASSING, service_id=name
             )
             service = c.NodeService(id=name, service=name, port=80, tags=["v1"])
-            server.call(
+            server.handle(
                 methods.CATALOG_REGISTER,
                 registration(node=node, service=service, check=check, node_meta={"zone": node}),
             )

@@ -9,7 +9,7 @@ from typing import Any
 from proconsul.agent.call_limit import CallLimit
 from proconsul.app.server_core import ServerCore
 from proconsul.domain.kv import types as kv
-from proconsul.domain.log.messages import MessageType, encode_command
+from proconsul.domain.log.messages import MessageType
 from proconsul.enrolment.token_recovery.claims import TokenClaims
 from proconsul.federation.sync.lists.endpoints import list_replication
 from proconsul.interfaces.http.api import HandlerResult, HttpApi
@@ -26,7 +26,7 @@ from proconsul.reads.tags import ConditionalReads
 from proconsul.rpc.forward import ForwardConfig, Forwarder
 from proconsul.rpc.limits import RequestLimits
 from proconsul.rpc.methods import MACHINES_MISSING_TOKENS
-from proconsul.rpc.table import Cost, Endpoint, EndpointTable
+from proconsul.rpc.table import Cost, Endpoint
 from proconsul.runtime.scope import TaskScope
 from proconsul.server.acl.endpoints import access_control
 from proconsul.server.acl.source import resolver
@@ -34,7 +34,7 @@ from proconsul.server.queries.endpoints import prepared_queries
 from proconsul.server.subsystem import Subsystem
 from proconsul.settings.acl import AclSettings
 from proconsul.settings.limits import Rates
-from tests.support.configs import changed, runtime_config
+from tests.support.configs import runtime_config
 from tests.support.endpoint_support import ServerInMemory
 from tests.support.gates import open_checks
 from tests.support.http_requests import send_request
@@ -57,13 +57,11 @@ class HttpInMemory:
     def __init__(
         self, *, acls: bool = False, bytes_max: int = BYTES_MAX, has_all_reads: bool = False
     ) -> None:
-        self.context: Any = ServerInMemory()
-        self.now_ns = 1_700_000_000_000_000_000
         settings = AclSettings(enabled=acls, default_policy="deny" if acls else "allow")
-        self.context.config = changed(self.context.config, acl=settings)
+        self.context = ServerInMemory(acl=settings, connect_enabled=has_all_reads)
+        self.now_ns = 1_700_000_000_000_000_000
         self.context.unix_ns = lambda: self.now_ns
         self.context.contact = self.contact
-        self.context.spawn = None
         tokens = self.tokens = resolver(self.context)
         if has_all_reads:
             self._add_other_subsystems()
@@ -122,10 +120,9 @@ class HttpInMemory:
 
     def _add_other_subsystems(self) -> None:
         context = self.context
-        context.config = changed(context.config, connect_enabled=True)
         claims = TokenClaims(context, asyncio.Lock())
         streams: Any = SimpleNamespace(tracker=StreamTracker(), run=None)
-        others = (
+        context.serve(
             access_control(context, self.tokens),
             certificate_authority(context, None, self.tokens),
             config_entries(context),
@@ -136,8 +133,6 @@ class HttpInMemory:
             peering(context, streams, context.raft),
             Subsystem([Endpoint(MACHINES_MISSING_TOKENS, Cost.POINT, claims.missing)]),
         )
-        added = [endpoint for subsystem in others for endpoint in subsystem.endpoints]
-        context.table = EndpointTable([*context.table, *added])
 
     # -- what the forwarder asks
 
@@ -157,8 +152,7 @@ class HttpInMemory:
 
     def apply(self, type_: MessageType, request: Any) -> None:
         """Commits a command, whether or not the state accepts it."""
-        self.context.index += 1
-        _ = self.context.fsm.apply(self.context.index, encode_command(type_, request))
+        self.context.commit(type_, request)
 
     def put(self, key: str, value: bytes) -> None:
         entry = kv.DirEntry.of(key, value)

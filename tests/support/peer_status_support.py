@@ -10,7 +10,6 @@ from proconsul.domain.peering import types as p
 from proconsul.peering.status.report import PeeringReport
 from proconsul.peering.status.reporter import PeeringReporter
 from proconsul.peering.tracker import PeerError, StreamFault, StreamTracker
-from proconsul.rpc.table import EndpointTable
 from proconsul.settings.acl import AclSettings
 from tests.support.blocking import run_blocking
 from tests.support.configs import changed
@@ -26,13 +25,12 @@ class Peered:
 
     def __init__(self, server: Datacenter | None = None, *, role: str = "dialer") -> None:
         self.server = server = server or Datacenter("dc1")
-        context: Any = server
-        context.is_leader = True
+        routes: Any = None
         tracker = StreamTracker()
         acl = AclSettings(enabled=True, default_policy="deny")
         server.config = changed(server.config, acl=acl)
-        self.reporter = PeeringReporter(context, tracker, context, context)
-        server.table = EndpointTable([*server.table, *self.reporter.subsystem().endpoints])
+        self.reporter = PeeringReporter(server, tracker, routes, server.router)
+        server.serve(self.reporter.subsystem())
         addresses = ["192.0.2.1:8443"] if role == "dialer" else None
         self.row = p.Peering(str(uuid4()), "acme", peer_server_addresses=addresses)
         self.stream = tracker.record(self.row.id)
@@ -51,8 +49,8 @@ class Peered:
             self.stream.connect()
             self.bundle(DOMAIN, PEER_ROOT)
 
-    def apply(self, type_: MessageType, request: object) -> None:
-        run_blocking(self.server.apply(type_, request))
+    def apply(self, type_: MessageType, request: object, peer: str = "") -> None:
+        run_blocking(self.server.apply(type_, request, peer=peer))
 
     def fail(self, cause: StreamFault, detail: str = "refused") -> None:
         self.stream.fail(PeerError(cause, detail))
@@ -108,7 +106,7 @@ class Peered:
                     "theirs", key, status=status, service_id=key, peer_name=peer
                 ),
             )
-            self.apply(MessageType.REGISTER, request)
+            self.apply(MessageType.REGISTER, request, peer)
 
     def report(self, authorizer: Authorizer = EVERYTHING) -> PeeringReport:
         return run_blocking(self.reporter.report("", authorizer))

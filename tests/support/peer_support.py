@@ -1,15 +1,13 @@
 """A leader without Raft and sockets, and the resources that a peer sends to it. Use it in virtual time."""
 
 import asyncio
+import time
 import uuid
 from copy import replace
 from datetime import UTC, datetime
 from functools import cache
-from types import SimpleNamespace
 from typing import Any
 
-from proconsul.compat.releases import THIS_BUILD
-from proconsul.compat.servers import ServerRelease, ServerSet
 from proconsul.domain.base import raw_time
 from proconsul.domain.catalog import types as c
 from proconsul.domain.log.messages import MessageType
@@ -26,13 +24,10 @@ from proconsul.peering.importer import Importer, remove_imported
 from proconsul.pki.agent_ca import create_root
 from proconsul.proto import catalog_pb2
 from proconsul.proto.peer_resources_pb2 import ExportedService, Names
-from proconsul.server.context import ServerContext
-from proconsul.state.fsm import Fsm
 from proconsul.state.tables import Tables
-from proconsul.telemetry.metrics import Metrics
 from proconsul.util.steps import run_to_completion
-from tests.support.configs import changed
-from tests.support.server_support import server_config
+from tests.support.endpoint_support import ServerInMemory
+from tests.support.raft_in_memory import RaftInMemory
 
 OUR_ID = "11111111-0000-0000-0000-000000000000"
 OURS = f"{OUR_ID}.consul"
@@ -43,53 +38,49 @@ WEST = "west.consul"
 type Resource = tuple[str, str, bytes]
 
 
-class Leader:
-    """A real `ServerContext`, whose commands are applied in order after `commit_s`."""
+class OrderedRaft(RaftInMemory):
+    """Applies commands in order, each after `commit_s`, even if their callers are cancelled."""
 
-    def __init__(self, index: int = 0, advertise: str = "10.0.0.1", **peering: int) -> None:
-        self.fsm = Fsm()
-        self.index = index
+    def __init__(self) -> None:
+        super().__init__()
         self.commit_s = 0.0
-        self.store = self.fsm.store
         self.log: list[bytes] = []
         self._in_order = asyncio.Lock()
-        config = _config()
-        config = changed(
-            config,
-            addresses=replace(config.addresses, rpc_advertise=(advertise, 8300)),
-            peering=replace(config.peering, **peering),
-        )
-        servers = ServerSet("dc1", [ServerRelease("s1", THIS_BUILD)])
-        parts: Any = SimpleNamespace(
-            apply=self._commit, barrier=self._barrier, is_whole=True, stall=None, spawn=None,
-            check_command=lambda *_: None, current=lambda: servers,
-        )  # fmt: skip
-        self.context = ServerContext(
-            config, Metrics(), self.store, parts, parts, parts, parts, parts, parts, lambda _: parts
-        )
 
-    async def _commit(self, data: bytes, _deadline: float) -> object:
-        return await asyncio.shield(asyncio.ensure_future(self._apply(data)))
+    async def apply(self, data: bytes, _deadline: float) -> object:
+        return await asyncio.shield(asyncio.ensure_future(self._commit_later(data)))
 
-    async def _apply(self, data: bytes) -> object:
+    async def _commit_later(self, data: bytes) -> object:
         async with self._in_order:
             await asyncio.sleep(self.commit_s)
-            self.index += 1
             self.log.append(data)
-            return self.fsm.apply(self.index, data)
+            return self.commit(data)
 
-    async def _barrier(self, _deadline: float) -> None:
+    async def barrier(self, _deadline: float) -> None:
         await asyncio.sleep(0)
         async with self._in_order:
             pass
+
+
+class Leader(ServerInMemory):
+    """A leader whose `log` follows `index`. `peering` has settings of that group."""
+
+    def __init__(self, index: int = 0, advertise: str = "10.0.0.1", **peering: int) -> None:
+        settings = {f"peering_{name}": value for name, value in peering.items()}
+        super().__init__(raft=OrderedRaft(), rpc_advertise=(advertise, 8300), **settings)
+        self.index = index
+        self.log = self.raft.log
+
+    def unix_ns(self) -> int:
+        return time.time_ns()
 
     async def start(self, cluster_id: str = OUR_ID) -> Leader:
         """Gives the cluster a CA and virtual IPs."""
         config = ca.CAConfiguration(cluster_id=cluster_id, provider="consul")
         request = ca.CARequest(op=ca.CA_SET_CONFIG, config=config)
-        await self.context.apply(MessageType.CONNECT_CA, request)
+        await self.apply(MessageType.CONNECT_CA, request)
         await self.set_roots(cluster_id)
-        await allocation.enable(self.context)
+        await allocation.enable(self)
         return self
 
     async def set_roots(self, *labels: str) -> None:
@@ -97,13 +88,13 @@ class Leader:
         request = ca.CARequest(
             op=ca.CA_SET_ROOTS, index=self.store.connect.roots_index, roots=roots
         )
-        assert await self.context.apply(MessageType.CONNECT_CA, request)
+        assert await self.apply(MessageType.CONNECT_CA, request)
 
     async def peer(self, name: str, *, dials: bool = False) -> p.Peering:
         """Creates a peering whose stream has a secret, and returns its row."""
         id_, secret = (str(uuid.UUID(int=2 * self.index + n)) for n in (1, 2))
         row = p.Peering(id_, name, peer_server_addresses=["192.0.2.1:8503"] if dials else None)
-        await self.context.apply(MessageType.PEERING_WRITE, p.PeeringWriteRequest(row))
+        await self.apply(MessageType.PEERING_WRITE, p.PeeringWriteRequest(row))
         token = p.Secret(str(uuid.uuid5(uuid.UUID(secret), "token")))
         steps = {
             "generate": token,
@@ -112,42 +103,40 @@ class Leader:
         }
         for step, value in ({"dial": p.Secret(secret)} if dials else steps).items():
             request = p.SecretsRequest(id_, **{step: value})
-            await self.context.apply(MessageType.PEERING_SECRETS_WRITE, request)
+            await self.apply(MessageType.PEERING_SECRETS_WRITE, request)
         return self.store.tables.peerings[name]
 
     async def importer(self, name: str = "east", *, dials: bool = False) -> Importer:
         """Returns the importer of a new stream. The peering is created if it is missing."""
         row = self.store.tables.peerings.get(name) or await self.peer(name, dials=dials)
-        return Importer(self.context, row)
+        return Importer(self, row)
 
     async def mark_deleted(self, name: str) -> None:
         row = replace(
             self.store.tables.peerings[name], state=p.DELETING, raw_deleted_at=raw_time(1)
         )
-        await self.context.apply(MessageType.PEERING_WRITE, p.PeeringWriteRequest(row))
+        await self.apply(MessageType.PEERING_WRITE, p.PeeringWriteRequest(row))
 
     async def delete(self, name: str) -> None:
         """Does what the leader's routine does after a request to delete a peering."""
         await self.mark_deleted(name)
-        await remove_imported(self.context, self.store.tables.peerings[name])
-        await self.context.apply(MessageType.PEERING_DELETE, p.NameRequest(name))
+        await remove_imported(self, self.store.tables.peerings[name])
+        await self.apply(MessageType.PEERING_DELETE, p.NameRequest(name))
 
     async def register(self, row: c.CheckServiceNode) -> None:
         request = c.RegisterRequest(
             datacenter="dc1", id=row.node.id, node=row.node.node, address=row.node.address,
             node_meta=row.node.meta, service=row.service, checks=row.checks,
         )  # fmt: skip
-        await self.context.apply(MessageType.REGISTER, request)
+        await self.apply(MessageType.REGISTER, request)
 
     async def deregister(self, node: str, service_id: str = "") -> None:
         request = c.DeregisterRequest(node=node, service_id=service_id)
-        await self.context.apply(MessageType.DEREGISTER, request)
+        await self.apply(MessageType.DEREGISTER, request)
 
     async def write_entry(self, kind: str, name: str, **fields: Any) -> None:
         entry = from_map({"Kind": kind, "Name": name, **fields}).normalize()
-        await self.context.apply(
-            MessageType.CONFIG_ENTRY, ConfigEntryRequest("upsert", "dc1", entry)
-        )
+        await self.apply(MessageType.CONFIG_ENTRY, ConfigEntryRequest("upsert", "dc1", entry))
 
     async def export(self, **services_by_peer: list[str]) -> None:
         services = [
@@ -167,11 +156,6 @@ class Leader:
         """Returns the virtual IP of each service of a peer."""
         rows = self.store.tables.virtual_ips.items()
         return {name: row.address_in(DEFAULT_NETWORK) for (of, name), row in rows if of == peer}
-
-
-@cache
-def _config() -> Any:
-    return server_config("s1")
 
 
 @cache

@@ -14,17 +14,12 @@ from uuid import UUID
 
 import pytest
 
-from proconsul.cluster.identity import Identity
-from proconsul.compat.releases import CONSUL_1_16, THIS_BUILD
-from proconsul.compat.servers import ServerRelease, ServerSet
+from proconsul.compat.releases import CONSUL_1_16, THIS_BUILD, Release
 from proconsul.domain.acl import types as t
 from proconsul.domain.error_decoder import remote_error
-from proconsul.domain.log.commands import adapt_command
-from proconsul.domain.log.messages import MessageType
 from proconsul.domain.mesh.config_entries.content import content
 from proconsul.domain.mesh.config_entries.forms import from_map
 from proconsul.domain.mesh.intentions import types as ixn
-from proconsul.federation.primary.fence import WriteFence
 from proconsul.federation.primary.following import replication
 from proconsul.federation.states.anti_entropy import FederationStateAntiEntropy
 from proconsul.federation.states.endpoints import federation_states
@@ -40,7 +35,6 @@ from proconsul.rpc.dialer import Destination
 from proconsul.rpc.forward import ForwardConfig, Forwarder
 from proconsul.rpc.limits import RequestLimits
 from proconsul.rpc.table import EndpointTable, Method
-from proconsul.runtime.wakeup import Signal
 from proconsul.server.acl.endpoints import access_control
 from proconsul.server.acl.source import resolver
 from proconsul.server.routes import ServerRoutes
@@ -49,35 +43,47 @@ from proconsul.settings.limits import Rates
 from proconsul.state.table import POLICIES, ROLES
 from proconsul.util.errors import ProconsulError
 from proconsul.util.steps import run_to_completion
-from tests.support.configs import changed
 from tests.support.endpoint_support import ServerInMemory
 from tests.support.gates import open_checks
+from tests.support.raft_in_memory import RaftInMemory
 
 MASTER = "11111111-2222-3333-4444-555555555555"
 RULES = 'acl = "write"\noperator = "write"\nservice_prefix "" { policy = "read" }\n'
 
 
-class Datacenter(ServerInMemory):
-    """The only server of a datacenter. It is its own `ServerContext` and `Forwarding`."""
+class DelayedRaft(RaftInMemory):
+    """Commits after a short random delay."""
 
-    is_leader = True
+    def __init__(self, pair: Pair, on_commit: Callable[[], None]) -> None:
+        super().__init__(pair.new_id())
+        self._pair = pair
+        self._on_commit = on_commit
+
+    async def apply(self, data: bytes, deadline: float) -> object:
+        await self._pair.delay()
+        result = await super().apply(data, deadline)
+        self._on_commit()
+        return result
+
+    async def barrier(self, _deadline: float) -> None:
+        await self._pair.delay()
+
+
+class Datacenter(ServerInMemory):
+    """The only server of a datacenter. It is also its own `Forwarding`."""
+
     is_leaving = False
     is_local_token = ServerRoutes.is_local_token
     discovery_token = ServerRoutes.discovery_token
 
     def __init__(self, pair: Pair, name: str) -> None:
-        super().__init__()
+        raft = DelayedRaft(pair, lambda: pair.on_commit(self))
+        super().__init__(name, raft=raft, **pair.settings)
         context: Any = self
         self._context = context
         self._pair = pair
-        self.datacenter = name
-        self.raft.leader = (pair.new_id(), "127.0.0.1:8300")
-        self.config = changed(
-            self.config, identity=Identity("s", "i", name, "dc1"), **pair.settings
-        )
-        self.primary_appeared = Signal()
-        self.replicas.primary = lambda: ServerSet("dc1", [ServerRelease("s", pair.primary_release)])
-        self.shared_writes = WriteFence(context)
+        if name != "dc1":
+            self.run_beside(pair.primary_release, "dc1")
         self.request_limits = RequestLimits(self.metrics, lambda: True, Rates())
         self.outages = SimpleNamespace(
             error=lambda _name: None, fail_fast=lambda _to, **_options: nullcontext()
@@ -197,16 +203,6 @@ class Datacenter(ServerInMemory):
             return asyncio.sleep(0, ["dc1", "dc2"])
         return self.forwarder.call(method, request)
 
-    async def apply(self, type_: MessageType, request: Any, **options: Any) -> Any:
-        await self._pair.delay()
-        request = adapt_command(request, self.store.tables.rules, self.raft_servers)
-        result = await super().apply(type_, request, **options)
-        self._pair.on_commit(self)
-        return result
-
-    async def barrier(self) -> None:
-        await self._pair.delay()
-
     def unix_ns(self) -> int:
         return time.time_ns()
 
@@ -214,6 +210,9 @@ class Datacenter(ServerInMemory):
         return True
 
     heard_from_leader = is_whole
+
+    def runs_consul(self, _datacenter: str) -> bool:
+        return False
 
     def servers(self, datacenter: str) -> list[Destination]:
         return [Destination(datacenter, "s", ("127.0.0.1", 8300))]
@@ -227,8 +226,7 @@ class Datacenter(ServerInMemory):
 class Pair:
     """Both datacenters and the network between them. `token` is the secondary's replication token."""
 
-    primary_release = THIS_BUILD
-    """With another one, the secondary compares lists."""
+    _primary_release = THIS_BUILD
 
     def __init__(self, seed: int, acl: dict[str, Any], **settings: Any) -> None:
         self.rng = random.Random(seed)
@@ -246,6 +244,16 @@ class Pair:
         self._in_flight: list[asyncio.Timeout] = []
         self.primary = Datacenter(self, "dc1")
         self.secondary = Datacenter(self, "dc2")
+
+    @property
+    def primary_release(self) -> Release:
+        """With another one than this build, the secondary compares lists."""
+        return self._primary_release
+
+    @primary_release.setter
+    def primary_release(self, release: Release) -> None:
+        self._primary_release = release
+        self.secondary.run_beside(release, "dc1")
 
     def new_id(self) -> str:
         return str(UUID(int=self.rng.getrandbits(128)))
@@ -330,4 +338,4 @@ async def federated(
 def both_ways(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
     """Runs a test once with each way of replicating."""
     if request.param == "lists":
-        monkeypatch.setattr(Pair, "primary_release", CONSUL_1_16)
+        monkeypatch.setattr(Pair, "_primary_release", CONSUL_1_16)

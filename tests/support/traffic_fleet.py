@@ -18,7 +18,7 @@ from proconsul.domain.mesh.traffic import Callee, TrafficRequest
 from proconsul.gossip.core.serf import MemberStatus
 from proconsul.mesh.traffic.endpoints import live_traffic
 from proconsul.rpc import methods
-from proconsul.rpc.table import Call, EndpointTable, Method
+from proconsul.rpc.table import Call, Method
 from proconsul.runtime.scope import TaskScope
 from tests.support.counting_envoy import CountingEnvoy
 from tests.support.endpoint_support import ServerInMemory, authorizer_for, registration
@@ -37,8 +37,9 @@ class Fleet:
 
     def __init__(self, scope: TaskScope) -> None:
         self.scope = scope
-        self.server: Any = ServerInMemory()
-        self.table = EndpointTable([*self.server.table, *live_traffic(self.server, self).endpoints])
+        self.server = ServerInMemory()
+        self.server.serve(live_traffic(self.server, self))
+        self.table = self.server.table
         self.agents: dict[str, TrafficReporter] = {}
         self.silent: set[str] = set()
         self.queries = 0

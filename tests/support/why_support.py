@@ -5,7 +5,6 @@ from typing import Any
 
 from cryptography.hazmat.primitives.asymmetric import ec
 
-from proconsul.cluster.identity import Identity
 from proconsul.diagnostics.explanation import collector, facts
 from proconsul.diagnostics.explanation.report import Report
 from proconsul.domain.acl import enforce
@@ -26,10 +25,8 @@ from proconsul.mesh.edge.inspection.endpoints import edge_inspection
 from proconsul.mesh.intentions.endpoints import intentions
 from proconsul.pki.ca import create_root
 from proconsul.rpc import methods
-from proconsul.rpc.table import Call, EndpointTable, Method
-from proconsul.runtime.wakeup import Signal
+from proconsul.rpc.table import Call, Method
 from tests.support.blocking import run_blocking
-from tests.support.configs import changed
 from tests.support.endpoint_support import ServerInMemory, registration
 
 NOW = datetime(2030, 1, 1, tzinfo=UTC)
@@ -46,21 +43,8 @@ ROOTS = connect.IndexedCARoots(active_root_id="first", trust_domain="a.consul", 
 
 class Datacenter(ServerInMemory):
     def __init__(self, name: str) -> None:
-        super().__init__()
-        self.datacenter = name
-        self.primary_appeared = Signal()
-        self.config = changed(
-            self.config, identity=Identity("s1", "i", name, name), connect_enabled=True
-        )
-        context: Any = self
-        self.table = EndpointTable(
-            [
-                *self.table,
-                *config_entries(context).endpoints,
-                *intentions(context).endpoints,
-                *edge_inspection(context).endpoints,
-            ]
-        )
+        super().__init__(name, name, connect_enabled=True)
+        self.serve(config_entries(self), intentions(self), edge_inspection(self))
         request = connect.CARequest(
             op=connect.CA_SET_CONFIG, config=connect.CAConfiguration(CLUSTER)
         )
@@ -85,7 +69,9 @@ class Datacenter(ServerInMemory):
         health = catalog.HealthCheck(
             check_id=name, name="up", status=status, service_id=name, type=check, output="refused"
         )
-        self.call(methods.CATALOG_REGISTER, registration(node=node, service=service, check=health))
+        self.handle(
+            methods.CATALOG_REGISTER, registration(node=node, service=service, check=health)
+        )
 
     def sidecar(
         self, name: str, *upstreams: catalog.Upstream, protocol: str = "", **fields: Any
@@ -97,11 +83,15 @@ class Datacenter(ServerInMemory):
 
     def configure(self, kind: str, name: str, **fields: Any) -> None:
         entry = from_map({"Kind": kind, "Name": name, **fields})
-        self.call(methods.CONFIG_ENTRY_APPLY, ConfigEntryRequest("upsert", self.datacenter, entry))
+        self.handle(
+            methods.CONFIG_ENTRY_APPLY, ConfigEntryRequest("upsert", self.datacenter, entry)
+        )
 
     def intend(self, source: str, destination: str, action: str) -> None:
         rule = intention.Intention(source_name=source, destination_name=destination, action=action)
-        self.call(methods.INTENTION_APPLY, intention.IntentionRequest(op="create", intention=rule))
+        self.handle(
+            methods.INTENTION_APPLY, intention.IntentionRequest(op="create", intention=rule)
+        )
 
 
 class TwoDatacenters:
@@ -112,7 +102,7 @@ class TwoDatacenters:
 
     def gateway(self, where: Datacenter, status: str = "passing") -> None:
         where.register("gateway", status, kind=catalog.MESH_GATEWAY)
-        rows = where.call(
+        rows = where.handle(
             methods.HEALTH_SERVICE_NODES, ServiceSpecificRequest(service_name="gateway")
         ).nodes
         request = FederationStateRequest(op="upsert", state=FederationState(where.datacenter, rows))

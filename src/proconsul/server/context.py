@@ -137,10 +137,9 @@ class ServerContext:
         self.replicas = replicas
         self.stall = readiness.stall
         self.integrity = IntegrityAlerts(config.state_dir, metrics)
-        self._clock = asyncio.get_running_loop().time
         self._in_flight = WritesInFlight(self.barrier)
         self.writers = Writers(self._in_flight)
-        self._freed = FreedAddresses(store, lambda data: raft.apply(data, self._clock() + APPLY_S))
+        self._freed = FreedAddresses(store, lambda data: raft.apply(data, _apply_deadline()))
         self.audit: RpcAudit | None = None
         self.changes = ChangeQueue()
         # These keep the context, so they get it once it has everything else.
@@ -282,7 +281,7 @@ class ServerContext:
 
     async def barrier(self) -> None:
         """Returns once all earlier entries of the log are applied. Raises Raft's errors."""
-        await self._raft.barrier(self._clock() + APPLY_S)
+        await self._raft.barrier(_apply_deadline())
 
     @property
     def applied_index(self) -> int:
@@ -322,7 +321,7 @@ class ServerContext:
         if type_ in ADDRESS_COMMANDS and self.store.tables.rules.allocates_virtual_ips:
             write = self._freed.propose(type_, request, data)
         else:
-            write = self._raft.apply(data, self._clock() + APPLY_S)
+            write = self._raft.apply(data, _apply_deadline())
         try:
             result = await (self._in_flight.track(rows, write) if rows else write)
         except asyncio.CancelledError, ApplyTimeout:
@@ -333,6 +332,10 @@ class ServerContext:
         if before is not None:
             await self._journal.record(before)
         return result
+
+
+def _apply_deadline() -> float:
+    return asyncio.get_running_loop().time() + APPLY_S
 
 
 def new_id(is_taken: Callable[[str], bool]) -> str:

@@ -22,9 +22,9 @@ from proconsul.mesh.intentions.endpoints import intentions
 from proconsul.mesh.virtual_ips.endpoints import virtual_ips
 from proconsul.peering.reads import ProxyReads
 from proconsul.rpc import methods as m
-from proconsul.rpc.table import EndpointTable, Method
+from proconsul.rpc.table import Method
+from proconsul.server.subsystem import Subsystem
 from proconsul.settings.acl import AclSettings
-from tests.support.configs import changed
 from tests.support.endpoint_support import ServerInMemory
 from tests.support.trees import differences
 
@@ -76,15 +76,10 @@ def comparable(value: Any, name: str = "") -> Any:
 @pytest.fixture
 def server() -> Any:
     """A server with the recording's trust domain, which follows the rules of Consul 1.16."""
-    server: Any = ServerInMemory()
     acl = AclSettings(enabled=True, default_policy="deny")
-    server.config = changed(server.config, connect_enabled=True, acl=acl)
-    added = (
-        row
-        for build in (config_entries, intentions, virtual_ips)
-        for row in build(server).endpoints
-    )
-    server.table = EndpointTable([*server.table, *added, *ProxyReads(server).endpoints()])
+    server = ServerInMemory(connect_enabled=True, acl=acl)
+    reads = Subsystem(ProxyReads(server).endpoints())
+    server.serve(config_entries(server), intentions(server), virtual_ips(server), reads)
     cluster = calls(m.CONNECT_CA_ROOTS)[-1][2].trust_domain.removesuffix(".consul")
     config = ca.CARequest(op="set-config", config=ca.CAConfiguration(cluster_id=cluster))
     server.fsm.apply(1, encode_command(MessageType.CONNECT_CA, config))
@@ -117,10 +112,10 @@ def test_proxies_get_the_responses_that_consul_gave(server: Any) -> None:
     found = []
     for method, request, theirs in calls(*REPLAYED, *COMPARED):
         if method in REPLAYED:
-            server.call(method, request)
+            server.handle(method, request)
         elif not request.min_query_index:
             seen.add(method)
-            ours = decode(encode(server.call(method, request)), method.response)
+            ours = decode(encode(server.handle(method, request)), method.response)
             found += differences(comparable(ours), comparable(theirs), method.name)
     assert not found
     assert seen == COMPARED
@@ -128,9 +123,9 @@ def test_proxies_get_the_responses_that_consul_gave(server: Any) -> None:
 
 def test_our_clusters_have_the_same_names_with_either_server(server: Any) -> None:
     for method, request, _ in calls(m.CONFIG_ENTRY_APPLY):
-        server.call(method, request)
+        server.handle(method, request)
     for method, request, theirs in calls(m.DISCOVERY_CHAIN_GET):
-        ours = server.call(
+        ours = server.handle(
             method, replace(request, evaluate_in_partition=msgspec.UNSET, min_query_index=0)
         )
         stable = with_stable_hash(theirs.chain, request, "dc1")

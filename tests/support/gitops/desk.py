@@ -5,7 +5,6 @@ import re
 import shutil
 from collections.abc import Callable, Generator, Iterable
 from pathlib import Path
-from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -38,9 +37,6 @@ class PrimaryInMemory:
         context = self.context = self.http.context
         acl = changed(context.config.acl, default_intention_policy=default_policy)
         context.config = changed(context.config, acl=acl)
-        context.replicas = SimpleNamespace(
-            refusal_anywhere=lambda *_: None, refusal_in_federation=lambda *_: None
-        )
         self.before_write: Callable[[], object] = lambda: None
         self.after_write: Callable[[], object] = lambda: None
 

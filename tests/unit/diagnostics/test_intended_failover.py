@@ -72,11 +72,11 @@ def register(datacenter: Datacenter, name: str, state: str) -> None:
     ):
         check = catalog.HealthCheck(check_id=check_id, service_id=service.id, status=status)
         request = registration(node=state, service=service, check=check)
-        datacenter.call(methods.CATALOG_REGISTER, request)
+        datacenter.handle(methods.CATALOG_REGISTER, request)
 
 
 def instances(datacenter: Datacenter) -> list[catalog.CheckServiceNode]:
-    return list(datacenter.call(methods.INTERNAL_SERVICE_DUMP, ServiceDumpRequest()).nodes)
+    return list(datacenter.handle(methods.INTERNAL_SERVICE_DUMP, ServiceDumpRequest()).nodes)
 
 
 @pytest.mark.ci

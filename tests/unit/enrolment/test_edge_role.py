@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from proconsul.compat.releases import CONSUL_1_16
 from proconsul.domain.catalog.types import API_GATEWAY, NodeService
 from proconsul.domain.enrolment.grants import Grant, GrantRequest
 from proconsul.domain.errors import DomainError, EnrolmentRefusedError
@@ -22,7 +23,6 @@ from proconsul.enrolment.edge_role import check_edge, check_edge_name
 from proconsul.publishing.certificates import SiteCertificate
 from proconsul.publishing.listeners import with_certificates
 from proconsul.rpc import methods
-from proconsul.util.refusal import Refusal
 from tests.support.certs import TestAuthority
 from tests.support.enrolment_support import ROOT, Cluster, applicant, started_primary
 from tests.support.listed_machines import leader_with
@@ -101,8 +101,9 @@ async def test_a_grant_of_an_earlier_release_has_to_end_before_the_first_edge(
 
 async def test_no_edge_is_invited_while_a_server_does_not_know_the_role() -> None:
     leader = await leader_with()
-    leader.replicas.refusal_anywhere.return_value = Refusal("too old")
-    assert check_edge(leader, "dc1", is_branch=False) == Refusal("too old")
+    assert check_edge(leader, "dc1", is_branch=False) is None
+    leader.run_beside(CONSUL_1_16)
+    assert "does not know the role edge" in check_edge(leader, "dc1", is_branch=False).reason
 
 
 def test_an_application_named_edge_in_a_branch_is_no_obstacle() -> None:

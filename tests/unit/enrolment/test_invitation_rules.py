@@ -2,7 +2,6 @@
 
 from contextlib import nullcontext
 from copy import replace
-from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -27,6 +26,7 @@ from proconsul.enrolment import branch_grants, invitation_rules
 from proconsul.enrolment.admission import adds_branch, admitting_roles, check_trust
 from proconsul.enrolment.issuer import check_target, to_inviter, to_named_issuer
 from tests.support import trust_values
+from tests.support.endpoint_support import ServerInMemory
 from tests.support.trust_values import (
     NOW_NS,
     PROMOTED,
@@ -145,8 +145,9 @@ def test_a_branchs_name_can_be_withdrawn_even_beyond_the_limit(
 def test_only_a_branch_redeems_its_own_invitations(
     is_branch: bool, inviter: str, routed_to: str
 ) -> None:
-    config = SimpleNamespace(identity=SimpleNamespace(primary_datacenter="dc1"))
-    context: Any = SimpleNamespace(is_branch=is_branch, datacenter="dc2", config=config)
+    context = ServerInMemory("dc2")
+    if is_branch:
+        context.confine()
     assert to_inviter(context, RedeemRequest(datacenter=inviter)).datacenter == routed_to
 
 
@@ -265,15 +266,13 @@ def test_the_names_of_branches_may_fill_their_space_exactly(
 def test_a_request_about_invitations_goes_to_the_primary_unless_it_names_another_site(
     named: str, routed_to: str
 ) -> None:
-    identity = SimpleNamespace(datacenter="dc2", primary_datacenter="dc1")
-    config = SimpleNamespace(identity=identity)
-    context: Any = SimpleNamespace(is_branch=False, datacenter="dc2", config=config)
+    context = ServerInMemory("dc2")
     assert to_named_issuer(context, DCSpecificRequest(datacenter=named)).datacenter == routed_to
 
 
 def test_a_branch_manages_only_its_own_machines() -> None:
-    config = SimpleNamespace(identity=SimpleNamespace(primary_datacenter="dc1"))
-    context: Any = SimpleNamespace(is_branch=True, datacenter="shop", config=config)
+    context = ServerInMemory("shop")
+    context.confine()
     check_target(context, "shop")
     with pytest.raises(PermissionDeniedError, match="only its own machines"):
         check_target(context, "dc1")

@@ -6,6 +6,7 @@ from typing import Any
 
 import pytest
 
+from proconsul.compat.releases import CONSUL_1_8, THIS_BUILD
 from proconsul.domain.acl import requests as r
 from proconsul.domain.acl.types import POLICY_MANAGEMENT_ID, ACLPolicy, ACLToken
 from proconsul.domain.enrolment.token_owners import TokenOwner
@@ -44,7 +45,7 @@ async def write_unlisted(leader: Any) -> None:
 
 async def branch_with(*rows: Row) -> Any:
     leader = await leader_with(Roles().with_branch("dc1"), *rows)
-    leader.is_branch = True
+    leader.confine()
     return leader
 
 
@@ -140,7 +141,7 @@ async def test_initial_tokens_are_created_only_in_a_primary_without_consul(
 ) -> None:
     leader = await leader_with(initial_tokens={"dns": SECRET})
     leader.config.identity.primary_datacenter = primary
-    leader.has_consul_servers = lambda: has_consul
+    leader.run_beside(CONSUL_1_8 if has_consul else THIS_BUILD)
     await tokens.create_initial_tokens(leader)
     assert bool(stored(leader)) == is_created
 

@@ -8,6 +8,7 @@ from unittest import mock
 import pytest
 
 from proconsul.cluster.identity import Identity
+from proconsul.compat.releases import CONSUL_1_8
 from proconsul.domain.acl.authorizer import AllowAll
 from proconsul.domain.acl.requests import ACLTokenBatchSetRequest, ACLTokenListResponse
 from proconsul.domain.acl.types import ACLToken, ACLTokenListStub
@@ -72,7 +73,7 @@ async def test_every_leader_deletes_revoked_tokens_but_only_the_primary_trusts_d
 
 async def test_no_token_is_listed_or_restored_beside_a_server_that_records_no_deletions() -> None:
     leader = await leader_with(WEB, TOKEN)
-    leader.has_consul_servers = lambda: True
+    leader.run_beside(CONSUL_1_8)
     await store_token(leader, "older", OLDER_BUILD)
     await tokens.reconcile(leader)
     await TokenClaims(leader, asyncio.Lock()).restore(LostTokens(secrets=("secret",)), OPERATOR)
@@ -190,7 +191,8 @@ async def test_replication_offers_the_primary_only_the_valid_tokens_that_it_has_
 ) -> None:
     leader = await leader_with(WEB, TOKEN, *rows)
     await store_token(leader, "secret")
-    leader.is_branch = is_branch
+    if is_branch:
+        leader.confine()
     leader.primary.read = mock.AsyncMock(return_value=ACLTokenListResponse(tokens=at_primary))
     leader.call = mock.AsyncMock(return_value=True)
     _, listed = await ReplicatedTokens(leader).listed(0, "replication")

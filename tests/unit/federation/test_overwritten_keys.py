@@ -9,6 +9,7 @@ from proconsul.domain.kv.sharing import Provenance, SharedPrefix
 from proconsul.domain.mesh.config_entries.shared_keys import SharedKeysConfigEntry
 from proconsul.federation.shared_keys import copies, originals
 from proconsul.federation.shared_keys.obstacles import KeyObstacles, _free_parts, may_overwrite
+from tests.support.endpoint_support import ServerInMemory
 
 
 @pytest.mark.parametrize(
@@ -75,7 +76,8 @@ def test_only_the_outermost_parts_without_local_keys_are_free(
 def test_a_site_replicates_as_long_as_it_has_a_copy_even_without_an_entry(
     stored: dict[str, SharedPrefix],
 ) -> None:
-    context = mock.MagicMock(**{"store.tables.shared_prefixes": stored})
+    context = ServerInMemory("dc2")
+    context.store.tables.shared_prefixes.update(stored)
     assert copies.Copies(context, mock.Mock())._is_needed() == bool(stored)
 
 

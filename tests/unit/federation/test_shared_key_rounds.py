@@ -15,7 +15,6 @@ from unittest import mock
 
 import pytest
 
-from proconsul.cluster.identity import Identity
 from proconsul.domain.acl.authorizer import AllowAll
 from proconsul.domain.base import bytes_of
 from proconsul.domain.errors import DomainError, UnknownMethodError
@@ -38,7 +37,6 @@ from proconsul.server.replication.replicator import (
     ReplicationStatus,
     RoundProgress,
 )
-from tests.support.configs import changed
 from tests.support.endpoint_support import ServerInMemory
 
 pytestmark = pytest.mark.virtual_time
@@ -51,10 +49,7 @@ class KeySharing:
         self.primary: Any = ServerInMemory()
         self.originals = Originals(self.primary, lambda: {"dc2"}, lambda: self.primary.index)
         self.requests: list[ChangesRequest] = []
-        site: Any = ServerInMemory()
-        site.datacenter = "dc2"
-        site.config = changed(site.config, identity=Identity("s2", "i", "dc2", "dc1"))
-        site.barrier = site.consistent_read
+        site: Any = ServerInMemory("dc2")
         source = ReplicationSource(str, site.primary_appeared)
         site.primary = SimpleNamespace(datacenter="dc1", read=self._read, source=lambda: source)
         self.site = site

@@ -7,6 +7,8 @@ from typing import Any
 
 import pytest
 
+from proconsul.domain.catalog.types import MESH_GATEWAY, NodeService
+from proconsul.domain.log.messages import MessageType
 from proconsul.mesh.dataplane.balancing import (
     MOVING_S,
     PINNED_S,
@@ -16,29 +18,22 @@ from proconsul.mesh.dataplane.balancing import (
     Balancer,
 )
 from proconsul.mesh.envoy.errors import ProxyShedError
-from proconsul.settings.limits import Performance
-from proconsul.telemetry.metrics import Metrics
+from tests.support.endpoint_support import ServerInMemory, registration
 
 
 class Server:
     """One of several servers, which has the streams of all 90 proxies."""
 
     def __init__(self, servers: int, *, is_enabled: bool = True) -> None:
-        self.has_leader = True
         self.shed: list[int] = []
         self._stack = ExitStack()
-        context: Any = SimpleNamespace(
-            store=SimpleNamespace(catalog=SimpleNamespace(count_proxies=lambda: 90)),
-            config=SimpleNamespace(
-                identity=SimpleNamespace(node_id=0),
-                performance=Performance(enable_xds_load_balancing=is_enabled),
-            ),
-            stall=SimpleNamespace(is_behind=False),
-            contact=lambda: (self.has_leader, 0),
-            metrics=Metrics(),
-        )
+        context = ServerInMemory(enable_xds_load_balancing=is_enabled)
+        for name in map(str, range(90)):
+            gateway = NodeService(MESH_GATEWAY, name, "gateway")
+            context.commit(MessageType.REGISTER, registration(service=gateway))
+        self.raft = context.raft
         self.ready: list[Any] = [
-            SimpleNamespace(id=number, offers_reads=False) for number in range(servers)
+            SimpleNamespace(id=str(number or "i"), offers_reads=False) for number in range(servers)
         ]
         self._balancer = Balancer(context, self.ready.copy)
         self._now = asyncio.get_running_loop().time()
@@ -114,7 +109,7 @@ async def test_without_balancing_only_the_loss_of_the_leader_sheds(
 ) -> None:
     server = Server(servers, is_enabled=is_enabled)
     assert not server.shed_within(60)
-    server.has_leader = False
+    server.raft.leader = None
     with pytest.raises(ProxyShedError, match="leader"):
         server.connect(100)
     assert not server.shed_within(STALE_S - 1)

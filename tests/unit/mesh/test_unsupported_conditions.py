@@ -106,7 +106,7 @@ def test_another_namespace_does_not_pass_a_denial() -> None:
 @pytest.mark.parametrize("condition", CONDITIONS)
 async def test_such_an_intention_cannot_be_written(condition: dict[str, Any]) -> None:
     with pytest.raises(ixn.InvalidIntentionError, match="not supported"):
-        Datacenter("dc1").call(
+        Datacenter("dc1").handle(
             methods.INTENTION_APPLY, ixn.IntentionRequest(op="create", intention=_row(**condition))
         )
     assert (
@@ -121,7 +121,7 @@ async def test_a_replicated_row_keeps_its_condition(condition: dict[str, Any]) -
     row = _row(ID="11111111-1111-1111-1111-111111111111", **condition)
     await server.apply(MessageType.INTENTION, ixn.IntentionRequest(op="update", intention=row))
     check = m.IntentionQueryCheck("default", "web", "default", "api", "consul")
-    assert not server.call(methods.INTENTION_CHECK, m.IntentionQueryRequest(check=check)).allowed
+    assert not server.handle(methods.INTENTION_CHECK, m.IntentionQueryRequest(check=check)).allowed
 
 
 def test_entries_become_rows_that_allow_no_more() -> None:

@@ -60,7 +60,7 @@ async def peer() -> AsyncIterator[Peer]:
     await leader.register(instance("web", connect=NATIVE))
     await leader.register(instance("db"))
     await leader.register(instance("consul", "s1", meta={"grpc_tls_port": "8503"}))
-    found = Peer(leader, Exporter(leader.context, await leader.peer("east")))
+    found = Peer(leader, Exporter(leader, await leader.peer("east")))
     for url in URLS:
         found.exporter.subscribe(url)
     task = asyncio.ensure_future(found.exporter.run(found.receive))
@@ -167,7 +167,7 @@ async def test_the_changes_add_up_to_what_a_new_stream_sends(peer: Peer, seed: i
         known |= await peer.news()
         listed = {*_names(known[LIST]), LIST, "roots", "server-addrs"}
         known = {id_: data for id_, data in known.items() if id_.removesuffix(SUFFIX) in listed}
-        fresh = Peer(leader, Exporter(leader.context, leader.store.tables.peerings["east"]))
+        fresh = Peer(leader, Exporter(leader, leader.store.tables.peerings["east"]))
         for url in URLS:
             fresh.exporter.subscribe(url)
         task = asyncio.ensure_future(fresh.exporter.run(fresh.receive))

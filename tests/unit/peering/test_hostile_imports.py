@@ -193,12 +193,12 @@ async def test_each_catalog_has_one_kind_of_writer(
         (MessageType.TXN, TxnRequest(ops=[TxnOp(node=TxnNodeOp("delete", node))])),
     ):
         with pytest.raises(DomainError, match="PeerName"):
-            await leader.context.apply(type_, request, peer=writer)
+            await leader.apply(type_, request, peer=writer)
 
 
 def test_a_transaction_cannot_read_imported_rows_with_the_permissions_for_ours() -> None:
     op = TxnOp(node=TxnNodeOp("get", c.Node(node="n1", peer_name="east")))
-    response = ServerInMemory().call(methods.TXN_READ, methods.TXN_READ.request(ops=[op]))
+    response = ServerInMemory().handle(methods.TXN_READ, methods.TXN_READ.request(ops=[op]))
     assert "PeerName" in response.errors[0].what
 
 

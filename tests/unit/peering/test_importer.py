@@ -196,7 +196,7 @@ async def test_a_deletion_leaves_nothing_of_the_peer_and_all_of_another(leader: 
 @pytest.mark.parametrize("delay_s", [0.0, 0.011, 0.05, 0.15, 0.3])
 async def test_no_write_follows_the_deletion_of_the_peering(leader: Leader, delay_s: float) -> None:
     east = await leader.importer(dials=True)
-    leader.commit_s = 0.1
+    leader.raft.commit_s = 0.1
     rows = [instance("web", f"n{n}") for n in range(200)]
     importing = asyncio.ensure_future(east.apply(*service(*rows)))
     await asyncio.sleep(delay_s)

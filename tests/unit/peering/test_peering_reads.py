@@ -1,5 +1,6 @@
 """What proxies and operators read about peers: trust bundles, and exported and imported services."""
 
+from copy import replace
 from typing import Any
 from uuid import uuid4
 
@@ -29,8 +30,7 @@ class Site(ServerInMemory):
 
     def __init__(self) -> None:
         super().__init__()
-        context: Any = self
-        owners = ProxyReads(context), SharedServices(context)
+        owners = ProxyReads(self), SharedServices(self)
         self.table = EndpointTable(each for owner in owners for each in owner.endpoints())
         self.write(Type.RECORD, SystemMetadataEntry(ENABLED, "true"))
         for peer in ("east", "west"):
@@ -49,16 +49,18 @@ class Site(ServerInMemory):
             Type.CONFIG_ENTRY, ConfigEntryRequest(datacenter="dc1", op="upsert", entry=entry)
         )
 
-    def write(self, type_: Type, request: object) -> None:
-        run_blocking(self.apply(type_, request))
+    def write(self, type_: Type, request: object, peer: str = "") -> None:
+        run_blocking(self.apply(type_, request, peer=peer))
 
-    def add(self, name: str, **fields: Any) -> None:
+    def add(self, name: str, peer_name: str = "") -> None:
         proxy = c.ConnectProxyConfig(destination_service_name=name)
         for service in (
             c.NodeService(id=name, service=name),
             c.NodeService(kind=c.CONNECT_PROXY, id=f"{name}-p", service=f"{name}-p", proxy=proxy),
         ):
-            self.write(Type.REGISTER, c.RegisterRequest(node="n1", service=service, **fields))
+            row = replace(service, peer_name=peer_name)
+            request = c.RegisterRequest(node="n1", service=row, peer_name=peer_name)
+            self.write(Type.REGISTER, request, peer_name)
 
     def terminate(self, peer: str) -> None:
         row = self.store.peerings.get(peer).value
@@ -66,7 +68,7 @@ class Site(ServerInMemory):
 
     def read(self, method: Method, rules: str | None = None, **fields: Any) -> Any:
         authorizer = None if rules is None else authorizer_for(rules)
-        return self.call(method, method.request(**fields), authorizer)
+        return self.handle(method, method.request(**fields), authorizer)
 
     def callers(self, service: str, kind: str = "") -> list[str]:
         found = self.read(m.PEERING_TRUST_BUNDLES, service_name=service, kind=kind)

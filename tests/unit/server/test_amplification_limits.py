@@ -48,15 +48,16 @@ def test_servers_and_agents_refuse_the_same_services(fields: dict[str, Any], tex
     service = replace(WEB, **fields)
     assert text in str(service_problem(ServiceDefinition(service)))
     with pytest.raises(RequestError, match=text):
-        ServerInMemory().call(methods.CATALOG_REGISTER, registration(service=service))
+        ServerInMemory().handle(methods.CATALOG_REGISTER, registration(service=service))
 
 
 def test_long_tags_many_checks_and_kinds_of_later_versions_are_accepted() -> None:
     server = ServerInMemory()
     service = replace(WEB, kind="destination", tags=[LONG] * 20)
-    check = c.HealthCheck(service_id="web", service_tags=service.tags, output=LONG * 10)
+    check = c.HealthCheck(service_id="web", service_tags=service.tags, output=LONG * 9)
     checks = [replace(check, check_id=str(number)) for number in range(300)]
-    server.call(methods.CATALOG_REGISTER, registration(service=service, checks=checks))
+    checks[0] = replace(checks[0], output=LONG * 10)  # in all checks, it would exceed a Raft entry
+    server.handle(methods.CATALOG_REGISTER, registration(service=service, checks=checks))
     assert server.store.tables.checks["ok-node"]["299"].service_tags == service.tags
 
 
@@ -75,7 +76,7 @@ def test_long_tags_many_checks_and_kinds_of_later_versions_are_accepted() -> Non
 )
 def test_data_that_other_rows_repeat_is_limited(fields: dict[str, Any], text: str) -> None:
     with pytest.raises(RequestError, match=text):
-        ServerInMemory().call(methods.CATALOG_REGISTER, registration(**fields))
+        ServerInMemory().handle(methods.CATALOG_REGISTER, registration(**fields))
 
 
 def test_tags_times_checks_are_limited_over_several_requests() -> None:
@@ -85,12 +86,12 @@ def test_tags_times_checks_are_limited_over_several_requests() -> None:
         c.HealthCheck(node="ok-node", check_id=str(n), service_id="WEB") for n in range(34)
     )
     for _ in range(2):
-        server.call(methods.CATALOG_REGISTER, registration(service=service, checks=checks))
+        server.handle(methods.CATALOG_REGISTER, registration(service=service, checks=checks))
     for more in ({"check": last}, {"service": replace(WEB, tags=["x" * 1_100_000])}):
         with pytest.raises(RequestError, match="use fewer checks or shorter tags"):
-            server.call(methods.CATALOG_REGISTER, registration(**more))
+            server.handle(methods.CATALOG_REGISTER, registration(**more))
     request = txn.TxnRequest(ops=[txn.TxnOp(check=txn.TxnCheckOp("set", last))])
-    assert "fewer checks" in server.call(methods.TXN_APPLY, request).errors[0].what
+    assert "fewer checks" in server.handle(methods.TXN_APPLY, request).errors[0].what
 
 
 def test_known_mesh_gateways_may_change_when_no_more_are_admitted(
@@ -99,13 +100,13 @@ def test_known_mesh_gateways_may_change_when_no_more_are_admitted(
     monkeypatch.setattr(endpoints, "MESH_GATEWAYS_MAX", 1)
     server = ServerInMemory()
     gateway = replace(WEB, kind=c.MESH_GATEWAY, port=1)
-    server.call(methods.CATALOG_REGISTER, registration(service=gateway))
-    server.call(methods.CATALOG_REGISTER, registration(service=replace(gateway, port=2)))
+    server.handle(methods.CATALOG_REGISTER, registration(service=gateway))
+    server.handle(methods.CATALOG_REGISTER, registration(service=replace(gateway, port=2)))
     with pytest.raises(RequestError, match="has 1 mesh gateways already"):
-        server.call(methods.CATALOG_REGISTER, registration(service=replace(gateway, id="other")))
+        server.handle(methods.CATALOG_REGISTER, registration(service=replace(gateway, id="other")))
     op = txn.TxnOp(service=txn.TxnServiceOp("set", "ok-node", replace(gateway, id="other")))
     assert (
-        "mesh gateways" in server.call(methods.TXN_APPLY, txn.TxnRequest(ops=[op])).errors[0].what
+        "mesh gateways" in server.handle(methods.TXN_APPLY, txn.TxnRequest(ops=[op])).errors[0].what
     )
 
 
@@ -116,7 +117,7 @@ def test_a_node_has_coordinates_in_few_segments_with_short_names() -> None:
         request = co.CoordinateUpdateRequest(
             node="n", segment=segment, coord=co.Coordinate([0.0] * 8)
         )
-        server.call(methods.COORDINATE_UPDATE, request)
+        server.handle(methods.COORDINATE_UPDATE, request)
 
     for number in (*range(64), 0):
         update(str(number))
@@ -128,13 +129,13 @@ def test_a_node_has_coordinates_in_few_segments_with_short_names() -> None:
 
 def test_a_transaction_does_not_return_a_large_value_many_times() -> None:
     server = ServerInMemory()
-    server.call(
+    server.handle(
         methods.KVS_APPLY, kv.KVSRequest(op="set", dir_ent=kv.DirEntry.of("k", bytes(2 << 20)))
     )
     get = txn.TxnOp(kv=txn.TxnKVOp("get", kv.DirEntry.of("k")))
-    assert len(server.call(methods.TXN_READ, txn.TxnReadRequest(ops=[get] * 3)).results) == 3
+    assert len(server.handle(methods.TXN_READ, txn.TxnReadRequest(ops=[get] * 3)).results) == 3
     with pytest.raises(RequestError, match="read each key once"):
-        server.call(methods.TXN_READ, txn.TxnReadRequest(ops=[get] * 64))
+        server.handle(methods.TXN_READ, txn.TxnReadRequest(ops=[get] * 64))
 
 
 @pytest.mark.parametrize("op", [txn.TxnOp(), txn.TxnOp(kv=txn.TxnKVOp("get", kv.DirEntry.of("k")))])
@@ -142,7 +143,7 @@ def test_a_transaction_without_a_write_does_not_reach_the_log(op: txn.TxnOp) -> 
     server = ServerInMemory()
     before = server.index
     reader = authorizer_for('key "k" { policy = "read" }')
-    assert server.call(methods.TXN_APPLY, txn.TxnRequest(ops=[op]), reader).errors
+    assert server.handle(methods.TXN_APPLY, txn.TxnRequest(ops=[op]), reader).errors
     assert server.index == before
 
 
@@ -166,9 +167,9 @@ def test_a_session_may_depend_on_thousands_of_checks() -> None:
     server = ServerInMemory()
     names = [f"{number:0150}" for number in range(2000)]
     checks = [c.HealthCheck(check_id=name, status=c.PASSING) for name in names]
-    server.call(methods.CATALOG_REGISTER, registration(checks=checks))
+    server.handle(methods.CATALOG_REGISTER, registration(checks=checks))
     session = s.Session(node="ok-node", node_checks=names)
-    assert server.call(methods.SESSION_APPLY, s.SessionRequest(op="create", session=session))
+    assert server.handle(methods.SESSION_APPLY, s.SessionRequest(op="create", session=session))
 
 
 def test_a_session_links_a_repeated_check_once() -> None:

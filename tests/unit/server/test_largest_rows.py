@@ -43,7 +43,7 @@ def test_long_tags_are_also_sorted_with_a_filter() -> None:
     tags = [f"{'x' * 60_000}{number}" for number in range(12)]
     for number, tag in enumerate(tags):
         _register(server.store, service=_web(number, tags=[tag]))
-    response = server.call(
+    response = server.handle(
         methods.CATALOG_LIST_SERVICES, DCSpecificRequest(filter="ServiceName == web")
     )
     assert response.services == {"web": sorted(tags)}
@@ -65,7 +65,7 @@ def test_a_transaction_does_not_list_the_rules_below_its_trees(
     monkeypatch.delattr(Names, "scopes")
     tree = TxnOp(kv=TxnKVOp(verb=KV_GET_TREE, dir_ent=DirEntry(key="a")))
     authorizer = authorizer_for('key_prefix "a/" { policy = "read" }')
-    assert not filled().call(methods.TXN_READ, TxnReadRequest(ops=[tree]), authorizer).errors
+    assert not filled().handle(methods.TXN_READ, TxnReadRequest(ops=[tree]), authorizer).errors
 
 
 @pytest.mark.parametrize("prefix", ["", "a", "a/", "a/b", "a/c", "a/b/c", "a/b/cd", "b", "z"])

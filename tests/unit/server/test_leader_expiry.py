@@ -5,7 +5,6 @@ import time
 from collections.abc import AsyncIterator, Coroutine
 from contextlib import asynccontextmanager
 from typing import Any
-from unittest.mock import AsyncMock, Mock
 
 import pytest
 
@@ -19,6 +18,7 @@ from proconsul.enrolment import invitations
 from proconsul.server.acl.reaper import ROUND_S, ROUNDS_PER_REVIEW, TokenReaper, reap_forever
 from tests.support.acl_in_memory import AclInMemory
 from tests.support.authority_support import Datacenter, made_primary
+from tests.support.endpoint_support import ServerInMemory
 
 HOUR_S = 3600
 DAY_S = 24 * HOUR_S
@@ -168,15 +168,17 @@ async def test_an_expired_token_that_cannot_be_rewritten_is_deleted() -> None:
 
 async def test_only_time_deletes_an_invitation() -> None:
     wall = Wall()
-    context = Mock(unix_ns=wall, update_record=AsyncMock())
+    context = ServerInMemory()
+    context.unix_ns = wall
     invitation = Invitation("hash", "dc2", (), 1, 0, wall() + HOUR_S * 10**9, (), 0)
-    context.store.metadata.all().value = [invitation]
+    await context.put_record(invitations.INVITATIONS, invitation, invitation.id)
+    before = context.index
     async with leading(invitations.reap_forever(context)):
         wall.error_s = 365 * DAY_S
         await asyncio.sleep(DAY_S)
-        assert not context.update_record.called
+        assert context.index == before
         await asyncio.sleep(2 * HOUR_S)
-        assert context.update_record.called
+        assert not context.store.metadata.all(invitations.INVITATIONS).value
 
 
 async def test_a_token_is_deleted_in_the_first_round_after_its_expiry() -> None:

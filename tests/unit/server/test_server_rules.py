@@ -18,6 +18,7 @@ from proconsul.server.fsm import RaftFsm
 from proconsul.server.lifecycle.bootstrap import first_configuration, may_bootstrap
 from proconsul.server.peers.tags import server_tags
 from proconsul.wire.raft import Suffrage
+from tests.support.endpoint_support import ServerInMemory
 from tests.support.server_support import server_config
 
 CONFIG = server_config("s1", bootstrap_expect=3)
@@ -33,19 +34,6 @@ def _server(name: str, **changes: str) -> Member:
     config = server_config(name, bootstrap_expect=3)
     tags = {**server_tags(config, wan=False), **changes}
     return _member(name, {k: v for k, v in tags.items() if v})
-
-
-class _State:
-    """Commands applied synchronously."""
-
-    def __init__(self) -> None:
-        self.fsm = RaftFsm()
-        self.index = 0
-        self.store = self.fsm.store
-
-    async def apply(self, type_: MessageType, request: Any) -> Any:
-        self.index += 1
-        return self.fsm.apply(self.index, encode_command(type_, request))
 
 
 def _metas(*members: Member) -> list[Any]:
@@ -136,7 +124,7 @@ def test_the_wan_is_for_servers() -> None:
 async def test_large_restores_are_frozen(monkeypatch: pytest.MonkeyPatch) -> None:
     frozen: list[int] = []
     monkeypatch.setattr(module.gc, "freeze", lambda: frozen.append(1))
-    state = _State()
+    state = ServerInMemory()
     await state.apply(MessageType.REGISTER, c.RegisterRequest(node="n", address="10.0.0.1"))
     snapshot = b"".join(state.fsm.snapshot())
     other = RaftFsm()

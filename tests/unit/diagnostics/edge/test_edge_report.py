@@ -171,7 +171,7 @@ def test_failed_instances_are_named_and_are_warnings_for_the_federation(
 
 def test_an_instance_without_a_check_is_not_green(site: PublishedSite) -> None:
     service = NodeService(kind="api-gateway", id="edge", service="edge", port=80)
-    site.dc1.call(methods.CATALOG_REGISTER, registration(node="n2", service=service))
+    site.dc1.handle(methods.CATALOG_REGISTER, registration(node="n2", service=service))
     assert status(site) == ["~edge-unchecked"]
 
 
@@ -291,7 +291,7 @@ def test_a_branch_cannot_claim_a_gateway(site: PublishedSite) -> None:
     site.dc2.register("edge", "critical", kind="api-gateway")
     assert "edge-down" in status(site)
     method = methods.FEDERATION_STATE_LIST_MESH_GATEWAYS
-    site.dc1.fixed[method] = replace(site.dc1.call(method, DCSpecificRequest()), branches=["dc2"])
+    site.dc1.fixed[method] = replace(site.dc1.handle(method, DCSpecificRequest()), branches=["dc2"])
     assert (status(site), site.verdict()) == ([], "works")
 
 

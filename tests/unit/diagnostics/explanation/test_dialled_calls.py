@@ -80,13 +80,13 @@ def test_a_registered_connect_proxy_needs_no_upstream_in_the_catalog(
     assert own.check
     service = catalog.NodeService(own.kind, id=own.id, service=own.name, port=own.port, proxy=proxy)
     check = catalog.HealthCheck(check_id=own.check.check_id, service_id=own.id, status="passing")
-    mesh.dc1.call(methods.CATALOG_REGISTER, registration(node="n9", service=service, check=check))
+    mesh.dc1.handle(methods.CATALOG_REGISTER, registration(node="n9", service=service, check=check))
     mesh.dc2.intend("admin", "api", action)
     report = mesh.why("admin", upstream="dc2")
     assert (report.verdict, report.assumption) == (verdict, "")
     assert "calls with connect proxy" in report.paths[0].hops[0].reason
     check = catalog.HealthCheck(check_id=check.check_id, service_id=own.id, status="critical")
-    mesh.dc1.call(methods.CATALOG_REGISTER, registration(node="n9", service=service, check=check))
+    mesh.dc1.handle(methods.CATALOG_REGISTER, registration(node="n9", service=service, check=check))
     report = mesh.why("admin", upstream="dc2")
     assert report.verdict == ("unknown" if action == "allow" else "fails")
     assert report.paths[0].hops[0].reason == "No connect proxy of admin sends its heartbeat."

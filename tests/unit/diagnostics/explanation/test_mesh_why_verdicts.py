@@ -93,7 +93,7 @@ def test_sources_that_choose_their_own_route_are_not_evaluated(mesh: TwoDatacent
 
 def test_a_sidecar_may_outlive_its_agent(mesh: TwoDatacenters) -> None:
     check = catalog.HealthCheck(check_id="serfHealth", status="critical")
-    mesh.dc1.call(methods.CATALOG_REGISTER, registration(node="n1", check=check))
+    mesh.dc1.handle(methods.CATALOG_REGISTER, registration(node="n1", check=check))
     mesh.dc1.sidecar("web", to_api("dc2", "remote"))
     assert mesh.outcome() == "unknown at source: agent-down"
 
@@ -158,7 +158,7 @@ def test_a_terminating_gateway_takes_the_place_of_a_sidecar(mesh: TwoDatacenters
     mesh.dc1.register("exit", kind=catalog.TERMINATING_GATEWAY)
     mesh.dc1.configure("terminating-gateway", "exit", Services=[{"Name": "api"}])
     assert mesh.outcome() == "works"
-    mesh.dc1.call(
+    mesh.dc1.handle(
         methods.CATALOG_DEREGISTER, catalog.DeregisterRequest(node="n1", service_id="api")
     )
     assert mesh.outcome() == "fails at external-service: not-registered"
@@ -215,7 +215,7 @@ def test_a_prepared_query_selects_the_target(mesh: TwoDatacenters) -> None:
         errors.QueryNotFoundError.MESSAGE
     )
     assert mesh.outcome() == "fails at chain: no-query"
-    found = mesh.dc2.call(
+    found = mesh.dc2.handle(
         methods.HEALTH_SERVICE_NODES, ServiceSpecificRequest(service_name="api", connect=True)
     )
     result = PreparedQueryExecuteResponse(service="api", datacenter="dc2", nodes=found.nodes)

@@ -2,8 +2,7 @@
 
 import random
 from contextlib import suppress
-from types import SimpleNamespace
-from typing import Any, cast
+from typing import Any
 
 import pytest
 
@@ -14,9 +13,8 @@ from proconsul.domain.mesh.config_entries.forms import from_map
 from proconsul.domain.mesh.config_entries.messages import ConfigEntryRequest
 from proconsul.domain.peering.types import Peering, PeeringWriteRequest
 from proconsul.domain.queries.types import PreparedQuery, PreparedQueryRequest, ServiceQuery
-from proconsul.server.sites.groups import GroupNames
 from proconsul.util.errors import ProconsulError
-from tests.support.authority_support import Datacenter
+from tests.support.endpoint_support import ServerInMemory
 
 NAMES = "web", "Web", "db", "api", "cache"
 QUERY_ID = "11111111-2222-3333-4444-555555555555"
@@ -93,9 +91,7 @@ async def test_a_summary_that_follows_changes_equals_a_new_one(
 ) -> None:
     monkeypatch.setattr("proconsul.diagnostics.sites.summary.compute", inline)
     rng = random.Random(seed)
-    context = cast("Any", Datacenter())
-    context.config.acl = SimpleNamespace(allows_calls_by_default=seed % 4 == 1)
-    context.groups = GroupNames(context)
+    context = ServerInMemory(default_intention_policy="allow" if seed % 4 == 1 else "deny")
     following = SiteSummary(context)
     reports = set()
     for _ in range(120):
@@ -119,20 +115,22 @@ async def test_the_summary_follows_a_peer_from_its_first_import(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr("proconsul.diagnostics.sites.summary.compute", inline)
-    context = cast("Any", Datacenter())
-    context.config.acl = SimpleNamespace(allows_calls_by_default=True)
-    context.groups = GroupNames(context)
+    context = ServerInMemory()
     following = SiteSummary(context)
 
     async def report_after(name: str, peer: str = "", **proxy: Any) -> object:
         config = catalog.ConnectProxyConfig(name, name, **proxy)
         service = catalog.NodeService(
-            id=name, service=f"{name}-proxy", kind=catalog.CONNECT_PROXY, proxy=config
+            id=name,
+            service=f"{name}-proxy",
+            kind=catalog.CONNECT_PROXY,
+            proxy=config,
+            peer_name=peer,
         )
         request = catalog.RegisterRequest(
             node="n", address="10.0.0.1", service=service, peer_name=peer
         )
-        await context.apply(MessageType.REGISTER, request)
+        await context.apply(MessageType.REGISTER, request, peer=peer)
         new = SiteSummary(context)
         await following.refresh(set())
         await new.refresh(set())

@@ -10,6 +10,7 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 from msgspec import UNSET
 
+from proconsul.compat.releases import THIS_BUILD
 from proconsul.domain.acl.authorizer import NOBODY
 from proconsul.domain.enrolment.agent_ca import (
     AGENT_CA,
@@ -124,6 +125,7 @@ async def test_a_rotation_waits_for_each_member_that_is_there_or_in_raft() -> No
     present = dict.fromkeys(("done", "behind", "unknown", "revoked"), MemberStatus.ALIVE)
     rows = {node: machine(node, "dc1", "client") for node in (*present, "left", "s2")}
     leader = await leader_in(TRUSTING, *rows.values(), revocation(rows["revoked"]))
+    leader.run_beside(THIS_BUILD)
     for node, trust in (("done", TRUSTING), ("behind", STABLE)):
         await leader.put_record(AGENTS, AgentRecord(NAME, (), 0, trust.step), node)
     progress = await registry(leader, **present).report()

@@ -2,7 +2,6 @@
 
 from contextlib import nullcontext
 from copy import replace
-from types import SimpleNamespace
 from typing import Any
 from unittest import mock
 
@@ -38,6 +37,7 @@ from proconsul.federation.membership.protocol import Hello
 from proconsul.net.stream import PeerInfo
 from proconsul.pki.agent_listings import sign_listing, sign_own_row
 from proconsul.server.membership_record.validation import ROLES_BYTES_MAX, UNIX_S_MAX, well_formed
+from tests.support.endpoint_support import ServerInMemory
 from tests.support.trust_values import (
     NOW_NS,
     POLICY,
@@ -250,8 +250,8 @@ def test_the_clone_of_a_machines_token_is_not_restored(kind: str) -> None:
 def test_a_branch_exchanges_its_whole_record_only_with_its_own_servers(
     name: str, viewer: str
 ) -> None:
-    config = SimpleNamespace(identity=SimpleNamespace(domain="consul"))
-    context = SimpleNamespace(is_branch=True, datacenter="shop", config=config)
+    context = ServerInMemory("shop")
+    context.confine()
     parts = mock.Mock(_context=context, **{"_membership.branch_of.return_value": ""})
     assert gate.ExchangeGate.viewer(parts, PeerInfo(("10.0.0.1", 1), (name,))) == viewer
 

@@ -10,7 +10,7 @@ import pytest
 
 from proconsul.cluster.client_view import client_view
 from proconsul.compat.capabilities import Capability
-from proconsul.compat.releases import Release
+from proconsul.compat.releases import CONSUL_1_16, Release
 from proconsul.compat.servers import ServerRelease, ServerSet
 from proconsul.domain.acl.types import ACLToken
 from proconsul.domain.enrolment.agent_ca import KnownSigner, Root, Trust
@@ -55,7 +55,6 @@ from proconsul.federation.membership.pruning import (
 from proconsul.federation.membership.retirement import POLL_S, Absences, retire_forever
 from proconsul.gossip.core.serf import MemberStatus
 from proconsul.mesh.ca.anchors import AnchorSources, anchors_of
-from proconsul.util.refusal import Refusal
 from tests.support import trust_values
 from tests.support.listed_machines import leader_with
 
@@ -110,7 +109,7 @@ async def test_a_marker_lasts_as_long_as_leaves_whatever_the_clock_says(leaves_s
 async def test_nothing_is_pruned_while_an_older_server_is_known() -> None:
     leader = await leader_with(*BASE, *_revoked(CLIENT))
     await advance(leader, 0)
-    leader.replicas.refusal_anywhere.return_value = Refusal("upgrade t1")
+    leader.run_beside(CONSUL_1_16)
     await advance(leader, ROUND_S_MIN)
     assert _stored(leader).machines
 

@@ -78,7 +78,7 @@ async def test_a_leader_that_may_be_replaced_accepts_no_write_that_would_be_lost
     known: list[Row], is_leader: bool, heard: list[str], at_first: bool, later: bool
 ) -> None:
     server = await leader_with(UNLISTED_KEYS, OWN, *known)
-    server.is_leader = is_leader
+    server.raft.is_leader = is_leader
     async with running_gate(server, *heard) as gate:
         assert serves(gate, methods.CONNECT_CA_SIGN)
         assert serves(gate, methods.KVS_APPLY) is at_first
@@ -140,11 +140,11 @@ async def test_only_urgent_writes_skip_the_wait_and_a_replaced_server_refuses_th
 
 async def test_the_time_without_a_quorum_does_not_shorten_the_wait() -> None:
     server = await leader_with(UNLISTED_KEYS, OWN, REMOTE)
-    server.is_leader = False
+    server.raft.is_leader = False
     async with running_gate(server) as gate:
         assert serves(gate, methods.STATUS_LEADER)
         await asyncio.sleep(2 * CONFIRM_S)
-        server.is_leader = True
+        server.raft.is_leader = True
         assert not serves(gate, methods.INTENTION_APPLY)
         await asyncio.sleep(CONFIRM_S)
         assert serves(gate, methods.INTENTION_APPLY)

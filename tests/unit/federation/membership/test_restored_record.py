@@ -43,7 +43,7 @@ async def snapshot_of_datacenters(*names: str) -> Any:
 async def test_no_revocation_or_withdrawal_is_undone(is_empty: bool, is_committed: bool) -> None:
     snapshot = await leader_with(WEB, Grant(WEB.enrolment_id, "api", 1))
     leader = await leader_with()
-    leader.is_empty = is_empty
+    leader.readiness.is_empty = is_empty
     leader.membership.learn(Membership.of(revocation(WEB), Grant(WEB.enrolment_id, "api", 2)))
     if is_committed:
         await leader.membership.commit()
@@ -77,6 +77,6 @@ async def test_a_removed_datacenter_does_not_return() -> None:
 async def test_an_empty_primary_awaits_the_revocations_of_the_other_datacenters() -> None:
     snapshot = await snapshot_of_datacenters("dc1", "dc2")
     leader = await leader_with()
-    leader.is_empty = True
+    leader.readiness.is_empty = True
     restore(leader, snapshot)
     assert snapshot.store.metadata.get(RECOVERY).value.awaited == ("dc2",)

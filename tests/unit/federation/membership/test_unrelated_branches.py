@@ -21,6 +21,7 @@ from proconsul.federation.membership.gate import ExchangeGate
 from proconsul.federation.membership.interests import Interests, related_datacenters
 from proconsul.federation.membership.protocol import Interest
 from proconsul.federation.membership.summary import Summaries
+from tests.support.endpoint_support import ServerInMemory
 from tests.support.trust_values import TRUST, UNKNOWN_SIGNER, machine, record, revocation
 
 ROLES = with_relayed_branch(with_relayed_branch(Roles(), "dc3", "dc1", 1), "dc4", "dc1", 2)
@@ -31,9 +32,8 @@ def _hub(*rows: Row, **reports: Interest | None) -> ExchangeGate:
     """Returns the gate of a primary with the branches dc3 and dc4, and with further rows."""
     copy = record(ROLES, machine("s3", branch=True), OTHER, *rows)
     endorsement = Endorsement(copy.trust, "key", "signed", endorsed_rows(copy).encode(), len(rows))
-    context = mock.Mock(is_branch=False)
+    context = ServerInMemory()
     context.membership.current = copy.merged(Membership.of(endorsement))
-    context.membership.roles = copy.roles
     gate = ExchangeGate(context, mock.Mock(), None, Interests(context, lambda _: None))
     for branch, interest in reports.items():
         gate.interests.note(branch, interest)

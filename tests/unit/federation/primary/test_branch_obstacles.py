@@ -1,5 +1,6 @@
 """What keeps a datacenter from becoming a branch (docs/design/branches.md)."""
 
+from collections.abc import Sequence
 from types import SimpleNamespace
 from typing import Any
 from unittest.mock import Mock
@@ -17,14 +18,22 @@ from proconsul.domain.federation.topology import Topology
 from proconsul.federation.membership.confinement import check_target
 from proconsul.gossip.core.serf import Member, MemberStatus
 from proconsul.server.sites.branch_obstacles import check_federation
+from tests.support.endpoint_support import ServerInMemory
 from tests.support.trust_values import machine, record
 
 MEMBERS = record(Datacenter("dc2"), Datacenter("dc3"))
-RECORD = "context.membership.refresh.return_value"
+GATEWAYS = "enable_mesh_gateway_wan_federation"
+SETTINGS = {"agent_ca_enabled": True, "acl_enabled": True, GATEWAYS: True}
 CONSUL = Member("web1", ("10.0.0.1", 8301), {}, MemberStatus.FAILED)
 
 
-async def _refusal(settings: dict[str, Any], **responses: Obstacles | Exception) -> str:
+async def _refusal(
+    settings: dict[str, bool] | None = None,
+    lan: Sequence[Member] = (),
+    servers: dict[str, Any] | None = None,
+    branch: str = "",
+    **responses: Obstacles | Exception,
+) -> str:
     """Returns why dc1 would not confine dc3."""
 
     async def call(_method: object, request: Any) -> Obstacles:
@@ -32,42 +41,42 @@ async def _refusal(settings: dict[str, Any], **responses: Obstacles | Exception)
             raise response
         return response
 
-    server = Mock(context=Mock(datacenter="dc1", call=call))
-    server.gossip.lan.members.return_value = []
-    server.gossip.servers.return_value = {}
-    server.configure_mock(**{RECORD: MEMBERS} | settings)
-    report = await check_federation(server.context, server.gossip, "dc3", "")
+    context = ServerInMemory(**SETTINGS | (settings or {}))
+    context.call = call
+    context.membership.learn(MEMBERS)
+    if branch:
+        context.membership.learn(Membership(Roles().with_branch(branch)))
+    gossip = Mock(lan=Mock(members=lambda: lan), servers=lambda: servers or {})
+    report = await check_federation(context, gossip, "dc3", "")
     return report.refusal.reason if report.refusal else ""
 
 
 @pytest.mark.parametrize(
-    ("setting", "value", "named"),
+    ("obstacle", "named"),
     [
-        ("context.config.agent_ca.enabled", False, "agent_ca.enabled"),
-        ("context.config.acl.enabled", False, "acl.enabled"),
-        ("context.config.federates_through_gateways", False, "mesh gateways"),
-        ("gossip.lan.members.return_value", [CONSUL], "Consul runs on web1.dc1"),
-        ("gossip.servers.return_value", {"s.dc2": SimpleNamespace(member=CONSUL)}, "on s.dc2"),
+        ({"settings": {"agent_ca_enabled": False}}, "agent_ca.enabled"),
+        ({"settings": {"acl_enabled": False}}, "acl.enabled"),
+        ({"settings": {GATEWAYS: False}}, "mesh gateways"),
+        ({"lan": [CONSUL]}, "Consul runs on web1.dc1"),
+        ({"servers": {"s.dc2": SimpleNamespace(member=CONSUL)}}, "on s.dc2"),
     ],
 )
-async def test_an_obstacle_is_named(setting: str, value: object, named: str) -> None:
-    assert not await _refusal({})
-    assert named in await _refusal({setting: value})
+async def test_an_obstacle_is_named(obstacle: dict[str, Any], named: str) -> None:
+    assert not await _refusal()
+    assert named in await _refusal(**obstacle)
 
 
 async def test_only_the_first_branch_needs_responses_and_never_its_own() -> None:
-    assert "dc2 cannot be checked" in await _refusal({}, dc2=TimeoutError())
-    assert not await _refusal({}, dc3=TimeoutError())
-    later = {RECORD: MEMBERS.merged(Membership(Roles().with_branch("shop7")))}
-    assert not await _refusal(later, dc2=TimeoutError())
-    assert "dc2 runs Consul" in await _refusal(later, dc2=UnknownMethodError("x"))
+    assert "dc2 cannot be checked" in await _refusal(dc2=TimeoutError())
+    assert not await _refusal(dc3=TimeoutError())
+    assert not await _refusal(branch="shop7", dc2=TimeoutError())
+    assert "dc2 runs Consul" in await _refusal(branch="shop7", dc2=UnknownMethodError("x"))
 
 
 async def test_no_branch_is_asked_and_only_the_target_needs_its_own_keys() -> None:
-    confined = {RECORD: MEMBERS.merged(Membership(Roles().with_branch("dc2")))}
-    assert not await _refusal(confined, dc2=Obstacles(("a veto",)))
-    assert not await _refusal({}, dc2=Obstacles((), ("Vault",)))
-    assert "Vault" in await _refusal({}, dc3=Obstacles((), ("Vault",)))
+    assert not await _refusal(branch="dc2", dc2=Obstacles(("a veto",)))
+    assert not await _refusal(dc2=Obstacles((), ("Vault",)))
+    assert "Vault" in await _refusal(dc3=Obstacles((), ("Vault",)))
 
 
 @pytest.mark.parametrize(

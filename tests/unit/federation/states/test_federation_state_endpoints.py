@@ -21,20 +21,22 @@ def test_federation_states_and_roots() -> None:
         state = f.FederationState(datacenter=name, mesh_gateways=rows, raw_updated_at=time)
         request = f.FederationStateRequest(op=f.FEDERATION_UPSERT, state=state)
         with pytest.raises(PermissionDeniedError):
-            server.call(methods.FEDERATION_STATE_APPLY, request, only_ok())
-        assert server.call(methods.FEDERATION_STATE_APPLY, request) is True
-    got = server.call(methods.FEDERATION_STATE_GET, f.FederationStateQuery(datacenter="dc1")).state
+            server.handle(methods.FEDERATION_STATE_APPLY, request, only_ok())
+        assert server.handle(methods.FEDERATION_STATE_APPLY, request) is True
+    got = server.handle(
+        methods.FEDERATION_STATE_GET, f.FederationStateQuery(datacenter="dc1")
+    ).state
     assert got.raw_updated_at == raw_time(1_600_000_000_000_000_000)
-    listed = server.call(methods.FEDERATION_STATE_LIST, o.DCSpecificRequest()).states
+    listed = server.handle(methods.FEDERATION_STATE_LIST, o.DCSpecificRequest()).states
     assert [s.datacenter for s in listed] == ["dc1", "dc2"]
-    gateways = server.call(
+    gateways = server.handle(
         methods.FEDERATION_STATE_LIST_MESH_GATEWAYS, o.DCSpecificRequest(), only_ok()
     )
     assert {d: [r.node.node for r in rows] for d, rows in gateways.datacenter_nodes.items()} == {
         "dc1": ["ok-node"]
     }
-    server.call(
+    server.handle(
         methods.FEDERATION_STATE_APPLY,
         f.FederationStateRequest(op=f.FEDERATION_DELETE, state=f.FederationState(datacenter="dc2")),
     )
-    assert len(server.call(methods.FEDERATION_STATE_LIST, o.DCSpecificRequest()).states) == 1
+    assert len(server.handle(methods.FEDERATION_STATE_LIST, o.DCSpecificRequest()).states) == 1

@@ -1,13 +1,11 @@
 """Replication, anti-entropy and pruning against a made-up server."""
 
 import asyncio
+import math
 import random
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Iterable, Mapping
 from contextlib import asynccontextmanager
 from copy import replace
-from dataclasses import dataclass, field
-from functools import partial
-from types import SimpleNamespace
 from typing import Any
 from unittest.mock import AsyncMock
 
@@ -15,13 +13,13 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from proconsul.cluster.identity import Identity
-from proconsul.domain.catalog.types import CheckServiceNode
+from proconsul.domain.catalog.types import CheckServiceNode, DeregisterRequest, RegisterRequest
 from proconsul.domain.federation.states import (
     FederationState,
     FederationStateRequest,
     IndexedFederationStates,
 )
+from proconsul.domain.log.messages import MessageType
 from proconsul.federation.states.anti_entropy import (
     FederationStateAntiEntropy,
     are_same,
@@ -34,11 +32,9 @@ from proconsul.rpc import methods
 from proconsul.rpc.table import Method
 from proconsul.runtime.backoff import RateLimiter, remote_backoff
 from proconsul.runtime.wakeup import Signal
-from proconsul.server.membership_record.local_copy import MembershipTracker
 from proconsul.server.replication.replicator import RateLimits, Replicator
-from proconsul.state.store import Store
-from proconsul.telemetry.metrics import Metrics
 from proconsul.util.errors import ProconsulError
+from tests.support.endpoint_support import ServerInMemory
 from tests.support.federation_support import gateway_node, state
 from tests.support.waiting import until
 
@@ -49,69 +45,46 @@ LOCAL = ("10.2.0.1", 8443)
 QUICK = RateLimits(rounds_per_s=1000.0, applies_per_s=1000.0)
 
 
-@dataclass
-class FakeServer:
-    """A leader whose Raft is a dictionary and whose primary is a list."""
+class Leader(ServerInMemory):
+    """A leader whose primary is a list. It stores the states `own`, and has the `gateways`."""
 
-    is_branch = False
-    datacenter: str = "dc2"
-    primary_datacenter: str = "dc1"
-    own: dict[str, FederationState] = field(default_factory=dict)
-    gateways: list[CheckServiceNode] = field(default_factory=list)
-    remote: IndexedFederationStates = field(default_factory=IndexedFederationStates)
-    error: Exception | None = None
-    apply_error: Exception | None = None
-    requests: list[int] = field(default_factory=list)
-    applied: list[tuple[str, str]] = field(default_factory=list)
-    sent: list[FederationStateRequest] = field(default_factory=list)
-    known: set[str] = field(default_factory=set)
-    primary_appeared: Signal = field(default_factory=Signal)
-    changed: Signal = field(default_factory=Signal)
-    next_index: int = 100
+    def __init__(
+        self,
+        datacenter: str = "dc2",
+        own: Iterable[FederationState] = (),
+        gateways: Iterable[CheckServiceNode] = (),
+        error: Exception | None = None,
+    ) -> None:
+        super().__init__(datacenter)
+        self.primary.verify = AsyncMock()
+        self.error = error
+        self.remote = IndexedFederationStates()
+        self.requests: list[int] = []
+        self.applied: list[tuple[str, str]] = []
+        self.sent: list[FederationStateRequest] = []
+        self.known: set[str] = set()
+        self.changed = Signal()
+        for row in own:
+            self.add_state(row)
+        for gateway in gateways:
+            self.add_gateway(gateway)
 
-    def __post_init__(self) -> None:
-        """Adds the parts of a `ServerContext` that the loops use."""
-        identity = Identity("s", "i", self.datacenter, self.primary_datacenter)
-        self.config = SimpleNamespace(
-            identity=identity,
-            replication_token=str,
-            agent_ca=SimpleNamespace(enabled=False),
-            federates_through_gateways=False,
+    @property
+    def own(self) -> Mapping[str, FederationState]:
+        return self.store.tables.federation_states
+
+    def add_state(self, row: FederationState) -> None:
+        self.commit(MessageType.FEDERATION_STATE, FederationStateRequest(op="upsert", state=row))
+
+    def add_gateway(self, row: CheckServiceNode) -> None:
+        request = RegisterRequest(
+            node=row.node.node, address=row.node.address, service=row.service, checks=row.checks
         )
-        self.membership = MembershipTracker(self)
-        self.metrics = Metrics()
-        self.unix_ns = lambda: 1_700_000_000_000_000_000
-        self.primary = SimpleNamespace(verify=AsyncMock(), read=self.call)
-        self.waiters: set[Callable[[], None]] = set()
-        watch = SimpleNamespace(add=self.waiters.add, cancel=self.waiters.discard)
-        found = partial(SimpleNamespace, watch=watch)
-        self.store = SimpleNamespace(
-            metadata=Store().metadata,
-            version=0,
-            changed_since=lambda *_: None,
-            catalog=SimpleNamespace(mesh_gateways=lambda: found(value=self.gateways)),
-            federation=SimpleNamespace(
-                all=lambda: found(value=[self.own[name] for name in sorted(self.own)]),
-                get=lambda name: found(value=self.own.get(name)),
-            ),
-        )
+        assert self.commit(MessageType.REGISTER, request) is None
 
-    def wake(self) -> None:
-        for waiter in self.waiters:
-            waiter()
-
-    async def apply(self, _type: object, request: FederationStateRequest) -> None:
-        if self.apply_error is not None:
-            raise self.apply_error
-        assert request.state is not None
-        name = request.state.datacenter
-        self.applied.append((request.op, name))
-        self.next_index += 1
-        if request.op == "delete":
-            self.own.pop(name, None)
-        else:
-            self.own[name] = replace(request.state, modify_index=self.next_index)
-        self.sent.append(request)
+    async def apply(self, type_: MessageType, request: FederationStateRequest) -> None:
+        await super().apply(type_, request)
+        self.applied.append((request.op, request.state.datacenter))
 
     async def call_datacenter(self, method: Method, _datacenter: str, request: Any) -> Any:
         return await self.call(method, request)
@@ -198,7 +171,7 @@ def test_applying_the_difference_makes_equal(
 
 @asynccontextmanager
 async def replicating(
-    server: FakeServer,
+    server: Leader,
 ) -> AsyncIterator[Replicator]:
     """Yields a replicator whose loop runs."""
     locator = GatewayLocator("dc2", "dc1", random.Random(1))
@@ -218,7 +191,7 @@ async def replicating(
 
 
 async def test_upserts_deletions_and_the_index() -> None:
-    server = FakeServer(own={"dc9": state("dc9")})
+    server = Leader(own=[state("dc9")])
     async with replicating(server) as routine:
         server.primary_has(5, state("dc1", gateway_node(LOCAL), index=5), state("dc2", index=3))
         await until(lambda: routine.status.remote_index == 5)
@@ -234,7 +207,7 @@ async def test_upserts_deletions_and_the_index() -> None:
 
 
 async def test_an_index_that_moves_backwards_forces_a_full_sync() -> None:
-    server = FakeServer()
+    server = Leader()
     async with replicating(server) as routine:
         server.primary_has(50, state("dc1", gateway_node(LOCAL), index=50))
         await until(lambda: routine.status.remote_index == 50)
@@ -245,7 +218,7 @@ async def test_an_index_that_moves_backwards_forces_a_full_sync() -> None:
 
 
 async def test_failures_count_and_reach_the_locator() -> None:
-    server = FakeServer(error=ProconsulError("no way"))
+    server = Leader(error=ProconsulError("no way"))
     async with replicating(server) as routine:
         locator: GatewayLocator = routine.locator  # type: ignore[attr-defined]
         locator.update([], [gateway_node(LOCAL)])
@@ -275,7 +248,7 @@ async def test_failures_count_and_reach_the_locator() -> None:
 async def test_a_failure_is_logged_once_and_names_the_token(
     reason: str, message: str, caplog: pytest.LogCaptureFixture
 ) -> None:
-    server = FakeServer(error=ProconsulError(reason))
+    server = Leader(error=ProconsulError(reason))
     async with replicating(server) as routine:
         await until(lambda: routine.status.failures_in_a_row >= 3)
     reported = [text for text in caplog.messages if text.startswith("replication error")]
@@ -283,7 +256,8 @@ async def test_a_failure_is_logged_once_and_names_the_token(
 
 
 async def test_a_failed_commit_is_no_fault_of_the_gateways() -> None:
-    server = FakeServer(apply_error=ProconsulError("not leader"))
+    server = Leader()
+    server.raft.refusals = math.inf
     async with replicating(server) as routine:
         locator: GatewayLocator = routine.locator  # type: ignore[attr-defined]
         locator.update([], [gateway_node(LOCAL)])
@@ -291,7 +265,7 @@ async def test_a_failed_commit_is_no_fault_of_the_gateways() -> None:
         await until(lambda: routine.status.failures_in_a_row >= 5)
         assert locator.in_normal_state
         assert routine.status.lag == 1
-        server.apply_error = None
+        server.raft.refusals = 0
         await until(lambda: "dc1" in server.own)
 
 
@@ -310,7 +284,7 @@ def test_order_and_outputs_of_checks_are_no_change() -> None:
 
 @asynccontextmanager
 async def publishing(
-    server: FakeServer,
+    server: Leader,
 ) -> AsyncIterator[None]:
     routine = FederationStateAntiEntropy(server)
     task = asyncio.create_task(routine.run())
@@ -323,19 +297,17 @@ async def publishing(
 
 
 async def test_a_secondary_publishes_in_the_primary_until_it_comes_back() -> None:
-    server = FakeServer(gateways=[gateway_node(LOCAL)])
+    server = Leader(gateways=[gateway_node(LOCAL)])
     async with publishing(server):
         await until(lambda: server.sent)
         (request,) = server.sent
         assert (request.datacenter, request.op) == ("dc1", "upsert")
         assert request.state is not None
         assert request.state.datacenter == "dc2"
-        assert request.state.updated_at_ns == 1_700_000_000_000_000_000
-        server.own["dc2"] = request.state
-        server.wake()
+        assert request.state.updated_at_ns == server.now_ns
+        server.add_state(request.state)
         await asyncio.sleep(0)
-        server.gateways = [gateway_node(LOCAL), gateway_node(("10.2.0.2", 1), node="g2")]
-        server.wake()
+        server.add_gateway(gateway_node(("10.2.0.2", 1), node="g2"))
         await until(lambda: len(server.sent) == 2)
         assert len(server.sent[1].state.mesh_gateways or ()) == 2  # type: ignore[union-attr]
 
@@ -345,7 +317,7 @@ async def test_a_failed_publication_is_repeated_immediately_when_the_primary_app
 ) -> None:
     monkeypatch.setattr("proconsul.runtime.backoff.RETRY_S_MIN", 60.0)
     monkeypatch.setattr("proconsul.runtime.backoff.RETRY_S_MAX", 60.0)
-    server = FakeServer(gateways=[gateway_node(LOCAL)], error=ProconsulError("no way"))
+    server = Leader(gateways=[gateway_node(LOCAL)], error=ProconsulError("no way"))
     async with publishing(server):
         await asyncio.sleep(0.01)
         assert server.sent == []
@@ -355,11 +327,11 @@ async def test_a_failed_publication_is_repeated_immediately_when_the_primary_app
 
 
 async def test_the_primary_commits_its_own_itself_and_an_empty_one_too() -> None:
-    server = FakeServer(datacenter="dc1")
+    server = Leader(datacenter="dc1")
     async with publishing(server):
         await until(lambda: server.applied)
         assert server.applied == [("upsert", "dc1")]
-        server.wake()
+        server.add_state(state("dc3"))
         await asyncio.sleep(0.01)
         assert len(server.applied) == 1
 
@@ -368,13 +340,12 @@ async def test_the_primary_commits_its_own_itself_and_an_empty_one_too() -> None
 
 
 async def test_pruning_drops_datacenters_that_left() -> None:
-    server = FakeServer(
-        datacenter="dc1", own={n: state(n) for n in ("dc1", "dc2", "dc3")}, known={"dc1", "dc2"}
-    )
+    server = Leader("dc1", own=map(state, ("dc1", "dc2", "dc3")))
+    server.known = {"dc1", "dc2"}
     assert await prune(server, server) == ["dc3"]
     assert sorted(server.own) == ["dc1", "dc2"]
     server.known = {"dc1"}
-    server.apply_error = ProconsulError("not leader")
+    server.raft.refusals = 1
     assert await prune(server, server) == ["dc2"]
     assert sorted(server.own) == ["dc1", "dc2"], "kept, tried again next time"
 
@@ -405,10 +376,10 @@ async def test_backoff_is_bounded_and_can_be_hurried() -> None:
 
 async def test_a_new_leader_publishes_only_what_differs_from_the_stored_state() -> None:
     gateway = gateway_node(LOCAL)
-    server = FakeServer(gateways=[gateway], own={"dc2": state("dc2", gateway)})
+    server = Leader(gateways=[gateway])
+    server.add_state(state("dc2", *server.store.catalog.mesh_gateways().value))
     async with publishing(server):
         await asyncio.sleep(0.01)
         assert not server.sent
-        server.gateways = []
-        server.wake()
+        server.commit(MessageType.DEREGISTER, DeregisterRequest(node=gateway.node.node))
         await until(lambda: server.sent)

@@ -1,22 +1,29 @@
 """The reports that a server shares among its callers."""
 
-from unittest.mock import AsyncMock, Mock
+from unittest.mock import AsyncMock
 
+from proconsul.domain.federation.states import FederationStateRequest
+from proconsul.domain.log.messages import MessageType
 from proconsul.federation.status.documents import probe_report
 from proconsul.federation.status.probed_route import ProbedRoute
 from proconsul.federation.status.reports import ProbeSummary
+from tests.support.endpoint_support import ServerInMemory
+from tests.support.federation_support import gateway_node, state
 from tests.support.probe_report_support import summary
 
 
 async def test_a_gateway_that_moves_during_the_probes_is_listed_at_its_old_address() -> None:
-    gateway = Mock(checks=())
-    gateway.best_address.return_value = ("192.0.2.1", 8443)
-    context = Mock(datacenter="dc1")
-    context.store.federation.all().value = [Mock(datacenter="dc2", mesh_gateways=[gateway])]
-    context.store.catalog.mesh_gateways().value = []
+    context = ServerInMemory()
+
+    def publish(host: str) -> None:
+        gateway = gateway_node(("10.0.0.1", 8443), (host, 8443), datacenter="dc2")
+        request = FederationStateRequest(op="upsert", state=state("dc2", gateway))
+        context.commit(MessageType.FEDERATION_STATE, request)
+
+    publish("192.0.2.1")
 
     def move() -> ProbeSummary:
-        gateway.best_address.return_value = ("192.0.2.2", 8443)
+        publish("192.0.2.2")
         return ProbeSummary(**summary(ProbedRoute(datacenter="dc2")))
 
     for address in ("192.0.2.1:8443", "192.0.2.2:8443"):

@@ -7,7 +7,6 @@ import pytest
 
 from proconsul.compat.capabilities import Capability
 from proconsul.compat.releases import BASELINE, THIS_BUILD, proconsul_release
-from proconsul.compat.servers import ServerRelease, ServerSet
 from proconsul.domain.acl import types as t
 from proconsul.domain.base import bytes_of, decode, encode
 from proconsul.domain.diagnosis.findings import Severity
@@ -62,8 +61,7 @@ def table(rows: dict[str, BranchValues]) -> SortedRows[BranchValues]:
 
 
 def run_older_server(site: Datacenter, readable: Capability) -> None:
-    servers = ServerSet("dc2", [ServerRelease("t2", proconsul_release(readable))])
-    site.raft_servers = lambda: servers  # type: ignore[method-assign]
+    site.run_beside(proconsul_release(readable))
 
 
 def test_a_restriction_that_a_branch_cannot_read_arrives_as_a_denial(

@@ -1,8 +1,6 @@
 """The commands by which a site stores the primary's tokens, config entries and intentions."""
 
-from contextlib import nullcontext
 from copy import replace
-from types import SimpleNamespace
 from typing import Any
 from unittest import mock
 
@@ -144,7 +142,6 @@ def config_rows(*rows: ConfigEntry | Intention) -> dict[str, Any]:
 
 async def site_with(*, is_migrated: bool) -> Any:
     site = await leader_with()
-    site.shared_writes = SimpleNamespace(paused=nullcontext)
     if is_migrated:
         await migrate(site)
     return site
@@ -173,7 +170,7 @@ async def test_a_branch_keeps_only_its_own_protocols_that_fit_the_primarys_entri
     stored: ConfigEntry, central: list[ConfigEntry], is_deleted: bool
 ) -> None:
     site = await leader_with()
-    site.is_branch = True
+    site.confine()
     plan = planned(planner_of(site, stored, *central), [stored, *central], central)
     assert deleted(plan) == [f"{stored.kind}/db"] * is_deleted
 
@@ -191,7 +188,7 @@ async def test_a_kept_protocol_is_checked_again_after_a_write_or_a_deletion_in_t
     later: list[ConfigEntry], is_overridden: bool
 ) -> None:
     site = await leader_with()
-    site.is_branch = True
+    site.confine()
     stored = [OWN, ALL_HTTP, FAILOVER]
     planner = planner_of(site, *stored)
     assert not planned(planner, stored, [ALL_HTTP, FAILOVER]).warnings

@@ -2,7 +2,6 @@
 
 import asyncio
 import math
-import random
 from collections.abc import Sequence
 from types import SimpleNamespace
 from typing import Any
@@ -11,11 +10,13 @@ from unittest.mock import Mock
 import pytest
 
 from proconsul.domain.federation.link_report import LinkReport
+from proconsul.domain.federation.membership import Membership
+from proconsul.domain.federation.roles import Roles
 from proconsul.domain.federation.topology import Topology
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.federation.transport.links import LinkMonitor
-from proconsul.rpc.blocking import BlockingLimits
 from proconsul.runtime.scope import TaskScope
+from tests.support.endpoint_support import ServerInMemory
 
 pytestmark = pytest.mark.virtual_time
 
@@ -30,10 +31,8 @@ async def report_after_losing(names: str, *, branch: str = "") -> LinkReport:
     pings: Any = SimpleNamespace(is_prompt=responds, call_any=responds, responds=responds)
     pings.check_silent = Mock()
     pings.silence_s = lambda to: math.inf if to in lost else 0
-    context = Mock(
-        datacenter="p", unix_ns=int, blocking_limits=BlockingLimits(), rng=random.Random(0)
-    )
-    context.membership.roles.topology = Topology(1, ("p", "q"))
+    context = ServerInMemory("p", "p")
+    context.membership.learn(Membership(Roles().with_topology(Topology(1, ("p", "q")))))
     monitor = LinkMonitor(context, pings, Mock(servers=list), ())
     async with TaskScope("links") as scope:
         monitor.update(scope, {"q", *names})

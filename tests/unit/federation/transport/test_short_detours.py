@@ -4,9 +4,12 @@ from unittest.mock import AsyncMock, Mock, call
 
 import pytest
 
+from proconsul.domain.federation.states import FederationState, FederationStateRequest
 from proconsul.domain.federation.topology import Topology
+from proconsul.domain.log.messages import MessageType
 from proconsul.federation.transport import routes
 from proconsul.federation.transport.locator import GatewaySource
+from tests.support.endpoint_support import ServerInMemory
 
 
 class Route:
@@ -14,8 +17,9 @@ class Route:
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
         self._monkeypatch = monkeypatch
-        context = Mock(datacenter="a", distant=frozenset())
-        context.store.federation.all().value = [Mock(datacenter="z")]
+        context = ServerInMemory("a", "a")
+        request = FederationStateRequest(op="upsert", state=FederationState("z"))
+        context.commit(MessageType.FEDERATION_STATE, request)
         self.locator = Mock(dialled=set(), redialled=set())
         self.locator.known.return_value = [Mock(source=GatewaySource.CATALOG)]
         self._retire = Mock()

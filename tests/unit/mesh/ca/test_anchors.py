@@ -13,6 +13,7 @@ from cryptography.hazmat.primitives import hashes
 from msgspec import UNSET
 
 from proconsul.client.models import TrustAnchorBundle
+from proconsul.compat.releases import CONSUL_1_16, THIS_BUILD
 from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.federation import exclusions
 from proconsul.domain.federation.branch_rows import reported_by
@@ -322,10 +323,10 @@ async def test_a_secondary_replaces_an_intermediate_that_does_not_name_it() -> N
     await primary.ca.initialize_primary()
     dc2 = Datacenter("dc2", is_primary=False)
     secondary = dc2.secondary_of(primary)
-    primary.names_holders = False
+    dc2.run_beside(CONSUL_1_16, "dc1")
     await secondary.adopt((await secondary.fetch(0, ""))[1])
     assert await secondary.renew() > 0
-    primary.names_holders = True
+    dc2.run_beside(THIS_BUILD, "dc1")
     assert await secondary.renew() == 0
     assert holder_of(dc2.ca.provider().signing_pem) == "dc2.0"
     assert await secondary.renew() > 0

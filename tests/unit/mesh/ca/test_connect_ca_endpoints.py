@@ -24,7 +24,6 @@ from proconsul.rpc import methods
 from proconsul.rpc.client.insecure import only_insecure
 from proconsul.rpc.table import Call, Method
 from proconsul.util.errors import ProconsulError
-from tests.support.configs import changed
 from tests.support.endpoint_support import ServerInMemory
 from tests.support.mesh_signers import Signer
 from tests.support.trees import in_words_of_1_8
@@ -34,10 +33,7 @@ SIGNED = ca.IssuedCert(cert_pem="signed", agent_uri="spiffe://x.consul/agent/cli
 
 def server(**settings: bool) -> Any:
     """A context with everything turned on, unless told otherwise."""
-    context = ServerInMemory()
-    on = {"connect_enabled": True, "allow_tls": True, **settings}
-    context.config = changed(context.config, **on)  # type: ignore[arg-type]
-    return context
+    return ServerInMemory(**{"connect_enabled": True, "allow_tls": True} | settings)
 
 
 class Authority:
@@ -219,7 +215,7 @@ async def test_a_token_from_auto_config_gets_only_the_certificate_of_its_node(
     allow_tls: bool, agent: str, is_signed: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(ca_endpoints, "introduced_node", lambda _token: "web")
-    context = mock.Mock(datacenter="dc1", **{"config.auto_encrypt.allow_tls": allow_tls})
+    context = server(allow_tls=allow_tls, auto_config_rules=mock.sentinel.rules)
     context.call = mock.AsyncMock(
         return_value=ca.IssuedCert(agent=agent, agent_uri="spiffe://agent")
     )

@@ -57,7 +57,7 @@ class Member(Datacenter):
         return await super().call_datacenter(method, datacenter, request)
 
     async def follow(self, primary: Member, *, finish: bool = False) -> None:
-        self.config.identity = replace(self.config.identity, primary_datacenter=primary.datacenter)
+        self.config.identity.primary_datacenter = primary.datacenter
         root_id = primary.ca.active_root().id if finish else ""
         if primary is self:
             await self.ca.initialize_primary()

@@ -125,7 +125,7 @@ async def test_a_secondary_follows_by_itself() -> None:
             changed.clear()
         return await primary.roots(request)
 
-    secondary.remote = SimpleNamespace(roots=roots, ca=primary.ca, refusal=None, names_holders=True)  # type: ignore[assignment]
+    secondary.remote = SimpleNamespace(roots=roots, ca=primary.ca, refusal=None)  # type: ignore[assignment]
     old = await primary.roots(DCSpecificRequest())
     loops = following.follow(), renew_forever(following._authority, following.renew)
     tasks = [asyncio.create_task(loop) for loop in loops]

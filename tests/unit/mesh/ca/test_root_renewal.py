@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 
+from proconsul.compat.releases import CONSUL_1_8
 from proconsul.enrolment.agent_ca import expiry
 from proconsul.mesh.ca.provider import cross_signed
 from proconsul.mesh.ca.renewal import RootRenewal, root_warnings
@@ -137,7 +138,7 @@ async def test_beside_consul_a_root_is_reported_a_year_ahead_and_replaced_in_its
     None
 ):
     primary = await made_primary()
-    primary.has_consul_servers = lambda: True
+    primary.run_beside(CONSUL_1_8)
     await _lead_at(primary, 9.1)
     assert len(primary.root_ids) == 1
     assert "servers of Consul" in _warnings(primary)

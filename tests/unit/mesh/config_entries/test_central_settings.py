@@ -107,14 +107,14 @@ def test_the_most_specific_setting_wins(own_mode: str, mode: str) -> None:
         "web", "web", upstreams=upstreams, mesh_gateway=c.MeshGatewayConfig(own_mode)
     )
     server.register("proxy", kind=c.CONNECT_PROXY, proxy=proxy)
-    before = server.call(methods.HEALTH_SERVICE_NODES, MERGING)
+    before = server.handle(methods.HEALTH_SERVICE_NODES, MERGING)
     central = {
         "Defaults": {"ConnectTimeoutMs": 2, "MeshGateway": {"Mode": "local"}},
         "Overrides": [{"Name": "b", "Protocol": "GRPC", "MeshGateway": {"Mode": "remote"}}],
     }
     server.configure("proxy-defaults", "global", Config={"protocol": "http"})
     server.configure("service-defaults", "web", UpstreamConfig=central)
-    after = server.call(methods.HEALTH_SERVICE_NODES, MERGING)
+    after = server.handle(methods.HEALTH_SERVICE_NODES, MERGING)
     assert after.index > before.index
     assert [(up.config, up.mesh_gateway.mode) for up in after.nodes[0].service.proxy.upstreams] == [
         ({"protocol": "http", "connect_timeout_ms": 1}, mode),
@@ -141,7 +141,7 @@ def test_a_proxy_gets_the_defaults_without_the_id_of_an_instance() -> None:
     server.register("proxy", kind=c.CONNECT_PROXY, proxy=proxy)
     server.configure("proxy-defaults", "global", MeshGateway={"Mode": "local"})
     server.configure("service-defaults", "db", MeshGateway={"Mode": "remote"})
-    (row,) = server.call(methods.HEALTH_SERVICE_NODES, MERGING).nodes
+    (row,) = server.handle(methods.HEALTH_SERVICE_NODES, MERGING).nodes
     assert row.service.proxy.upstreams[0].mesh_gateway.mode == "local"
 
 
@@ -179,8 +179,8 @@ async def test_an_instance_from_before_a_stricter_rule_can_still_turn_critical()
     request = c.RegisterRequest(node="n1", address="10.0.0.1", service=service)
     await server.apply(MessageType.REGISTER, request)
     check = c.HealthCheck(check_id="up", service_id="old", status=c.CRITICAL)
-    server.call(methods.CATALOG_REGISTER, replace(request, check=check))
-    found = server.call(methods.HEALTH_SERVICE_NODES, ServiceSpecificRequest(service_name="old"))
+    server.handle(methods.CATALOG_REGISTER, replace(request, check=check))
+    found = server.handle(methods.HEALTH_SERVICE_NODES, ServiceSpecificRequest(service_name="old"))
     assert found.nodes[0].is_critical
     with pytest.raises(ProconsulError, match="Port or SocketPath"):
-        server.call(methods.CATALOG_REGISTER, replace(request, node="n2"))
+        server.handle(methods.CATALOG_REGISTER, replace(request, node="n2"))

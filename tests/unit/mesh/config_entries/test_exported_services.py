@@ -122,11 +122,11 @@ async def test_a_secondary_bootstraps_only_its_exports_and_leads_even_if_they_ar
     resolver = from_map(
         {"Kind": "service-resolver", "Name": "db", "Redirect": {"Datacenter": "dc1"}}
     )
-    server: Any = Secondary(entries=(resolver, exports("db")))
+    server: Any = Secondary(config_entries=(resolver, exports("db")))
     await bootstrap_config_entries(server)
     assert [row.kind for row in server.store.config_entries.all().value] == ["exported-services"]
 
-    server = Secondary(entries=(exports("db"),))
+    server = Secondary(config_entries=(exports("db"),))
     await commit_entry(server, ConfigEntryRequest("upsert", "dc2", resolver))
     await bootstrap_config_entries(server)
     assert [row.kind for row in server.store.config_entries.all().value] == ["service-resolver"]

@@ -3,7 +3,6 @@
 import asyncio
 import re
 from pathlib import Path
-from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -12,10 +11,7 @@ from proconsul.compat.releases import (
     CONSUL_1_8,
     CONSUL_1_9,
     CONSUL_1_16,
-    THIS_BUILD,
-    Release,
 )
-from proconsul.compat.servers import ServerRelease, ServerSet
 from proconsul.config.sources import parse_object
 from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.log.messages import MessageType
@@ -25,9 +21,7 @@ from proconsul.domain.mesh.config_entries.forms import from_map
 from proconsul.domain.mesh.config_entries.messages import ConfigEntryRequest
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call
-from proconsul.server.capabilities.replicas import ReplicaTracker
 from proconsul.server.reads import RequestError
-from proconsul.state.fsm import Fsm
 from tests.support.endpoint_support import authorizer_for
 from tests.support.extension_entries import Extension, authz, defaults, lua, otel, override, wasm
 from tests.support.http_in_memory import HttpInMemory
@@ -40,20 +34,7 @@ FILE = {"Local": {"Filename": "/a.wasm"}}
 
 @pytest.fixture
 def server() -> Any:
-    context: Any = HttpInMemory(has_all_reads=True).context
-    context.replicas = beside(THIS_BUILD)
-    return context
-
-
-def beside(release: Release) -> Any:
-    """Returns the tracker of a datacenter that has a server of this release."""
-    other = SimpleNamespace(id="b", replica=ServerRelease("b", release))
-    identity: Any = SimpleNamespace(datacenter="dc1", node_id="a")
-    raft: Any = SimpleNamespace(configuration=lambda: [SimpleNamespace(servers=[other])])
-    router: Any = SimpleNamespace(
-        datacenters=lambda: ["dc1"], server_set=lambda name: ServerSet(name, [other.replica])
-    )
-    return ReplicaTracker(identity, raft, Fsm().store, router, lambda _: [other])
+    return HttpInMemory(has_all_reads=True).context
 
 
 async def write(server: Any, rules: str, entry: dict[str, Any], op: str = "upsert") -> None:
@@ -131,10 +112,10 @@ async def test_an_invalid_extension_is_refused_with_the_reason(
 
 async def test_an_authorizer_is_refused_beside_a_server_that_could_lose_it(server: Any) -> None:
     for release in (CONSUL_1_8, CONSUL_1_9):
-        server.replicas = beside(release)
+        server.run_beside(release)
         with pytest.raises(RequestError, match=release.label):
             await write(server, OPERATOR, defaults("db", authz()))
-    server.replicas = beside(CONSUL_1_16)
+    server.run_beside(CONSUL_1_16)
     await write(server, OPERATOR, defaults("db", authz()))
 
 

@@ -9,7 +9,6 @@ from typing import Any
 import pytest
 from msgspec import convert
 
-from proconsul.cluster.identity import Identity
 from proconsul.domain import options as o
 from proconsul.domain.catalog import types as c
 from proconsul.domain.errors import (
@@ -31,11 +30,9 @@ from proconsul.mesh.config_entries import admission
 from proconsul.mesh.config_entries.endpoints import config_entries
 from proconsul.mesh.intentions.endpoints import intentions
 from proconsul.rpc import methods
-from proconsul.rpc.table import EndpointTable, Method
-from proconsul.runtime.wakeup import Signal
+from proconsul.rpc.table import Method
 from proconsul.server.reads import RequestError
 from proconsul.settings.acl import AclSettings
-from tests.support.configs import changed
 from tests.support.edge_entries import gateway, http_route, rule
 from tests.support.endpoint_support import ServerInMemory, authorizer_for, only_ok, registration
 
@@ -48,31 +45,18 @@ class MeshServerInMemory(ServerInMemory):
     """With the endpoints of the service mesh; without ACLs for those who ask without a token."""
 
     def __init__(self, *, enabled: bool = True, default_allow: bool = True) -> None:
-        super().__init__()
-        self.config = changed(
-            self.config,
-            identity=Identity("s1", "i", "dc1", "dc9"),
-            connect_enabled=enabled,
-            acl=AclSettings(enabled=True, default_policy="allow" if default_allow else "deny"),
-        )
-        self.primary_appeared = Signal()
-        context: Any = self
-        subsystems = (config_entries(context), intentions(context))
-        self.table = EndpointTable(
-            [
-                *self.table,
-                *(endpoint for subsystem in subsystems for endpoint in subsystem.endpoints),
-            ]
-        )
+        acl = AclSettings(enabled=True, default_policy="allow" if default_allow else "deny")
+        super().__init__("dc1", "dc9", connect_enabled=enabled, acl=acl)
+        self.serve(config_entries(self), intentions(self))
 
     def write(self, raw: Any, op: str = "upsert") -> Any:
         entry = from_map(raw) if isinstance(raw, dict) else raw
-        return self.call(methods.CONFIG_ENTRY_APPLY, ConfigEntryRequest(op, "dc1", entry))
+        return self.handle(methods.CONFIG_ENTRY_APPLY, ConfigEntryRequest(op, "dc1", entry))
 
     def create(self, source: str, to: str, action: str = "allow") -> str:
         intention = ixn.Intention(source_name=source, destination_name=to, action=action)
         request = ixn.IntentionRequest(op="create", intention=intention)
-        return str(self.call(methods.INTENTION_APPLY, request))
+        return str(self.handle(methods.INTENTION_APPLY, request))
 
 
 # -- config entries
@@ -84,7 +68,7 @@ def test_a_name_in_other_letters_is_the_same_entry_and_needs_the_permissions_to_
     request = ConfigEntryRequest("upsert", "dc1", from_map(SERVICE))
     for method in (methods.CONFIG_ENTRY_APPLY, methods.CONFIG_ENTRY_DELETE):
         with pytest.raises(PermissionDeniedError):
-            server.call(method, request, only_ok())
+            server.handle(method, request, only_ok())
     server.write(SERVICE)
     assert [entry.name for entry in server.store.config_entries.all().value] == ["ok-web"]
 
@@ -95,24 +79,24 @@ def test_entries_need_permissions() -> None:
         request = ConfigEntryRequest("upsert", "dc1", from_map(raw))
         for method in (methods.CONFIG_ENTRY_APPLY, methods.CONFIG_ENTRY_DELETE):
             with pytest.raises(PermissionDeniedError):
-                server.call(method, request, only_ok())
+                server.handle(method, request, only_ok())
     request = ConfigEntryRequest("whatever", "dc1", from_map(SERVICE))
-    assert server.call(methods.CONFIG_ENTRY_APPLY, request, only_ok()) is True
+    assert server.handle(methods.CONFIG_ENTRY_APPLY, request, only_ok()) is True
     server.write(SERVICE | {"Name": "db"})
     server.write({"Kind": "proxy-defaults"})
-    found = server.call(methods.CONFIG_ENTRY_LIST_ALL, o.DCSpecificRequest(), only_ok())
+    found = server.handle(methods.CONFIG_ENTRY_LIST_ALL, o.DCSpecificRequest(), only_ok())
     assert [entry.name for entry in found.entries] == ["global", "ok-web"], (
         "defaults are everyone's"
     )
-    found = server.call(
+    found = server.handle(
         methods.CONFIG_ENTRY_LIST, m.ConfigEntryQuery(kind="service-defaults"), only_ok()
     )
     assert [entry.name for entry in found.entries] == ["ok-web"]
     query = m.ConfigEntryQuery(kind="service-defaults", name="db")
     with pytest.raises(PermissionDeniedError):
-        server.call(methods.CONFIG_ENTRY_GET, query, only_ok())
+        server.handle(methods.CONFIG_ENTRY_GET, query, only_ok())
     with pytest.raises(PermissionDeniedError):
-        server.call(
+        server.handle(
             methods.CONFIG_ENTRY_RESOLVE_SERVICE_CONFIG,
             m.ServiceConfigRequest(name="db"),
             only_ok(),
@@ -127,7 +111,7 @@ def test_only_the_version_that_is_named_is_deleted() -> None:
     for index, is_deleted in ((stored.modify_index - 1, False), (stored.modify_index, True)):
         entry = replace(from_map(SERVICE), modify_index=index)
         request = ConfigEntryRequest("delete-cas", "dc1", entry)
-        assert server.call(methods.CONFIG_ENTRY_DELETE, request).deleted is is_deleted
+        assert server.handle(methods.CONFIG_ENTRY_DELETE, request).deleted is is_deleted
         found = server.store.config_entries.get("service-defaults", "ok-web").value
         assert (found is None) is is_deleted
 
@@ -137,7 +121,7 @@ def test_check_and_set() -> None:
     assert server.write(SERVICE, "upsert-cas") is True
     assert server.write(SERVICE, "upsert-cas") is False
     with pytest.raises(RequestError, match="invalid config entry kind: x"):
-        server.call(methods.CONFIG_ENTRY_GET, m.ConfigEntryQuery(kind="x", name="y"))
+        server.handle(methods.CONFIG_ENTRY_GET, m.ConfigEntryQuery(kind="x", name="y"))
 
 
 def test_resolved_configuration() -> None:
@@ -149,7 +133,7 @@ def test_resolved_configuration() -> None:
 
     def resolve(**fields: Any) -> Any:
         request = m.ServiceConfigRequest(name="ok-web", **fields)
-        return server.call(methods.CONFIG_ENTRY_RESOLVE_SERVICE_CONFIG, request)
+        return server.handle(methods.CONFIG_ENTRY_RESOLVE_SERVICE_CONFIG, request)
 
     found = resolve(upstream_ids=[m.ServiceId("up"), m.ServiceId("none")])
     assert found.proxy_config == {"protocol": "http", "a": 1.0}
@@ -173,7 +157,7 @@ def test_intentions_need_permissions_on_their_destination() -> None:
     def change(op: str, intention_id: str, to: str) -> None:
         first = ixn.Intention(id=intention_id, source_name="a", destination_name=to, action="deny")
         request = ixn.IntentionRequest(op=op, intention=first)
-        server.call(methods.INTENTION_APPLY, request, only_ok())
+        server.handle(methods.INTENTION_APPLY, request, only_ok())
 
     for op, intention_id, to in (
         ("create", "", "db"), ("update", mine, "db"), ("update", other, "ok-db2"), ("delete", other, ""),
@@ -182,7 +166,7 @@ def test_intentions_need_permissions_on_their_destination() -> None:
             change(op, intention_id, to)
     change("update", mine, "ok-db")
     server.create("x", "y")
-    found = server.call(methods.INTENTION_LIST, o.DCSpecificRequest(), only_ok())
+    found = server.handle(methods.INTENTION_LIST, o.DCSpecificRequest(), only_ok())
     assert {intention.id for intention in found.intentions} == {mine, other}, (
         "the source's reader sees it, too"
     )
@@ -196,7 +180,7 @@ def test_an_intention_keeps_its_destination() -> None:
         id=server.create("a", "db"), source_name="a", destination_name="other", action="deny"
     )
     with pytest.raises(RequestError, match="Cannot modify Destination"):
-        server.call(methods.INTENTION_APPLY, ixn.IntentionRequest(op="update", intention=moved))
+        server.handle(methods.INTENTION_APPLY, ixn.IntentionRequest(op="update", intention=moved))
 
 
 def test_invalid_intentions_are_refused() -> None:
@@ -214,9 +198,9 @@ def test_invalid_intentions_are_refused() -> None:
         )
         request = ixn.IntentionRequest(op=op, intention=intention)
         with pytest.raises((RequestError, IntentionOperationError), match=text):
-            server.call(methods.INTENTION_APPLY, request)
+            server.handle(methods.INTENTION_APPLY, request)
     with pytest.raises(IntentionNotFoundError, match=r"^Intention not found$"):
-        server.call(methods.INTENTION_GET, m.IntentionQueryRequest(intention_id=missing))
+        server.handle(methods.INTENTION_GET, m.IntentionQueryRequest(intention_id=missing))
 
 
 @pytest.mark.parametrize("default_allow", [True, False])
@@ -226,7 +210,7 @@ def test_checks(default_allow: bool) -> None:
 
     def check(source: str, to: str, kind: str = "consul") -> Any:
         query = m.IntentionQueryCheck("default", source, "default", to, kind)
-        return server.call(
+        return server.handle(
             methods.INTENTION_CHECK, m.IntentionQueryRequest(check=query), only_ok()
         ).allowed
 
@@ -243,8 +227,8 @@ def test_matches_need_permission_to_read_each_name() -> None:
     entries = [m.IntentionMatchEntry("default", "ok-a"), m.IntentionMatchEntry("default", "b")]
     query = m.IntentionQueryMatch("source", entries)
     with pytest.raises(PermissionDeniedError):
-        server.call(methods.INTENTION_MATCH, m.IntentionQueryRequest(match=query), only_ok())
-    found = server.call(methods.INTENTION_MATCH, m.IntentionQueryRequest(match=query))
+        server.handle(methods.INTENTION_MATCH, m.IntentionQueryRequest(match=query), only_ok())
+    found = server.handle(methods.INTENTION_MATCH, m.IntentionQueryRequest(match=query))
     assert found.matches == [None, None]
 
 
@@ -270,9 +254,9 @@ def test_a_chain_needs_connect_a_name_and_a_trust_domain() -> None:
         (m.DiscoveryChainRequest(name="ok-a"), "no cluster ca config setup"),
     ):
         with pytest.raises(RequestError, match=text):
-            server.call(methods.DISCOVERY_CHAIN_GET, request)
+            server.handle(methods.DISCOVERY_CHAIN_GET, request)
     with pytest.raises(PermissionDeniedError):
-        server.call(methods.DISCOVERY_CHAIN_GET, m.DiscoveryChainRequest(name="a"), only_ok())
+        server.handle(methods.DISCOVERY_CHAIN_GET, m.DiscoveryChainRequest(name="a"), only_ok())
 
 
 def test_a_chain_is_evaluated_for_a_datacenter() -> None:
@@ -281,7 +265,7 @@ def test_a_chain_is_evaluated_for_a_datacenter() -> None:
     request = ca.CARequest(op="set-config", config=config)
     server.fsm.apply(9, encode_command(MessageType.CONNECT_CA, request))
     query = m.DiscoveryChainRequest(name="ok-a", evaluate_in_datacenter="dc3")
-    chain = server.call(methods.DISCOVERY_CHAIN_GET, query, only_ok()).chain
+    chain = server.handle(methods.DISCOVERY_CHAIN_GET, query, only_ok()).chain
     assert list(chain.targets) == ["ok-a.default.dc3"]
     assert chain.targets["ok-a.default.dc3"].sni == "ok-a.default.dc3.internal.c.consul"
 
@@ -290,19 +274,19 @@ def test_services_behind_gateways_are_filtered() -> None:
     server = MeshServerInMemory()
     server.write(EXIT)
     service = c.NodeService(id="ok-web", service="ok-web")
-    server.call(methods.CATALOG_REGISTER, registration(service=service))
+    server.handle(methods.CATALOG_REGISTER, registration(service=service))
     request = o.ServiceSpecificRequest(service_name="ok-exit")
-    found = server.call(methods.CATALOG_GATEWAY_SERVICES, request, only_ok())
+    found = server.handle(methods.CATALOG_GATEWAY_SERVICES, request, only_ok())
     assert [service.service.name for service in found.services] == ["ok-web"]
-    dump = server.call(methods.INTERNAL_GATEWAY_SERVICE_DUMP, request).dump
+    dump = server.handle(methods.INTERNAL_GATEWAY_SERVICE_DUMP, request).dump
     assert [(row.gateway_service.service.name, row.node is None) for row in dump] == [
         ("db", True),
         ("ok-web", False),
     ]
-    assert len(server.call(methods.INTERNAL_GATEWAY_SERVICE_DUMP, request, only_ok()).dump) == 1
+    assert len(server.handle(methods.INTERNAL_GATEWAY_SERVICE_DUMP, request, only_ok()).dump) == 1
     for method in (methods.CATALOG_GATEWAY_SERVICES, methods.INTERNAL_GATEWAY_SERVICE_DUMP):
         with pytest.raises(PermissionDeniedError):
-            server.call(method, o.ServiceSpecificRequest(service_name="exit"), only_ok())
+            server.handle(method, o.ServiceSpecificRequest(service_name="exit"), only_ok())
 
 
 # -- what Consul does not check
@@ -349,7 +333,7 @@ def test_a_deletion_must_not_make_a_chain_too_large() -> None:
     for entry in (_HTTP, _FAR, splitter, _router("far")):
         server.write(entry)
     with pytest.raises(ChainError, match="is too large"):
-        server.call(
+        server.handle(
             methods.CONFIG_ENTRY_DELETE, ConfigEntryRequest("delete", "dc1", from_map(splitter))
         )
 
@@ -371,22 +355,22 @@ def test_another_spelling_does_not_get_around_a_denial(method: Method, request_:
     if isinstance(request_, dict):
         request_ = ConfigEntryRequest("upsert", "dc1", from_map(request_))
     with pytest.raises(PermissionDeniedError):
-        server.call(method, request_, ALL_BUT_DB)
+        server.handle(method, request_, ALL_BUT_DB)
 
 
 def test_the_first_entry_of_a_service_needs_the_permissions_to_its_instances() -> None:
     server = MeshServerInMemory()
-    server.call(methods.CATALOG_REGISTER, registration(service=c.NodeService(service="db")))
+    server.handle(methods.CATALOG_REGISTER, registration(service=c.NodeService(service="db")))
     request = ConfigEntryRequest("upsert", "dc1", from_map(SERVICE | {"Name": "DB"}))
     with pytest.raises(PermissionDeniedError):
-        server.call(methods.CONFIG_ENTRY_APPLY, request, ALL_BUT_DB)
+        server.handle(methods.CONFIG_ENTRY_APPLY, request, ALL_BUT_DB)
 
 
 def test_a_gateway_in_another_spelling_does_not_show_its_services() -> None:
     server = MeshServerInMemory()
     server.write(EXIT | {"Name": "db"})
     request = o.ServiceSpecificRequest(service_name="DB")
-    assert server.call(methods.CATALOG_GATEWAY_SERVICES, request, ALL_BUT_DB).services == []
+    assert server.handle(methods.CATALOG_GATEWAY_SERVICES, request, ALL_BUT_DB).services == []
 
 
 def test_an_empty_name_does_not_reveal_the_intentions_for_all_services() -> None:
@@ -396,7 +380,7 @@ def test_an_empty_name_does_not_reveal_the_intentions_for_all_services() -> None
     check = m.IntentionQueryCheck(source_type="consul")
     for method in (methods.INTENTION_MATCH, methods.INTENTION_CHECK):
         with pytest.raises(PermissionDeniedError):
-            server.call(
+            server.handle(
                 method, m.IntentionQueryRequest(match=match, check=check), authorizer_for("")
             )
 
@@ -408,7 +392,7 @@ def test_many_names_do_not_multiply_the_intentions_with_wildcards() -> None:
         server.create("*", f"s{number}")
     match = m.IntentionQueryMatch("source", [m.IntentionMatchEntry("default", "a")] * 1000)
     with pytest.raises(RequestError, match="ask for fewer at once"):
-        server.call(methods.INTENTION_MATCH, m.IntentionQueryRequest(match=match))
+        server.handle(methods.INTENTION_MATCH, m.IntentionQueryRequest(match=match))
 
 
 def test_the_many_services_of_a_gateway_are_watched_together() -> None:
@@ -419,7 +403,7 @@ def test_the_many_services_of_a_gateway_are_watched_together() -> None:
     watch = server.store.catalog.merged(first, [first] * 500)
     assert len(watch._keys) < 10
     watch.add(lambda: woken.append(True))
-    server.call(methods.CATALOG_REGISTER, registration(service=c.NodeService(service="s7")))
+    server.handle(methods.CATALOG_REGISTER, registration(service=c.NodeService(service="s7")))
     assert woken
 
 
@@ -433,7 +417,7 @@ def test_one_entry_cannot_make_the_state_machine_compile_many_large_chains(
         entry = from_map(
             {"Kind": "service-resolver", "Name": name, "Redirect": {"Service": target}}
         )
-        server.call(methods.CONFIG_ENTRY_APPLY, ConfigEntryRequest("upsert", "dc1", entry))
+        server.handle(methods.CONFIG_ENTRY_APPLY, ConfigEntryRequest("upsert", "dc1", entry))
 
     for number in range(20):
         redirect(f"hop{number}", f"hop{number + 1}")
@@ -470,8 +454,8 @@ def test_an_older_agent_gets_no_gateway_and_no_routes_whose_restriction_it_would
     opting_in = rule("web", prefix="/admin", Filters={"ExtAuthz": {"Enabled": True}})
 
     def seen(query: Any) -> tuple[bool, int]:
-        found = server.call(methods.CONFIG_ENTRY_GET, query(kind="api-gateway", name="edge"))
-        routes = server.call(methods.CONFIG_ENTRY_LIST, query(kind="http-route"))
+        found = server.handle(methods.CONFIG_ENTRY_GET, query(kind="api-gateway", name="edge"))
+        routes = server.handle(methods.CONFIG_ENTRY_LIST, query(kind="http-route"))
         return found.entry is not None, len(routes.entries)
 
     server.write(gateway())

@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+from proconsul.compat.releases import CONSUL_1_8
 from proconsul.domain.base import encode, raw_bytes
 from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.log.messages import MessageType
@@ -165,13 +166,13 @@ async def test_the_primary_is_queried_with_the_replication_token() -> None:
 async def test_a_new_primary_begins_with_its_entries() -> None:
     """Once, and nobody's change is undone."""
     entries = (entry("service-defaults", "a", Protocol="http"), entry("service-defaults", "b"))
-    server: Any = Secondary(is_primary=True, entries=entries)
+    server: Any = Secondary(primary="dc2", config_entries=entries)
     changed = entry("service-defaults", "a", Protocol="grpc")
     await server.apply(MessageType.CONFIG_ENTRY, ConfigEntryRequest("upsert", "dc1", changed))
     await bootstrap_config_entries(server)
     rows = server.store.config_entries.all().value
     assert [(row.name, row.protocol) for row in rows] == [("a", "grpc"), ("b", "")]
-    other: Any = Secondary(entries=entries)
+    other: Any = Secondary(config_entries=entries)
     await bootstrap_config_entries(other)
     assert other.applied == [], "secondaries copy the primary's"
 
@@ -215,19 +216,11 @@ def test_the_records_of_directories_are_copied_only_where_they_differ() -> None:
 
 
 def test_a_kind_that_a_server_cannot_read_is_deleted_but_not_written() -> None:
-    server: Any = Secondary()
-    copy(server, [entry("datacenter-group", "old", Datacenters=["dc1"])])
-    server.beside_consul = True
-    with pytest.raises(
-        StateError, match="cannot store 1 of the config entries: datacenter-group/new"
-    ):
-        copy(
-            server,
-            [
-                entry("datacenter-group", "new", Datacenters=["dc1"]),
-                entry("service-defaults", "web"),
-            ],
-        )
+    server = Secondary()
+    copy(server, [entry("tcp-route", "old")])
+    server.run_beside(CONSUL_1_8)
+    with pytest.raises(StateError, match="cannot store 1 of the config entries: tcp-route/new"):
+        copy(server, [entry("tcp-route", "new"), entry("service-defaults", "web")])
     assert names_in(server) == {"web"}
 
 

@@ -17,7 +17,7 @@ async def test_another_name_does_not_stand_for_global() -> None:
     request = ConfigEntryRequest("", "dc1", ProxyConfigEntry(name="foobar"))
     for method in (methods.CONFIG_ENTRY_APPLY, methods.CONFIG_ENTRY_DELETE):
         with pytest.raises(ConfigEntryError, match='only "global"'):
-            Datacenter("dc1").call(method, request)
+            Datacenter("dc1").handle(method, request)
     api, agent = make()
     assert (
         b'only "global"'
@@ -31,7 +31,7 @@ def test_the_key_of_the_protocol_may_have_capitals() -> None:
     server.configure("proxy-defaults", "global", Config={"Protocol": "http"})
     server.configure("service-splitter", "db", Splits=[{"Weight": 100}])  # tcp would refuse this
     server.configure("service-defaults", "web", Protocol="grpc")
-    defaults = server.call(
+    defaults = server.handle(
         methods.CONFIG_ENTRY_RESOLVE_SERVICE_CONFIG,
         ServiceConfigRequest(name="web", upstreams=["db"]),
     )

@@ -146,7 +146,7 @@ def mesh() -> TwoDatacenters:
 
 
 def test_readers_that_know_no_jwt_deny_all_sources_of_the_destination(mesh: TwoDatacenters) -> None:
-    rows = mesh.dc1.call(methods.INTENTION_MATCH, MATCH).matches[0]
+    rows = mesh.dc1.handle(methods.INTENTION_MATCH, MATCH).matches[0]
     replicated = as_rows(*mesh.dc1.store.intentions.stored().value)
     assert [row.action for row in (*rows, *replicated)] == ["deny"] * 4
     assert [(shown["Action"], shown["JWT"]) for shown in map(view, rows)] == [("allow", JWT)] * 2
@@ -156,7 +156,7 @@ def test_readers_that_know_no_jwt_deny_all_sources_of_the_destination(mesh: TwoD
 def test_without_the_keys_a_source_is_denied(
     mesh: TwoDatacenters, policy: str, allows: bool
 ) -> None:
-    found = mesh.dc1.call(
+    found = mesh.dc1.handle(
         methods.INTENTION_MATCH, MATCH, authorizer_for(f'service "api" {{ policy = "{policy}" }}')
     )
     access = access_of(found.matches[0], default_allows=True, providers=found.jwt_providers)
@@ -166,20 +166,20 @@ def test_without_the_keys_a_source_is_denied(
 
 def test_a_provider_exists_as_long_as_it_is_named(mesh: TwoDatacenters) -> None:
     with pytest.raises(ProconsulError, match="referenced by an intention"):
-        mesh.dc1.call(
+        mesh.dc1.handle(
             methods.CONFIG_ENTRY_DELETE,
             ConfigEntryRequest("", "dc1", make("jwt-provider", "LOGIN")),
         )
     other = from_map(entry("service-intentions", JWT={"Providers": [{"Name": "a"}]}, Sources=WEB))
     with pytest.raises(ProconsulError, match="Provider does not exist"):
-        mesh.dc1.call(methods.CONFIG_ENTRY_APPLY, ConfigEntryRequest("", "dc1", other))
+        mesh.dc1.handle(methods.CONFIG_ENTRY_APPLY, ConfigEntryRequest("", "dc1", other))
 
 
 def test_deleting_one_caller_does_not_lift_the_jwt_from_another(mesh: TwoDatacenters) -> None:
-    rows = mesh.dc1.call(methods.INTENTION_MATCH, MATCH).matches[0]
+    rows = mesh.dc1.handle(methods.INTENTION_MATCH, MATCH).matches[0]
     (web,) = (ixn.Intention(id=row.id) for row in rows if row.source_name == "web")
-    mesh.dc1.call(methods.INTENTION_APPLY, ixn.IntentionRequest(op=ixn.DELETE, intention=web))
-    (older,) = mesh.dc1.call(methods.INTENTION_MATCH, MATCH).matches[0]
+    mesh.dc1.handle(methods.INTENTION_APPLY, ixn.IntentionRequest(op=ixn.DELETE, intention=web))
+    (older,) = mesh.dc1.handle(methods.INTENTION_MATCH, MATCH).matches[0]
     assert (older.source_name, bool(older.jwt), older.allows_everything) == ("older", True, False)
 
 

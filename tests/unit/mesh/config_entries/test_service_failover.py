@@ -5,6 +5,7 @@ from typing import Any
 
 import pytest
 
+from proconsul.compat.releases import CONSUL_1_8
 from proconsul.domain.catalog.nearest import RANKING, Neighbor
 from proconsul.domain.catalog.types import Upstream
 from proconsul.domain.log.messages import MessageType
@@ -16,7 +17,6 @@ from proconsul.domain.system_metadata import SystemMetadataEntry
 from proconsul.mesh.config_entries.endpoints import config_entries
 from proconsul.mesh.proxycfg.overrides import overrides_of
 from proconsul.rpc import methods
-from proconsul.rpc.table import EndpointTable
 from proconsul.util.errors import ProconsulError
 from tests.support.configs import changed
 from tests.support.endpoint_support import ServerInMemory, authorizer_for
@@ -29,13 +29,13 @@ SERVICES = NODES + 'service_prefix "" { policy = "write" }'
 @pytest.fixture
 def server() -> Any:
     server: Any = ServerInMemory()
-    server.table = EndpointTable([*server.table, *config_entries(server).endpoints])
+    server.serve(config_entries(server))
     return server
 
 
 def write(server: Any, name: str, rules: str, mode: str = "nearest") -> None:
     entry = from_map({"Kind": "service-failover", "Name": name, "Mode": mode})
-    server.call(
+    server.handle(
         methods.CONFIG_ENTRY_APPLY, ConfigEntryRequest("", "dc1", entry), authorizer_for(rules)
     )
 
@@ -56,7 +56,7 @@ def test_an_entry_is_refused(server: Any, name: str, rules: str, mode: str, erro
 
 
 def test_the_entry_is_refused_beside_a_server_of_consul(server: Any) -> None:
-    server.has_consul_servers = lambda: True
+    server.run_beside(CONSUL_1_8)
     with pytest.raises(ProconsulError, match=r"service-failover entries are refused.*Consul 1\.8"):
         write(server, "*", OPERATOR)
 
@@ -64,7 +64,7 @@ def test_the_entry_is_refused_beside_a_server_of_consul(server: Any) -> None:
 async def test_each_change_of_the_failover_raises_the_index_for_dns(server: Any) -> None:
     def lookup(rules: str = SERVICES) -> tuple[int, Any]:
         request = ServiceSpecificRequest(service_name="api", with_failover=True)
-        response = server.call(methods.HEALTH_SERVICE_NODES, request, authorizer_for(rules))
+        response = server.handle(methods.HEALTH_SERVICE_NODES, request, authorizer_for(rules))
         return response.index, response.failover or []
 
     write(server, "*", OPERATOR)
@@ -86,6 +86,6 @@ async def test_hand_written_envoy_json_keeps_its_chain(server: Any, config: dict
     authority = CARequest(op="set-config", config=CAConfiguration(cluster_id="c"))
     await server.apply(MessageType.CONNECT_CA, authority)
     request = replace(overrides_of(Upstream(config=config), "dc1", "local"), name="api")
-    before = server.call(methods.DISCOVERY_CHAIN_GET, request).chain
+    before = server.handle(methods.DISCOVERY_CHAIN_GET, request).chain
     write(server, "*", OPERATOR)
-    assert (server.call(methods.DISCOVERY_CHAIN_GET, request).chain == before) == bool(config)
+    assert (server.handle(methods.DISCOVERY_CHAIN_GET, request).chain == before) == bool(config)

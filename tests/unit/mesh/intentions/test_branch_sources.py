@@ -10,7 +10,6 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 
 from proconsul.compat.releases import CONSUL_1_16, THIS_BUILD, Release
-from proconsul.compat.servers import ServerRelease, ServerSet
 from proconsul.domain.acl.authorizer import AllowAll
 from proconsul.domain.codec.json_view import json_view
 from proconsul.domain.errors import DomainError
@@ -22,7 +21,6 @@ from proconsul.mesh.connect import AgentConnect
 from proconsul.mesh.envoy import rbac
 from proconsul.mesh.envoy.access import access_of, with_datacenters
 from proconsul.rpc import methods
-from proconsul.server.capabilities.replicas import ReplicaTracker
 from proconsul.server.grpc.messages import encode_update
 from proconsul.server.streaming.topics import Subject, Topic
 from tests.support import intention_model as model
@@ -39,12 +37,7 @@ CASES = [model.random_rules(Random(seed)) for seed in range(60)]
 
 def primary_beside(secondary: Release) -> Server:
     server = Server()
-    router = Mock(
-        datacenters=lambda: ["dc2"],
-        servers=lambda _name: [secondary],
-        server_set=lambda name: ServerSet(name, [ServerRelease("t1", secondary)]),
-    )
-    server.replicas = ReplicaTracker(identity("s1"), Mock(), server.store, router, Mock())
+    server.run_beside(secondary, "dc2")
     return server
 
 
@@ -109,8 +102,8 @@ def test_only_readers_that_ask_for_it_get_an_allowance_for_a_datacenter() -> Non
     for response in (
         match(server, "destination", "db", with_peers=True),
         match(server, "destination", "db", exact=None),
-        server.call(methods.INTENTION_LIST, DCSpecificRequest(legacy=False)),
-        server.call(methods.CONFIG_ENTRY_LIST_ALL, DCSpecificRequest(kinds=[KIND])),
+        server.handle(methods.INTENTION_LIST, DCSpecificRequest(legacy=False)),
+        server.handle(methods.CONFIG_ENTRY_LIST_ALL, DCSpecificRequest(kinds=[KIND])),
         encode_update(Subject(Topic.CONFIG_ENTRIES, kind=KIND), stored, is_delete=False),
     ):
         assert "web" in str(response)
@@ -130,7 +123,7 @@ def test_the_source_stays_beside_an_ordinary_intention_and_survives_a_snapshot()
 
 
 def test_the_source_is_refused_while_a_datacenter_runs_consul() -> None:
-    with pytest.raises(DomainError, match="replace the server t1 with proconsul"):
+    with pytest.raises(DomainError, match="replace the server s2 with proconsul"):
         primary_beside(CONSUL_1_16).write(entry(TILL))
 
 

@@ -72,7 +72,7 @@ def access_in(site: str, rows: list[ixn.Intention], *, default: bool) -> Service
 
 def listed(server: Server) -> dict[str, Any]:
     request = DCSpecificRequest(with_datacenters=True, with_destinations=True)
-    rows = server.call(methods.INTENTION_LIST, request).intentions
+    rows = server.handle(methods.INTENTION_LIST, request).intentions
     return {name_of(row): tuple(row.covered_datacenters or ()) for row in rows}
 
 
@@ -80,7 +80,7 @@ def put(server: Server, op: str = ixn.UPSERT, **fields: Any) -> None:
     row = ixn.Intention(
         **{"source_name": "web", "destination_name": "db", "action": "allow"} | fields
     )
-    server.call(methods.INTENTION_APPLY, ixn.IntentionRequest(op=op, intention=row))
+    server.handle(methods.INTENTION_APPLY, ixn.IntentionRequest(op=op, intention=row))
 
 
 def test_envoys_rules_admit_what_the_model_does_in_a_full_member_and_in_branches() -> None:

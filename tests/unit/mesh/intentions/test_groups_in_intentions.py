@@ -97,7 +97,6 @@ async def test_a_transaction_changes_a_group_and_its_intentions_together_or_not_
 
     async with federated() as pair:
         server = pair.primary
-        server.replicas.refusal_anywhere = lambda *_: None
         with pytest.raises(DomainError, match="there is no group eu"):
             await transact(entry(IN_EU))
         assert await transact(entry(IN_EU), group("dc2"))
@@ -123,9 +122,9 @@ def test_a_write_says_what_other_members_open_and_close() -> None:
     denied = IN_EU | {"Name": "till", "Action": "deny"}
     own = WEB | {"DestinationDatacenter": "dc2"}
     server = primary(group("shop1"), entry(IN_EU, denied, own))
-    before = server.call(methods.INTENTION_LIST, COVERED)
+    before = server.handle(methods.INTENTION_LIST, COVERED)
     server.write(group("shop12", "dc2"))
-    after = server.call(methods.INTENTION_LIST, COVERED)
+    after = server.handle(methods.INTENTION_LIST, COVERED)
     effects = [
         "This allows web => db in shop12.",
         "This denies till => db in dc2, shop12.",

@@ -6,8 +6,7 @@ from typing import Any
 import pytest
 from msgspec import UNSET
 
-from proconsul.compat.releases import CONSUL_1_16
-from proconsul.compat.servers import ServerRelease, ServerSet
+from proconsul.compat.releases import CONSUL_1_8, CONSUL_1_16
 from proconsul.domain.errors import DomainError
 from proconsul.domain.federation.roles import Roles
 from proconsul.domain.log.messages import MessageType
@@ -40,7 +39,7 @@ TILL = {"Name": "till", "Action": "allow", "Peer": "shop"}
 
 
 def apply(server: Server, op: str, intention: ixn.Intention | None) -> Any:
-    return server.call(methods.INTENTION_APPLY, ixn.IntentionRequest(op=op, intention=intention))
+    return server.handle(methods.INTENTION_APPLY, ixn.IntentionRequest(op=op, intention=intention))
 
 
 def actions(server: Server) -> dict[str, str]:
@@ -174,7 +173,7 @@ def test_intentions_are_written_beside_a_later_consul_only_after_the_migration()
     done = migrated()
     create(waiting, row("old"))
     for each in (waiting, done):
-        each.raft_servers = lambda: ServerSet("dc1", [ServerRelease("s2", CONSUL_1_16)])  # type: ignore[method-assign]
+        each.run_beside(CONSUL_1_16)
     create(done, row("web"))
     with pytest.raises(DomainError, match="being migrated"):
         waiting.write(entry(DENIED))
@@ -209,7 +208,8 @@ def test_only_a_reader_that_knows_entries_learns_of_the_migration(
 ) -> None:
     server = migrated() if is_migrated else Server()
     assert (
-        server.call(methods.INTENTION_LIST, DCSpecificRequest(legacy=legacy)).data_origin == origin
+        server.handle(methods.INTENTION_LIST, DCSpecificRequest(legacy=legacy)).data_origin
+        == origin
     )
 
 
@@ -217,7 +217,7 @@ def test_a_legacy_list_has_only_the_rows() -> None:
     server = Server()
     create(server, row("old", to="api"))
     server.write(entry(DENIED))
-    listed = server.call(methods.INTENTION_LIST, DCSpecificRequest(legacy=True))
+    listed = server.handle(methods.INTENTION_LIST, DCSpecificRequest(legacy=True))
     assert [found.source_name for found in listed.intentions] == ["old"]
 
 
@@ -235,7 +235,7 @@ def test_readers_learn_of_removals_and_of_branches_if_they_ask(
 ) -> None:
     server = with_roles(roles)
     matched = match(server, "destination", "db", with_datacenters=asks)
-    listed = server.call(methods.INTENTION_LIST, DCSpecificRequest(with_datacenters=asks))
+    listed = server.handle(methods.INTENTION_LIST, DCSpecificRequest(with_datacenters=asks))
     assert (matched.removed_datacenters, matched.branches, listed.branches) == (
         removed,
         branches,
@@ -245,7 +245,7 @@ def test_readers_learn_of_removals_and_of_branches_if_they_ask(
 
 def test_a_match_without_providers_or_names_sends_no_field_for_them() -> None:
     request = m.IntentionQueryRequest(match=m.IntentionQueryMatch("source"), with_peers=True)
-    response = Server().call(methods.INTENTION_MATCH, request)
+    response = Server().handle(methods.INTENTION_MATCH, request)
     assert (response.matches, response.jwt_providers, response.claims) == ([], UNSET, UNSET)
 
 
@@ -256,7 +256,7 @@ def test_a_match_for_several_names_stops_beyond_its_limit(
         query = m.IntentionQueryMatch(
             "destination", [m.IntentionMatchEntry("default", "db")] * count
         )
-        return server.call(methods.INTENTION_MATCH, m.IntentionQueryRequest(match=query)).matches
+        return server.handle(methods.INTENTION_MATCH, m.IntentionQueryRequest(match=query)).matches
 
     monkeypatch.setattr(endpoints, "MATCHES_MAX", 1)
     assert len(matches(2)) == 2
@@ -282,7 +282,7 @@ def test_a_check_follows_the_intentions_of_the_destinations_namespace(
     server = Server()
     create(server, row("web", action="deny"))
     check = m.IntentionQueryCheck("default", "web", namespace, "db", "consul")
-    response = server.call(methods.INTENTION_CHECK, m.IntentionQueryRequest(check=check))
+    response = server.handle(methods.INTENTION_CHECK, m.IntentionQueryRequest(check=check))
     assert response.allowed == (action == "allow")
 
 
@@ -307,7 +307,7 @@ def test_a_source_stores_only_the_metadata_that_differs_from_its_entrys(
 def test_a_server_of_consul_prevents_a_new_source_but_not_a_deletion() -> None:
     server = Server()
     server.write(entry(DENIED, DENIED | {"Name": "api"}))
-    server.has_consul_servers = lambda: True  # type: ignore[method-assign]
+    server.run_beside(CONSUL_1_8)
     with pytest.raises(DomainError, match="Consul"):
         create(server, row("new"))
     apply(server, "delete", row("api"))

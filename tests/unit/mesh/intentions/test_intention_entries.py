@@ -17,7 +17,6 @@ from proconsul.mesh.config_entries.endpoints import config_entries
 from proconsul.mesh.intentions.endpoints import intentions
 from proconsul.rpc import methods
 from proconsul.rpc.methods import METHODS
-from proconsul.rpc.table import EndpointTable
 from tests.support.blocking import run_blocking
 from tests.support.endpoint_support import ServerInMemory, authorizer_for
 
@@ -30,13 +29,10 @@ ALL_HTTP = {"Kind": "proxy-defaults", "Config": {"protocol": "http"}}
 class Server(ServerInMemory):
     def __init__(self) -> None:
         super().__init__()
-        context: Any = self
-        self.table = EndpointTable(
-            [*config_entries(context).endpoints, *intentions(context).endpoints]
-        )
+        self.serve(config_entries(self), intentions(self))
 
     def write(self, raw: dict[str, Any], method: str = "Apply", authorizer: Any = None) -> None:
-        self.call(
+        self.handle(
             METHODS[f"ConfigEntry.{method}"],
             ConfigEntryRequest("", "dc1", from_map(raw)),
             authorizer,
@@ -49,14 +45,16 @@ class Server(ServerInMemory):
 
     def allow(self) -> Any:
         row = ixn.Intention(source_name="web", destination_name="db", action="allow")
-        return self.call(methods.INTENTION_APPLY, ixn.IntentionRequest(op="create", intention=row))
+        return self.handle(
+            methods.INTENTION_APPLY, ixn.IntentionRequest(op="create", intention=row)
+        )
 
     def delete(self, intention_id: str, authorizer: Any = None) -> None:
         request = ixn.IntentionRequest(op="delete", intention=ixn.Intention(id=intention_id))
-        self.call(methods.INTENTION_APPLY, request, authorizer)
+        self.handle(methods.INTENTION_APPLY, request, authorizer)
 
     def listed(self) -> Any:
-        return self.call(methods.INTENTION_LIST, DCSpecificRequest()).intentions
+        return self.handle(methods.INTENTION_LIST, DCSpecificRequest()).intentions
 
 
 def entry(*sources: dict[str, Any], **fields: Any) -> dict[str, Any]:
@@ -106,7 +104,7 @@ def test_an_entry_from_a_later_consul_is_normalised_and_survives_a_snapshot() ->
     old = {"Namespace": "default", "LegacyID": "a", "LegacyCreateTime": "2020-01-01T00:00:00Z"}
     server.write(entry(DENIED | {"Name": "*"}, DENIED | old, Partition="default"))
     restored.fsm.restore(server.fsm.snapshot())
-    response = restored.call(methods.CONFIG_ENTRY_GET, ConfigEntryQuery(kind=KIND, name="db"))
+    response = restored.handle(methods.CONFIG_ENTRY_GET, ConfigEntryQuery(kind=KIND, name="db"))
     assert json_view(response.entry)["Sources"] == [
         {"Name": "web", "Action": "deny", "Precedence": 9, "Type": "consul"},
         {"Name": "*", "Action": "deny", "Precedence": 8, "Type": "consul"},
@@ -142,8 +140,8 @@ def test_entries_need_the_permissions_to_intentions() -> None:
         (methods.CONFIG_ENTRY_LIST, ConfigEntryQuery(kind=KIND)),
         (methods.INTENTION_LIST, DCSpecificRequest(stored_intentions=True)),
     ):
-        assert server.call(method, request, owner).entries
-        assert not server.call(method, request, blind).entries
+        assert server.handle(method, request, owner).entries
+        assert not server.handle(method, request, blind).entries
 
 
 def test_a_source_hides_the_row_between_the_same_services() -> None:

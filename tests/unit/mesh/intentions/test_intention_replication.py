@@ -1,16 +1,13 @@
 """Which intentions a secondary's leader copies, and in which transactions."""
 
-from contextlib import nullcontext
 from copy import replace
-from types import SimpleNamespace
 from typing import Any
 
 import pytest
 from msgspec import UNSET
 
 from proconsul.compat.capabilities import Capability
-from proconsul.compat.releases import CONSUL_1_16, THIS_BUILD, Release
-from proconsul.compat.servers import ServerRelease, ServerSet
+from proconsul.compat.releases import CONSUL_1_8, CONSUL_1_16, THIS_BUILD, Release
 from proconsul.domain.log.messages import MessageType
 from proconsul.domain.mesh.config_entries.forms import from_map
 from proconsul.domain.mesh.config_entries.intention_permissions import (
@@ -126,18 +123,19 @@ def test_transactions_are_bounded() -> None:
 def test_intentions_are_written_where_they_are_copied_from(
     primary: bool, connect: bool, writes_to: str
 ) -> None:
-    server: Any = Secondary(is_primary=primary, connect=connect)
+    server: Any = Secondary(primary="dc2" if primary else "dc1", connect_enabled=connect)
     assert write_datacenter(server) == writes_to
 
 
 def test_entries_are_rows_until_the_last_server_of_consul_has_gone() -> None:
-    server: Any = Secondary(beside_consul=True)
+    server: Any = Secondary()
+    server.run_beside(CONSUL_1_8)
     sources = [{"Name": "s1", "Permissions": [{"Action": "allow", "HTTP": {"PathExact": "/"}}]}]
     entry = from_map({"Kind": "service-intentions", "Name": "d", "Sources": sources})
     copy(server, [intention(1)], entry)
     (row,), entries = server.store.intentions.stored().value
     assert (row.action, bool(row.permissions), entries) == ("deny", False, [])
-    server.beside_consul = False
+    server.run_beside(THIS_BUILD)
     copy(server, [intention(1)], entry)
     (row,), (_,) = server.store.intentions.stored().value
     assert row.id == intention(1).id
@@ -193,8 +191,7 @@ def test_a_secondary_migrates_by_itself_only_if_a_server_cannot_mix_its_entries_
     server: Any = Secondary()
     entries = [policy("db", web="deny")] if has_entry else []
     copy(server, [intention(1)], *entries)
-    server.raft_servers = lambda: ServerSet("dc2", [ServerRelease("s2", release)])
-    server.shared_writes = SimpleNamespace(paused=nullcontext)
+    server.run_beside(release)
     copy(server, [intention(1)], *entries)
     assert server.store.intentions.is_migrated == is_migrated
     operations = [getattr(request, "op", "") for _, request in server.applied]

@@ -42,7 +42,7 @@ def server() -> Server:
 
 def match(server: Server, side: str, name: str, **fields: Any) -> Any:
     query = m.IntentionQueryMatch(side, [m.IntentionMatchEntry("default", name)])
-    return server.call(methods.INTENTION_MATCH, m.IntentionQueryRequest(match=query, **fields))
+    return server.handle(methods.INTENTION_MATCH, m.IntentionQueryRequest(match=query, **fields))
 
 
 def sources(rows: list[ixn.Intention] | None) -> list[str]:
@@ -55,7 +55,7 @@ def test_only_readers_that_know_peers_get_their_sources(server: Server) -> None:
     assert sources(match(server, "destination", "db", with_peers=True).matches[0]) == every
     assert sources(match(server, "destination", "db", exact=None).matches[0]) == every
     assert (
-        sources(server.call(methods.INTENTION_LIST, DCSpecificRequest(legacy=False)).intentions)
+        sources(server.handle(methods.INTENTION_LIST, DCSpecificRequest(legacy=False)).intentions)
         == every
     )
     assert sources(match(server, "destination", "db").matches[0]) == ["/shop"]
@@ -66,7 +66,7 @@ def test_only_readers_that_know_peers_get_their_sources(server: Server) -> None:
 def test_the_local_service_gains_no_upstream_and_no_permission(server: Server) -> None:
     assert not match(server, "source", "web", with_peers=True).matches[0]
     reader = authorizer_for('service "web" { policy = "write" }')
-    assert not server.call(
+    assert not server.handle(
         methods.INTENTION_LIST, DCSpecificRequest(legacy=False), reader
     ).intentions
 
@@ -74,7 +74,7 @@ def test_the_local_service_gains_no_upstream_and_no_permission(server: Server) -
 def test_the_local_intention_is_created_and_deleted_beside_that_of_the_peer(server: Server) -> None:
     def between(peer: str) -> Any:
         names = m.IntentionQueryExact(source_name="web", destination_name="db", source_peer=peer)
-        return server.call(methods.INTENTION_GET, m.IntentionQueryRequest(exact=names)).intentions
+        return server.handle(methods.INTENTION_GET, m.IntentionQueryRequest(exact=names)).intentions
 
     created = server.allow()
     assert sources(between("") + between("acme")) == ["/web", "acme/web"]
@@ -127,7 +127,7 @@ async def test_with_a_peering_a_native_service_accepts_only_our_trust_domains(
     async def cached(kind: Any, request: Any) -> Any:
         if kind is CA_ROOTS:
             return roots, None
-        return await asyncio.to_thread(server.call, methods.INTENTION_MATCH, request), None
+        return await asyncio.to_thread(server.handle, methods.INTENTION_MATCH, request), None
 
     cache: Any = SimpleNamespace(get=cached)
     connect = AgentConnect(identity("n"), cache, Mock(), AsyncMock(return_value=AllowAll()), Mock())

@@ -9,6 +9,7 @@ from uuid import UUID
 
 import pytest
 
+from proconsul.compat.releases import CONSUL_1_8, THIS_BUILD
 from proconsul.domain.errors import DomainError, PermissionDeniedError
 from proconsul.domain.log.messages import MessageType
 from proconsul.domain.mesh.config_entries.content import content
@@ -48,13 +49,13 @@ def row(source: str, to: str = "db", action: str = "allow") -> ixn.Intention:
 
 
 def create(server: Server, intention: ixn.Intention) -> Any:
-    return server.call(
+    return server.handle(
         methods.INTENTION_APPLY, ixn.IntentionRequest(op="create", intention=intention)
     )
 
 
 def read(server: Server, name: str = "db") -> Any:
-    return server.call(methods.CONFIG_ENTRY_GET, ConfigEntryQuery(kind=KIND, name=name)).entry
+    return server.handle(methods.CONFIG_ENTRY_GET, ConfigEntryQuery(kind=KIND, name=name)).entry
 
 
 def random_entry(rng: Random, name: str) -> dict[str, Any]:
@@ -99,7 +100,8 @@ def upgraded(state: Remote) -> Server:
 
 
 def secondary_with(servers: str) -> Any:
-    server = Secondary(beside_consul=servers == "Consul 1.8")
+    server = Secondary()
+    server.run_beside(CONSUL_1_8 if servers == "Consul 1.8" else THIS_BUILD)
     if servers == "migrated":
         run_blocking(server.apply(MessageType.INTENTION, ixn.IntentionRequest(op=ixn.DELETE_ALL)))
     return server
@@ -146,7 +148,7 @@ def test_an_upgraded_policy_stays_until_one_command_changes_it(verb: str) -> Non
         server = upgraded(state)
         rules = {(each.source_name, each.destination_name): each.action for each in state.rows}
         rules |= {(s.name, e.name): s.action for e in state.entries for s in e.sources or ()}
-        shown = server.call(methods.CONFIG_ENTRY_LIST, ConfigEntryQuery(kind=KIND)).entries
+        shown = server.handle(methods.CONFIG_ENTRY_LIST, ConfigEntryQuery(kind=KIND)).entries
         assert (
             {(s.name, e.name): s.action for e in shown for s in e.sources}
             == listed(server)
@@ -160,7 +162,7 @@ def test_an_upgraded_policy_stays_until_one_command_changes_it(verb: str) -> Non
             rules = {pair: action for pair, action in rules.items() if pair[1] != to}
             rules |= {(source["Name"], to): source["Action"] for source in new["Sources"]}
         else:
-            server.call(
+            server.handle(
                 methods.INTENTION_APPLY, ixn.IntentionRequest(op=verb, intention=row("old", to))
             )
             rules["old", to] = "allow"
@@ -232,7 +234,7 @@ def test_a_row_that_moves_into_its_entry_keeps_its_id_and_metadata() -> None:
     (moved,) = (each for each in server.listed() if each.id == old.id)
     assert (moved.meta, server.store.intentions.stored().value.rows) == (old.meta, [])
     renamed = replace(moved, source_name="older")
-    server.call(methods.INTENTION_APPLY, ixn.IntentionRequest(op="update", intention=renamed))
+    server.handle(methods.INTENTION_APPLY, ixn.IntentionRequest(op="update", intention=renamed))
     assert {source for source, _ in listed(server)} == {"older", "new", "web", "*"}
 
 
@@ -246,7 +248,7 @@ def test_a_check_and_set_does_not_bring_back_a_deleted_intention() -> None:
     create(server, row("old", "api"))
     for given in (stale, fresh):
         request = ConfigEntryRequest("upsert-cas", "dc1", given)
-        assert server.call(methods.CONFIG_ENTRY_APPLY, request) == (given is fresh)
+        assert server.handle(methods.CONFIG_ENTRY_APPLY, request) == (given is fresh)
 
 
 @pytest.mark.parametrize("method", ["Apply", "Delete"])
@@ -264,7 +266,7 @@ def test_another_spelling_cannot_remove_a_denial(method: str) -> None:
 
 async def test_bootstrap_leaves_existing_intentions_alone(caplog: pytest.LogCaptureFixture) -> None:
     entries = tuple(from_map(ONLY_NEW | {"Name": name}).normalize() for name in ("db", "api"))
-    server: Any = Secondary(is_primary=True, entries=entries)
+    server: Any = Secondary(primary="dc2", config_entries=entries)
     old = replace(row("old"), id=str(UUID(int=1)))
     await server.apply(MessageType.INTENTION, ixn.IntentionRequest(op=ixn.CREATE, intention=old))
     await bootstrap_config_entries(server)
@@ -343,7 +345,7 @@ async def test_all_spellings_of_a_destination_share_one_lock(other: str, waits: 
 @pytest.mark.parametrize("match", [None, IntentionQueryMatch("sideways")])
 def test_a_match_needs_a_known_type(match: IntentionQueryMatch | None) -> None:
     with pytest.raises(RequestError, match="must specify a match type"):
-        Server().call(methods.INTENTION_MATCH, IntentionQueryRequest(match=match))
+        Server().handle(methods.INTENTION_MATCH, IntentionQueryRequest(match=match))
 
 
 def test_an_empty_namespace_is_the_default_one() -> None:
@@ -352,14 +354,14 @@ def test_an_empty_namespace_is_the_default_one() -> None:
     create(server, row("new"))
     match = IntentionQueryMatch("destination", [IntentionMatchEntry("", "db")])
     assert (
-        len(server.call(methods.INTENTION_MATCH, IntentionQueryRequest(match=match)).matches[0])
+        len(server.handle(methods.INTENTION_MATCH, IntentionQueryRequest(match=match)).matches[0])
         == 2
     )
     for source in ("old", "new"):
         check = IntentionQueryCheck("default", source, "", "db", "consul")
-        assert server.call(methods.INTENTION_CHECK, IntentionQueryRequest(check=check)).allowed == (
-            source == "new"
-        )
+        assert server.handle(
+            methods.INTENTION_CHECK, IntentionQueryRequest(check=check)
+        ).allowed == (source == "new")
 
 
 def test_a_secondary_logs_the_intentions_that_it_deletes(caplog: pytest.LogCaptureFixture) -> None:
@@ -376,7 +378,7 @@ def test_an_intention_of_another_namespace_does_not_match() -> None:
     server = Server()
     create(server, row("old"))
     match = IntentionQueryMatch("destination", [IntentionMatchEntry("other", "db")])
-    assert server.call(methods.INTENTION_MATCH, IntentionQueryRequest(match=match)).matches == [
+    assert server.handle(methods.INTENTION_MATCH, IntentionQueryRequest(match=match)).matches == [
         None
     ]
 

@@ -263,7 +263,7 @@ def test_two_peers_with_the_same_identity_or_server_name_are_reported(own: dict[
 
 def test_the_unfiltered_report_is_refused_unless_certificates_name_the_servers() -> None:
     with pytest.raises(PermissionDeniedError, match="names are not verified"):
-        Peered().server.call(methods.INTERNAL_UNFILTERED_PEERING_STATUS, DCSpecificRequest())
+        Peered().server.handle(methods.INTERNAL_UNFILTERED_PEERING_STATUS, DCSpecificRequest())
 
 
 def test_the_strings_of_a_peer_neither_control_the_terminal_nor_pass_for_a_command() -> None:

@@ -29,10 +29,12 @@ from proconsul.server.acl.bootstrap import RESET_FILE, AclBootstrap
 from proconsul.server.acl.branch_view import translation_for
 from proconsul.server.acl.source import StoreSource, store_source
 from proconsul.server.acl.system import TOKEN_LIFE_NS_MAX
+from proconsul.server.health.stall import DISK_FULL
 from proconsul.settings.acl import AclSettings
 from proconsul.util.errors import ProconsulError
 from tests.support.acl_in_memory import NOW_NS, AclInMemory
 from tests.support.blocking import run_blocking
+from tests.support.configs import changed
 
 WRITER = authorizer([parse_rules('acl = "write"')], default_allow=False)
 READER = authorizer([parse_rules('acl = "read"')], default_allow=False)
@@ -404,7 +406,7 @@ def test_a_secondary_deletes_only_its_local_tokens_itself(
 
 def test_a_branch_asks_the_primary_about_the_logout_of_unknown_tokens_only() -> None:
     endpoints, token = _secondary_with(local=True)
-    endpoints.server.is_branch = True
+    endpoints.server.confine()
     with pytest.raises(PermissionDeniedError, match="via login"):
         endpoints("Logout", r.ACLLogoutRequest(token=token.secret_id))
     endpoints("Logout", r.ACLLogoutRequest(token="unknown"))
@@ -442,7 +444,7 @@ def test_a_secondary_that_cannot_write_lets_the_primary_resolve_global_tokens(
     is_local: bool, fields: dict[str, str], datacenter: str
 ) -> None:
     endpoints, _ = _secondary_with(local=is_local)
-    endpoints.server.stall = SimpleNamespace(stops_writes=True)
+    endpoints.server.stall.reason = DISK_FULL
     request = r.ACLTokenGetRequest(datacenter="dc2", token_id="secret", token_id_type=t.ID_SECRET)
     assert endpoints.prepared("TokenRead", replace(request, **fields)).datacenter == datacenter
 
@@ -556,7 +558,7 @@ def test_a_secondary_that_can_write_resolves_global_tokens_itself() -> None:
 
 def test_a_primary_that_cannot_write_still_resolves_tokens_itself() -> None:
     endpoints = AclEndpoints()
-    endpoints.server.stall = SimpleNamespace(stops_writes=True)
+    endpoints.server.stall.reason = DISK_FULL
     request = r.ACLTokenGetRequest(token_id="secret", token_id_type=t.ID_SECRET)
     assert endpoints.prepared("TokenRead", request) == request
 
@@ -576,7 +578,6 @@ def test_a_read_says_whether_it_hides_the_secret_and_expands_only_on_request(
 def _beside_the_branch_shop(datacenter: str = "dc1") -> AclEndpoints:
     endpoints = AclEndpoints(datacenter)
     endpoints.server.membership.current = Membership(roles=Roles().with_branch("shop"))
-    endpoints.server.is_branch = datacenter == "shop"
     return endpoints
 
 
@@ -632,7 +633,7 @@ async def test_a_secondary_refuses_a_bootstrap_and_says_if_it_may_have_lost_its_
     has_managed_ca: bool, has_tokens: bool, error: str
 ) -> None:
     endpoints = AclEndpoints("dc2")
-    endpoints.server.config.agent_ca.enabled = has_managed_ca
+    endpoints.server.config = changed(endpoints.server.config, agent_ca_enabled=has_managed_ca)
     if has_tokens:
         command = r.ACLTokenBatchSetRequest([t.ACLToken(OTHER_ID, "secret")])
         await endpoints.server.apply(MessageType.ACL_TOKEN_SET, command)

@@ -28,7 +28,7 @@ def server() -> ServerInMemory:
         c.HealthCheck(check_id="disk", node="ok-node"),
     ]
     service = c.NodeService(id="web1", service="web")
-    server.call(methods.CATALOG_REGISTER, registration(service=service, checks=checks))
+    server.handle(methods.CATALOG_REGISTER, registration(service=service, checks=checks))
     return server
 
 
@@ -49,7 +49,7 @@ def server() -> ServerInMemory:
 def test_registrations_that_are_allowed(
     server: ServerInMemory, permissions: str, fields: dict[str, Any]
 ) -> None:
-    server.call(methods.CATALOG_REGISTER, registration(**fields), authorizer_for(permissions))
+    server.handle(methods.CATALOG_REGISTER, registration(**fields), authorizer_for(permissions))
 
 
 @pytest.mark.parametrize(
@@ -66,7 +66,7 @@ def test_registrations_that_are_refused(
     server: ServerInMemory, permissions: str, fields: dict[str, Any]
 ) -> None:
     with pytest.raises(PermissionDeniedError):
-        server.call(methods.CATALOG_REGISTER, registration(**fields), authorizer_for(permissions))
+        server.handle(methods.CATALOG_REGISTER, registration(**fields), authorizer_for(permissions))
 
 
 @pytest.mark.parametrize(
@@ -82,7 +82,7 @@ def test_checks_that_belong_nowhere_are_refused_with_acls_alone(
     server: ServerInMemory, fields: dict[str, Any], reason: str
 ) -> None:
     with pytest.raises((RequestError, UnknownServiceError)) as caught:
-        server.call(methods.CATALOG_REGISTER, registration(**fields), authorizer_for(NODE))
+        server.handle(methods.CATALOG_REGISTER, registration(**fields), authorizer_for(NODE))
     assert str(caught.value) == reason
 
 
@@ -103,10 +103,10 @@ def test_deregistrations(
 ) -> None:
     request = c.DeregisterRequest(node="ok-node", **fields)
     if allowed:
-        server.call(methods.CATALOG_DEREGISTER, request, authorizer_for(permissions))
+        server.handle(methods.CATALOG_DEREGISTER, request, authorizer_for(permissions))
         return
     with pytest.raises(PermissionDeniedError):
-        server.call(methods.CATALOG_DEREGISTER, request, authorizer_for(permissions))
+        server.handle(methods.CATALOG_DEREGISTER, request, authorizer_for(permissions))
 
 
 @pytest.mark.parametrize("fields", [{"service_id": "none"}, {"check_id": "none"}])
@@ -114,7 +114,7 @@ def test_a_missing_row_cannot_be_authorized(server: ServerInMemory, fields: dict
     with pytest.raises(
         (UnknownServiceError, UnknownCheckError), match=r"Unknown (service|check) 'none'"
     ):
-        server.call(
+        server.handle(
             methods.CATALOG_DEREGISTER,
             c.DeregisterRequest(node="ok-node", **fields),
             authorizer_for(WEB),
@@ -123,7 +123,7 @@ def test_a_missing_row_cannot_be_authorized(server: ServerInMemory, fields: dict
 
 def test_a_dump_shows_of_a_node_what_may_be_read(server: ServerInMemory) -> None:
     permissions = authorizer_for('node_prefix "" { policy = "read" }')
-    found = server.call(methods.INTERNAL_NODE_DUMP, o.DCSpecificRequest(), permissions).dump
+    found = server.handle(methods.INTERNAL_NODE_DUMP, o.DCSpecificRequest(), permissions).dump
     assert [
         (row.node, row.services, [check.check_id for check in row.checks]) for row in found
     ] == [("ok-node", [], ["disk"])]
@@ -134,11 +134,11 @@ def test_services_of_a_node_are_shown_by_their_names_and_not_by_their_ids(
 ) -> None:
     request = o.NodeSpecificRequest(node="ok-node")
     reads = 'node_prefix "" { policy = "read" } service "%s" { policy = "read" }'
-    shown = server.call(
+    shown = server.handle(
         methods.CATALOG_NODE_SERVICES, request, authorizer_for(reads % "web1")
     ).node_services
     assert shown.services == {}
-    shown = server.call(
+    shown = server.handle(
         methods.CATALOG_NODE_SERVICES, request, authorizer_for(reads % "web")
     ).node_services
     assert list(shown.services) == ["web1"]
@@ -148,21 +148,21 @@ def test_keys_are_cut_at_a_separator_after_those_that_may_not_be_read_are_gone()
     server = ServerInMemory()
     for key in ("a/secret/1", "a/open/1", "b"):
         entry = kv.DirEntry(key=key)
-        server.call(methods.KVS_APPLY, kv.KVSRequest(op=kv.KV_SET, dir_ent=entry))
+        server.handle(methods.KVS_APPLY, kv.KVSRequest(op=kv.KV_SET, dir_ent=entry))
     permissions = authorizer_for('key_prefix "a/open/" { policy = "read" }')
     request = kv.KeyListRequest(prefix="a/", separator="/")
-    assert server.call(methods.KVS_LIST_KEYS, request, permissions).keys == ["a/open/"]
+    assert server.handle(methods.KVS_LIST_KEYS, request, permissions).keys == ["a/open/"]
 
 
 def test_keys_are_listed_for_tokens_that_may_list_them_if_that_is_requested() -> None:
     server = ServerInMemory()
     reads, lists = (authorizer_for(f'key_prefix "" {{ policy = "{p}" }}') for p in ("read", "list"))
-    server.call(methods.KVS_LIST, kv.KeyRequest(key="a"), reads)
+    server.handle(methods.KVS_LIST, kv.KeyRequest(key="a"), reads)
     server.config = changed(server.config, acl=AclSettings(enable_key_list_policy=True))
-    server.call(methods.KVS_LIST, kv.KeyRequest(key="a"), lists)
+    server.handle(methods.KVS_LIST, kv.KeyRequest(key="a"), lists)
     for method, request in (
         (methods.KVS_LIST, kv.KeyRequest(key="a")),
         (methods.KVS_LIST_KEYS, kv.KeyListRequest(prefix="a")),
     ):
         with pytest.raises(PermissionDeniedError):
-            server.call(method, request, reads)
+            server.handle(method, request, reads)

@@ -4,12 +4,12 @@ import asyncio
 import logging
 from copy import replace
 from typing import Any
-from unittest import mock
 
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from proconsul.compat.releases import CONSUL_1_16
 from proconsul.domain.acl import requests as r
 from proconsul.domain.acl import types as t
 from proconsul.domain.base import ZERO_TIME, raw_time
@@ -285,7 +285,7 @@ def test_beside_consul_a_warning_appears_only_if_a_token_loses_a_field(
     fields: dict[str, Any], warnings: int, caplog: pytest.LogCaptureFixture
 ) -> None:
     server = Secondary().server
-    server.raft_servers = lambda: mock.Mock(**{"has.return_value": False})
+    server.run_beside(CONSUL_1_16)
     _, command = ReplicatedTokens(server).commands.upsert([t.ACLToken(**fields)])
     assert command.tokens == [t.ACLToken()]
     assert len(caplog.records) == warnings

@@ -35,8 +35,6 @@ class Centre(AclInMemory):
     def __init__(self, provider: Provider, datacenter: str = "dc1") -> None:
         super().__init__(datacenter)
         self.provider = provider
-        self.server.replicas = mock.Mock(**{"refusal_anywhere.return_value": None})
-        self.server.shared_writes = SimpleNamespace(admit=nullcontext)
         self.server.unix_ns = time.time_ns
         self.sign_ins = SignIns(self.system)
 

@@ -57,18 +57,18 @@ NODE_ID = "11111111-2222-3333-4444-555555555555"
 def test_registrations_that_make_no_sense(fields: dict[str, Any], text: str) -> None:
     server = ServerInMemory()
     with pytest.raises(ProconsulError, match=text):
-        server.call(methods.CATALOG_REGISTER, registration(**fields))
+        server.handle(methods.CATALOG_REGISTER, registration(**fields))
 
 
 @pytest.mark.parametrize("method", [methods.CATALOG_SERVICE_NODES, methods.HEALTH_SERVICE_NODES])
 def test_names_that_callers_make_up_are_not_kept(method: Method) -> None:
     """Metrics keep each label, and anybody may ask for services with names of 60 KB."""
     server = ServerInMemory()
-    server.call(
+    server.handle(
         methods.CATALOG_REGISTER, registration(service=c.NodeService(id="w", service="web"))
     )
     for name in ("web", "WEB", "x" * 60_000, "none"):
-        server.call(method, o.ServiceSpecificRequest(service_name=name))
+        server.handle(method, o.ServiceSpecificRequest(service_name=name))
     metric = f"consul.{method.name.partition('.')[0].lower()}.service.query"
     counters = {(*item["Labels"].values(), item["Count"]) for item in server.metrics.summary()["Counters"]
                 if item["Name"] == metric}  # fmt: skip
@@ -80,14 +80,14 @@ def test_registrations_are_completed() -> None:
     definition = c.HealthCheckDefinition(tcp="x:1", interval_ns=1)
     checks = [c.HealthCheck(name="n", definition=definition), c.HealthCheck(check_id="m", type="x")]
     service = c.NodeService(service="web")
-    server.call(
+    server.handle(
         methods.CATALOG_REGISTER,
         registration(id=NODE_ID, service=service, checks=checks, check=c.HealthCheck(name="last")),
     )
-    found = server.call(methods.HEALTH_NODE_CHECKS, o.NodeSpecificRequest(node="ok-node"))
+    found = server.handle(methods.HEALTH_NODE_CHECKS, o.NodeSpecificRequest(node="ok-node"))
     rows = {k.check_id: (k.node, k.type) for k in found.health_checks}
     assert rows == {"n": ("ok-node", "tcp"), "m": ("ok-node", "x"), "last": ("ok-node", "")}
-    services = server.call(methods.CATALOG_NODE_SERVICES, o.NodeSpecificRequest(node="ok-node"))
+    services = server.handle(methods.CATALOG_NODE_SERVICES, o.NodeSpecificRequest(node="ok-node"))
     assert set(services.node_services.services) == {"web"}
     assert (services.index, services.known_leader, services.last_contact_ns) == (11, True, 5)
 
@@ -129,18 +129,18 @@ def test_types_of_checks_registered_by_definition(definition: dict[str, Any], ki
 def test_registrations_need_write_permissions(fields: dict[str, Any]) -> None:
     server = ServerInMemory()
     with pytest.raises(PermissionDeniedError):
-        server.call(methods.CATALOG_REGISTER, registration(**fields), only_ok())
+        server.handle(methods.CATALOG_REGISTER, registration(**fields), only_ok())
     allowed = c.NodeService(service="ok-web")
-    server.call(methods.CATALOG_REGISTER, registration(service=allowed), only_ok())
+    server.handle(methods.CATALOG_REGISTER, registration(service=allowed), only_ok())
 
 
 def test_deregistrations() -> None:
     server = filled()
     with pytest.raises(RequestError, match="Must provide node"):
-        server.call(methods.CATALOG_DEREGISTER, c.DeregisterRequest())
+        server.handle(methods.CATALOG_DEREGISTER, c.DeregisterRequest())
     with pytest.raises(PermissionDeniedError):
-        server.call(methods.CATALOG_DEREGISTER, c.DeregisterRequest(node="other"), only_ok())
-    server.call(methods.CATALOG_DEREGISTER, c.DeregisterRequest(node="ok-node"), only_ok())
+        server.handle(methods.CATALOG_DEREGISTER, c.DeregisterRequest(node="other"), only_ok())
+    server.handle(methods.CATALOG_DEREGISTER, c.DeregisterRequest(node="ok-node"), only_ok())
     assert server.store.catalog.node("ok-node").value is None
 
 
@@ -154,7 +154,7 @@ def test_responses_show_only_what_may_be_read() -> None:
     other = o.NodeSpecificRequest(node="other")
 
     def send_request(method: Method, request: Any) -> Any:
-        return server.call(method, request, authorizer)
+        return server.handle(method, request, authorizer)
 
     assert [n.node for n in send_request(methods.CATALOG_LIST_NODES, dc).nodes] == ["ok-node"]
     assert set(send_request(methods.CATALOG_LIST_SERVICES, dc).services) == {"ok-web"}
@@ -203,12 +203,12 @@ def test_services_are_chosen_by_their_instances() -> None:
     server = ServerInMemory()
     for node, tag in (("ok-1", "v1"), ("ok-2", "v2"), ("hidden", "v3")):
         service = c.NodeService(service="ok-web", tags=[tag])
-        server.call(methods.CATALOG_REGISTER, registration(node=node, service=service))
-    server.call(methods.CATALOG_REGISTER, registration(service=c.NodeService(service="ok-db")))
+        server.handle(methods.CATALOG_REGISTER, registration(node=node, service=service))
+    server.handle(methods.CATALOG_REGISTER, registration(service=c.NodeService(service="ok-db")))
 
     def chosen(expression: str, authorizer: Authorizer | None = None) -> Any:
         request = o.DCSpecificRequest(filter=expression)
-        return server.call(methods.CATALOG_LIST_SERVICES, request, authorizer).services
+        return server.handle(methods.CATALOG_LIST_SERVICES, request, authorizer).services
 
     assert chosen("ServiceName == `ok-web`") == {"ok-web": ["v1", "v2", "v3"]}
     assert chosen("`v2` in ServiceTags") == {"ok-web": ["v2"]}
@@ -220,14 +220,16 @@ def test_queries_are_narrowed_down() -> None:
     server = filled()
     zone = {"zone": "other"}
     web = o.ServiceSpecificRequest(service_name="ok-web", node_meta_filters=zone)
-    assert [r.node.node for r in server.call(methods.HEALTH_SERVICE_NODES, web).nodes] == ["other"]
+    assert [r.node.node for r in server.handle(methods.HEALTH_SERVICE_NODES, web).nodes] == [
+        "other"
+    ]
     for tags, count in ((["v1"], 2), (["v2"], 0)):
         tagged = o.ServiceSpecificRequest(service_name="ok-web", tag_filter=True, service_tags=tags)
-        assert len(server.call(methods.CATALOG_SERVICE_NODES, tagged).service_nodes) == count
+        assert len(server.handle(methods.CATALOG_SERVICE_NODES, tagged).service_nodes) == count
         old = o.ServiceSpecificRequest(service_name="ok-web", tag_filter=True, service_tag=tags[0])
-        assert len(server.call(methods.HEALTH_SERVICE_NODES, old).nodes) == count
+        assert len(server.handle(methods.HEALTH_SERVICE_NODES, old).nodes) == count
     kind = o.ServiceDumpRequest(service_kind=c.MESH_GATEWAY, use_service_kind=True)
-    assert not server.call(methods.INTERNAL_SERVICE_DUMP, kind).nodes
+    assert not server.handle(methods.INTERNAL_SERVICE_DUMP, kind).nodes
 
 
 @pytest.mark.parametrize(
@@ -259,7 +261,7 @@ def test_queries_are_narrowed_down() -> None:
 )
 def test_queries_that_make_no_sense(method: Method, request_: Any, text: str) -> None:
     with pytest.raises(ProconsulError, match=text):
-        ServerInMemory().call(method, request_)
+        ServerInMemory().handle(method, request_)
 
 
 def test_a_mesh_gateway_gets_only_the_services_that_have_changed() -> None:
@@ -267,15 +269,15 @@ def test_a_mesh_gateway_gets_only_the_services_that_have_changed() -> None:
 
     def register(name: str, port: int, *, native: bool = True) -> None:
         service = c.NodeService(service=name, port=port, connect=c.ServiceConnect(native=native))
-        server.call(methods.CATALOG_REGISTER, registration(service=service))
+        server.handle(methods.CATALOG_REGISTER, registration(service=service))
 
     register("db", 1)
     register("web", 1)
     register("outside", 1, native=False)
-    first = server.call(methods.INTERNAL_SERVICE_DUMP, o.ServiceDumpRequest(mesh_since=0))
+    first = server.handle(methods.INTERNAL_SERVICE_DUMP, o.ServiceDumpRequest(mesh_since=0))
     assert [row.service.service for row in first.nodes] == ["db", "web"]
     register("web", 2)
-    second = server.call(
+    second = server.handle(
         methods.INTERNAL_SERVICE_DUMP, o.ServiceDumpRequest(mesh_since=first.index)
     )
     assert [row.service.service for row in second.nodes] == ["web"]

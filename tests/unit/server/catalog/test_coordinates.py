@@ -25,15 +25,17 @@ async def test_coordinates_are_collected_and_written_in_batches(
     for bad, text in ((None, "invalid"), (co.Coordinate([float("nan")] * 8), "invalid"),
                       (co.Coordinate([0.0]), "incompatible")):  # fmt: skip
         with pytest.raises(RequestError, match=f"{text} coordinate"):
-            server.call(methods.COORDINATE_UPDATE, co.CoordinateUpdateRequest(node="n", coord=bad))
+            server.handle(
+                methods.COORDINATE_UPDATE, co.CoordinateUpdateRequest(node="n", coord=bad)
+            )
     with pytest.raises(PermissionDeniedError):
-        server.call(
+        server.handle(
             methods.COORDINATE_UPDATE, co.CoordinateUpdateRequest(node="n", coord=good), only_ok()
         )
     for number in range(6):
         name = f"ok-{number}"
-        server.call(methods.CATALOG_REGISTER, registration(node=name))
-        assert server.call(
+        server.handle(methods.CATALOG_REGISTER, registration(node=name))
+        assert server.handle(
             methods.COORDINATE_UPDATE, co.CoordinateUpdateRequest(node=name, coord=good)
         ) == Empty()  # fmt: skip
 
@@ -47,16 +49,16 @@ async def test_coordinates_are_collected_and_written_in_batches(
         await asyncio.wait([flushing])
 
     def stored() -> list[str]:
-        rows = server.call(methods.COORDINATE_LIST_NODES, o.DCSpecificRequest()).coordinates
+        rows = server.handle(methods.COORDINATE_LIST_NODES, o.DCSpecificRequest()).coordinates
         return [r.node for r in rows]
 
     await flush(lambda: server.store.coordinates.all().value != [])
     assert stored() == ["ok-0", "ok-1", "ok-2", "ok-3"]  # what is too much waits for the next
-    own = server.call(methods.COORDINATE_NODE, o.NodeSpecificRequest(node="ok-1"))
+    own = server.handle(methods.COORDINATE_NODE, o.NodeSpecificRequest(node="ok-1"))
     assert own.coordinates[0].coord == good
-    server.refuses = 1
-    server.call(methods.COORDINATE_UPDATE, co.CoordinateUpdateRequest(node="ok-4", coord=good))
-    await flush(lambda: server.refuses == 0)
-    server.call(methods.COORDINATE_UPDATE, co.CoordinateUpdateRequest(node="ok-5", coord=good))
+    server.raft.refusals = 1
+    server.handle(methods.COORDINATE_UPDATE, co.CoordinateUpdateRequest(node="ok-4", coord=good))
+    await flush(lambda: server.raft.refusals == 0)
+    server.handle(methods.COORDINATE_UPDATE, co.CoordinateUpdateRequest(node="ok-5", coord=good))
     await flush(lambda: len(server.store.coordinates.all().value) == 5)
     assert stored()[-1] == "ok-5"

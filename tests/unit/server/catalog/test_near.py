@@ -24,7 +24,9 @@ def placed(*rows: co.NodeCoordinate) -> ServerInMemory:
     for node in ("a", "b", "c", "d"):
         service = c.NodeService(id="web", service="web")
         check = c.HealthCheck(check_id="up", name="up", status=c.PASSING, service_id="web")
-        server.call(methods.CATALOG_REGISTER, registration(node=node, service=service, check=check))
+        server.handle(
+            methods.CATALOG_REGISTER, registration(node=node, service=service, check=check)
+        )
     run_blocking(server.apply(MessageType.COORDINATE_BATCH_UPDATE, list(rows), may_ignore=True))
     return server
 
@@ -35,11 +37,11 @@ def order(server: ServerInMemory, source: o.QuerySource) -> list[list[str]]:
     state = o.ChecksInStateRequest(state="passing", source=source)
     every = o.DCSpecificRequest(source=source)
     return [
-        [row.node for row in server.call(methods.CATALOG_LIST_NODES, every).nodes],
-        [row.node for row in server.call(methods.CATALOG_SERVICE_NODES, about).service_nodes],
-        [row.node.node for row in server.call(methods.HEALTH_SERVICE_NODES, about).nodes],
-        [row.node for row in server.call(methods.HEALTH_SERVICE_CHECKS, about).health_checks],
-        [row.node for row in server.call(methods.HEALTH_CHECKS_IN_STATE, state).health_checks],
+        [row.node for row in server.handle(methods.CATALOG_LIST_NODES, every).nodes],
+        [row.node for row in server.handle(methods.CATALOG_SERVICE_NODES, about).service_nodes],
+        [row.node.node for row in server.handle(methods.HEALTH_SERVICE_NODES, about).nodes],
+        [row.node for row in server.handle(methods.HEALTH_SERVICE_CHECKS, about).health_checks],
+        [row.node for row in server.handle(methods.HEALTH_CHECKS_IN_STATE, state).health_checks],
     ]
 
 
@@ -60,7 +62,7 @@ def test_only_one_segment_is_compared() -> None:
 
 def test_a_missing_coordinate_is_invalid() -> None:
     with pytest.raises(RequestError, match="invalid coordinate"):
-        placed().call(methods.COORDINATE_UPDATE, co.CoordinateUpdateRequest(node="a"))
+        placed().handle(methods.COORDINATE_UPDATE, co.CoordinateUpdateRequest(node="a"))
 
 
 @pytest.mark.ci
@@ -70,16 +72,16 @@ async def test_updates_beyond_the_limit_are_refused_and_invented_nodes_get_half_
     server = placed()
     for number in range(COORDINATE_BATCH * COORDINATE_BATCHES_MAX // 2 + 3):
         coord = far("", number / 1000).coord
-        server.call(
+        server.handle(
             methods.COORDINATE_UPDATE, co.CoordinateUpdateRequest(node=f"n{number}", coord=coord)
         )
-    server.call(
+    server.handle(
         methods.COORDINATE_UPDATE, co.CoordinateUpdateRequest(node="n0", coord=far("", 9).coord)
     )
     for number in range(COORDINATE_BATCH * COORDINATE_BATCHES_MAX // 2 + 1):
-        server.call(methods.CATALOG_REGISTER, registration(node=f"real{number}"))
+        server.handle(methods.CATALOG_REGISTER, registration(node=f"real{number}"))
         update = co.CoordinateUpdateRequest(node=f"real{number}", coord=far("", 9).coord)
-        server.call(methods.COORDINATE_UPDATE, update)
+        server.handle(methods.COORDINATE_UPDATE, update)
     flushing = asyncio.ensure_future(server.subsystems["catalog"].loops["coordinates"]())
     async with asyncio.timeout(10):
         while "number_discarded" not in caplog.text:  # noqa: ASYNC110 - a line of the log

@@ -27,7 +27,7 @@ def test_no_reader_sees_a_part_of_a_large_node() -> None:
     server = with_instances(2000)
     seen: list[int] = []
     server.store.catalog.version().watch.add(lambda: seen.append(len(server.store.tables.checks)))
-    server.call(methods.CATALOG_DEREGISTER, NODE)
+    server.handle(methods.CATALOG_DEREGISTER, NODE)
     assert seen == [0]
     assert not server.store.tables.nodes
 

@@ -2,17 +2,16 @@
 
 from collections.abc import Mapping
 from copy import replace
-from typing import Any
 
 from proconsul.cluster.server_members import servers_of
 from proconsul.cluster.tags import client_tags
 from proconsul.domain.catalog import types as c
-from proconsul.domain.log.messages import MessageType, encode_command
+from proconsul.domain.log.messages import MessageType
 from proconsul.gossip.core.serf import Member, MemberStatus
 from proconsul.server.catalog import reconcile
 from proconsul.server.peers.tags import server_tags
-from proconsul.state.fsm import Fsm
 from proconsul.util.gocase import Spellings
+from tests.support.endpoint_support import ServerInMemory
 from tests.support.server_support import server_config
 
 CONFIG = server_config("s1", bootstrap_expect=3)
@@ -33,21 +32,8 @@ def _server(name: str, **changes: str) -> Member:
     return _member(name, {k: v for k, v in tags.items() if v})
 
 
-class _State:
-    """Commands applied synchronously."""
-
-    def __init__(self) -> None:
-        self.fsm = Fsm()
-        self.index = 0
-        self.store = self.fsm.store
-
-    async def apply(self, type_: MessageType, request: Any) -> Any:
-        self.index += 1
-        return self.fsm.apply(self.index, encode_command(type_, request))
-
-
 async def test_a_copy_of_a_machine_does_not_take_its_place_in_the_catalog() -> None:
-    state = _State()
+    state = ServerInMemory()
     original = _server("a", id=ONE_ID)
     copy = _server("b", id=ONE_ID)
     copy = replace(copy, address=("10.9.9.9", 8301))
@@ -67,7 +53,7 @@ async def test_a_copy_of_a_machine_does_not_take_its_place_in_the_catalog() -> N
 
 async def test_an_agents_concurrent_update_of_its_node_is_kept() -> None:
     """It may register itself after the leader has looked, and before the leader's write is applied."""
-    state = _State()
+    state = ServerInMemory()
     member = _server("s1")
     by_the_leader = reconcile.alive(member, state.store, "dc1")
     assert by_the_leader is not None
@@ -84,7 +70,7 @@ async def test_an_agents_concurrent_update_of_its_node_is_kept() -> None:
 
 
 async def test_a_member_that_has_moved_loses_the_tags_with_its_former_address() -> None:
-    state = _State()
+    state = ServerInMemory()
     tagged = {"lan_ipv4": "10.0.0.1", "wan": "192.0.2.1"}
     before = c.RegisterRequest(node="s1", address="10.0.0.1", tagged_addresses=tagged)
     await state.apply(MessageType.REGISTER, before)
@@ -94,7 +80,7 @@ async def test_a_member_that_has_moved_loses_the_tags_with_its_former_address() 
 
 
 async def test_members_are_reconciled_with_the_necessary_writes() -> None:
-    state = _State()
+    state = ServerInMemory()
     member = _server("s1")
     store = state.store
     assert reconcile.failed(member, store, "dc1") is None  # never heard of
@@ -137,7 +123,7 @@ async def test_members_are_reconciled_with_the_necessary_writes() -> None:
 
 async def test_a_machine_with_a_new_id_takes_over_its_name_though_nobody_missed_it() -> None:
     """The catalog reserves a name for the ID whose serf check is passing."""
-    state = _State()
+    state = ServerInMemory()
     old = _member("c1", client_tags(CONFIG.identity))
     new = _member("c1", {**old.tags, "id": OTHER_ID})
     for member in (old, new):
@@ -151,7 +137,7 @@ async def test_a_machine_with_a_new_id_takes_over_its_name_though_nobody_missed_
 
 
 async def test_a_machine_keeps_its_new_name_while_gossip_still_believes_in_the_old_one() -> None:
-    state = _State()
+    state = ServerInMemory()
     old = _server("old", id=ONE_ID)
     new = _server("new", id=ONE_ID)
     members = [new, old]

@@ -35,13 +35,13 @@ DENIED = "Permission denied"
 def server() -> ServerInMemory:
     """Node `far` (ID `1...1`) with `db-9` of service db, its check, a check of the node, and `web-1`."""
     server = ServerInMemory()
-    server.call(methods.CATALOG_REGISTER, registration(
+    server.handle(methods.CATALOG_REGISTER, registration(
         node="far", id="1" * 8 + "-1111-1111-1111-" + "1" * 12,
         service=c.NodeService(id="db-9", service="db"),
         checks=[c.HealthCheck(check_id="service:db-9", status="passing", service_id="db-9"),
                 c.HealthCheck(check_id="disk", status="passing")],
     ))  # fmt: skip
-    server.call(methods.CATALOG_REGISTER, registration(
+    server.handle(methods.CATALOG_REGISTER, registration(
         node="far", skip_node_update=True, service=c.NodeService(id="web-1", service="web")))  # fmt: skip
     return server
 
@@ -137,7 +137,7 @@ def test_a_node_id_is_not_taken_from_a_node_that_the_caller_may_not_write(
     taken = node("set", node="mine", address="10.0.0.9", id=ID)
     assert errors_of(applied(server, permissions, taken)) == [(0, DENIED)]
     with pytest.raises(PermissionDeniedError):
-        server.call(methods.CATALOG_REGISTER, registration(node="mine", id=ID), permissions)
+        server.handle(methods.CATALOG_REGISTER, registration(node="mine", id=ID), permissions)
     assert server.store.catalog.node("far").value is not None
 
 
@@ -161,14 +161,14 @@ def test_a_registration_takes_no_check_from_another_service_or_from_the_node(
         checks=[c.HealthCheck(**fields)],  # type: ignore[arg-type]
     )
     with pytest.raises(PermissionDeniedError):
-        server.call(methods.CATALOG_REGISTER, request, authorizer_for(WEB))
+        server.handle(methods.CATALOG_REGISTER, request, authorizer_for(WEB))
 
 
 def test_an_id_in_other_letters_is_the_same_service(server: ServerInMemory) -> None:
     taken = c.NodeService(id="DB-9", service="web")
     request = registration(node="far", skip_node_update=True, service=taken)
     with pytest.raises(PermissionDeniedError):
-        server.call(methods.CATALOG_REGISTER, request, authorizer_for(WEB))
+        server.handle(methods.CATALOG_REGISTER, request, authorizer_for(WEB))
 
 
 def test_nobody_adds_instances_to_a_service_by_writing_its_name_in_other_letters(
@@ -185,13 +185,13 @@ def test_nobody_adds_instances_to_a_service_by_writing_its_name_in_other_letters
         added = c.NodeService(id="new", **fields)  # type: ignore[arg-type]
         request = registration(node="far", skip_node_update=True, service=added)
         with pytest.raises(PermissionDeniedError):
-            server.call(methods.CATALOG_REGISTER, request, all_but_db)
+            server.handle(methods.CATALOG_REGISTER, request, all_but_db)
 
 
 def test_a_node_in_other_letters_is_the_same_node(server: ServerInMemory) -> None:
     permissions = authorizer_for('node "FAR" { policy = "write" }')
     with pytest.raises(PermissionDeniedError):
-        server.call(methods.CATALOG_DEREGISTER, c.DeregisterRequest(node="FAR"), permissions)
+        server.handle(methods.CATALOG_DEREGISTER, c.DeregisterRequest(node="FAR"), permissions)
 
 
 # --- what exists is not revealed
@@ -201,7 +201,7 @@ def test_a_node_in_other_letters_is_the_same_node(server: ServerInMemory) -> Non
 def test_a_transaction_does_not_reveal_whether_a_hidden_row_exists(
     server: ServerInMemory, operation: Any
 ) -> None:
-    server.call(methods.KVS_APPLY, kv.KVSRequest(op=kv.KV_SET, dir_ent=kv.DirEntry(key="secret")))
+    server.handle(methods.KVS_APPLY, kv.KVSRequest(op=kv.KV_SET, dir_ent=kv.DirEntry(key="secret")))
     pairs = [
         (key("get", "secret"), key("get", "none")),
         (key("check-index", "secret"), key("check-index", "none")),
@@ -245,7 +245,7 @@ def test_a_deregistration_does_not_reveal_what_exists(
         with pytest.raises(
             (PermissionDeniedError, UnknownServiceError, UnknownCheckError)
         ) as caught:
-            server.call(methods.CATALOG_DEREGISTER, request, authorizer_for(permissions))
+            server.handle(methods.CATALOG_DEREGISTER, request, authorizer_for(permissions))
         return str(caught.value).replace(name, "*")
 
     assert respond(SEES_NODES, "db-9") == respond(SEES_NODES, "none") == DENIED
@@ -256,7 +256,7 @@ def test_a_deregistration_does_not_reveal_what_exists(
 
 
 def _kv(server: ServerInMemory, key: str) -> None:
-    server.call(methods.KVS_APPLY, kv.KVSRequest(op=kv.KV_SET, dir_ent=kv.DirEntry(key=key)))
+    server.handle(methods.KVS_APPLY, kv.KVSRequest(op=kv.KV_SET, dir_ent=kv.DirEntry(key=key)))
 
 
 @pytest.mark.parametrize(
@@ -286,7 +286,9 @@ def test_a_hidden_row_has_the_index_of_a_missing_one(
         authorizer_for(""),
         authorizer_for('key "mine" { policy = "read" } service "mine" { policy = "read" }'),
     ):
-        assert server.call(method, hidden, permissions) == server.call(method, missing, permissions)
+        assert server.handle(method, hidden, permissions) == server.handle(
+            method, missing, permissions
+        )
 
 
 async def test_a_change_of_hidden_keys_wakes_nobody(server: ServerInMemory) -> None:
@@ -318,7 +320,7 @@ def test_the_checks_of_a_registration_do_not_repeat_the_same_request(
 
     checks = [c.HealthCheck(check_id=f"c{number}") for number in range(1024)]
     for _ in range(2):
-        server.call(methods.CATALOG_REGISTER, registration(checks=checks), Counting())
+        server.handle(methods.CATALOG_REGISTER, registration(checks=checks), Counting())
     assert len(requests) == 2
     assert server.store.catalog.check("ok-node", "c1023") is not None
 
@@ -352,9 +354,9 @@ def _gateway(name: str, service_id: str = "new", kind: str = c.MESH_GATEWAY) -> 
 def test_an_application_cannot_become_a_mesh_gateway(
     server: ServerInMemory, name: str, service_id: str, rules: str
 ) -> None:
-    server.call(methods.CATALOG_REGISTER, _gateway("real", "real"))
+    server.handle(methods.CATALOG_REGISTER, _gateway("real", "real"))
     with pytest.raises(PermissionDeniedError, match="Missing mesh:write"):
-        server.call(methods.CATALOG_REGISTER, _gateway(name, service_id), authorizer_for(rules))
+        server.handle(methods.CATALOG_REGISTER, _gateway(name, service_id), authorizer_for(rules))
     for verb in ("set", "cas"):
         op = service(verb, kind=c.MESH_GATEWAY, id=service_id, service=name, port=8443)
         assert "Missing mesh:write" in applied(server, authorizer_for(rules), op).errors[0].what
@@ -377,14 +379,14 @@ def test_an_application_cannot_become_a_mesh_gateway(
 def test_gateways_of_the_guides_and_of_a_migrated_catalog_register(
     server: ServerInMemory, name: str, rules: str
 ) -> None:
-    server.call(methods.CATALOG_REGISTER, _gateway("migrated", "old"))
-    server.call(methods.CATALOG_REGISTER, _gateway(name), authorizer_for(rules))
+    server.handle(methods.CATALOG_REGISTER, _gateway("migrated", "old"))
+    server.handle(methods.CATALOG_REGISTER, _gateway(name), authorizer_for(rules))
     assert server.store.catalog.count_of_kind(c.MESH_GATEWAY) == 2
 
 
 def test_another_spelling_of_the_kind_is_refused(server: ServerInMemory) -> None:
     with pytest.raises(RequestError, match="is unknown"):
-        server.call(
+        server.handle(
             methods.CATALOG_REGISTER, _gateway("web", kind="Mesh-Gateway"), authorizer_for(WEB)
         )
 
@@ -394,7 +396,7 @@ WRITES_FAR = 'node "far" { policy = "write" }'
 
 def is_registered(server: ServerInMemory, rules: str, request: c.RegisterRequest) -> bool:
     try:
-        server.call(methods.CATALOG_REGISTER, request, authorizer_for(rules))
+        server.handle(methods.CATALOG_REGISTER, request, authorizer_for(rules))
     except PermissionDeniedError:
         return False
     return True
@@ -428,9 +430,9 @@ def test_the_token_of_a_node_may_report_only_the_result_of_a_services_check(
 def test_a_service_may_repeat_its_node_but_not_change_it(fields: dict[str, Any]) -> None:
     server = ServerInMemory()
     plain = registration(service=c.NodeService(service="web"))
-    server.call(methods.CATALOG_REGISTER, plain)
+    server.handle(methods.CATALOG_REGISTER, plain)
     assert not is_registered(server, WEB, replace(plain, **fields))
-    server.call(methods.CATALOG_REGISTER, replace(plain, **fields))
+    server.handle(methods.CATALOG_REGISTER, replace(plain, **fields))
     assert is_registered(server, WEB, replace(plain, **fields))
     assert not is_registered(server, WEB, plain)
 

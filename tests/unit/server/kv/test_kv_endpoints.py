@@ -17,7 +17,7 @@ def test_keys() -> None:
 
     def put(op_: str, key: str, authorizer: Authorizer | None = None, **entry: Any) -> bool:
         request = kv.KVSRequest(op=op_, dir_ent=kv.DirEntry.of(key, b"v", **entry))
-        return bool(server.call(methods.KVS_APPLY, request, authorizer))
+        return bool(server.handle(methods.KVS_APPLY, request, authorizer))
 
     for key in ("ok/a", "ok/b/c", "no"):
         put(kv.KV_SET, key)
@@ -27,15 +27,15 @@ def test_keys() -> None:
         with pytest.raises(PermissionDeniedError):
             put(operation, "no", authorizer)
     with pytest.raises(PermissionDeniedError):
-        server.call(methods.KVS_GET, kv.KeyRequest(key="no"), authorizer)
-    assert server.call(methods.KVS_GET, kv.KeyRequest(key="none")).entries is None
-    rows = server.call(methods.KVS_LIST, kv.KeyRequest(key=""), authorizer).entries
+        server.handle(methods.KVS_GET, kv.KeyRequest(key="no"), authorizer)
+    assert server.handle(methods.KVS_GET, kv.KeyRequest(key="none")).entries is None
+    rows = server.handle(methods.KVS_LIST, kv.KeyRequest(key=""), authorizer).entries
     assert [r.key for r in rows] == ["ok/a", "ok/b/c"]
-    assert server.call(methods.KVS_LIST, kv.KeyRequest(key="none")).entries is None
+    assert server.handle(methods.KVS_LIST, kv.KeyRequest(key="none")).entries is None
     keys = kv.KeyListRequest(prefix="ok/", separator="/")
-    assert server.call(methods.KVS_LIST_KEYS, keys).keys == ["ok/a", "ok/b/"]
+    assert server.handle(methods.KVS_LIST_KEYS, keys).keys == ["ok/a", "ok/b/"]
     put(kv.KV_DELETE_TREE, "")
     consistent = kv.KeyRequest(key="ok/a", require_consistent=True)
-    assert server.call(methods.KVS_GET, consistent).entries is None
-    assert server.consistent == 1
+    assert server.handle(methods.KVS_GET, consistent).entries is None
+    assert server.raft.verifications == 1
     assert server.metrics.counter("consul.rpc.query") > 0

@@ -11,6 +11,8 @@ import pytest
 
 from proconsul.app.server import Server as ProconsulServer
 from proconsul.domain.base import encode
+from proconsul.domain.log.messages import MessageType
+from proconsul.domain.operator.types import AutopilotSetConfigRequest
 from proconsul.gossip.core.serf import Member, MemberStatus
 from proconsul.raft.core.types import NotLeader
 from proconsul.rpc.errors import TransportError
@@ -22,7 +24,8 @@ from proconsul.server.peers import gossip
 from proconsul.server.peers.tags import server_tags
 from proconsul.settings.raft import DEFAULT_AUTOPILOT, RaftSection
 from proconsul.telemetry.metrics import Metrics
-from proconsul.wire.raft import Configuration, RaftPeer, Suffrage
+from proconsul.wire.raft import RaftPeer, Suffrage
+from tests.support.endpoint_support import ServerInMemory
 from tests.support.server_support import running, server_config
 from tests.support.waiting import until
 
@@ -38,43 +41,34 @@ def _peer(member: Member, suffrage: Suffrage = Suffrage.VOTER) -> RaftPeer:
     return RaftPeer(suffrage, member.tags["id"], f"127.0.0.1:{member.tags['port']}")
 
 
-class _Cluster:
-    """What `Autopilot` uses of a server; the first member is itself, and leads."""
+class _Cluster(ServerInMemory):
+    """A leader with made-up gossip and peers. The first member is itself."""
 
     def __init__(self, members: list[Member], peers: list[RaftPeer]) -> None:
+        super().__init__(identity=server_config("s1").identity)
         self.members = members
-        self.peers = peers
-        self.is_leader = True
-        self.config = SimpleNamespace(identity=server_config("s1").identity)
+        self.raft.peers = peers
         self.settings = replace(DEFAULT_AUTOPILOT, server_stabilization_time_ns=10 * SECOND)
+        self.commit(MessageType.AUTOPILOT, AutopilotSetConfigRequest(config=self.settings))
         self.done: list[tuple[str, str]] = []
         self.error: Exception | None = None
         self.now_ns = 100 * SECOND
         self.responses: dict[str, RaftStats] = {}
         """By node name; a server without one is silent."""
-        self.metrics = Metrics()
-        self.datacenter = "dc1"
         self.wan = None
         self.lan = SimpleNamespace(members=lambda: self.members, force_leave=self._force)
         self.verified_lan = SimpleNamespace(
             members=self.lan.members, responds=AsyncMock(return_value=False)
         )
-        self.store = SimpleNamespace(autopilot=lambda: SimpleNamespace(value=self.settings))
         self.views = SimpleNamespace(
             log_position=lambda: RaftStats("0", 7, 1000), leader_address=lambda: peers[0].address
         )
         self.pool = SimpleNamespace(rpc=self._rpc)
-        self.raft = SimpleNamespace(
-            last_index=1000,
-            last_contact_s=1.0,
-            configuration=lambda: (Configuration(tuple(self.peers)), 1),
-            remove_server=self._change("remove"),
-            demote_voter=self._change("demote"),
-            add_voter=self._change("promote"),
-        )
-
-    def unix_ns(self) -> int:
-        return self.now_ns
+        self.raft.last_index = 1000
+        self.raft.last_contact_s = 1.0
+        self.raft.remove_server = self._change("remove")
+        self.raft.demote_voter = self._change("demote")
+        self.raft.add_voter = self._change("promote")
 
     def respond(self, *names: str, contact: str = "10ms", behind: int = 0) -> None:
         for name in names:
@@ -188,7 +182,7 @@ async def test_a_server_that_left_during_another_promotion_is_not_brought_back()
 
     async def add_voter(server_id: str, _address: str, _deadline: float, prev_index: int) -> int:
         promoted.append((server_id, prev_index))
-        cluster.peers = [peers[0], _peer(members[1])]  # "s3" left meanwhile
+        cluster.raft.peers = [peers[0], _peer(members[1])]  # "s3" left meanwhile
         return 1
 
     cluster.raft.add_voter = add_voter
@@ -391,7 +385,7 @@ async def test_a_follower_reports_the_health_by_the_leaders_log() -> None:
     """Consul #12617."""
     members = [_member(f"s{i}") for i in (2, 1, 3)]
     cluster = _Cluster(members, [_peer(m) for m in members])
-    cluster.is_leader = False
+    cluster.raft.is_leader = False
 
     async def healthy() -> list[str]:
         rows = (await _pilot(cluster).current_health()).servers or ()
@@ -412,7 +406,7 @@ async def test_a_replica_loses_its_vote_by_its_own_word_if_the_quorum_holds(
 ) -> None:
     members = [_member("s1"), _member("s2"), _member("s3", read_replica="1")]
     cluster = _Cluster(members, [_peer(member) for member in members])
-    replica = SimpleNamespace(meta=cluster.peers[2], describes_itself=describes_itself)
+    replica = SimpleNamespace(meta=cluster.raft.peers[2], describes_itself=describes_itself)
     cluster.verified_lan.servers = lambda: [replica]
     cluster.respond(*healthy)
     pilot = _pilot(cluster)

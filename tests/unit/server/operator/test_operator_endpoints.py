@@ -21,33 +21,33 @@ from tests.support.endpoint_support import ServerInMemory, only_ok, registration
 def test_peers_are_removed_by_address_or_id() -> None:
     server = ServerInMemory()
     by_id = op.RaftRemovePeerRequest(id="i")
-    assert server.call(methods.OPERATOR_RAFT_REMOVE_PEER_BY_ID, by_id) == Empty()
+    assert server.handle(methods.OPERATOR_RAFT_REMOVE_PEER_BY_ID, by_id) == Empty()
     by_address = op.RaftRemovePeerRequest(address="127.0.0.1:8300")
-    assert server.call(methods.OPERATOR_RAFT_REMOVE_PEER_BY_ADDRESS, by_address) == Empty()
+    assert server.handle(methods.OPERATOR_RAFT_REMOVE_PEER_BY_ADDRESS, by_address) == Empty()
     assert server.raft.removed == ["i", "i"]
     absent = op.RaftRemovePeerRequest(address="1.2.3.4:1", id="x")
     for what, name in (("address", "Address"), ("id", "ID")):
         with pytest.raises(RequestError, match=f'{what} ".*" was not found in the Raft config'):
-            server.call(METHODS[f"Operator.RaftRemovePeerBy{name}"], absent)
-    server.raft.refuses = True
+            server.handle(METHODS[f"Operator.RaftRemovePeerBy{name}"], absent)
+    server.raft.refusals = 1
     with pytest.raises(ProconsulError, match="not now"):
-        server.call(methods.OPERATOR_RAFT_REMOVE_PEER_BY_ID, by_id)
+        server.handle(methods.OPERATOR_RAFT_REMOVE_PEER_BY_ID, by_id)
 
 
 def test_autopilot_is_configured() -> None:
     server = ServerInMemory()
     dc = o.DCSpecificRequest()
     with pytest.raises(RequestError, match="autopilot config not initialized yet"):
-        server.call(methods.OPERATOR_AUTOPILOT_GET_CONFIGURATION, dc)
+        server.handle(methods.OPERATOR_AUTOPILOT_GET_CONFIGURATION, dc)
     write = op.AutopilotSetConfigRequest(config=DEFAULT_AUTOPILOT)
     assert (
-        server.call(methods.OPERATOR_AUTOPILOT_SET_CONFIGURATION, write) is False
+        server.handle(methods.OPERATOR_AUTOPILOT_SET_CONFIGURATION, write) is False
     )  # no CAS, no response
-    assert server.call(methods.OPERATOR_AUTOPILOT_GET_CONFIGURATION, dc).max_trailing_logs == 250
+    assert server.handle(methods.OPERATOR_AUTOPILOT_GET_CONFIGURATION, dc).max_trailing_logs == 250
     stale = op.AutopilotSetConfigRequest(config=op.AutopilotConfig(modify_index=1), cas=True)
-    assert server.call(methods.OPERATOR_AUTOPILOT_SET_CONFIGURATION, stale) is False
+    assert server.handle(methods.OPERATOR_AUTOPILOT_SET_CONFIGURATION, stale) is False
     fresh = op.AutopilotSetConfigRequest(config=op.AutopilotConfig(modify_index=11), cas=True)
-    assert server.call(methods.OPERATOR_AUTOPILOT_SET_CONFIGURATION, fresh) is True
+    assert server.handle(methods.OPERATOR_AUTOPILOT_SET_CONFIGURATION, fresh) is True
 
 
 @pytest.mark.parametrize(
@@ -63,20 +63,19 @@ def test_autopilot_is_configured() -> None:
 )
 def test_operators_need_permissions(method: Method, request_: Any) -> None:
     with pytest.raises(PermissionDeniedError):
-        ServerInMemory().call(method, request_, only_ok())
+        ServerInMemory().handle(method, request_, only_ok())
 
 
 def test_status_and_operator() -> None:
     server = ServerInMemory()
     dc = o.DCSpecificRequest()
-    assert server.call(methods.STATUS_PING, None) == Empty()
-    assert server.call(methods.STATUS_LEADER, dc) == "127.0.0.1:8300"
-    assert server.call(methods.STATUS_PEERS, dc) == ["127.0.0.1:8300"]
-    assert server.call(methods.STATUS_RAFT_STATS, None).last_index == 3
-    assert server.call(methods.OPERATOR_RAFT_GET_CONFIGURATION, dc).servers
-    server.is_leader = True  # type: ignore[attr-defined]
-    assert not server.call(methods.OPERATOR_SERVER_HEALTH, dc).healthy
-    assert server.call(methods.CATALOG_LIST_DATACENTERS, o.DatacentersRequest()) == ["dc1"]
+    assert server.handle(methods.STATUS_PING, None) == Empty()
+    assert server.handle(methods.STATUS_LEADER, dc) == "127.0.0.1:8300"
+    assert server.handle(methods.STATUS_PEERS, dc) == ["127.0.0.1:8300"]
+    assert server.handle(methods.STATUS_RAFT_STATS, None).last_index == 3
+    assert server.handle(methods.OPERATOR_RAFT_GET_CONFIGURATION, dc).servers
+    assert not server.handle(methods.OPERATOR_SERVER_HEALTH, dc).healthy
+    assert server.handle(methods.CATALOG_LIST_DATACENTERS, o.DatacentersRequest()) == ["dc1"]
 
 
 def test_usage_counts_what_the_catalog_holds() -> None:
@@ -88,20 +87,20 @@ def test_usage_counts_what_the_catalog_holds() -> None:
         ("n2", c.NodeService(service="web")),
         ("n2", c.NodeService(service="web-proxy", kind=c.CONNECT_PROXY, port=1, proxy=proxy)),
     ):
-        server.call(methods.CATALOG_REGISTER, registration(node=node, service=service))
-    found = server.call(methods.OPERATOR_USAGE, op.UsageRequest()).usage["dc1"]
+        server.handle(methods.CATALOG_REGISTER, registration(node=node, service=service))
+    found = server.handle(methods.OPERATOR_USAGE, op.UsageRequest()).usage["dc1"]
     assert (found.nodes, found.services, found.service_instances) == (2, 3, 4)
     assert found.billable_service_instances == 2, "neither the server nor the proxy"
     kinds = {kind: many for kind, many in found.connect_service_instances.items() if many}
     assert kinds == {"connect-native": 1, "connect-proxy": 1}
     with pytest.raises(PermissionDeniedError):
-        server.call(methods.OPERATOR_USAGE, op.UsageRequest(), NOBODY)
+        server.handle(methods.OPERATOR_USAGE, op.UsageRequest(), NOBODY)
 
 
 def test_a_leadership_transfer_needs_operator_write() -> None:
     server = ServerInMemory()
     request = op.TransferLeaderRequest(id="i")
     with pytest.raises(PermissionDeniedError):
-        server.call(methods.OPERATOR_TRANSFER_LEADER, request, NOBODY)
-    assert server.call(methods.OPERATOR_TRANSFER_LEADER, request).success
+        server.handle(methods.OPERATOR_TRANSFER_LEADER, request, NOBODY)
+    assert server.handle(methods.OPERATOR_TRANSFER_LEADER, request).success
     assert server.raft.led_by == ["i"]

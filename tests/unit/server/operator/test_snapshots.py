@@ -19,7 +19,6 @@ from proconsul.domain.errors import (
     NoPathToDatacenterError,
     PermissionDeniedError,
 )
-from proconsul.domain.federation.membership import Membership
 from proconsul.domain.kv import types as kv
 from proconsul.domain.log.messages import MessageType
 from proconsul.domain.operator.types import SnapshotOp, SnapshotRequest
@@ -33,6 +32,7 @@ from proconsul.server.operator.snapshots import Snapshots
 from proconsul.telemetry.metrics import Metrics
 from proconsul.util.errors import ProconsulError
 from tests.support.blocking import run_blocking
+from tests.support.endpoint_support import ServerInMemory
 from tests.support.server_support import running, server_config
 from tests.support.waiting import until
 
@@ -41,16 +41,12 @@ S2 = Destination("dc2", "s2", ("10.0.0.2", 8300))
 S3 = Destination("dc2", "s3", ("10.0.0.3", 8300))
 
 
-class _Server:
-    """A follower that knows its leader and another datacenter."""
+class _Server(ServerInMemory):
+    """A follower that knows its leader and another datacenter. It is also its own routes."""
 
     def __init__(self) -> None:
-        self.datacenter = "dc1"
-        self.membership = Membership()
-        self.groups = SimpleNamespace(find=lambda _name: None)
-        self.is_leader = False
-        self.is_rebuilding = False
-        self.is_branch = False
+        super().__init__()
+        self.raft.is_leader = False
         self.known_leader: Destination | None = S1
         self.failed: list[Destination] = []
         self.authorizer: Any = AllowAll()
@@ -85,7 +81,7 @@ def _fails(
 ) -> list[str]:
     dialer = _Dialer()
     server = server or _Server()
-    endpoint = Snapshots(server, server, server, dialer, None)  # type: ignore[arg-type]
+    endpoint = Snapshots(server, server.raft, server, dialer, None)  # type: ignore[arg-type]
     with pytest.raises(error):
         run_blocking(endpoint.snapshot(request, nothing()))
     return dialer.tried
@@ -104,7 +100,7 @@ def test_the_route_of_a_request() -> None:
 
 def test_a_server_that_rebuilds_its_state_passes_a_stale_save_to_the_leader() -> None:
     server = _Server()
-    server.is_rebuilding = True
+    server.raft.is_rebuilding = True
     assert _fails(SnapshotRequest(allow_stale=True), HopError, server) == ["s1"]
 
 

@@ -16,7 +16,7 @@ from proconsul.domain.kv.session import Session, SessionRequest
 from proconsul.domain.log.messages import MessageType, encode_command
 from proconsul.domain.queries import types as q
 from proconsul.rpc import methods
-from proconsul.rpc.table import Call, EndpointTable, Method
+from proconsul.rpc.table import Call, Method
 from proconsul.server.queries.endpoints import PreparedQueryEndpoints, prepared_queries
 from proconsul.server.reads import RequestError
 from proconsul.util.errors import ProconsulError
@@ -30,9 +30,8 @@ class QueryServerInMemory(ServerInMemory):
 
     def __init__(self) -> None:
         super().__init__()
-        context: Any = self
-        queries = prepared_queries(context, context, lambda: ["dc1", "near", "far", "broken"])
-        self.table = EndpointTable([*self.table, *queries.endpoints])
+        tokens: Any = self
+        self.serve(prepared_queries(self, tokens, lambda: ["dc1", "near", "far", "broken"]))
         self.requests: list[tuple[str, Any]] = []
         self.remote: set[str] = set()
 
@@ -56,13 +55,13 @@ class QueryServerInMemory(ServerInMemory):
     def create(self, authorizer: Authorizer | None = None, **fields: Any) -> str:
         fields.setdefault("service", q.ServiceQuery(service="ok-web"))
         request = q.PreparedQueryRequest(op=q.CREATE, query=q.PreparedQuery(**fields))
-        return str(self.call(methods.PREPARED_QUERY_APPLY, request, authorizer))
+        return str(self.handle(methods.PREPARED_QUERY_APPLY, request, authorizer))
 
     def execute(
         self, name: str, authorizer: Authorizer | None = None, **fields: Any
     ) -> q.PreparedQueryExecuteResponse:
         request = q.PreparedQueryExecuteRequest(query_id_or_name=name, **fields)
-        response: q.PreparedQueryExecuteResponse = self.call(
+        response: q.PreparedQueryExecuteResponse = self.handle(
             methods.PREPARED_QUERY_EXECUTE, request, authorizer
         )
         return response
@@ -75,7 +74,7 @@ class QueryServerInMemory(ServerInMemory):
             service=replace(service, **fields.pop("service", {})),
             checks=[replace(check, **fields.pop("check", {}))], **fields,
         )  # fmt: skip
-        self.call(methods.CATALOG_REGISTER, register)
+        self.handle(methods.CATALOG_REGISTER, register)
 
 
 def nodes(response: q.PreparedQueryExecuteResponse) -> list[str]:
@@ -178,11 +177,11 @@ def test_failing_over(server: QueryServerInMemory) -> None:
 def test_execution_for_another_datacenter(server: QueryServerInMemory) -> None:
     query = q.PreparedQuery(service=q.ServiceQuery(service="ok-web"))
     request = q.PreparedQueryExecuteRemoteRequest(query=query, limit=2, require_consistent=True)
-    response = server.call(methods.PREPARED_QUERY_EXECUTE_REMOTE, request)
+    response = server.handle(methods.PREPARED_QUERY_EXECUTE_REMOTE, request)
     assert len(response.nodes) == 2
-    assert server.consistent == 1
+    assert server.raft.verifications == 1
     server.instance("bad5")
-    response = server.call(
+    response = server.handle(
         methods.PREPARED_QUERY_EXECUTE_REMOTE, replace(request, limit=0), only_ok()
     )
     assert sorted(nodes(response)) == ["ok-1", "ok-2", "ok-3"]
@@ -202,23 +201,23 @@ def test_permissions_to_queries(server: QueryServerInMemory) -> None:
         server.create(only_ok(), name="bad")
     with pytest.raises(PermissionDeniedError):
         server.create(only_ok(), name="", template=TEMPLATE)
-    listed = server.call(methods.PREPARED_QUERY_LIST, o.DCSpecificRequest(), only_ok()).queries
+    listed = server.handle(methods.PREPARED_QUERY_LIST, o.DCSpecificRequest(), only_ok()).queries
     assert [(row.id, row.token) for row in listed] == [(mine, REDACTED)]
-    assert len(server.call(methods.PREPARED_QUERY_LIST, o.DCSpecificRequest()).queries) == 2
+    assert len(server.handle(methods.PREPARED_QUERY_LIST, o.DCSpecificRequest()).queries) == 2
     get = q.PreparedQuerySpecificRequest(query_id=other)
     for method, request in (
         (methods.PREPARED_QUERY_GET, get),
         (methods.PREPARED_QUERY_EXPLAIN, q.PreparedQueryExecuteRequest(query_id_or_name="other")),
     ):
         with pytest.raises(PermissionDeniedError):
-            server.call(method, request, only_ok())
-    assert server.call(methods.PREPARED_QUERY_GET, get).queries[0].name == "other"
+            server.handle(method, request, only_ok())
+    assert server.handle(methods.PREPARED_QUERY_GET, get).queries[0].name == "other"
     for op, query in (
         (q.DELETE, q.PreparedQuery(id=other)),
         (q.UPDATE, q.PreparedQuery(id=other, name="ok-now")),
     ):
         with pytest.raises(PermissionDeniedError):
-            server.call(
+            server.handle(
                 methods.PREPARED_QUERY_APPLY, q.PreparedQueryRequest(op=op, query=query), only_ok()
             )
 
@@ -232,7 +231,7 @@ def test_invalid_requests_are_refused(server: QueryServerInMemory) -> None:
         server.create(name="x", template=TEMPLATE, service=q.ServiceQuery(service="${1 + 1}"))
     query = q.PreparedQuery(id=server.create(name="there"))
     with pytest.raises(RequestError, match="Unknown prepared query operation: "):
-        server.call(methods.PREPARED_QUERY_APPLY, q.PreparedQueryRequest(op="what", query=query))
+        server.handle(methods.PREPARED_QUERY_APPLY, q.PreparedQueryRequest(op="what", query=query))
 
 
 def test_a_query_that_changes_hands_while_a_template_is_checked_is_not_overwritten(
@@ -249,7 +248,7 @@ def test_a_query_that_changes_hands_while_a_template_is_checked_is_not_overwritt
 
     monkeypatch.setattr(PreparedQueryEndpoints, "_check_template", slowly)
     with pytest.raises(PermissionDeniedError):
-        server.call(
+        server.handle(
             methods.PREPARED_QUERY_APPLY,
             q.PreparedQueryRequest(op=q.UPDATE, query=stored),
             only_ok(),
@@ -270,7 +269,7 @@ LARGE = q.ServiceQuery(service="web", tags=["x" * 60_000])
 
 def new_session(server: QueryServerInMemory) -> str:
     session = Session(node="ok-1", node_checks=[])
-    return str(server.call(methods.SESSION_APPLY, SessionRequest(op="create", session=session)))
+    return str(server.handle(methods.SESSION_APPLY, SessionRequest(op="create", session=session)))
 
 
 def test_queries_that_need_no_permissions_are_limited_for_each_session_and_for_all(
@@ -289,7 +288,7 @@ def test_queries_that_need_no_permissions_are_limited_for_each_session_and_for_a
         server.create(nobody, session=second, service=LARGE)
     stored = q.PreparedQuery(id=ids[0], session=first, service=LARGE)
     for op in (q.UPDATE, q.DELETE):
-        server.call(
+        server.handle(
             methods.PREPARED_QUERY_APPLY, q.PreparedQueryRequest(op=op, query=stored), nobody
         )
     server.create(nobody, session=first, service=LARGE)

@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+from proconsul.compat.releases import CONSUL_1_8, THIS_BUILD
 from proconsul.domain.acl import types as t
 from proconsul.domain.diagnosis.causes.routes import TOKEN_RULES
 from proconsul.domain.diagnosis.replication_errors import diagnose_replication
@@ -228,7 +229,7 @@ async def test_a_token_is_copied_before_its_policy_and_without_its_auth_method()
 @pytest.mark.parametrize("has_consul_1_8", [False, True])
 async def test_a_copied_token_loses_only_what_a_server_cannot_store(has_consul_1_8: bool) -> None:
     pair = Pair(0, {})
-    pair.secondary.has_consul_servers = lambda: has_consul_1_8
+    pair.secondary.run_beside(CONSUL_1_8 if has_consul_1_8 else THIS_BUILD)
     templated = await _copy_token(pair, templated_policies=[t.ACLTemplatedPolicy("builtin/dns")])
     assert bool(templated.templated_policies) != has_consul_1_8
     assert (await _copy_token(pair, type="client", rules='operator = "read"')).rules
@@ -237,12 +238,12 @@ async def test_a_copied_token_loses_only_what_a_server_cannot_store(has_consul_1
 async def test_the_name_of_a_token_is_copied_once_all_servers_can_store_it() -> None:
     pair = Pair(0, {})
     tokens = ReplicatedTokens(pair.secondary)
-    pair.secondary.has_consul_servers = lambda: True
+    pair.secondary.run_beside(CONSUL_1_8)
     copy = await _copy_token(pair, name="ci")
     original = replace(copy, name="ci")
     assert not copy.name
     assert tokens.version(copy) == tokens.version(original)
-    pair.secondary.has_consul_servers = lambda: False
+    pair.secondary.run_beside(THIS_BUILD)
     assert tokens.version(copy) != tokens.version(original)
     assert (await _copy_token(pair, name="ci")).name == "ci"
 
@@ -251,7 +252,7 @@ async def test_a_kind_that_a_server_of_the_secondary_cannot_read_is_reported_and
     None
 ):
     async with federated() as pair:
-        pair.secondary.has_consul_servers = lambda: True
+        pair.secondary.run_beside(CONSUL_1_8)
         await pair.primary.write("mesh", "mesh")
         await asyncio.sleep(5)
         assert "mesh/mesh" in pair.secondary.problems()["config-entries"]

@@ -13,31 +13,25 @@ from proconsul.server.reads import RequestError
 from proconsul.server.sessions import timers as session_timers
 from proconsul.server.sessions.timers import SessionTimers
 from proconsul.state import sessions as sessions_state
-from proconsul.state.store import Store
 from proconsul.state.transaction import Transaction
 from proconsul.telemetry.metrics import Metrics
-from proconsul.util.errors import ProconsulError
+from tests.support.endpoint_support import ServerInMemory
 from tests.support.server_support import running, server_config
 from tests.support.waiting import until
 
 
-class _Log:
-    """Commits what timers apply, or fails."""
+class _Log(ServerInMemory):
+    """Records the sessions that timers have ended."""
 
     def __init__(self) -> None:
-        self.store = Store()
+        super().__init__()
         self.ended: list[str] = []
-        self.failures = 0
-        self.datacenter = "dc1"
-        self.metrics = Metrics()
 
     async def apply(self, type_: MessageType, request: s.SessionRequest) -> None:
         assert (type_, request.op, request.datacenter) == (
             MessageType.SESSION, s.SESSION_DESTROY, "dc1",
         )  # fmt: skip
-        if self.failures:
-            self.failures -= 1
-            raise ProconsulError("not now")
+        await super().apply(type_, request)
         self.ended.append(request.session.id)
 
     def add(self, session: s.Session) -> s.Session:
@@ -52,8 +46,8 @@ class _Log:
 async def test_sessions_expire_after_twice_their_time(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(session_timers, "RETRY_S", 0.01)
     log = _Log()
-    log.failures = 2
-    timers = SessionTimers(log)  # type: ignore[arg-type]
+    log.raft.refusals = 2
+    timers = SessionTimers(log)
     loop = asyncio.get_running_loop()
     found = log.add(s.Session(id="found", ttl="100ms"))
     for name, ttl in (("no", ""), ("zero", "0s"), ("odd", "x"), ("long", "1h")):

@@ -4,7 +4,6 @@ import asyncio
 from collections.abc import AsyncIterator
 from copy import replace
 from pathlib import Path
-from types import SimpleNamespace
 from typing import Any
 from uuid import uuid4
 
@@ -20,13 +19,12 @@ from proconsul.domain.mesh.intentions import types as ixn
 from proconsul.domain.operator.types import SnapshotRequest
 from proconsul.federation.primary.promotion import handover
 from proconsul.rpc import methods
-from proconsul.server.membership_record.local_copy import MembershipTracker
 from proconsul.settings.acl import AclSettings
-from proconsul.state.store import Store
 from proconsul.util.address import host_port
 from proconsul.util.errors import ProconsulError
+from tests.support.endpoint_support import ServerInMemory
 from tests.support.promotion_support import ACL, MASTER, federation
-from tests.support.server_support import client, identity, running
+from tests.support.server_support import client, running
 from tests.support.single_server import leading_server
 from tests.support.waiting import until
 
@@ -289,8 +287,7 @@ async def test_a_leader_stores_a_removal_that_it_learns_from_another_datacenter(
 
 
 def test_leader_routines_restart_at_each_promotion_but_not_at_a_removal() -> None:
-    context = SimpleNamespace(config=SimpleNamespace(identity=identity("s1")), store=Store())
-    tracker = MembershipTracker(context)
+    tracker = ServerInMemory().membership
     epochs = []
     tracker.on_promotion = lambda: epochs.append(tracker.roles.latest.epoch)
     tracker.learn(Membership(tracker.roles.with_removal("dc3", removed=True)))

@@ -38,13 +38,7 @@ class Servers:
         """The servers that only gossip reports."""
         self.confirmed_hints: list[Member] = []
         self.replicators: dict[str, Any] = {}
-        self.context = context = ServerInMemory()
-        context.datacenter = here
-        context.config = replace(
-            context.config,
-            identity=Identity("a", "i", here, primary),
-            connect=replace(context.config.connect, enabled=False),
-        )
+        self.context = context = ServerInMemory(here, identity=Identity("a", "i", here, primary))
         gossip = SimpleNamespace(servers=self.verified, unverified_servers=lambda: self.hints)
         self.planner = Planner(context, gossip, self, self, self.replicators)
 

@@ -2,12 +2,10 @@
 
 import asyncio
 import re
-from contextlib import nullcontext
 from copy import replace
 from functools import partial
 from pathlib import Path
 from types import SimpleNamespace
-from unittest import mock
 
 import pytest
 
@@ -242,8 +240,6 @@ async def test_only_the_gateways_and_logins_of_another_removed_datacenter_are_pu
     target: str, is_purged: bool
 ) -> None:
     leader = await leader_with(Roles(removals={"dc1": 1, "dc2": 1}))
-    leader.shared_writes = SimpleNamespace(admit=nullcontext)
-    leader.barrier = mock.AsyncMock()
     for number, name in enumerate(("dc1", "dc2", "dc3")):
         method = ACLAuthMethod(f"consul-k8s-component-auth-method-{name}", "jwt")
         login = ACLToken(

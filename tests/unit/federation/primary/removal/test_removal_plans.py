@@ -1,6 +1,5 @@
 """What `Federation.Remove` refuses and reports, on a leader in memory with given servers."""
 
-from contextlib import nullcontext
 from copy import replace
 from types import SimpleNamespace
 from typing import Any
@@ -46,8 +45,6 @@ class Remover:
         self.their_roles: Roles | None = None
         self.asked: set[str] = set()
         self.listed: dict[ServerMeta, MemberStatus] = {}
-        leader.shared_writes = SimpleNamespace(admit=nullcontext)
-        leader.barrier = leader.consistent_read
         gossip: Any = SimpleNamespace(
             listed=SimpleNamespace(statuses=lambda: self.listed),
             servers=lambda: {row.name: SimpleNamespace(meta=row) for row in servers},
@@ -188,9 +185,8 @@ async def test_a_purge_writes_nothing_else_and_stops_if_the_primary_moves(is_dep
     request = FederationStateRequest(op="upsert", state=FederationState("dc3"))
     await leader.apply(MessageType.FEDERATION_STATE, request)
     primary = "dc2" if is_deposed else "dc1"
-    leader.shared_writes = SimpleNamespace(admit=nullcontext)
-    leader.barrier = mock.AsyncMock(
-        side_effect=lambda: setattr(leader.config.identity, "primary_datacenter", primary)
+    leader.raft.barrier = mock.AsyncMock(
+        side_effect=lambda _: setattr(leader.config.identity, "primary_datacenter", primary)
     )
     before = leader.index
     await purge(leader, "dc3")
