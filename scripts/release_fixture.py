@@ -3,8 +3,8 @@
     python -m scripts.release_fixture COMMIT           a release, which is named by its version
     python -m scripts.release_fixture COMMIT NAME      a format from between two releases
 
-For a release, it also lists the documented names. It needs git's history, but no root. The old code runs in
-this environment, so put dependencies that we no longer have into PYTHONPATH. The archive has:
+It needs git's history, but no root. The old code runs in this environment, so put dependencies that we no
+longer have into PYTHONPATH. The archive has:
 
     data/, config/      one server that was killed, so that its last writes are only in the log
     backup.snap         a snapshot from before those writes
@@ -12,7 +12,13 @@ this environment, so put dependencies that we no longer have into PYTHONPATH. Th
     invitation          the line that `federation invite` has printed
     responses.json      what the old server itself responded, at the snapshot and at the end
 
-Early commits lack some of these. All keys and tokens in it are made for the fixture, and protect nothing.
+Early commits lack some of these. For a release, it needs Vault, and also writes:
+
+    sites/VERSION.tar.xz    the disks of the scenario `tests/support/release_sites`
+    stored.txt              the release's records, message types and capabilities
+    names.txt               its documented names
+
+All keys and tokens are made for the fixture, and protect nothing.
 """
 
 import json
@@ -60,6 +66,7 @@ _SETUP = "a19263f51"
 _ALL_FORMATS = "78fef59ed"
 _HISTORY_JOURNAL = "f837a0305"
 _DIRECT = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+_SCENARIO = "tests/support/release_sites"
 _SAMPLES_S = 3.0
 """The timeline samples every second or two, and no response tells when it has written its file."""
 
@@ -161,8 +168,8 @@ class OldServer:
 
 
 def extract(commit: str, directory: Path) -> Path:
-    """Writes the code and the references of a commit into a directory, and returns that."""
-    parts = "pyproject.toml", "src", "docs"
+    """Writes the code, the references and the tests of a commit into a directory, and returns that."""
+    parts = "pyproject.toml", "src", "docs", "tests", "scripts"
     archive = subprocess.check_output(["git", "archive", commit, *parts], cwd=ROOT)
     directory.mkdir()
     subprocess.run(["tar", "x"], input=archive, cwd=directory, check=True)
@@ -242,6 +249,21 @@ def _write_history(server: OldServer) -> None:
         time.sleep(4 * _SAMPLES_S)
 
 
+def write_sites(checkout: Path, version: str) -> None:
+    """Runs today's scenario with the code and the simulation of a release."""
+    shutil.rmtree(checkout / _SCENARIO, ignore_errors=True)
+    shutil.copytree(ROOT / _SCENARIO, checkout / _SCENARIO)
+    (checkout / ".peers").symlink_to(ROOT / ".peers")
+    paths = filter(None, (str(checkout / "src"), os.environ.get("PYTHONPATH")))
+    environment = os.environ | {"PYTHONPATH": os.pathsep.join(paths)}
+    disks = WORKPLACE / "sites"
+    command = [sys.executable, "-m", _SCENARIO.replace("/", "."), str(disks)]
+    names = subprocess.check_output(command, cwd=checkout, env=environment, text=True)
+    _pack(disks, FIXTURES / "sites" / f"{version}.tar.xz")
+    (FIXTURES / "stored.txt").write_text(f"{version}\n{names}")
+    shutil.rmtree(disks)
+
+
 def _pack(directory: Path, archive: Path) -> None:
     """Leaves out the owners. Raises `ValueError` for a file that tells where the checkout is."""
 
@@ -264,9 +286,10 @@ def main(commit: str, name: str = "") -> None:
         checkout = extract(commit, WORKPLACE / "code")
         package = (checkout / "src/proconsul/__init__.py").read_text()
         version = re.findall(r'^VERSION = "(.*)"', package, re.MULTILINE)[0]
-        write_files(OldServer.set_up(commit, checkout, WORKPLACE))
         if not name:
+            write_sites(checkout, version)
             documented_names.record(checkout, version)
+        write_files(OldServer.set_up(commit, checkout, WORKPLACE))
         shutil.rmtree(checkout)
         _pack(WORKPLACE, FIXTURES / f"{name or version}.tar.xz")
     finally:

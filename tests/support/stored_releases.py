@@ -9,6 +9,8 @@ from typing import Any
 FIXTURES = Path(__file__).parents[1] / "golden/releases"
 NAMES = sorted(path.name.removesuffix(".tar.xz") for path in FIXTURES.glob("*.tar.xz"))
 RELEASES = [name for name in NAMES if name[0].isdigit()]
+SITES = sorted(f"sites/{path.name.removesuffix('.tar.xz')}" for path in FIXTURES.glob("sites/*.xz"))
+"""These have one folder for each disk that `tests/support/release_sites` saves."""
 NEEDS_STEP = "before-membership"
 """It has the managed CA but no membership record, and only 0.2.0 can make one."""
 

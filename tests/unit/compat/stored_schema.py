@@ -4,16 +4,13 @@
 existing file, because released servers announce that capability already.
 """
 
-import re
 from collections.abc import Iterator
-from importlib import import_module
 from pathlib import Path
 from types import NoneType, UnionType
 from typing import Annotated, Any, Union, get_args, get_origin
 
 from msgspec import Struct, UnsetType
 
-import proconsul
 from proconsul.compat.capabilities import Capability
 from proconsul.compat.releases import UNGUARDED
 from proconsul.domain.catalog.definitions import ServiceBody
@@ -21,19 +18,11 @@ from proconsul.domain.fields import Field, declared_fields
 from proconsul.domain.log.commands import COMMAND_NEEDS, COMMAND_TYPES
 from proconsul.domain.log.messages import MessageType
 from proconsul.domain.mesh.config_entries.kinds import ENTRY_TYPES
-from proconsul.domain.system_metadata import Record
 from proconsul.state import restore
+from tests.support.release_sites.names import records
 
 DIRECTORY = Path(__file__).with_name("schema")
 _ANNOUNCED = ~UNGUARDED
-
-
-def _records() -> Iterator[Record[Any]]:
-    root = Path(proconsul.__file__).parent
-    for path in root.rglob("*.py"):
-        for name in re.findall(r"^(\w+)(?::.*)? = Record\(", path.read_text(), re.MULTILINE):
-            module = ".".join(path.relative_to(root.parent).with_suffix("").parts)
-            yield getattr(import_module(module), name)
 
 
 def _roots() -> Iterator[tuple[str, Any, Capability]]:
@@ -44,7 +33,7 @@ def _roots() -> Iterator[tuple[str, Any, Capability]]:
             yield f"message {number.value}", restore._ROWS[number][0], needs
     for kind, struct in ENTRY_TYPES.items():
         yield f"kind {kind}", struct, struct.NEEDS
-    for record in _records():
+    for record in records():
         yield f"record {record.key()}", record.type, Capability.NONE
     yield "service definition", ServiceBody, Capability.NONE
 

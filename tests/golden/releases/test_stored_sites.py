@@ -1,0 +1,242 @@
+"""The disks of a release's whole federation open, and have the values that its servers had in memory.
+
+`tests/support/release_sites` is the scenario that has written them.
+"""
+
+import json
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Any
+
+import msgspec
+import pytest
+
+from proconsul.cluster import membership_file, tls_files
+from proconsul.cluster.copies import files as copies
+from proconsul.config.last_good import record as last_good
+from proconsul.diagnostics.sites.history.store import HistoryStore
+from proconsul.domain.diagnosis.changes import ChangePool
+from proconsul.domain.diagnosis.history import SiteHistory
+from proconsul.domain.federation.deletions import JOURNAL, PROMOTION_INDEXES
+from proconsul.domain.federation.history import NameList
+from proconsul.domain.federation.membership import KEY_PREFIXES, Membership
+from proconsul.domain.federation.promotion import CONFLICTS
+from proconsul.domain.mesh.config_entries.directories import DIRECTORIES
+from proconsul.enrolment.declarations import missing_file
+from proconsul.enrolment.token_recovery import token_file
+from proconsul.federation.status.history import recorder
+from proconsul.host.ssh_accounts import account as accounts
+from proconsul.host.ssh_accounts import lifecycle, sshd
+from proconsul.runtime.file_format import KEY, FileFormat
+from proconsul.server.standing import disk
+from proconsul.state.fsm import Fsm
+from proconsul.state.restore import split_records
+from tests.support.http_in_memory import HttpInMemory
+from tests.support.http_requests import send_request
+from tests.support.kept_records import assert_same_records
+from tests.support.release_sites import ssh_accounts
+from tests.support.release_sites.names import records
+from tests.support.stored_contents import Contents, RaftFiles, rows_of
+from tests.support.stored_releases import SITES, lost, unpack
+
+SERVERS = (
+    "primary", "member", "branch", "peer", "former-primary", "handed-over", "recovered",
+    "single", "from-consul", "vault",
+)  # fmt: skip
+AGENT_FILES: dict[str, Callable[[Path], object]] = {
+    "last-good-config.json": last_good.read,
+    "last-run.json": lambda data: FileFormat.of(copies.LastRun).read(data / copies.LAST_RUN_FILE),
+    "machine-tokens.json": token_file.read,
+    "missing-services.json": missing_file.read,
+    # `disk.read` would notice that the unpacked log is a copy, and replace the stored inode.
+    "raft/standing.json": lambda data: disk._FORMAT.read(data / "raft/standing.json"),
+    "tls/listing.json": tls_files.read_listing,
+}
+HISTORY_FILES: dict[str, Any] = {
+    "changes/*.json": ChangePool,
+    "changes/*.journal": ChangePool,
+    "events.json": recorder.Saved,
+    "mark.json": list[SiteHistory],
+    "services.json": dict[str, NameList],
+    "sites/*.json": SiteHistory,
+}
+
+
+@pytest.fixture(scope="module", params=SITES)
+def disks(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Path:
+    return unpack(request.param, tmp_path_factory.mktemp("sites"))
+
+
+def observed(server: Path) -> Any:
+    return json.loads((server / "responses.json").read_text())
+
+
+def replay(server: Path, fsm: Fsm | None = None, *, has_snapshot: bool = True) -> Fsm:
+    """Applies the snapshot and the log, up to the index at which the old server has saved `state.bin`."""
+    fsm = fsm or Fsm()
+    raft = RaftFiles.read(server / "data")
+    first = 0
+    if raft.state and (has_snapshot or not raft.is_whole):
+        fsm.restore([raft.state])
+        first = raft.state_index
+    last = observed(server)["index"]
+    for entry in raft.commands:
+        if first < entry.index <= last:
+            fsm.apply(entry.index, entry.data, entry.extensions, entry.term)
+    return fsm
+
+
+def unwrapped(state: bytes) -> bytes:
+    return b"".join((next(split_records([state]))[0], *rows_of(state)))
+
+
+def losses(stored: str | bytes, value: object, place: str) -> Iterator[str]:
+    """Describes what the decoded value lacks of the stored JSON."""
+    old = json.loads(stored)
+    if isinstance(old, dict):
+        old.pop(KEY, None)
+    return lost(old, json.loads(msgspec.json.encode(value)), place)
+
+
+@pytest.mark.parametrize("name", SERVERS)
+def test_log_and_snapshot_give_all_rows_that_the_old_server_had(disks: Path, name: str) -> None:
+    state = (disks / name / "state.bin").read_bytes()
+    restored = Fsm()
+    restored.restore([state])
+    for fsm in restored, replay(disks / name), replay(disks / name, has_snapshot=False):
+        assert_same_records(unwrapped(b"".join(fsm.snapshot())), unwrapped(state))
+
+
+@pytest.mark.parametrize("name", ["primary", "single", "from-consul", "vault"])
+async def test_the_state_gives_the_responses_that_the_old_server_gave(
+    disks: Path, name: str
+) -> None:
+    old = observed(disks / name)
+    server = HttpInMemory(acls=bool(old["token"]), has_all_reads=True)
+    replay(disks / name, server.context.fsm)
+    assert old["reads"]
+    for target, expected in old["reads"].items():
+        response = await send_request(server.api, "GET", target, x_consul_token=old["token"])
+        assert response.status == 200, (target, response.body)
+        assert not list(lost(expected, json.loads(response.body), target))
+
+
+def test_each_version_of_each_record_keeps_all_its_values(disks: Path) -> None:
+    contents = Contents()
+    for name in SERVERS:
+        contents.add_server(disks / name)
+    values = [(record, value) for record in records() for value in contents.values_of(record)]
+    assert values
+    for record, value in values:
+        assert not list(losses(value, record.decode(value), record.name))
+
+
+def test_the_rules_and_disconnections_for_called_sites_arrive(disks: Path) -> None:
+    tables = replay(disks / "member").store.tables
+    (ssh,) = (entry for entry in tables.intention_entries() if entry.name == "ssh")
+    assert {
+        (row.name, row.action, row.destination_datacenter or "", row.destination_group or "")
+        for row in ssh.sources
+    } == {("tech", "allow", "dc2", ""), ("guest", "deny", "", "eu")}
+    assert {
+        (row.source, row.destination, row.destination_datacenter, row.destination_group)
+        for row in tables.config_entries["mesh", "mesh"].site_disconnects
+    } == {("former", "ssh", "dc2", ""), ("guest", "ssh", "", "eu")}
+
+
+@pytest.mark.parametrize("name", ["primary", "member"])
+def test_the_checkout_of_a_directory_arrives(disks: Path, name: str) -> None:
+    rows = replay(disks / name).store.tables.portable_records.values()
+    (stored,) = (row.value for row in rows if row.key.startswith(DIRECTORIES.key()))
+    (checkout,) = DIRECTORIES.decode(stored).checkouts
+    assert checkout.commit == "95e007c829f437e354a53de625ddfe8b28a94eb7"
+    assert checkout.time == 1_700_000_000
+    assert [(row.kind, row.name) for row in checkout.entries] == [("service-defaults", "billing")]
+
+
+def test_the_access_journal_and_the_traces_of_a_forced_promotion_arrive(disks: Path) -> None:
+    metadata = replay(disks / "former-primary").store.metadata
+    deleted = [row.key for row in metadata.get(JOURNAL, "0").value.changes if row.is_deletion]
+    assert ("former", "ssh", "dc2") in [
+        (key.source, key.destination, key.destination_datacenter) for key in deleted
+    ]
+    (promotion,) = metadata.get(PROMOTION_INDEXES).value
+    stranded = metadata.all(CONFLICTS).value
+    assert "service-defaults/stranded" in [row.name for batch in stranded for row in batch]
+    assert promotion.epoch == 1
+    assert observed(disks / "primary")["index"] < promotion.index
+    assert promotion.index < observed(disks / "former-primary")["index"]
+
+
+@pytest.mark.parametrize("name", ["primary", "branch", "former-primary", "recovered"])
+def test_the_file_of_the_membership_record_has_the_rows_of_the_state(
+    disks: Path, name: str
+) -> None:
+    stored = replay(disks / name).store.metadata.with_prefix(KEY_PREFIXES)
+    record = membership_file.read(disks / name / "data")
+    assert record == Membership.decode(stored)
+    assert record.encode() == stored, "digests cover these bytes"
+
+
+@pytest.mark.parametrize("name", AGENT_FILES)
+def test_a_file_of_the_agent_keeps_all_its_values(disks: Path, name: str) -> None:
+    directories = [data for data in disks.glob("*/data") if (data / name).exists()]
+    assert directories
+    for data in directories:
+        assert not list(losses((data / name).read_bytes(), AGENT_FILES[name](data), name))
+
+
+@pytest.mark.parametrize("pattern", HISTORY_FILES)
+def test_a_file_of_the_history_keeps_all_its_values(disks: Path, pattern: str) -> None:
+    file_format = FileFormat.of(HISTORY_FILES[pattern])
+    paths = disks.glob(f"*/data/history/{pattern}")
+    lines = [line for path in paths for line in path.read_bytes().splitlines()]
+    assert lines
+    for line in lines:
+        assert not list(losses(line, file_format.parse(line), pattern))
+
+
+def test_each_file_with_a_version_has_one_of_these_tests(disks: Path) -> None:
+    patterns = [*AGENT_FILES, *HISTORY_FILES, membership_file.NAME, membership_file.JOURNAL]
+    for path in (*disks.glob("*/data/**/*.json"), *disks.glob("*/data/**/*.journal")):
+        assert KEY not in path.read_text() or any(map(path.match, patterns)), path
+
+
+async def test_the_history_has_the_changes_of_its_journals(disks: Path) -> None:
+    store = HistoryStore(disks / "primary/data")
+    await store.load()
+    changes = [row for pool in store.changes.pools.values() for row in pool.changes]
+    journals = list(disks.glob("primary/data/history/changes/*.journal"))
+    assert journals
+    for line in (line for path in journals for line in path.read_bytes().splitlines()):
+        for row in FileFormat.of(ChangePool).parse(line).changes:
+            assert row in changes
+    assert not list(disks.rglob("*unreadable*"))
+
+
+def test_a_successor_still_misses_its_service_and_a_copy_stays_fenced(disks: Path) -> None:
+    assert [row.name for row in missing_file.read(disks / "successor/data")] == ["web"]
+    assert copies.read_fence(disks / "fenced/data") is not None
+
+
+def test_the_ssh_accounts_keep_their_ports_keys_and_tokens(
+    disks: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    homes = disks / "people/homes"
+    monkeypatch.setattr(accounts, "HOMES", homes)
+    carl, dora, emil = accounts.all_accounts()
+    agent = "127.0.0.1:8500"
+    assert carl == accounts.SshAccount(
+        "carl", "carl@example.com", "contractor", 61002, agent, former_ports=(61001,)
+    )
+    assert dora == accounts.SshAccount("dora", "dora", "contractor", 61003, agent, "staff")
+    assert carl.token_file.read_text() == "carls-secret"
+    assert not emil.keys_file.exists()
+    for account, keys in (carl, ssh_accounts.KEYS[1:]), (dora, ssh_accounts.KEYS):
+        assert lifecycle._keeps_all_keys(account, keys)
+        assert not lifecycle._keeps_all_keys(account, keys[1:])
+        # sshd runs the stored line, so today's command must still take these arguments.
+        command = sshd.forced_command(account, ssh_accounts.PROGRAM)
+        assert command.replace('"', '\\"') in account.keys_file.read_text()
+        block = disks / f"people/sshd_config.d/0-proconsul-{account.user}.conf"
+        assert f"ForceCommand {command}\n" in block.read_text()
