@@ -16,8 +16,9 @@ from proconsul.domain.log.batch import BatchPart
 from proconsul.domain.log.commands import COMMAND_NEEDS, COMMAND_TYPES, decode_command
 from proconsul.domain.log.guard import Guard
 from proconsul.domain.log.messages import IGNORE_UNKNOWN_TYPE_FLAG, MessageType
-from proconsul.domain.mesh.ca.types import CAConsulProviderState
-from proconsul.domain.mesh.config_entries.kinds import ENTRY_TYPES
+from proconsul.domain.mesh.ca.types import CAConfiguration, CAConsulProviderState
+from proconsul.domain.mesh.ca.vault_config import VAULT, auth_params
+from proconsul.domain.mesh.config_entries.kinds import ENTRY_TYPES, SERVICE_INTENTIONS
 from proconsul.domain.mesh.config_entries.messages import ConfigEntryRequest, open_request
 from proconsul.domain.system_metadata import Record, SystemMetadataEntry
 from proconsul.raft import loading
@@ -68,7 +69,7 @@ class Contents:
 
     types: set[MessageType] = field(default_factory=set)
     capabilities: Capability = Capability.NONE
-    """Those that a command, a kind or a field in use needs."""
+    """Those that a command, a kind, a field in use or a combination of rows needs."""
     rows: dict[tuple[str, str], None] = field(default_factory=dict)
     """Each key and value that a row of a record has had, in order."""
     messages: set[bytes] = field(default_factory=set)
@@ -78,8 +79,10 @@ class Contents:
         for entry in raft.commands:
             self._add(entry.data, is_command=True)
         saved = [path.read_bytes() for path in directory.glob("state.bin")]
-        for row in chain.from_iterable(map(rows_of, (raft.state, *saved))):
-            self._add(row, is_command=False)
+        for rows in map(rows_of, (raft.state, *saved)):
+            self.capabilities |= _needs_of_intentions(rows)
+            for row in rows:
+                self._add(row, is_command=False)
 
     def values_of(self, record: Record[Any]) -> list[str]:
         own = record.key()
@@ -111,6 +114,8 @@ class Contents:
             _, kind, entry = open_request(body)
             if kind in ENTRY_TYPES:
                 self._visit(decode(entry, ENTRY_TYPES[kind]))
+            else:
+                self.capabilities |= Capability.OPAQUE_ENTRIES
         elif is_command and type_ in COMMAND_TYPES:
             self._visit(decode_command(type_, body))
         elif not is_command and type_ is MessageType.SYSTEM_METADATA:
@@ -128,11 +133,26 @@ class Contents:
             match struct:
                 case SystemMetadataEntry(key=key, value=text) if text:
                     self.rows[key, text] = None
+                case CAConsulProviderState(in_vault=True):
+                    self.capabilities |= Capability.VAULT_KEY_REFERENCES
+                case CAConfiguration(provider=provider, config=config) if provider == VAULT:
+                    if "username" in auth_params(config or {}):
+                        self.capabilities |= Capability.VAULT_AUTH_METHODS
                 case CAConsulProviderState(id=key, root_cert=text) if text:
                     self.rows[key, text] = None
                 case BatchPart(commands=commands):
                     for command in commands or ():
                         self._add(bytes_of(command), is_command=True)
+
+
+def _needs_of_intentions(rows: list[bytes]) -> Capability:
+    """Returns what one snapshot needs for its unmigrated intentions, alone or beside entries."""
+    if not any(row[0] == MessageType.INTENTION for row in rows):
+        return Capability.NONE
+    kinds = {open_request(row[1:])[1] for row in rows if row[0] == MessageType.CONFIG_ENTRY}
+    if SERVICE_INTENTIONS in kinds:
+        return Capability.LEGACY_INTENTIONS | Capability.MIXED_INTENTIONS
+    return Capability.LEGACY_INTENTIONS
 
 
 def _structs_in(value: Any) -> Iterator[Struct]:

@@ -1,9 +1,12 @@
 """The disks of a release's whole federation open, and have the values that its servers had in memory.
 
-`tests/support/release_sites` is the scenario that has written them.
+`tests/support/release_sites` is the scenario that has written them. A nightly variant runs it on
+today's code, so that it still works at the next release.
 """
 
 import json
+import subprocess
+import sys
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
@@ -28,20 +31,22 @@ from proconsul.federation.status.history import recorder
 from proconsul.host.ssh_accounts import account as accounts
 from proconsul.host.ssh_accounts import lifecycle, sshd
 from proconsul.runtime.file_format import KEY, FileFormat
+from proconsul.server.capabilities import remembered
 from proconsul.server.standing import disk
 from proconsul.state.fsm import Fsm
 from proconsul.state.restore import split_records
+from tests.support import peers
 from tests.support.http_in_memory import HttpInMemory
 from tests.support.http_requests import send_request
 from tests.support.kept_records import assert_same_records
 from tests.support.release_sites import ssh_accounts
 from tests.support.release_sites.names import records
 from tests.support.stored_contents import Contents, RaftFiles, rows_of
-from tests.support.stored_releases import SITES, lost, unpack
+from tests.support.stored_releases import FIXTURES, SITES, lost, unpack
 
 SERVERS = (
     "primary", "member", "branch", "peer", "former-primary", "handed-over", "recovered",
-    "single", "from-consul", "vault",
+    "single", "second-server", "from-consul", "vault",
 )  # fmt: skip
 AGENT_FILES: dict[str, Callable[[Path], object]] = {
     "last-good-config.json": last_good.read,
@@ -50,6 +55,7 @@ AGENT_FILES: dict[str, Callable[[Path], object]] = {
     "missing-services.json": missing_file.read,
     # `disk.read` would notice that the unpacked log is a copy, and replace the stored inode.
     "raft/standing.json": lambda data: disk._FORMAT.read(data / "raft/standing.json"),
+    "tls/first-ca.json": tls_files.read_first_ca,
     "tls/listing.json": tls_files.read_listing,
 }
 HISTORY_FILES: dict[str, Any] = {
@@ -60,11 +66,20 @@ HISTORY_FILES: dict[str, Any] = {
     "services.json": dict[str, NameList],
     "sites/*.json": SiteHistory,
 }
+TODAY = pytest.param(
+    "today", marks=[pytest.mark.nightly, pytest.mark.peer, pytest.mark.timeout(600)]
+)
 
 
-@pytest.fixture(scope="module", params=SITES)
+@pytest.fixture(scope="module", params=[*SITES, TODAY])
 def disks(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Path:
-    return unpack(request.param, tmp_path_factory.mktemp("sites"))
+    directory = tmp_path_factory.mktemp("sites")
+    if request.param in SITES:
+        return unpack(request.param, directory)
+    peers.vault()
+    command = [sys.executable, "-m", "tests.support.release_sites", str(directory)]
+    subprocess.run(command, cwd=FIXTURES.parents[2], stdout=subprocess.DEVNULL, check=True)
+    return directory
 
 
 def observed(server: Path) -> Any:
@@ -212,6 +227,16 @@ async def test_the_history_has_the_changes_of_its_journals(disks: Path) -> None:
         for row in FileFormat.of(ChangePool).parse(line).changes:
             assert row in changes
     assert not list(disks.rglob("*unreadable*"))
+
+
+async def test_a_server_remembers_the_capabilities_of_the_other_one(disks: Path) -> None:
+    raft = disks / "second-server/data/raft"
+    other_id = (disks / "single/data/node-id").read_text().strip()
+    known = remembered.PeerCapabilities("own")
+    await known.load(raft)
+    capabilities = known.get(other_id)
+    assert capabilities
+    assert json.loads((raft / remembered.FILE).read_text()) == {other_id: capabilities.to_tag()}
 
 
 def test_a_successor_still_misses_its_service_and_a_copy_stays_fenced(disks: Path) -> None:

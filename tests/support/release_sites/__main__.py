@@ -16,13 +16,12 @@ from tests.support.simulation.seams import simulated_system
 
 def main(directory: Path) -> None:
     journal_bytes = journal.FILE_BYTES
-    for scenario in (federated.play, single.play, single.take_over_from_consul):
+    for scenario in (federated.play, single.play, single.set_up_only, single.take_over_from_consul):
         machines = directory / "machines"
         machines.mkdir(parents=True)
         with simulated_system(random.Random(0)):
-            journal.FILE_BYTES = (
-                journal_bytes  # No real server would open the simulation's small one.
-            )
+            # No real server would open the simulation's small journal.
+            journal.FILE_BYTES = journal_bytes
             federation = Federation(machines)
             with federation.journal.recording():
                 try:

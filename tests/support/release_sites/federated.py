@@ -46,8 +46,9 @@ def play(federation: Federation, disks: Path) -> None:
 
 
 def _add_services(federation: Federation) -> None:
-    """The two `db` are namesakes without a choice, and `cache` loses its grant."""
+    """The two `db` are namesakes without a choice, and `cache` loses its grant. c1 holds a leaf."""
     s1 = federation["s1"]
+    federation["c1"].get("/v1/agent/connect/ca/leaf/admin")
     AddedService(federation["c1"], "web", ["db.dc1"], "-shared")
     AddedService(s1, "db", options="-shared")
     AddedService(s1, "cache", options="-separate")
@@ -90,10 +91,10 @@ def _apply_checkout(s1: Machine, folder: Path) -> None:
 
 
 def _share_keys(s1: Machine) -> None:
-    """The copy of `menu/` ends."""
-    for name in ("prices", "menu"):
+    """The copy of `menu/` ends. The entry of `staff/` omits dc1, which matters after a promotion."""
+    for name, sites in {"prices": ["*"], "menu": ["*"], "staff": ["dc2"]}.items():
         s1.put(f"/v1/kv/{name}/milk", b"119")
-        entry = {"Kind": "shared-keys", "Name": name, "Prefix": f"{name}/", "Datacenters": ["*"]}
+        entry = {"Kind": "shared-keys", "Name": name, "Prefix": f"{name}/", "Datacenters": sites}
         s1.put("/v1/config", entry)
     s1.federation.until(lambda: s1.get("/v1/kv/menu/milk?dc=dc2"))
     s1.run("config delete -kind shared-keys -name menu")

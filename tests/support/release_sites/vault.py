@@ -16,7 +16,7 @@ _DIRECT = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 
 
 def write(directory: Path) -> None:
-    """Writes the same files as `disks.save`."""
+    """Writes the same files as `disks.save`. The server logs in by AppRole, and later by a password."""
     directory.mkdir()
     ports = {name: free_port() for name in ("http", "server", "serf_lan", "serf_wan")}
     settings = {"connect": {"enabled": True}, "ports": ports | {"dns": -1, "grpc_tls": -1}}
@@ -39,6 +39,8 @@ def write(directory: Path) -> None:
             until(lambda: json.loads(send("GET", "connect/ca/roots"))["Roots"], accept=bool)
             config = vault.ca_config("root", "dc1", approle=True)
             send("PUT", "connect/ca/configuration", {"Provider": "vault", "Config": config})
+            config["auth_method"] = _password_login(vault, policy="root-dc1")
+            send("PUT", "connect/ca/configuration", {"Provider": "vault", "Config": config})
             reads = {"/v1/connect/ca/roots": json.loads(send("GET", "connect/ca/roots"))}
             index, state = state_in(send("GET", "snapshot"))
         finally:
@@ -47,3 +49,9 @@ def write(directory: Path) -> None:
     (directory / "state.bin").write_bytes(state)
     responses = {"index": index, "token": "", "reads": reads}
     (directory / "responses.json").write_text(json.dumps(responses, indent=1))
+
+
+def _password_login(vault: Vault, policy: str) -> dict[str, object]:
+    vault.call("sys/auth/userpass", type="userpass")
+    vault.call("auth/userpass/users/mesh", password="fixture", token_policies=policy)
+    return {"type": "userpass", "params": {"username": "mesh", "password": "fixture"}}
