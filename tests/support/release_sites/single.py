@@ -69,7 +69,7 @@ _COMMANDS_OF_CONSUL = {
     MessageType.VERIFIER_CHECKPOINT | IGNORE_UNKNOWN_TYPE_FLAG: pack(None),
     MessageType.RESOURCE_OPERATION: field(1, 1) + field(2, field(1, field(1, _RESOURCE_ID))),
 }
-"""Only Consul's leader proposes these, but they are in the log of our server that follows it."""
+"""Our leader does not propose these, but a server of ours logs them if it follows Consul's leader."""
 
 
 def play(federation: Federation, disks: Path) -> None:
@@ -152,7 +152,7 @@ def set_up_only(federation: Federation, disks: Path) -> None:
 
 
 def take_over_from_consul(federation: Federation, disks: Path) -> None:
-    """Restores a snapshot of Consul 1.16, and logs the commands that only its leader proposes."""
+    """Restores a snapshot of Consul 1.16, and logs commands as Consul's leader would send them."""
     s1 = federation.machine("dc1", "s1", "server")
     s1.units["agent"] = [
         "agent", "-server", "-bootstrap", "-node=s1", f"-bind={s1.address}", f"-data-dir={s1.data}"
