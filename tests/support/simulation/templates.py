@@ -5,6 +5,7 @@ child restores them from a backup. The children of one template therefore run on
 """
 
 import fcntl
+import importlib
 import os
 import random
 import signal
@@ -97,8 +98,12 @@ def _open_files(directory: Path) -> dict[int, Path]:
 
 
 def _call_in_child(call: Callable[[], object]) -> None:
-    """Fails the running test with the child's traceback, unless `call` returns."""
-    with tempfile.TemporaryFile("w+") as report:
+    """Fails the running test with the child's traceback, unless `call` returns.
+
+    This process then imports the modules that the child has loaded. Otherwise each child would load the
+    same dozens of commands again.
+    """
+    with tempfile.TemporaryFile("w+") as report, tempfile.TemporaryFile("w+") as modules:
         # Python warns of the threads of xdist, whose locks the child never takes.
         with warnings.catch_warnings(action="ignore", category=DeprecationWarning):
             child = os.fork()
@@ -106,6 +111,7 @@ def _call_in_child(call: Callable[[], object]) -> None:
             status = 1
             try:
                 call()
+                print(*sys.modules, file=modules, flush=True)
                 status = 0
             except BaseException:  # noqa: BLE001 - reported by the parent
                 traceback = pytest.ExceptionInfo.from_current().getrepr(style="short")
@@ -121,6 +127,10 @@ def _call_in_child(call: Callable[[], object]) -> None:
         if status != 0:
             report.seek(0)
             pytest.fail(report.read() or f"the scenario exited with {status}", pytrace=False)
+        modules.seek(0)
+        for name in modules.read().split():
+            if name.startswith("proconsul.") and name not in sys.modules:
+                importlib.import_module(name)
 
 
 def _exit(status: int) -> None:
