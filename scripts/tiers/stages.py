@@ -30,8 +30,7 @@ SHARDS = {
     "protocols": ["raft", "rpc", "peering", "mesh", "gossip", "net", "interfaces"],
 }
 """Folders of tests/unit. Each shard is one process, since each worker of xdist would import all tests."""
-_BY_FILE = ("-n", "3", "--dist", "loadfile", "--no-loadscope-reorder", "--timeout=300")
-"""Tests with whole agents wait more than they compute, so three fit on two cores."""
+_BY_FILE = ("--dist", "loadfile", "--no-loadscope-reorder", "--timeout=300")
 _DOTS = re.compile(r"(?m)^[.sxXFE]+ *\[ *\d+%\]\n")
 _NO_TESTS_COLLECTED = 5
 
@@ -56,9 +55,10 @@ def of_ci(extra: Sequence[str]) -> list[Stage]:
     def with_peers(name: str, marks: str, *arguments: str) -> Command:
         return Command(name, [*PYTEST, "-p", "no:randomly", "-m", marks, *arguments, *extra])
 
+    # A test of tests/interop needs a fifth of a core on average, and a whole federation needs more.
     waiting = [
-        with_peers("interop", IN_CI, *_BY_FILE, "tests/interop"),
-        with_peers("e2e", f"{IN_CI} and not alone", *_BY_FILE, "tests/e2e"),
+        with_peers("interop", IN_CI, "-n5", *_BY_FILE, "tests/interop"),
+        with_peers("e2e", f"{IN_CI} and not alone", "-n3", *_BY_FILE, "tests/e2e"),
     ]
     units = _without_peers(IN_CI, "-n0", *_ignoring(SIMULATIONS), *extra)
     simulations = _without_peers(IN_CI, "-n2", "--timeout=900", *SIMULATIONS, *extra)
