@@ -19,6 +19,7 @@ COMPUTING_TIMEOUT_S = 3600
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--list-to", type=Path, help="write the selected tests to this file")
     parser.addoption("--only-listed", type=Path, help="run only the tests that this file lists")
+    parser.addoption("--repetitions", action="store_true", help="select the mark `explore`")
     parser.addoption("--journal", type=Path, help="append each result to this file")
     parser.addoption("--journal-revision", default="", help="the revision for these results")
     parser.addoption("--journal-log", default="", help="the path of the log for these results")
@@ -32,6 +33,8 @@ def pytest_configure(config: pytest.Config) -> None:
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     if not config.option.only_listed:
+        wanted = config.option.repetitions
+        items[:] = [item for item in items if (tier_of(item) == "explore") == wanted]
         return
     listed = set(json.loads(config.option.only_listed.read_text()))
     items[:] = [item for item in items if item.nodeid in listed]

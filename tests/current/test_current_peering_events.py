@@ -28,7 +28,7 @@ pytestmark = [
 ]
 
 
-@pytest.mark.parametrize("role", ["acceptor", "dialer"])
+@pytest.mark.parametrize("role", ["acceptor", pytest.param("dialer", marks=pytest.mark.explore)])
 def test_a_peering_survives_the_migration_there_and_back(worlds: Worlds, role: str) -> None:
     spec = cluster_spec(CURRENT, servers=3)
     with peered_clusters(worlds, spec, cluster_spec(CURRENT, servers=3)) as pair:

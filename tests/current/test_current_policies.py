@@ -73,7 +73,10 @@ def apply_in_consul(editor: PolicyEditor, step: Step) -> bool:
     return is_valid and editor.apply(step._replace(verb=_BY_NAME[step.verb]))
 
 
-@pytest.mark.parametrize(("seed", "is_migrated"), [(1, False), (2, False), (3, True)])
+@pytest.mark.parametrize(
+    ("seed", "is_migrated"),
+    [(1, False), pytest.param(2, False, marks=pytest.mark.explore), (3, True)],
+)
 def test_decisions_and_reads_equal_those_of_consul(
     tmp_path: Path, seed: int, is_migrated: bool
 ) -> None:

@@ -22,7 +22,7 @@ from tests.e2e.e2e_support import cluster_stat, command, measured
 from tests.e2e.nearest_deployment import PORTS, Deployment
 from tests.e2e.role_changes import hosts_of
 
-pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.ci, pytest.mark.timed]
+pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.ci]
 
 
 @pytest.fixture
@@ -34,6 +34,7 @@ def link(worlds: Worlds) -> Iterator[Link]:
         yield link
 
 
+@pytest.mark.timed
 def test_traffic_takes_a_detour_and_returns_without_closing_a_connection(link: Link) -> None:
     with ExitStack() as stack:
         with link.cut(ONE_WAY):
@@ -45,7 +46,9 @@ def test_traffic_takes_a_detour_and_returns_without_closing_a_connection(link: L
 
 @pytest.mark.nightly
 @pytest.mark.timeout(400)
-@pytest.mark.parametrize("direction", BOTH_WAYS, ids="-".join)
+@pytest.mark.parametrize(
+    "direction", [BOTH_WAYS[0], pytest.param(BOTH_WAYS[1], marks=pytest.mark.explore)], ids="-".join
+)
 def test_an_mtu_of_1400_carries_all_traffic_and_a_smaller_one_is_named(
     worlds: Worlds, direction: tuple[str, str]
 ) -> None:
@@ -69,6 +72,7 @@ def test_an_mtu_of_1400_carries_all_traffic_and_a_smaller_one_is_named(
 
 
 @pytest.mark.nightly
+@pytest.mark.timed
 def test_all_traffic_follows_a_link_that_fails_repeatedly(link: Link) -> None:
     for directions in (BOTH_WAYS[1:], ONE_WAY, BOTH_WAYS):
         with ExitStack() as stack:
@@ -80,6 +84,7 @@ def test_all_traffic_follows_a_link_that_fails_repeatedly(link: Link) -> None:
 
 
 @pytest.mark.nightly
+@pytest.mark.timed
 def test_envoy_switches_while_all_servers_and_agents_are_down(link: Link) -> None:
     for host in reversed(link.world.hosts):
         link.world.agent(host).kill()
@@ -89,6 +94,7 @@ def test_envoy_switches_while_all_servers_and_agents_are_down(link: Link) -> Non
 
 
 @pytest.mark.nightly
+@pytest.mark.timed
 def test_the_second_relay_takes_over_from_the_first(worlds: Worlds) -> None:
     with worlds(world_spec(4, acl=AclSpec())) as world:
         link = Link(world)
@@ -107,6 +113,7 @@ def test_the_second_relay_takes_over_from_the_first(worlds: Worlds) -> None:
 
 @pytest.mark.nightly
 @pytest.mark.timeout(900)
+@pytest.mark.timed
 def test_a_spoke_gets_around_each_fault_on_either_side_of_its_first_relay(worlds: Worlds) -> None:
     faults = {
         "all packets": [],
@@ -129,6 +136,7 @@ def test_a_spoke_gets_around_each_fault_on_either_side_of_its_first_relay(worlds
 
 @pytest.mark.nightly
 @pytest.mark.timeout(600)
+@pytest.mark.timed
 def test_a_spoke_leaves_a_relay_that_reaches_nobody_else_and_keeps_its_calls(
     worlds: Worlds,
 ) -> None:
@@ -148,6 +156,7 @@ def test_a_spoke_leaves_a_relay_that_reaches_nobody_else_and_keeps_its_calls(
 
 
 @pytest.mark.nightly
+@pytest.mark.timed
 def test_a_relay_can_be_named_after_the_link_has_failed(worlds: Worlds) -> None:
     with worlds(world_spec(3, acl=AclSpec())) as world:
         link = Link(world)
@@ -158,6 +167,7 @@ def test_a_relay_can_be_named_after_the_link_has_failed(worlds: Worlds) -> None:
 
 
 @pytest.mark.nightly
+@pytest.mark.timed
 def test_a_detour_between_continents_carries_calls_and_outlasts_lost_packets(
     worlds: Worlds,
 ) -> None:
@@ -207,6 +217,7 @@ def test_the_nearest_datacenter_is_that_with_the_shortest_route_in_use(worlds: W
 
 @pytest.mark.nightly
 @pytest.mark.timeout(400)
+@pytest.mark.timed
 def test_calls_work_when_a_link_slows_down_and_timeouts_follow(worlds: Worlds) -> None:
     with worlds(
         WorldSpec((DatacenterSpec("dc1"), DatacenterSpec("dc2")), acl=AclSpec(), wan=WanLink(0.01))
@@ -226,6 +237,7 @@ def test_calls_work_when_a_link_slows_down_and_timeouts_follow(worlds: Worlds) -
 
 
 @pytest.mark.nightly
+@pytest.mark.timed
 def test_a_gateway_leaves_a_frozen_remote_gateway_without_the_catalog(worlds: Worlds) -> None:
     datacenters = (DatacenterSpec("dc1", gateways=2), DatacenterSpec("dc2"))
     with worlds(WorldSpec(datacenters, acl=AclSpec())) as world:

@@ -31,10 +31,11 @@ def test_a_secondary_counts_its_one_gateway_once(site: Site) -> None:
 
 @pytest.mark.parametrize(
     "fault",
-    [COMMON[0], *(pytest.param(fault, marks=pytest.mark.nightly) for fault in COMMON[1:])],
+    [COMMON[0], *(pytest.param(fault, marks=pytest.mark.explore) for fault in COMMON[1:])],
     ids=Fault.name,
 )
 def test_the_cause_is_named_and_the_remedy_works(site: Site, fault: Fault) -> None:
+    """`test_diagnosis_in_full.py` has all these faults too."""
     prove(site, fault)
 
 

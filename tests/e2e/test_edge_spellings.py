@@ -186,7 +186,7 @@ def assert_no_bypass(sites: ProtectedServers, server: str, count: int) -> None:
         assert [line for line in accepted if handlers_of(partly_published, line, server)] == []
 
 
-@pytest.mark.parametrize("count", [30, pytest.param(1000, marks=pytest.mark.nightly)])
+@pytest.mark.parametrize("count", [30, pytest.param(1000, marks=pytest.mark.explore)])
 @pytest.mark.parametrize("server", SERVERS)
 def test_no_spelling_of_a_path_reaches_a_protected_handler(
     sites: ProtectedServers, server: str, count: int

@@ -7,19 +7,12 @@ import pytest
 
 from proconsul.testing.worlds import Software, Worlds
 from tests.e2e.calls.events import EVENTS
-from tests.e2e.calls.plan import LONG_LIVED, NEAR, PATHS, REQUESTS, Layout
+from tests.e2e.calls.plan import LONG_LIVED, NEAR, PATHS, REQUESTS, SAMPLE, Layout
 from tests.e2e.calls.trial import Event, Trial, Trials, explain
 
 pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.timeout(900), pytest.mark.ci]
 
 LAYOUT = Layout(NEAR, relay=True)
-SAMPLE = (
-    "widen_intention",
-    "name_another",
-    "add_failover",
-    "failing_url",
-    "only_agent",
-)
 LONGER = ("critical", "new_version", "gateway_machine_silenced")
 
 
@@ -31,7 +24,7 @@ def trials(worlds: Worlds) -> Iterator[Trials]:
 
 
 @pytest.mark.parametrize(
-    "event", [*SAMPLE, *(pytest.param(name, marks=pytest.mark.nightly) for name in LONGER)]
+    "event", [*SAMPLE, *(pytest.param(name, marks=pytest.mark.explore) for name in LONGER)]
 )
 def test_the_promises_hold(trials: Trials, event: str) -> None:
     result = trials.run(LAYOUT, EVENTS[event])

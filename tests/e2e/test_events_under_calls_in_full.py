@@ -12,16 +12,22 @@ import pytest
 
 from proconsul.testing.worlds import Software, Worlds
 from tests.e2e.calls.events import EVENTS
-from tests.e2e.calls.plan import LAYOUTS, Layout, layouts_of
+from tests.e2e.calls.plan import LAYOUTS, Layout, layouts_of, main_layouts_of
 from tests.e2e.calls.trial import RESULTS, Event, Trials, explain
 
 pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.timeout(900), pytest.mark.nightly]
 
 SOFTWARE = Software(os.environ.get("PROCONSUL_CALLS_ON", "proconsul"))
+
+
+def _marks_of(layout: Layout, event: Event) -> Iterator[pytest.MarkDecorator]:
+    yield pytest.mark.xdist_group(str(layout))
+    if layout not in main_layouts_of(event.name):
+        yield pytest.mark.explore
+
+
 CASES = [
-    pytest.param(
-        layout, event, id=f"{layout}-{event.name}", marks=pytest.mark.xdist_group(str(layout))
-    )
+    pytest.param(layout, event, id=f"{layout}-{event.name}", marks=[*_marks_of(layout, event)])
     for layout in LAYOUTS
     for event in EVENTS.values()
     if layout in layouts_of(event.name) or "PROCONSUL_CALLS_EVERYWHERE" in os.environ

@@ -92,7 +92,7 @@ class RealMachines:
         return until(condition, "", HEAL_S, 0.5, accept=bool, not_yet=(AssertionError,))
 
 
-@pytest.mark.parametrize("protocol", ["tcp", "http"])
+@pytest.mark.parametrize("protocol", [pytest.param("tcp", marks=pytest.mark.explore), "http"])
 def test_allowed_calls_work_and_each_revocation_holds(tmp_path: Path, protocol: str) -> None:
     peers.namespaces()
     lans: dict[str, list[int]] = {}

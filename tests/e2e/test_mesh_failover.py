@@ -54,12 +54,12 @@ def test_calls_go_on_and_fail_over_without_servers_and_agents(services: Services
 @pytest.mark.parametrize(
     "failure",
     [
-        # Calls go home only after an ejection of 20 s.
-        pytest.param(dead_applications, marks=pytest.mark.nightly),
+        # `test_mesh_failover_in_full.py` has all these failures too.
+        pytest.param(dead_applications, marks=pytest.mark.explore),
         dead_instances,
-        pytest.param(dead_gateway, marks=pytest.mark.nightly),
+        pytest.param(dead_gateway, marks=pytest.mark.explore),
         silent_gateway,
-        pytest.param(dead_datacenter, marks=pytest.mark.nightly),
+        pytest.param(dead_datacenter, marks=pytest.mark.explore),
     ],
 )
 def test_calls_fail_over_and_go_home(

@@ -195,7 +195,13 @@ def test_no_call_is_lost_while_agents_die_and_return(
 
 
 @pytest.mark.parametrize(
-    "order", list(itertools.permutations(("servers", "clients", "envoys"))), ids="-".join
+    "order",
+    [
+        # One order and its reverse start each program both before and after each other one.
+        pytest.param(order, marks=() if order[1] == "clients" else pytest.mark.explore)
+        for order in itertools.permutations(("servers", "clients", "envoys"))
+    ],
+    ids="-".join,
 )
 def test_programs_restart_in_every_order(services: Services, order: tuple[str, ...]) -> None:
     services.restart(order)

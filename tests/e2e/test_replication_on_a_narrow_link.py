@@ -108,7 +108,11 @@ def _clock(api: Api) -> bytes:
     return api.request("GET", "/v1/kv/prices/clock?raw")[2]
 
 
-@pytest.mark.parametrize("policy_bytes", [20, 20_000], ids=["small", "more-than-the-link-carries"])
+@pytest.mark.parametrize(
+    "policy_bytes",
+    [pytest.param(20, marks=pytest.mark.explore), 20_000],
+    ids=["small", "more-than-the-link-carries"],
+)
 def test_a_token_ends_within_10_s_during_a_large_transfer_and_constant_writes(
     tmp_path: Path, policy_bytes: int
 ) -> None:

@@ -174,7 +174,7 @@ def is_copied(copies: tuple[kinds.ConfigEntry, ...], primary: PrimaryInMemory) -
     [
         (0, 2),
         pytest.param(1, ROUNDS, marks=pytest.mark.ci),
-        *(pytest.param(seed, ROUNDS, marks=pytest.mark.nightly) for seed in range(2, 45 + FURTHER)),
+        *(pytest.param(seed, ROUNDS, marks=pytest.mark.explore) for seed in range(2, 45 + FURTHER)),
     ],
 )
 async def test_a_transaction_reaches_the_states_that_single_writes_do_and_no_others(

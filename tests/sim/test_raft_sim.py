@@ -17,7 +17,7 @@ RUNS = int(os.environ.get("PROCONSUL_SIM_RUNS", "200"))
 BASE_SEED = int(os.environ.get("PROCONSUL_SIM_SEED", "20260"))
 VIRTUAL_S = 30.0
 TESTS = min(10, RUNS)
-PARTS = [pytest.param(part, marks=pytest.mark.nightly if part else ()) for part in range(TESTS)]
+PARTS = [pytest.param(part, marks=pytest.mark.explore if part else ()) for part in range(TESTS)]
 
 
 @pytest.mark.timeout(300 + 10 * RUNS // TESTS)
@@ -38,7 +38,7 @@ def test_safety_under_faults(part: int) -> None:
 @pytest.mark.parametrize(
     "part",
     [
-        pytest.param(part, marks=pytest.mark.nightly if part else pytest.mark.ci)
+        pytest.param(part, marks=pytest.mark.explore if part else pytest.mark.ci)
         for part in range(TESTS)
     ],
 )
@@ -58,7 +58,7 @@ def test_safety_with_emptied_old_and_copied_disks(part: int) -> None:
 @pytest.mark.parametrize(
     "seed",
     [
-        pytest.param(BASE_SEED + n, marks=pytest.mark.ci if n < 5 else pytest.mark.nightly)
+        pytest.param(BASE_SEED + n, marks=pytest.mark.ci if n < 5 else pytest.mark.explore)
         for n in range(20)
     ],
 )

@@ -3,6 +3,9 @@
 All protocols and paths carry traffic at the same time, so one trial pairs its event with all of them. Naming
 a relay changes every gateway's configuration. Each event therefore runs with a relay on one link, and without
 on the other.
+
+`make test-all` plays each event on one link, and those of the WAN also on the tunnel.
+`make explore` plays the rest.
 """
 
 import math
@@ -88,12 +91,29 @@ class Layout:
 
 TUNNELLED = Layout(TUNNEL, relay=True)
 LAYOUTS = [*(Layout(link, relay) for link in (NEAR, FAR) for relay in (False, True)), TUNNELLED]
+SAMPLE = ("widen_intention", "name_another", "add_failover", "failing_url", "only_agent")
+"""The events that `make ci` plays, in a world of their own."""
+_OF_THE_WAN = ("called_gateway", "calling_gateway", "gateway_machine", "wan_outage", "small_mtu")
 
 
 def layouts_of(event: str) -> list[Layout]:
     """Returns one layout for each link. The choice does not change when other events are added."""
     near = zlib.crc32(event.encode()) % 2 == 0
     return [Layout(NEAR, near), Layout(FAR, not near), TUNNELLED]
+
+
+def main_layouts_of(event: str) -> list[Layout]:
+    """Returns those of the event's layouts that `make test-all` adds to `make ci`.
+
+    Tunnels have their own code to recover from an event of the WAN or its gateways, so that is no repetition.
+    """
+    if event in SAMPLE:
+        return []
+    layouts = layouts_of(event)
+    choice = zlib.crc32(event.encode()) // 2
+    if event.startswith(_OF_THE_WAN):
+        return [layouts[choice % 2], TUNNELLED]
+    return [layouts[choice % 3]]
 
 
 def service_of(path: str, protocol: str) -> str:

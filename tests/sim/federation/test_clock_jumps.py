@@ -6,15 +6,17 @@ from tests.sim.federation.layouts import client_in_secondary, starts_from
 from tests.support.simulation.federation import Federation
 from tests.support.simulation.services import Service
 
+MAIN_JUMPS = {0.02: "t1", -0.02: "c2", 400: "s1", -400: "t1 c2", 4000: "c2", -4000: "s1 t1"}
+"""By days: the machines whose clocks jump. `make explore` tries the other combinations."""
 CASES = [
     (200, "s1 t1 c2", ""),
-    pytest.param(200, "s1 t1 c2", "tls ca rotate", marks=pytest.mark.nightly),
+    (200, "s1 t1 c2", "tls ca rotate"),
     (200, "s1 t1 c2", "promote"),
     (-200, "s1 t1 c2", "tls ca rotate"),
-    pytest.param(4000, "s1 t1 c2", "", marks=pytest.mark.nightly),
+    (4000, "s1 t1 c2", ""),
     *(
-        pytest.param(days, machines, "", marks=pytest.mark.nightly)
-        for days in (0.02, -0.02, 400, -400, 4000, -4000)
+        pytest.param(days, machines, "", marks=() if machines == main else pytest.mark.explore)
+        for days, main in MAIN_JUMPS.items()
         for machines in ("s1", "t1", "c2", "t1 c2", "s1 t1")
     ),
 ]

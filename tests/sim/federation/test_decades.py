@@ -118,7 +118,9 @@ class Decades:
 
 @pytest.mark.timeout(1800)
 @pytest.mark.nightly
-@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize(
+    "seed", [0, *(pytest.param(n, marks=pytest.mark.explore) for n in (1, 2, 3))]
+)
 def test_21_years_need_no_operator(federation: Federation, seed: int) -> None:
     """Each site has one server. Several would elect a leader after each step of the clock."""
     decades = Decades(federation, seed)

@@ -217,7 +217,7 @@ def random_lie(
 
 @pytest.mark.nightly
 @pytest.mark.parametrize(
-    "seed", [0, *(pytest.param(n, marks=pytest.mark.nightly) for n in range(1, 12))]
+    "seed", [0, 1, *(pytest.param(n, marks=pytest.mark.explore) for n in range(2, 12))]
 )
 @starts_from(large_primary_and_secondary)
 def test_random_lies_change_nothing_that_servers_believe_about_each_other(

@@ -190,7 +190,7 @@ class GroupHistory:
 @starts_from(member_and_branch)
 @pytest.mark.parametrize(
     "seed",
-    [pytest.param(n, marks=pytest.mark.ci if n == 0 else pytest.mark.nightly) for n in range(12)],
+    [pytest.param(n, marks=pytest.mark.explore if n else pytest.mark.ci) for n in range(12)],
 )
 def test_a_group_responds_as_its_members_do(federation: Federation, seed: int) -> None:
     history = GroupHistory(federation, seed)

@@ -117,13 +117,16 @@ ROLES = {"primary": "dc1", "secondary": "dc2", "promoted": "dc2", "former": "dc1
 LOSSES = (Machine.lose_state, lose_all_but_certificates, lose_data, replace_machine)
 
 
-@pytest.mark.ci
+def _tier_of(loss: Loss, role: str) -> pytest.MarkDecorator:
+    """The tiers have each loss of the primary, and the whole machine's loss in each role."""
+    if role == "primary":
+        return pytest.mark.ci if loss is replace_machine else nightly
+    return nightly if loss is replace_machine else pytest.mark.explore
+
+
 @pytest.mark.parametrize(
-    "role", [role if role == "primary" else pytest.param(role, marks=nightly) for role in ROLES]
-)
-@pytest.mark.parametrize(
-    "loss",
-    [loss if loss is replace_machine else pytest.param(loss, marks=nightly) for loss in LOSSES],
+    ("loss", "role"),
+    [pytest.param(loss, role, marks=_tier_of(loss, role)) for loss in LOSSES for role in ROLES],
 )
 @starts_from(clients_in_both)
 def test_one_procedure_recovers_any_datacenter(

@@ -181,7 +181,11 @@ def test_a_wrong_clock_at_the_hub_does_not_hide_a_site_whose_clocks_are_all_wron
 
 
 @pytest.mark.nightly
-@pytest.mark.parametrize("pair", PAIRS, ids=" and ".join)
+@pytest.mark.parametrize(
+    "pair",
+    [*PAIRS[:6], *(pytest.param(pair, marks=pytest.mark.explore) for pair in PAIRS[6:])],
+    ids=" and ".join,
+)
 @starts_from(four_sites)
 def test_a_fault_does_not_hide_one_at_another_site(
     federation: Federation, pair: tuple[str, str]

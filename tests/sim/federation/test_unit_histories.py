@@ -23,13 +23,14 @@ SYMPTOMS = {
 }
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize(
     "history",
     [
-        pytest.param(SHORT, id="short", marks=pytest.mark.nightly),
+        pytest.param(SHORT, id="short"),
         *(
-            pytest.param(generate(seed), id=str(seed), marks=pytest.mark.nightly)
-            for seed in REPLICATION_SEEDS[:5]
+            pytest.param(generate(seed), id=str(seed), marks=pytest.mark.explore if number else ())
+            for number, seed in enumerate(REPLICATION_SEEDS[:5])
         ),
     ],
 )

@@ -15,7 +15,17 @@ from tests.e2e.calls.config_changes import CHANGES, LEFT_OUT, MODES
 from tests.e2e.calls.edge_changes import EDGE_BASELINE, EDGE_CHANGES
 from tests.e2e.calls.entries import BASELINE
 from tests.e2e.calls.events import EVENTS
-from tests.e2e.calls.plan import FAR, NEAR, PATHS, PROTOCOLS, TUNNEL, layouts_of
+from tests.e2e.calls.plan import (
+    FAR,
+    LAYOUTS,
+    NEAR,
+    PATHS,
+    PROTOCOLS,
+    SAMPLE,
+    TUNNEL,
+    layouts_of,
+    main_layouts_of,
+)
 from tests.e2e.calls.verdict import Call, Facts, Stop, find_faults
 
 
@@ -30,6 +40,11 @@ def test_the_plan_covers_all_pairs() -> None:
     for first, second in itertools.combinations(range(len(dimensions)), 2):
         pairs = set(itertools.product(dimensions[first], dimensions[second]))
         assert {(row[first], row[second]) for row in rows} == pairs
+
+
+def test_the_tiers_play_every_event_and_use_every_layout() -> None:
+    assert {event for event in EVENTS if not main_layouts_of(event)} == set(SAMPLE)
+    assert {layout for event in EVENTS for layout in main_layouts_of(event)} == set(LAYOUTS)
 
 
 def test_only_a_lossy_link_gets_time_for_several_retransmissions() -> None:
