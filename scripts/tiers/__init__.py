@@ -5,7 +5,7 @@ nearly every test depends on nearly all of it.
 
 `make test-all` runs batches of files as processes. One run of pytest-xdist has a single number of workers for
 tests that wait and tests that compute, cannot run a test alone, and imports all tests in each worker. On two
-cores, a test must tolerate five waiting tests and two simulations beside it, or have the mark `alone`.
+cores, a test must tolerate nine waiting tests and two simulations beside it, or have the mark `alone`.
 Durations are kept for each file, because its tests share their world.
 
 A result belongs to a commit, or it would say nothing about a release. It is appended to a journal when its

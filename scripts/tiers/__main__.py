@@ -5,7 +5,7 @@ import signal
 import sys
 
 from scripts.tiers import all_tests, stages
-from scripts.tiers.plan import CORES
+from scripts.tiers.plan import WAITING_JOBS
 
 
 def _parser() -> argparse.ArgumentParser:
@@ -16,7 +16,10 @@ def _parser() -> argparse.ArgumentParser:
     ci.add_argument("--after-test", action="store_true", help="leave out what `make test` runs")
     everything = commands.add_parser("test-all", allow_abbrev=False)
     everything.add_argument(
-        "--jobs", type=int, default=3 * CORES, help="the most waiting tests that run concurrently"
+        "--jobs",
+        type=int,
+        default=WAITING_JOBS,
+        help="the most waiting tests that run concurrently",
     )
     start = everything.add_mutually_exclusive_group()
     start.add_argument(

@@ -11,13 +11,13 @@ import time
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from copy import replace
 from pathlib import Path
 
 from scripts.tiers import plan, results
 from scripts.tiers.admission import CpuAdmission
+from scripts.tiers.estimate import estimate_s
 from scripts.tiers.plan import Batch, Case, Durations, Lane
-from scripts.tiers.processes import PYTEST, Command, LoggedProcess, Queue, Stopwatch, run_queues
+from scripts.tiers.processes import PYTEST, Command, LoggedProcess, Stopwatch, run_queues
 from scripts.tiers.summary import Summary, commits_since, present_revision
 from tests.support.tiers import REAL_PROCESSES
 
@@ -91,8 +91,8 @@ def _print_estimate(
             f" {sum(batch.cpu_s for batch in batches) / 60:.0f} of CPU)"
             for lane, batches in phase.items()
         ]
-        print(f"test-all: {plan.estimate_s(phase, jobs) / 60:3.0f} min for {', '.join(lanes)}")
-    minutes = sum(plan.estimate_s(phase, jobs) for phase in phases) / 60
+        print(f"test-all: {estimate_s(phase, jobs) / 60:3.0f} min for {', '.join(lanes)}")
+    minutes = sum(estimate_s(phase, jobs) for phase in phases) / 60
     sources = Counter(plan.duration_of(case, durations).source for case in cases)
     basis = ", ".join(f"{source} {count}" for source, count in sources.most_common()) or "none"
     print(
@@ -124,10 +124,7 @@ class BatchRunner:
                 queues = []
                 for lane, batches in phase.items():
                     commands = [self._command(lane, batch) for batch in batches]
-                    queue = Queue(commands, plan.slots_of(lane, jobs))
-                    if lane is Lane.WAITING:
-                        queue = replace(queue, admit=CpuAdmission().admit)
-                    queues.append(queue)
+                    queues.append(plan.queue_of(lane, commands, jobs, CpuAdmission()))
                 run_queues(queues, self._start, self._finish, self._show_progress)
 
     def _command(self, lane: Lane, batch: Batch) -> Command:

@@ -1,16 +1,13 @@
-"""Divides the tests of `make test-all` into batches, and estimates how long they take.
+"""Divides the tests of `make test-all` into batches, by their recorded durations.
 
 A test's marks and folder put it into a lane. The phases run one after another, and the lanes of a
 phase run concurrently:
 
     phase   lane        has                                       processes on two cores
     1       quick       the tests of `make test`                  4
-    2       waiting     other tests that run in real time         up to 6, while CPU time is spare
+    2       waiting     other tests that run in real time         up to 10, while CPU time is spare
     2       computing   other simulations and generated tests     2, at a low priority
     3       alone       tests that measure time                   1
-
-Concurrency only saves waiting. So a phase takes as long as its longest lane, or as its CPU time divided
-by the cores, whichever is longer.
 """
 
 import csv
@@ -22,11 +19,16 @@ from enum import StrEnum
 from pathlib import Path
 from typing import NamedTuple
 
+from scripts.tiers.admission import CpuAdmission
+from scripts.tiers.processes import Command, Queue
 from scripts.tiers.results import Result
+from tests.support.tiers import REAL_PROCESSES
 
 CORES = len(os.sched_getaffinity(0))
 DURATIONS = Path("tests/durations.tsv")
-BATCH_S = 120
+WAITING_JOBS = min(5 * CORES, 12)
+"""A waiting test needs a fifth of a core on average. The upper limit bounds the memory that they use."""
+BATCH_S = 180
 """Short files share a process up to this duration, because starting pytest costs seconds."""
 
 
@@ -40,9 +42,11 @@ class Lane(StrEnum):
 PHASES = ((Lane.QUICK,), (Lane.WAITING, Lane.COMPUTING), (Lane.ALONE,))
 
 
-def slots_of(lane: Lane, jobs: int) -> int:
-    """Returns how many processes the lane has, if `jobs` waiting tests may run concurrently."""
-    return {Lane.QUICK: 2 * CORES, Lane.WAITING: jobs, Lane.COMPUTING: CORES, Lane.ALONE: 1}[lane]
+def queue_of(lane: Lane, commands: Sequence[Command], jobs: int, admission: CpuAdmission) -> Queue:
+    """Returns the lane's queue. At most `jobs` waiting tests run concurrently, as `admission` allows."""
+    if lane is Lane.WAITING:
+        return Queue(commands, jobs, admission.admit)
+    return Queue(commands, {Lane.QUICK: 2 * CORES, Lane.COMPUTING: CORES, Lane.ALONE: 1}[lane])
 
 
 class Case(NamedTuple):
@@ -66,7 +70,8 @@ class Duration(NamedTuple):
     seconds: float
     cpu_s: float
     source: str
-    """It is "measured" for the results of a run, "guess" for a file without a row, or "skipped"."""
+    """It is "measured" for the results of a run, and "scaled" if those were adjusted because tests have
+    left the file's lane. Without a row it is "guess", and for a skipped test "skipped"."""
 
 
 type Durations = Mapping[tuple[str, Lane], Duration]
@@ -76,13 +81,15 @@ _UNKNOWN = {
     Lane.COMPUTING: Duration(1, 3, 3, "guess"),
     Lane.ALONE: Duration(1, 30, 10, "guess"),
 }
+_UNKNOWN_WITHOUT_PEERS = _UNKNOWN | {Lane.WAITING: Duration(1, 0.5, 0.2, "guess")}
 
 
 def duration_of(case: Case, durations: Durations) -> Duration:
     """Returns the test's share of its file's duration."""
     if case.is_skipped:
         return Duration(1, 0, 0, "skipped")
-    whole = durations.get((case.file, case.lane), _UNKNOWN[case.lane])
+    guesses = _UNKNOWN if case.file.startswith(REAL_PROCESSES) else _UNKNOWN_WITHOUT_PEERS
+    whole = durations.get((case.file, case.lane), guesses[case.lane])
     return Duration(1, whole.seconds / whole.tests, whole.cpu_s / whole.tests, whole.source)
 
 
@@ -150,14 +157,3 @@ def batches_of(lane: Lane, cases: Iterable[Case], durations: Durations) -> list[
         batch.cpu_s += sum(share.cpu_s for share in shares)
     everything = [batch for batches in folders.values() for batch in batches]
     return sorted(everything, key=lambda batch: -batch.seconds)
-
-
-def estimate_s(phase: Mapping[Lane, Sequence[Batch]], jobs: int) -> float:
-    """Returns how long a phase takes, if each batch takes the first slot that becomes free."""
-    ends_s = [sum(batch.cpu_s for batches in phase.values() for batch in batches) / CORES]
-    for lane, batches in phase.items():
-        slots_s = [0.0] * slots_of(lane, jobs)
-        for batch in batches:
-            slots_s[slots_s.index(min(slots_s))] += batch.seconds
-        ends_s += slots_s
-    return max(ends_s)

@@ -12,6 +12,7 @@ import pytest
 
 from scripts.tiers import plan, stages
 from scripts.tiers.admission import INTERVAL_S, CpuAdmission, CpuTicks, parse_ticks
+from scripts.tiers.estimate import estimate_s
 from scripts.tiers.plan import Batch, Case, Duration, Lane
 from scripts.tiers.processes import PYTEST, Command, Queue
 from scripts.tiers.results import Result
@@ -123,6 +124,21 @@ def test_a_tier_that_cannot_run_a_test_is_refused(folder: str, marks: str, compl
     assert f"test_b.py::test_b {complaint}" in output
 
 
+@pytest.mark.ci
+@pytest.mark.usefixtures("first_commit")
+def test_a_repetition_runs_only_on_request() -> None:
+    main = "import pytest\npytestmark = pytest.mark.ci\ndef test_main(): ...\n"
+    further = "@pytest.mark.explore\ndef test_further(): assert 0"
+    commit({"tests/interop/test_b.py": main + further})
+    status, output = run_all("tests/interop")
+    assert status == 0
+    assert output.endswith(": 1 passed, 0 failed, 0 skipped, 0 not run\n")
+    status, output = run_all("tests/interop", "--repetitions")
+    assert status == 1
+    assert "test_further`: assert 0" in output
+    assert "test_main" not in output
+
+
 def test_a_failing_stage_hides_no_later_one(capsys: pytest.CaptureFixture[str]) -> None:
     statuses = {"first": 1, "second": 0, "third": 5}
     commands = [
@@ -185,11 +201,22 @@ def test_the_longest_file_goes_first_and_short_ones_share_a_process() -> None:
     assert ["".join(file[-1] for file in batch.files) for batch in batches] == ["d", "b", "ac"]
 
 
-def test_concurrency_saves_waiting_but_no_computing() -> None:
-    waiting = {Lane.WAITING: [Batch(seconds=100, cpu_s=0)] * 4 * plan.CORES}
-    computing = {Lane.WAITING: [Batch(seconds=100, cpu_s=100)] * 4 * plan.CORES}
-    assert plan.estimate_s(waiting, jobs=4 * plan.CORES) == 100
-    assert plan.estimate_s(computing, jobs=4 * plan.CORES) == 400
+def test_waiting_batches_overlap_and_start_one_interval_apart() -> None:
+    waiting = {Lane.WAITING: [Batch(seconds=100, cpu_s=0)] * 4}
+    assert estimate_s(waiting, jobs=4) == 100 + 3 * INTERVAL_S
+    assert estimate_s(waiting, jobs=1) == 400
+
+
+def test_a_batch_that_needs_all_cores_admits_no_other() -> None:
+    busy = {Lane.WAITING: [Batch(seconds=100, cpu_s=100 * plan.CORES)] * 4}
+    assert estimate_s(busy, jobs=4) == 400
+
+
+def test_simulations_get_the_time_that_others_leave_however_long_they_once_starved() -> None:
+    simulations = {Lane.COMPUTING: [Batch(seconds=5000, cpu_s=50)]}
+    busy = {Lane.WAITING: [Batch(seconds=100, cpu_s=100 * plan.CORES)]}
+    assert estimate_s(simulations, jobs=4) == 50
+    assert estimate_s(simulations | busy, jobs=4) == 150
 
 
 def test_simulations_at_a_low_priority_count_as_spare_time() -> None:
