@@ -1,16 +1,14 @@
 """Finds code that starts agents or waits in a way of its own, in the tests with real processes and in bench.
 
-`scripts/conventions.py` applies the rule, and `python -m scripts.harness_rules [CHECKOUT]` prints the counts.
+`scripts/conventions.py` applies the rule.
 Only syntax is read. So an agent is missed if its command comes from a guide's page, or if systemd starts it.
 """
 
 import ast
 import re
-import sys
 from collections.abc import Iterator, Mapping
 from fnmatch import fnmatch
 from itertools import pairwise
-from pathlib import Path
 
 SUITES = (
     "tests/e2e/",
@@ -65,9 +63,6 @@ OWN_WAITERS = {
 _SHELL_START = re.compile(r"(consul|\}) agent [-{]|until .*proconsul \{")
 _OTHER_PROGRAM = re.compile(r"nomad|serf")
 _WAITER_NAME = re.compile(r"_?((call_)?until|eventually|settles|becomes|wait|wait_for)")
-_HARNESS_NAME = re.compile(
-    r"(World|Sites?|Cluster|Federation|Datacenter|Deployment|Mesh|Fleet|Pair)$"
-)
 _FUNCTIONS = (ast.FunctionDef, ast.AsyncFunctionDef)
 
 
@@ -147,47 +142,3 @@ def _is_waiter(function: ast.FunctionDef | ast.AsyncFunctionDef) -> bool:
     if not _WAITER_NAME.fullmatch(function.name):
         return False
     return "Callable[[]" in ast.unparse(function.args)
-
-
-def _is_preset(node: ast.AST) -> bool:
-    """Returns True for `partial(until, ...)`, which only binds a suite's defaults."""
-    is_call = isinstance(node, ast.Call)
-    return is_call and bool(re.match(r"partial\((\w+\.)?until, \w+=", ast.unparse(node)))
-
-
-def _census(path: str, nodes: list[ast.AST]) -> Iterator[tuple[str, str]]:
-    """Yields the title of a count and one of its members."""
-    starts = _starts(nodes)
-    if starts:
-        yield "files with the command line of an agent", path
-    for node in nodes:
-        if isinstance(node, ast.ClassDef):
-            name = f"{path}:{node.name}"
-            if _HARNESS_NAME.search(node.name):
-                yield "classes named like a harness", name
-            if any(node.lineno <= line <= (node.end_lineno or 0) for line in starts):
-                yield "classes with the command line of an agent", name
-        elif isinstance(node, _FUNCTIONS) and _is_waiter(node):
-            yield "functions that wait for any condition", path
-        elif _is_preset(node):
-            yield "defaults bound to until", path
-    for line in _loops(nodes):
-        yield "polling loops", f"{path}:{line}"
-
-
-def main() -> None:
-    """Prints each count with its members. The shared harness and its waiting functions are included."""
-    root = Path(sys.argv[1]) if sys.argv[1:] else Path(__file__).parents[1]
-    shared = ["src/proconsul/dev/*.py", "src/proconsul/testing/*.py", "tests/support/waiting.py"]
-    counts: dict[str, list[str]] = {}
-    for pattern in [*shared, *(f"{suite}**/*.py" for suite in SUITES)]:
-        for path in sorted(root.glob(pattern)):
-            nodes = list(ast.walk(ast.parse(path.read_text(encoding="utf-8"))))
-            for title, member in _census(str(path.relative_to(root)), nodes):
-                counts.setdefault(title, []).append(member)
-    for title, members in sorted(counts.items()):
-        print(f"{len(members)} {title}", *members, sep="\n    ")
-
-
-if __name__ == "__main__":
-    main()

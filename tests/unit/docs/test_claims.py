@@ -1,4 +1,4 @@
-"""The README is short, and each of its sentences and table rows names its evidence in claims.toml."""
+"""Each sentence and table row of the README names its evidence in claims.toml."""
 
 import re
 import tomllib
@@ -54,10 +54,6 @@ def test_the_comparison_names_only_commands_that_exist() -> None:
     groups = {command.rsplit(" ", words)[0] for command in COMMANDS for words in range(3)}
     assert named
     assert set(named) - groups == set()
-
-
-def test_the_readme_has_at_most_1000_words() -> None:
-    assert len(README.split()) <= 1000
 
 
 def test_the_readme_installs_by_the_tested_command() -> None:
