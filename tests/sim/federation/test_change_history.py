@@ -238,6 +238,7 @@ def test_changes_outlive_their_leader_and_a_power_cut(federation: Federation) ->
     assert [len(changes(server, Name="db")) for server in survivors] == [1, 1]
 
 
+@pytest.mark.ci
 @starts_from(client_in_secondary)
 def test_a_conflict_in_config_apply_names_the_author_of_the_other_change(
     federation: Federation,

@@ -7,6 +7,8 @@ from copy import replace
 from types import CodeType
 from typing import Any
 
+import pytest
+
 from proconsul.domain.acl import requests as acl
 from proconsul.domain.acl.types import ACLPolicy, ACLToken
 from proconsul.domain.catalog import types as catalog
@@ -80,6 +82,7 @@ def calls_for_writes(machine: Machine, prefix: str) -> Counter[str]:
     )
 
 
+@pytest.mark.ci
 @starts_from(one_server)
 def test_no_function_runs_more_often_beside_more_rows(federation: Federation) -> None:
     """Each size has two periods. Work that falls into only one of them does not follow the writes."""

@@ -172,6 +172,7 @@ def test_a_new_node_and_a_large_move_reach_those_who_watch_the_coordinates(
     federation.until(lambda: abs(s1.get("/v1/coordinate/node/c1")[0]["Coord"]["Vec"][0]) < 0.01, 60)
 
 
+@pytest.mark.ci
 @starts_from(one_server)
 def test_the_polls_of_a_lone_server_do_not_pile_up(federation: Federation) -> None:
     """A full queue would log a warning every 30 s."""

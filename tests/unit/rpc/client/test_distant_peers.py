@@ -165,6 +165,7 @@ async def test_a_client_sends_a_request_that_takes_longer_than_the_servers_timeo
     assert 70 < await client.call("KVS.Apply", sent=700_000) < 75
 
 
+@pytest.mark.ci
 @pytest.mark.parametrize(("count", "size"), [(30, 100_000), (100, 30_000)])
 async def test_concurrent_calls_share_a_link_at_less_than_the_minimum_rate_each(
     client: Wan, count: int, size: int
@@ -209,6 +210,7 @@ async def test_a_call_ends_within_15_s_after_its_site_fell_silent(
     assert now() - began < CALL_S + 1
 
 
+@pytest.mark.ci
 async def test_a_long_read_is_repeated_if_its_connection_is_forgotten_after_the_deadline(
     client: Wan, slow: Wan, monkeypatch: pytest.MonkeyPatch
 ) -> None:
