@@ -57,7 +57,7 @@ def of_ci(extra: Sequence[str]) -> list[Stage]:
 
     # A test of tests/interop needs a fifth of a core on average, and a whole federation needs more.
     waiting = [
-        with_peers("interop", IN_CI, "-n5", *_BY_FILE, "tests/interop"),
+        with_peers("interop", IN_CI, "-n4", *_BY_FILE, "tests/interop"),
         with_peers("e2e", f"{IN_CI} and not alone", "-n3", *_BY_FILE, "tests/e2e"),
     ]
     units = _without_peers(IN_CI, "-n0", *_ignoring(SIMULATIONS), *extra)

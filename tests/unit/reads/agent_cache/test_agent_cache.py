@@ -363,6 +363,7 @@ async def test_other_permissions_have_the_servers_queried_anew() -> None:
         assert meta.hit
 
 
+@pytest.mark.virtual_time
 async def test_a_request_that_waited_is_authorized_again() -> None:
     async with running_cache() as (cache, servers):
         await cache.get(HEALTH_SERVICES, REQUEST)
