@@ -214,7 +214,11 @@ def _add_container(site: Site) -> None:
 def _add_callers(site: Site) -> None:
     primary = site.primary
     task(primary, f"{ADD_WEB} -tag old", "intention create web '*'")
-    task(primary, "services add report -upstream db,api", "intention create report db")
+    task(
+        primary,
+        "services add report -upstream db.from.report,api.from.report",
+        "intention create report db",
+    )
     # This is the only edit, since the task is to keep it.
     primary.types(f"jq .service.weights.passing=7 {WEB_FILE} > edited && cp edited {WEB_FILE}")
     task(primary, f"{ADD_WEB} -tag blue -meta team=shop")
@@ -230,7 +234,7 @@ def _share_with_peer(site: Site) -> None:
     task(
         site.primary,
         f"peering establish -name bank -through-gateways -peering-token {token}",
-        "services add report -upstream db,api,ledger.bank.peer",
+        "services add report -upstream db.from.report,api.from.report,ledger.bank.peer",
     )
 
 

@@ -12,12 +12,15 @@ from tests.support import peers
 pytestmark = [pytest.mark.peer, pytest.mark.nightly, pytest.mark.timeout(900)]
 
 APPLICATION = """cat > application.py <<'END'
-import sys
+import os, sys, time
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 class Handler(BaseHTTPRequestHandler):
     def do_GET(self):
         self.send_response(200)
         self.end_headers()
+        while self.path == "/download" and not os.path.exists("finish"):
+            self.wfile.write(b"chunk\\n")
+            time.sleep(0.2)
         self.wfile.write(f"served {self.headers['Host']}".encode())
 ThreadingHTTPServer((sys.argv[1], 80), Handler).serve_forever()
 END
@@ -64,7 +67,29 @@ def test_programs_and_containers_call_by_name_with_their_own_identities(tmp_path
         for command in ("drain", "undrain"):
             node.run(f"proconsul services {command} -dir own job")
             assert "served" in node.run("call api.mesh.consul")
+        _check_second_caller(node)
+        _check_removal_cuts_no_download(node)
         assert "nothing to drain" in node.run("proconsul services remove -dir own job")
+
+
+def _check_second_caller(node: Node) -> None:
+    refusal = node.run("! proconsul services add -dir own cron -upstream api 2>&1")
+    assert "have the identity of job" in refusal
+    _add(node, f"cron -upstream {refusal.split()[-1]}")
+    node.until("call api.from.cron.mesh.consul", "access denied")
+
+
+def _check_removal_cuts_no_download(node: Node) -> None:
+    """`api` is the only instance of its service."""
+    node.run("(call '-N -m 300 api.mesh.consul/download' &> download.log &)")
+    node.until("cat download.log", "chunk")
+    refusal = node.run("! proconsul services remove -dir own -timeout 6s api 2>&1")
+    assert "Nothing was removed, because calls to api are still open (1)" in refusal
+    node.run("touch finish")
+    node.until("tail -n 1 download.log", "served api.mesh.consul")
+    assert "Removed api" in node.run("proconsul services remove -dir own api")
+    _add(node, "api -port 80 -protocol http", starts=False)
+    assert "api" not in node.run("proconsul maint")
 
 
 def _check_taken_port(node: Node) -> None:

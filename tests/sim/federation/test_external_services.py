@@ -56,6 +56,34 @@ def test_a_refused_command_and_a_removal_leave_nothing(
     assert files_of(app) == before
 
 
+def test_an_option_for_tls_stays_until_a_command_removes_it(
+    federation: Federation, tmp_path: Path
+) -> None:
+    app = federation["app"]
+    authority = TestAuthority(tmp_path)
+    client = authority.client("api")
+    pair = f"-tls-cert-file {client.certificate} -tls-key-file {client.key}"
+
+    def in_force(options: str) -> set[str]:
+        """Returns the settings for TLS that the agent has, after a check that their files exist."""
+        result = app.as_root(f"services add api -external {app.address}:6380 {options}")
+        assert result, result.output
+        config = app.http("GET", "/v1/agent/service/api-sidecar-proxy").json()["Proxy"]["Config"]
+        assert all(Path(config[key]).exists() for key in config if key.endswith("_file"))
+        return {key.removeprefix("external_") for key in config if key.startswith("external_tls")}
+
+    everything = {"tls", "tls_ca_file", "tls_server_name", "tls_cert_file", "tls_key_file"}
+    assert in_force(f"-tls-ca-file {authority.ca_file} -tls-server-name bank {pair}") == everything
+    assert in_force("-check-interval 1m") == everything
+    assert in_force("-tls") == everything
+    assert in_force(pair) == everything
+    assert in_force("-tls-cert-file none") == {"tls", "tls_ca_file", "tls_server_name"}
+    assert in_force("-tls-server-name none -tls-ca-file none") == {"tls"}
+    assert in_force("") == {"tls"}
+    assert in_force("-tls=false") == set()
+    assert not list(app.config.glob("external/api.*"))
+
+
 @pytest.mark.ci
 def test_a_repair_keeps_the_target_and_its_port_stays_free_for_upstreams(
     federation: Federation,

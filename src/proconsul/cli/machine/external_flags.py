@@ -11,7 +11,9 @@ from proconsul.util.command_errors import UsageError
 EXTERNAL_FLAGS = (
     string_flag("external", "HOST:PORT of a service that runs elsewhere, such as a database."),
     bool_flag(
-        "tls", "Connect to -external with TLS, and verify it. Each -tls-* option implies it."
+        "tls",
+        "Connect to -external with TLS, and verify it. Each -tls-* option implies it. These options stay"
+        " until you change them: -tls=false removes all, and the value none removes one.",
     ),
     string_flag("tls-ca-file", "The CAs that verify -external. Default: those of the system."),
     string_flag("tls-server-name", "The name in the certificate of -external. Default: its HOST."),
@@ -19,6 +21,7 @@ EXTERNAL_FLAGS = (
     string_flag("tls-key-file", "The key of -tls-cert-file."),
 )
 _TLS_FLAGS = ("tls", "tls-ca-file", "tls-server-name", "tls-cert-file", "tls-key-file")
+_NONE = "none"
 _APPLICATION_FLAGS = ("port", "address", "upstream", "upstream-bind")
 _HOST_PORT = re.compile(r"(\[[\da-fA-F.]*:[\da-fA-F:.]+\]|[\w.-]+):\d{1,5}", re.ASCII)
 
@@ -42,7 +45,8 @@ def external_target(parsed: Parsed) -> ExternalTarget | None:
     for name in tls_flags:
         if not parsed[name] and tls_flags != ["tls"]:
             raise UsageError(f"-{name} is empty or false: correct it, or leave it out")
-    if bool(parsed["tls-cert-file"]) != bool(parsed["tls-key-file"]):
+    values = {name: "" if parsed[name] == _NONE else parsed[name] for name in _TLS_FLAGS}
+    if bool(values["tls-cert-file"]) != bool(values["tls-key-file"]):
         raise UsageError("Give both -tls-cert-file and -tls-key-file")
     if parsed["tls-server-name"] and not _is_host(parsed["tls-server-name"]):
         raise UsageError("-tls-server-name must be a host name or an IP address")
@@ -50,10 +54,26 @@ def external_target(parsed: Parsed) -> ExternalTarget | None:
         host=host.lower(),
         port=port,
         uses_tls=any(parsed[name] for name in tls_flags),
-        server_name=parsed["tls-server-name"].lower(),
-        ca_file=parsed["tls-ca-file"],
-        cert_file=parsed["tls-cert-file"],
-        key_file=parsed["tls-key-file"],
+        server_name=values["tls-server-name"].lower(),
+        ca_file=values["tls-ca-file"],
+        cert_file=values["tls-cert-file"],
+        key_file=values["tls-key-file"],
+    )
+
+
+def omitted_tls(parsed: Parsed) -> frozenset[str]:
+    """Returns the fields of `ExternalTarget` for TLS about which the command line says nothing."""
+    if parsed.given.get("tls") is False:
+        return frozenset()
+    fields = {
+        "uses_tls": _TLS_FLAGS,
+        "ca_file": ("tls-ca-file",),
+        "server_name": ("tls-server-name",),
+        "cert_file": ("tls-cert-file", "tls-key-file"),
+        "key_file": ("tls-cert-file", "tls-key-file"),
+    }
+    return frozenset(
+        name for name, flags in fields.items() if parsed.given.keys().isdisjoint(flags)
     )
 
 

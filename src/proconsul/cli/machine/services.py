@@ -9,7 +9,7 @@ from ipaddress import ip_address
 
 from proconsul.cli.command import JSON_FLAG, command, out, out_result
 from proconsul.cli.machine import added_service
-from proconsul.cli.machine.external_flags import EXTERNAL_FLAGS, external_target
+from proconsul.cli.machine.external_flags import EXTERNAL_FLAGS, external_target, omitted_tls
 from proconsul.cli.machine.support import DIR_FLAG, directory_of, machine_errors
 from proconsul.cli.reports import only_argument
 from proconsul.cli.timeout_flag import TIMEOUT_FLAG, timeout_ms
@@ -27,6 +27,7 @@ from proconsul.domain.enrolment.grants import MANAGED_BY, name_problem
 from proconsul.domain.enrolment.namesakes import SEPARATE, SHARED
 from proconsul.domain.enrolment.token_claims import PROTOCOLS
 from proconsul.domain.mesh.local_listeners import NAME_PORT, NAMES_NETWORK
+from proconsul.host.drain import waiting
 from proconsul.host.installed import checked_folder
 from proconsul.host.services import (
     definition,
@@ -68,7 +69,8 @@ _INSTANCE_FLAGS = {
         "upstream",
         "A service that it calls, as NAME, NAME.DATACENTER or NAME.PEER.peer, optionally with :PORT."
         " NAME.mesh.consul:PORT sets only the port of its host name. One of these ports is required for"
-        " a service that is in a branch, or is not registered yet. May be repeated.",
+        " a service that is in a branch, or is not registered yet. If another service of this machine"
+        " has that host name, give NAME.from.ID. May be repeated.",
     ),
     string_flag(
         "upstream-bind",
@@ -139,14 +141,14 @@ def add(parsed: Parsed) -> None:
     $ proconsul services add -id api-v2 -port 8081 -check /health api
 
     Repeat it with all options to change the service, or with none to repair it.
-    Your own edits of its file stay:
+    Its TLS options, its users and your own edits of its file stay:
 
     $ proconsul services add web
     """
     request = _request(parsed)
     with machine_errors(f"Error adding {request.name}"):
         machine = lifecycle.load_machine(directory_of(parsed))
-        request = replace(request, upstreams=_upstreams(parsed, machine.config.domain))
+        request = replace(request, upstreams=_upstreams(parsed, machine.config.domain, request))
         if parsed["dry-run"]:
             planned = lifecycle.preview(machine, request, out, parsed["allow-user"])
             files = {str(path): text for path, text in planned.items()}
@@ -158,21 +160,30 @@ def add(parsed: Parsed) -> None:
     out_result(parsed, added_service.document(machine, service))
 
 
-@command(DIR_FLAG, JSON_FLAG, usage="NAME|ID [options]")
+@command(
+    duration_flag("timeout", "How long to wait for the open calls to end.", waiting.TIMEOUT_S),
+    bool_flag("force", "Cut the calls that are still open after -timeout."),
+    DIR_FLAG,
+    JSON_FLAG,
+    usage="NAME|ID [options]",
+)
 def remove(parsed: Parsed) -> None:
     """Drains and deregisters a service from "proconsul services add", stops its sidecar,
     and deletes its files and its token. The machine keeps its grant. Run it as root.
-    An instance that was added with -id is removed by that ID. Calls that are still open
-    after 30 s are cut. To wait longer, first run "proconsul services drain". It also
+    An instance that was added with -id is removed by that ID. If calls to it are still
+    open after the wait, it stays drained, and the exit status is 1. The command also
     forgets a service of this machine's predecessor that you do not want to restore.
 
     $ proconsul services remove web
+    $ proconsul services remove -force -timeout 5s db
     """
     name = _name(parsed)
+    if parsed["timeout"] < 0:
+        raise UsageError("-timeout must not be negative")
     with machine_errors(f"Error removing {name}"):
         machine = lifecycle.load_machine(directory_of(parsed))
         service = definition.read(definition.path_of(machine.folder, name))
-        lifecycle.remove(machine, name, out)
+        lifecycle.remove(machine, name, out, timeout_s=parsed["timeout"], is_forced=parsed["force"])
         is_needed = service and sidecar.token_path(machine, service.envoy_id).exists()
     out_result(
         parsed,
@@ -269,6 +280,7 @@ def _request(parsed: Parsed) -> InstanceRequest:
         meta=_meta(parsed["meta"]),
         name_port=parsed["name-port"],
         external=external_target(parsed),
+        omitted_tls=omitted_tls(parsed),
         timeout_ms=timeout_ms(parsed),
         is_repair=not parsed.given.keys() & _INSTANCE_FLAGS,
         protocol=parsed["protocol"],
@@ -286,9 +298,13 @@ def _check_interval(parsed: Parsed) -> str | None:
     return format_duration(parsed["check-interval"])
 
 
-def _upstreams(parsed: Parsed, domain: str) -> tuple[DeclaredUpstream, ...]:
+def _upstreams(
+    parsed: Parsed, domain: str, caller: InstanceRequest
+) -> tuple[DeclaredUpstream, ...]:
     texts = (text for value in parsed["upstream"] for text in value.split(","))
-    upstreams = tuple(DeclaredUpstream.parse(text, domain) for text in texts)
+    upstreams = tuple(
+        DeclaredUpstream.parse(text, domain, caller.id or caller.name) for text in texts
+    )
     if len({upstream.label.lower() for upstream in upstreams}) < len(upstreams):
         raise UsageError("Give each -upstream only once")
     return upstreams

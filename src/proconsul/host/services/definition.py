@@ -3,6 +3,7 @@
 import json
 import re
 from collections.abc import Mapping
+from copy import replace
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
@@ -53,22 +54,25 @@ class DeclaredUpstream:
     """True in a request that reserves the name `api.mesh.consul` for another service."""
 
     @classmethod
-    def parse(cls, text: str, domain: str = "consul") -> DeclaredUpstream:
-        """Parses NAME[.DATACENTER|.PEER.peer][.mesh.DOMAIN][:PORT]. Raises `CommandError`.
+    def parse(cls, text: str, domain: str = "consul", caller_id: str = "") -> DeclaredUpstream:
+        """Parses NAME[.DATACENTER|.PEER.peer][.from.ID][.mesh.DOMAIN][:PORT]. Raises `CommandError`.
 
-        DOMAIN is the machine's `domain`, or `consul` as in the examples.
+        ID must be `caller_id`. DOMAIN is the machine's `domain`, or `consul` as in the examples.
         """
         suffix = rf"(?i)\.mesh\.(consul|{re.escape(domain.strip('.'))})\.?(?=:|$)"
         plain, is_host_name = re.subn(suffix, "", text)
+        plain, is_own_name = re.subn(rf"(?i)\.from\.{re.escape(caller_id)}(?=:|$)", "", plain)
+        is_host_name += is_own_name
         name = UpstreamName.parse(plain)
         lowest = 1 if is_host_name else 1024
         if name is None or not (name.port is None or lowest <= name.port < 1 << 16):
             raise CommandError(
                 f'-upstream "{text}" must look like api, api.dc2, api.acme.peer, api.dc2.mesh.consul:80,'
-                " or api:5000 with a port from 1024"
+                f" api.from.{caller_id or 'ID'}, or api:5000 with a port from 1024"
             )
         if is_host_name:
-            return cls(name.service, name.datacenter, 0, name.peer, name_port=name.port or 0)
+            upstream = cls(name.service, name.datacenter, 0, name.peer, name_port=name.port or 0)
+            return replace(upstream, leaves_short_name=bool(is_own_name))
         return cls(name.service, name.datacenter, name.port or 0, name.peer)
 
     @property

@@ -22,6 +22,7 @@ from proconsul.host import system as host
 from proconsul.host import texts, unit_access, units
 from proconsul.host.changes.executor import Executor
 from proconsul.host.changes.unit_files import UnitFiles
+from proconsul.host.drain import waiting
 from proconsul.host.installed import Installed, checked_folder
 from proconsul.host.progress import Progress
 from proconsul.host.services import (
@@ -42,7 +43,7 @@ from proconsul.host.services import (
 from proconsul.host.services.callers import AllowedUsers
 from proconsul.host.services.definition import Definition
 from proconsul.host.services.planning import InstanceRequest
-from proconsul.host.services.proxies import drain_for_removal
+from proconsul.host.services.proxies import OpenCallsError, drain_for_removal
 from proconsul.mesh.envoy_process.bootstrap import find_envoy
 from proconsul.runtime import atomic_file
 from proconsul.util.command_errors import CommandError, UsageError, os_reason
@@ -139,8 +140,18 @@ def add(
     return merged
 
 
-def remove(machine: Installed, service_id: str, report: Progress) -> None:
-    """Drains and deregisters an instance, and deletes its files. The last one revokes the shared token."""
+def remove(
+    machine: Installed,
+    service_id: str,
+    report: Progress,
+    *,
+    timeout_s: float = waiting.TIMEOUT_S,
+    is_forced: bool = False,
+) -> None:
+    """Drains and deregisters an instance, and deletes its files. The last one revokes the shared token.
+
+    If calls outlast the timeout, nothing is deleted unless `is_forced`.
+    """
     path = definition.path_of(machine.folder, service_id)
     token_path = sidecar.token_path(machine, service_id)
     with host.locked(machine.folder, report):
@@ -154,8 +165,7 @@ def remove(machine: Installed, service_id: str, report: Progress) -> None:
         machine.agent(AgentTokenKind.AGENT_MASTER).agent.info()
         missing.forget(machine, service_id)
         if service:
-            _publish_names(machine, report, leaving_id=service_id)
-            drain_for_removal(machine, service_id, report)
+            _drain(machine, service_id, timeout_s, report, is_forced=is_forced)
             path.unlink()
         edits.delete_base(machine.folder, service_id)
         _publish_names(machine, report)
@@ -173,6 +183,21 @@ def remove(machine: Installed, service_id: str, report: Progress) -> None:
         if unused := secrets - {""} - {row.token for row in definition.read_all(machine.folder)}:
             service_tokens.retire(machine, unused)
         token_path.unlink(missing_ok=True)
+
+
+def _drain(
+    machine: Installed, service_id: str, timeout_s: float, report: Progress, *, is_forced: bool
+) -> None:
+    _publish_names(machine, report, leaving_id=service_id)
+    try:
+        drain_for_removal(machine, service_id, timeout_s, report)
+    except OpenCallsError as error:
+        if not is_forced:
+            raise CommandError(
+                f"Nothing was removed, because {error}. Repeat the command to wait longer, add -force to"
+                f" cut them, or keep the service with {machine.command(f'services undrain {service_id}')}"
+            ) from None
+        report(f"==> Warning: {error}, and are cut")
 
 
 def _allowed_users(machine: Installed, service: Definition, named: Sequence[str]) -> AllowedUsers:

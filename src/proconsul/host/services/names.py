@@ -71,9 +71,14 @@ def with_names(
     """Returns the service with the names and aliases of its upstreams. Existing ones are kept.
 
     The upstreams must have their ports. `bind` is a further IP address for all of them, or "".
-    Raises `CommandError` if a requested port is in use, or if that of a label in `required` is unknown.
+    `required` has the labels that the application calls by name. Raises `CommandError` if a requested port
+    is in use, or if a required name has no known port or would call with another service's identity.
     """
     namer = _Namer(machine, service, report)
+    for row in service.upstreams:
+        # A container reaches its own sidecar at `bind`, whatever the name means on this machine.
+        if (row.label in required or row.name_port) and not bind:
+            namer.check_short_name(row)
     named = (
         namer.name(row, namer.port_for(row, is_required=row.label in required), bind)
         for row in service.upstreams
@@ -124,6 +129,31 @@ class _Namer:
         purpose = f"the calls of {service.id} to {upstream.label}"
         self._users |= dict.fromkeys(upstream.aliases, purpose)
 
+    def check_short_name(self, upstream: DeclaredUpstream) -> None:
+        """Raises `CommandError` if a new upstream asks for a name that leads to another service's sidecar."""
+        short = short_name(self._machine, upstream)
+        owner = self._owners.get(short, self._service.name)
+        if (
+            owner == self._service.name
+            or upstream.leaves_short_name
+            or upstream.label in self._earlier
+        ):
+            return
+        own = self._own_name(upstream)
+        port = f":{upstream.name_port}" if upstream.name_port else ""
+        raise CommandError(
+            f"On this machine, calls to {short} have the identity of {owner}. Let {self._service.id}"
+            f" call {own} instead, and confirm that with -upstream {own}{port}"
+        )
+
+    def _own_name(self, upstream: DeclaredUpstream) -> str:
+        return _in_domain(self._machine, f"{upstream.label}.from.{self._service.id}")
+
+    def _requested_name(self, upstream: DeclaredUpstream) -> str:
+        if upstream.leaves_short_name:
+            return self._own_name(upstream)
+        return short_name(self._machine, upstream)
+
     def port_for(self, upstream: DeclaredUpstream, *, is_required: bool) -> int:
         """Returns the port of the upstream's name. If it is unknown, it raises or returns 0."""
         own = self._service.name_port if upstream.label == self._service.name else 0
@@ -132,7 +162,7 @@ class _Namer:
         port = known or name_ports.of_upstream(self._machine, upstream, waits=is_required)
         if not isinstance(port, Refusal):
             return port
-        name = short_name(self._machine, upstream)
+        name = self._requested_name(upstream)
         problem = f"The port of {name} is not known, because {port.reason}"
         if is_required:
             raise CommandError(
@@ -172,7 +202,7 @@ class _Namer:
     def _host_names(self, upstream: DeclaredUpstream) -> tuple[str, ...]:
         service = self._service
         short = short_name(self._machine, upstream)
-        own = _in_domain(self._machine, f"{upstream.label}.from.{service.id}")
+        own = self._own_name(upstream)
         if upstream.leaves_short_name:
             return (own,)
         if (owner := self._owners.get(short, service.name)) == service.name:
@@ -207,7 +237,7 @@ class _Namer:
         problem = f"{upstream.label} cannot have the port {port} here, because {reason}"
         if port in (upstream.port, upstream.name_port):
             raise CommandError(f"{problem}: choose another in -upstream")
-        name = short_name(self._machine, upstream)
+        name = self._requested_name(upstream)
         if ip_address(host) in NAMES_NETWORK:
             problem += f". So the name {name} is not written"
         self._report(

@@ -4,6 +4,7 @@ from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from copy import replace
 from dataclasses import dataclass, field
+from typing import Any
 
 from proconsul.agent.tokens import AgentTokenKind
 from proconsul.client import ApiError, Client
@@ -44,6 +45,8 @@ class InstanceRequest:
     meta: Mapping[str, str] = field(default_factory=dict)
     external: ExternalTarget | None = None
     """A service on another host. It replaces `address` and `port`, and names the operator's files."""
+    omitted_tls: frozenset[str] = frozenset()
+    """The fields of `external` that keep their earlier values, so that no protection is lost."""
     timeout_ms: int | None = None
     """The time for a whole HTTP response. 0 and None are no limit."""
     is_repair: bool = False
@@ -72,8 +75,12 @@ def plan(machine: Installed, request: InstanceRequest, report: Progress) -> Defi
     wanted = _requested(request, old)
     if request.external:
         target = external.with_copies(machine.folder, service_id, request.external).target
+        kept = _kept_tls(machine, request, old)
+        target = replace(target, **kept)
         wanted = replace(wanted, external=target, address=target.host, port=target.port)
-        external.check_tls(request.external)
+        if kept:
+            report(f"==> {service_id} keeps its options for TLS. -tls=false removes them")
+        external.check_tls(replace(request.external, **kept))
     if wanted.id == EDGE_SERVICE and machine.stamp and EDGE in machine.stamp.roles:
         raise CommandError(
             f"{EDGE_SERVICE} is reserved for this machine's edge: choose another name"
@@ -105,6 +112,16 @@ def plan(machine: Installed, request: InstanceRequest, report: Progress) -> Defi
 def effective(machine: Installed, service: Definition) -> Definition:
     """Returns a planned instance with the operator's edits. Raises `CommandError` for a conflict."""
     return definition.parse(edits.with_edits(machine.folder, service)) or service
+
+
+def _kept_tls(
+    machine: Installed, request: InstanceRequest, old: Definition | None
+) -> dict[str, Any]:
+    """Returns what earlier flags have set, and the request leaves out. The merge keeps edits of the file."""
+    base = old and definition.parse(edits.base_of(machine.folder, old))
+    if not (base and base.external):
+        return {}
+    return {name: value for name in request.omitted_tls if (value := getattr(base.external, name))}
 
 
 def _with_name_port(
@@ -189,7 +206,7 @@ def _overridden(request: InstanceRequest, wanted: Definition, merged: Definition
 
 
 def _dropped(request: InstanceRequest, old: Definition, new: Definition) -> Iterator[str]:
-    """Yields the earlier flags whose absence can break calls."""
+    """Yields the earlier flags that no longer hold."""
     labels = {row.label for row in new.upstreams}
     yield from (f"-upstream {row.label}" for row in old.upstreams if row.label not in labels)
     if (bind := names.bind_of(old.upstreams)) and not names.bind_of(new.upstreams):
@@ -202,8 +219,8 @@ def _dropped(request: InstanceRequest, old: Definition, new: Definition) -> Iter
         yield _interval_flag(old.check_interval)
     if old.timeout_ms and not new.timeout_ms and request.timeout_ms is None:
         yield f"-timeout {format_duration(old.timeout_ms / 1000)}"
-    if old.external and new.external and old.external.uses_tls and not new.external.uses_tls:
-        yield "-tls"
+    yield from (f"-tag {tag}" for tag in old.tags if tag not in new.tags)
+    yield from (f"-meta {key}={value}" for key, value in old.meta.items() if key not in new.meta)
 
 
 def _interval_flag(interval: str) -> str:

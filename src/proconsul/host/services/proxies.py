@@ -10,11 +10,12 @@ from proconsul.agent.tokens import AgentTokenKind
 from proconsul.client import ApiError, Client
 from proconsul.domain.api.json_decode import decode_service_definition
 from proconsul.domain.catalog.types import SIDECAR_SUFFIX
+from proconsul.domain.mesh.local_listeners import is_outbound_only
 from proconsul.domain.mesh.shared_envoy import SHARED_ID
 from proconsul.host import sockets, texts
 from proconsul.host import system as host
-from proconsul.host.drain import hooks, shared_hooks, waiting
-from proconsul.host.drain.envoy import Envoy
+from proconsul.host.drain import hooks, maintenance, shared_hooks, waiting
+from proconsul.host.drain.envoy import Envoy, EnvoyError
 from proconsul.host.drain.instance import ProxiedInstance, UnknownInstanceError
 from proconsul.host.installed import Installed
 from proconsul.host.progress import Progress
@@ -22,6 +23,10 @@ from proconsul.host.proxy_roles import PROXY_ROLES
 from proconsul.host.services import definition, shared_envoy, sidecar
 from proconsul.host.services.definition import Definition
 from proconsul.util.command_errors import CommandError
+
+
+class OpenCallsError(CommandError):
+    """Stopping the sidecar would cut calls."""
 
 
 def locate(machine: Installed, name: str, given_token: str = "") -> tuple[ProxiedInstance, str]:
@@ -93,22 +98,40 @@ def maintenance_client(machine: Installed, service_id: str) -> Client:
     return _with_token(machine, instance)[0].client
 
 
-def drain_for_removal(machine: Installed, service_id: str, report: Progress) -> None:
-    """Drains an added service if its sidecar runs. A failure is only reported."""
-    if not os.path.exists(admin_address(machine, service_id).removeprefix("unix://")):
+def drain_for_removal(
+    machine: Installed, service_id: str, timeout_s: float, report: Progress
+) -> None:
+    """Takes an added service out of use, and returns once its sidecar carries no call to it.
+
+    Raises `OpenCallsError` after the timeout. Only the sidecar's own count decides, so that a service can
+    be removed while its token or the servers are gone.
+    """
+    deadline = time.monotonic() + timeout_s
+    address = admin_address(machine, service_id)
+    if not os.path.exists(address.removeprefix("unix://")):
         return
     try:
-        instance, address = locate(machine, service_id)
-        if instance.listens():
-            hooks.before_stop(
-                instance.client,
-                service_id,
-                admin_address=address,
-                timeout_s=waiting.TIMEOUT_S,
-                report=report,
-            )
+        envoy = Envoy(address)
+        envoy.require_proxy(service_id + SIDECAR_SUFFIX)
+    except EnvoyError:  # A killed Envoy has left its socket, or the shared one lacks this service.
+        return
+    try:
+        instance, _ = locate(machine, service_id)
+        if is_outbound_only(instance.proxy.meta):
+            report(f"==> {service_id} accepts no calls, so there is nothing to drain")
+        elif envoy.load().calls or instance.has_replacement():
+            maintenance.drain(instance, address, timeout_s=timeout_s, is_forced=True, report=report)
     except CommandError as error:
-        report(f"==> Warning: {error}")
+        report(f"==> Warning: {str(error).splitlines()[0]}")
+    try:
+        waiting.wait_while(lambda: envoy.load().calls, deadline)
+        calls = envoy.load().calls
+    except EnvoyError as error:
+        raise OpenCallsError(f"calls to {service_id} may be open ({error})") from None
+    if calls:
+        raise OpenCallsError(
+            f"calls to {service_id} are still open ({calls}) after {timeout_s:g} s"
+        )
 
 
 def admin_address(machine: Installed, service_id: str) -> str:

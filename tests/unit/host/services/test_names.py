@@ -54,7 +54,8 @@ class Site:
         return [Listener(ip_address(host), 0) for host, own in self.sockets if own == port]
 
     def add(self, name: str, upstream: str = "db", **flags: Any) -> DeclaredUpstream:
-        request = InstanceRequest(name=name, upstreams=(DeclaredUpstream.parse(upstream),), **flags)
+        parsed = DeclaredUpstream.parse(upstream, caller_id=flags.get("id", name))
+        request = InstanceRequest(name=name, upstreams=(parsed,), **flags)
         service = lifecycle.add(self.machine, request, self.messages.append)
         os.utime(edits.base_path(self.machine.folder, service.id), (0, next(self._clock)))
         return service.upstreams[0]
@@ -82,7 +83,7 @@ def site(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Site:
 
 def test_a_name_passes_to_another_identity_only_by_that_services_own_command(site: Site) -> None:
     web = names.address_of(site.add("web"))
-    shop = names.address_of(site.add("shop"))
+    shop = names.address_of(site.add("shop", "db:5000"))
     assert "identity of web. shop must call db.from.shop.mesh.consul" in site.messages[-1]
     site.add("shop", is_repair=True)
     assert site.resolve() == web != shop == site.resolve("db.from.shop.mesh.consul")
@@ -90,7 +91,37 @@ def test_a_name_passes_to_another_identity_only_by_that_services_own_command(sit
     assert not site.resolve()
     site.add("shop", is_repair=True)
     assert site.resolve() == shop
-    assert names.address_of(site.add("web")) == web
+    assert names.address_of(site.add("web", "db.from.web")) == web
+
+
+@pytest.mark.parametrize("upstream", ["db", "DB", "db.mesh.consul", "db.mesh.consul:80"])
+def test_a_second_service_is_refused_the_name_that_calls_as_the_first(
+    site: Site, upstream: str
+) -> None:
+    site.add("web")
+    before = site.hosts.read_bytes()
+    with pytest.raises(
+        CommandError, match=r"identity of web\. Let shop call db\.from\.shop"
+    ) as refusal:
+        site.add("shop", upstream)
+    assert site.hosts.read_bytes() == before
+    assert not definition.path_of(site.machine.folder, "shop").exists()
+
+    own = site.add("shop", str(refusal.value).rpartition("-upstream ")[2])
+    port = 80 if upstream.endswith(":80") else 5432
+    assert names.endpoint_of(own) == f"db.from.shop.mesh.consul:{port}"
+    assert site.resolve("db.from.shop.mesh.consul") == names.address_of(own) != site.resolve()
+
+
+def test_a_service_that_has_its_own_name_can_repeat_its_command(site: Site) -> None:
+    site.add("web")
+    own = site.add("shop", "db.from.shop")
+    assert site.add("shop", "db") == own
+
+
+def test_a_service_cannot_choose_the_name_of_another_caller(site: Site) -> None:
+    with pytest.raises(CommandError, match=r"api\.from\.shop"):
+        site.add("shop", "db.from.web")
 
 
 @pytest.mark.parametrize(("removed", "kept"), [("v1", "v2"), ("v2", "v1")])
@@ -283,10 +314,18 @@ def test_a_misplaced_datacenter_is_not_ignored(text: str) -> None:
 
 def test_a_change_names_the_options_that_it_drops(site: Site) -> None:
     for _ in range(2):
-        site.add("web", port=80, check_path="/up", address="172.18.0.2", upstream_bind="172.18.0.1")
+        site.add(
+            "web",
+            port=80,
+            check_path="/up",
+            address="172.18.0.2",
+            upstream_bind="172.18.0.1",
+            tags=("old",),
+            meta={"team": "a"},
+        )
     assert not site.messages
     site.add("web", "api", port=80, tags=("blue",))
-    dropped = "-upstream db -upstream-bind 172.18.0.1 -address 172.18.0.2 -check /up"
+    dropped = "-upstream db -upstream-bind 172.18.0.1 -address 172.18.0.2 -check /up -tag old -meta team=a"
     assert site.messages[0].endswith(f"did not repeat: {dropped}")
 
 
