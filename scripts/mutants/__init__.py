@@ -1,1 +1,1 @@
-"""Mutation testing: measures whether the quick tests notice bugs in the rules for access and deletion."""
+"""Mutation testing: measures whether the quick tests notice bugs in access, deletion and durability."""

@@ -1,8 +1,8 @@
-"""Plants small bugs in the rules for access and deletion, and lists those that no quick test notices.
+"""Plants small bugs in access, deletion and durability, and lists those that no quick test notices.
 
-A mutant drops one operand of an `and` or an `or`, shifts an ordering (`<` to `<=`), or negates another
-comparison (`==`, `in`, `is`). The first run traces the tests, which takes minutes. Delete `build/mutants`
-after changing a condition or a helper of the tests.
+A mutant drops one operand of an `and` or an `or`, shifts an ordering (`<` to `<=`), negates another
+comparison (`==`, `in`, `is`), or skips a flush or a sync. The first run traces the tests, which takes
+minutes. Delete `build/mutants` after changing a condition or a helper of the tests.
 """
 
 import argparse
@@ -30,6 +30,9 @@ def main() -> int:
     parser.add_argument(
         "--cap", type=float, default=30.0, help="the seconds of tests for one mutant"
     )
+    parser.add_argument(
+        "--tests", nargs="+", default=TEST_FOLDERS, help="only these folders or files of tests"
+    )
     options = parser.parse_args()
     board = Switchboard(module_paths())
     board.install()
@@ -49,7 +52,7 @@ def main() -> int:
             "-m",
             QUICK,
         ]
-        return pytest.main([*arguments, *TEST_FOLDERS], plugins=[plugin])
+        return pytest.main([*arguments, *options.tests], plugins=[plugin])
 
 
 def _report(runner: MutantRunner, mutants: Sequence[Mutant], cap_s: float) -> None:

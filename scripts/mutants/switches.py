@@ -33,6 +33,7 @@ _PAIRS = (
 )
 _SHIFTED = {old: new for pair in _PAIRS for old, new in (pair, pair[::-1])}
 _ORDERINGS = {ast.Lt: "lt", ast.LtE: "le", ast.Gt: "gt", ast.GtE: "ge"}
+_SYNCS = frozenset({"flush", "fsync", "fdatasync", "sync_file", "sync_data", "sync_directory"})
 
 
 class Mutant(NamedTuple):
@@ -108,7 +109,7 @@ class Switchboard(MetaPathFinder):
 
 
 class _Switches(ast.NodeTransformer):
-    """Rewrites the conditions within functions, and appends their mutants to a list."""
+    """Rewrites the conditions and syncs within functions, and appends their mutants to a list."""
 
     def __init__(self, path: str, mutants: list[Mutant]) -> None:
         self._path = path
@@ -122,6 +123,8 @@ class _Switches(ast.NodeTransformer):
             self.generic_visit(node)
             self._functions.pop()
             return node
+        if self._functions and isinstance(node, ast.Expr) and _is_sync(node):
+            return self._skippable(node)
         if not self._functions or not isinstance(node, ast.BoolOp | ast.Compare):
             return self.generic_visit(node)
         plain = ast.parse(f"({ast.unparse(node)})", mode="eval").body
@@ -135,6 +138,12 @@ class _Switches(ast.NodeTransformer):
             switched = ast.IfExp(is_active, mutated, switched)
         return ast.copy_location(switched, node)
 
+    def _skippable(self, statement: ast.Expr) -> ast.stmt:
+        number = self._add(statement.lineno, f"skip `{ast.unparse(statement)}`")
+        is_inactive = ast.parse(f"_switchboard.active != {number}", mode="eval").body
+        switched = ast.If(_probe("evaluated", (number,), is_inactive), [statement])
+        return ast.copy_location(switched, statement)
+
     def _add(self, line: int, change: str) -> int:
         name = f"{self._path} {self._functions[-1]}: {change}"
         self._names[name] += 1
@@ -143,6 +152,12 @@ class _Switches(ast.NodeTransformer):
             Mutant(number, self._path, line, change, f"{name} #{self._names[name]}")
         )
         return number
+
+
+def _is_sync(statement: ast.Expr) -> bool:
+    """True if the statement calls one of `_SYNCS`, or passes it to a thread."""
+    names = (getattr(part, "attr", getattr(part, "id", "")) for part in ast.walk(statement))
+    return not _SYNCS.isdisjoint(names)
 
 
 def _variants(node: ast.expr, plain: ast.expr) -> Iterator[tuple[int, str, ast.expr]]:

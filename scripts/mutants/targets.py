@@ -4,7 +4,8 @@ QUICK = "not ci and not nightly"
 """The marks of the tests that `make test` runs."""
 
 _UNITS = (
-    "acl agent cluster diagnostics domain enrolment federation mesh peering pki rpc server state"
+    "acl agent cluster compat diagnostics domain enrolment federation gossip interfaces mesh net"
+    " peering pki raft rpc runtime server state"
 )
 TEST_FOLDERS = (
     *(f"tests/unit/{name}" for name in _UNITS.split()),
@@ -28,6 +29,8 @@ MODULES = (
     "mesh/envoy: access rbac branch_callers peer_callers caller_leases",
     "mesh/config_entries: destinations",
     "mesh/intentions: endpoints",
+    "domain/mesh: called_sites caller_sites",
+    "domain/mesh/intentions: rivals",
     # Visitors of the edge, and other users of a machine
     "domain/mesh/edge: published protection",
     "mesh/builtin_proxy: local_callers",
@@ -54,8 +57,35 @@ MODULES = (
     "federation/primary: authority",
     "federation/primary/removal: endpoints enforcement",
     "server/timers: expiry",
+    # Guards of the HTTP API and of the server port
+    "interfaces/http: api cross_origin metrics_proxy pprof",
+    "agent/services: guarded",
+    "rpc: policy",
+    "rpc/server: admitted_peers",
+    # Whose certificates and signatures are accepted, and who reads private keys
+    "net: host_names",
+    "pki: agent_listings agent_proofs token_claims",
+    "enrolment/agent_ca: server_keys",
+    "domain/mesh/edge: readers",
+    # Restores, and the access that they would give back
+    "server/operator: access_differences restore",
+    "state: access",
+    "federation/membership: restore",
+    "mesh/ca: restore",
+    "peering: restore",
+    "server/writes: access_journal",
+    # Durable files
+    "runtime: atomic_file file_format journaled_file portable regular_file",
+    "agent/services: persisted",
+    "gossip: keyring_file snapshot_file",
+    "server/scheduled_snapshots: stores",
+    # Raft's disk, and whether it may vote
+    "raft: gate journal loading recovery snapshots store",
+    "server/standing: disk keeper rules",
+    "server/operator: peers_file",
+    "domain/operator: quorum_recovery",
 )
-"""The modules whose main job is to decide on access or on a deletion, by their folder in `src/proconsul`."""
+"""Modules that decide on access or deletion, or make data durable, by their folder in `src/proconsul`."""
 
 
 def module_paths() -> list[str]:
