@@ -19,7 +19,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from proconsul.runtime import portable, regular_file
-from proconsul.runtime.atomic_file import sync_directory
+from proconsul.runtime.atomic_file import make_directory, sync_directory
 from proconsul.util.errors import ConfigError, ProconsulError
 from proconsul.wire.memberlist_crypto import Keyring
 
@@ -140,7 +140,7 @@ def save(path: Path, keys: Sequence[bytes], encrypt: bytes | None = None) -> Non
 def _write(path: Path, text: str) -> None:
     temporary = path.with_name(path.name + ".new")
     try:
-        path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+        make_directory(path.parent)
         temporary.unlink(missing_ok=True)
         handle = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
         with os.fdopen(handle, "wb") as file:

@@ -14,7 +14,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from proconsul.gossip.core.serf.snapshot import SerfSnapshot, replay
-from proconsul.runtime import portable
+from proconsul.runtime import atomic_file, portable
 from proconsul.runtime.scope import TaskScope
 from proconsul.util.errors import ConfigError
 
@@ -111,6 +111,7 @@ class SnapshotFile:
             file.flush()
             portable.sync_file(file.fileno())
         temporary.replace(self.path)
+        atomic_file.sync_directory(self.path.parent)
         return len(data)
 
     async def aclose(self) -> None:

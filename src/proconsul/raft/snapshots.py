@@ -24,7 +24,7 @@ from msgspec import Struct
 
 from proconsul.raft.core.types import RaftError, SnapshotMeta
 from proconsul.runtime import portable
-from proconsul.runtime.atomic_file import sync_directory
+from proconsul.runtime.atomic_file import make_directory, sync_directory
 from proconsul.util.errors import WireError
 from proconsul.wire.raft import decode_configuration, encode_configuration
 
@@ -318,11 +318,3 @@ def _crc(fields: dict[str, Any]) -> int:
 def snapshot_directories(path: Path) -> list[Path]:
     """Returns the snapshots in `path`, intact or damaged, without other directories (`lost+found`)."""
     return [p for p in path.iterdir() if _NAME.fullmatch(p.name) and p.is_dir()]
-
-
-def make_directory(path: Path) -> None:
-    """Creates `path` and its missing parents durably. Raises OSError."""
-    missing = [p for p in (path, *path.parents) if not p.exists()]
-    path.mkdir(parents=True, exist_ok=True, mode=0o700)
-    for made in missing:
-        sync_directory(made.parent)

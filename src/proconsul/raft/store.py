@@ -40,9 +40,9 @@ from proconsul.raft.records import (
     pad_truncated_file,
     put,
 )
-from proconsul.raft.snapshots import make_directory, snapshot_directories
+from proconsul.raft.snapshots import snapshot_directories
 from proconsul.runtime import portable
-from proconsul.runtime.atomic_file import sync_directory
+from proconsul.runtime.atomic_file import make_directory, sync_directory
 from proconsul.util.errors import WireError
 from proconsul.wire.raft import Entry, decode_entry, encode_entry
 

@@ -11,7 +11,7 @@ from proconsul.runtime import portable
 
 def write(path: Path, content: str, mode: int = 0o600) -> None:
     """Replaces a file atomically, and creates its directory if that is missing."""
-    path.parent.mkdir(parents=True, exist_ok=True)
+    make_directory(path.parent, 0o777)
     replace(path, content, mode)
 
 
@@ -37,6 +37,14 @@ def rename_aside(path: Path, infix: str) -> Path:
     target = path.rename(next(other for other in paths if not other.exists()))
     sync_directory(path.parent)
     return target
+
+
+def make_directory(path: Path, mode: int = 0o700) -> None:
+    """Creates a directory and its missing parents durably. `mode` applies only to the last one."""
+    missing = [folder for folder in (path, *path.parents) if not folder.exists()]
+    path.mkdir(mode, parents=True, exist_ok=True)
+    for made in missing:
+        sync_directory(made.parent)
 
 
 def sync_directory(path: Path) -> None:

@@ -31,7 +31,7 @@ from proconsul.agent.services.stored import (
 from proconsul.domain.catalog.definitions import CheckType
 from proconsul.domain.catalog.types import HealthCheck, NodeService
 from proconsul.domain.log.guard import Guard
-from proconsul.runtime import portable, regular_file
+from proconsul.runtime import atomic_file, portable, regular_file
 from proconsul.runtime.workers import WorkerPool
 from proconsul.util.errors import ProconsulError
 
@@ -91,6 +91,12 @@ class Registration:
                 with suppress(OSError):
                     _beside(path).unlink()
             raise NotKeptError(error) from error
+        try:
+            for directory in dict.fromkeys(path.parent for path in self._paths):
+                atomic_file.sync_directory(directory)
+        except OSError as error:
+            # The files are in place, so the registration must take effect in this process too.
+            log.error("a power cut may undo a registration: %s", error)
 
 
 class Persisted:
@@ -116,6 +122,8 @@ class Persisted:
         self._unwritten_lock = threading.Lock()
         self._not_removed: OSError | None = None
         """Why a file could not be removed since the last call of `flushed`."""
+        self._unsynced: set[Path] = set()
+        """The directories with removals that are not yet durable. Only the thread changes it."""
 
     async def keep(self, fill: Callable[[Registration], None]) -> None:
         """Writes the files that `fill` adds. `fill` runs on the thread, so it must not read the local state.
@@ -126,11 +134,25 @@ class Persisted:
             await self._disk.run(Registration(self._services, self._checks).keep, fill)
 
     async def flushed(self) -> None:
-        """Waits until all reports are written and all forgotten files are removed. Raises `OSError`."""
+        """Waits until all reports are written and all forgotten files are removed. Raises `OSError`.
+
+        The removal of a service or a check is then durable.
+        """
         await self._disk.drain()
+        if self._unsynced:
+            await self._disk.run(self._sync_removals)
         error, self._not_removed = self._not_removed, None
         if error is not None:
             raise error
+
+    def _sync_removals(self) -> None:
+        for directory in list(self._unsynced):
+            try:
+                atomic_file.sync_directory(directory)
+            except OSError as error:
+                log.error("a power cut may undo the removal of a registration: %s", error)
+                self._not_removed = error
+            self._unsynced.remove(directory)
 
     def save_report(self, report: StoredReport) -> None:
         """Keep the last report of a TTL check. It is not synced, since the next one soon replaces it."""
@@ -196,7 +218,10 @@ class Persisted:
         def unlink(parent: Path) -> None:
             try:
                 for name in _names(key):
-                    (parent / name).unlink(missing_ok=True)
+                    with suppress(FileNotFoundError):
+                        (parent / name).unlink()
+                        if parent in (self._services, self._checks):
+                            self._unsynced.add(parent)
             except OSError as error:
                 log.error("cannot remove the file of a registration: %s", error)
                 self._not_removed = error
@@ -266,9 +291,9 @@ def _beside(path: Path) -> Path:
 
 
 def _write_beside(path: Path, data: bytes, *, sync: bool) -> None:
-    path.parent.mkdir(parents=True, exist_ok=True)
     temporary = _beside(path)
     try:
+        atomic_file.make_directory(path.parent, 0o777)
         with os.fdopen(
             os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), "wb"
         ) as file:

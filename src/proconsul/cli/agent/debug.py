@@ -20,7 +20,7 @@ from proconsul.client import Client, calls
 from proconsul.client.model import to_json
 from proconsul.config.goflags import Parsed, bool_flag, duration_flag, string_flag, strings_flag
 from proconsul.diagnostics.troubleshooting import check_ports
-from proconsul.runtime import portable
+from proconsul.runtime import atomic_file, portable
 from proconsul.util.command_errors import CommandError, error_prefix
 from proconsul.util.goduration import format_duration
 
@@ -250,6 +250,7 @@ def _pack(directory: Path, archive: Path) -> None:
     with temporary.open("rb") as file:
         portable.sync_file(file.fileno())
     temporary.replace(archive)
+    atomic_file.sync_directory(archive.parent)
     shutil.rmtree(directory)
 
 

@@ -56,7 +56,6 @@ class IntegrityAlerts:
             try:
                 path = self.directory / incident
                 await asyncio.to_thread(atomic_file.write, path, message + "\n")
-                await asyncio.to_thread(atomic_file.sync_directory, self.directory.parent)
             except OSError as error:
                 log.error("failed to save the report of an incident: %s", error)
             else:

@@ -16,9 +16,8 @@ from typing import IO, Protocol
 from proconsul.domain.diagnosis.causes import snapshots as causes
 from proconsul.domain.diagnosis.findings import Cause, Finding, sentence
 from proconsul.domain.operator.scheduled_snapshots import SnapshotName, parse_name
-from proconsul.raft.snapshots import make_directory
 from proconsul.runtime import portable
-from proconsul.runtime.atomic_file import sync_directory
+from proconsul.runtime.atomic_file import make_directory, sync_directory
 from proconsul.runtime.disk_space import RESERVE_BYTES, usable_bytes
 from proconsul.util.errors import ProconsulError
 

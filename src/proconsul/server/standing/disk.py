@@ -145,5 +145,5 @@ def set_aside_if_marked(directory: Path) -> None:
         target,
         record.set_aside,
     )
-    directory.mkdir(mode=0o700)
+    atomic_file.make_directory(directory)
     atomic_file.replace(directory / JOIN_ONLY_FILE, record.set_aside)
