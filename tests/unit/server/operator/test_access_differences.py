@@ -2,6 +2,7 @@
 
 from copy import replace
 from functools import partial
+from itertools import combinations, product
 from typing import Any
 
 import pytest
@@ -134,3 +135,55 @@ def test_keeping_the_present_access_leaves_no_difference() -> None:
         restored.write(99, partial(keep_access, copy_access(now.tables)))
         assert verdicts(now, reloaded(restored)) == [], name
         assert restored.tables.config_entries == now.tables.config_entries, name
+
+
+LINKS = [t.ACLLink(ID(0))]
+IDENTITIES = {
+    "service_identities": [t.ACLServiceIdentity("api")],
+    "node_identities": [t.ACLNodeIdentity("n1", "dc1")],
+    "templated_policies": [t.ACLTemplatedPolicy("builtin/dns")],
+}
+DESCRIBED = {"description": "other"}
+EDITS: dict[str, tuple[Any, dict[str, Any], dict[str, Any]]] = {
+    "token": (
+        TOKEN,
+        {"policies": LINKS, "roles": LINKS, "local": True, "accessor_id": ID(0), **IDENTITIES},
+        DESCRIBED,
+    ),
+    "policy": (POLICY, {"name": "other", "rules": "", "datacenters": ["dc2"]}, DESCRIBED),
+    "role": (ROLE, {"name": "other", "policies": LINKS, **IDENTITIES}, DESCRIBED),
+    "auth method": (
+        METHOD,
+        {"type": "oidc", "max_token_ttl_ns": 10**11, "token_locality": "global", "config": {}},
+        {**DESCRIBED, "display_name": "Other"},
+    ),
+    "binding rule": (
+        RULE,
+        {"auth_method": "other", "selector": "a == b", "bind_type": "policy", "bind_name": "other"},
+        DESCRIBED,
+    ),
+    "intention": (ROW, {"action": "deny"}, DESCRIBED),
+    "source": (ALLOW.sources[0], {"action": "deny"}, DESCRIBED),
+    "config entry": (DEFAULTS, {"protocol": "tcp", "meta": {"owner": "other"}}, {}),
+}
+"""For each kind: a saved row, the edits since then that bear on access, and those that do not."""
+
+
+def subsets(edits: dict[str, Any]) -> list[dict[str, Any]]:
+    sizes = range(len(edits) + 1)
+    return [dict(chosen) for size in sizes for chosen in combinations(edits.items(), size)]
+
+
+def with_row(row: Any) -> Store:
+    is_source = isinstance(row, c.SourceIntention)
+    return state([replace(ALLOW, sources=[row]) if is_source else row])
+
+
+@pytest.mark.parametrize("kind", EDITS)
+def test_an_edit_that_bears_on_access_is_reported_whatever_else_has_changed(kind: str) -> None:
+    row, relevant, harmless = EDITS[kind]
+    saved = with_row(row)
+    for access, other in product(subsets(relevant), subsets(harmless)):
+        expected = [True] if access else [False] if other else []
+        present = with_row(replace(row, **access, **other))
+        assert verdicts(present, saved) == expected, [*access, *other]
