@@ -3,6 +3,7 @@
 import asyncio
 import ssl
 from collections.abc import Awaitable
+from contextlib import nullcontext
 from copy import replace
 from pathlib import Path
 from typing import Any
@@ -24,6 +25,7 @@ from proconsul.net.tls_errors import (
     TlsTimeoutError,
     TlsUnknownAuthorityError,
 )
+from proconsul.net.trust import client_context
 from proconsul.util.errors import ConfigError
 from tests.support.certs import CertificateFiles, TestAuthority
 from tests.support.memory_stream import memory_pair
@@ -343,11 +345,40 @@ async def test_reload_changes_what_is_verified(authority: TestAuthority, tmp_pat
         ("server.dc1.consul", ["*.server.dc1.consul"], False),
         ("server.dc2.consul", ["server.dc1.consul", "localhost"], False),
         ("localhost", ["*."], False),
+        ("k.consul", ["\N{KELVIN SIGN}.consul"], False),
         ("server.dc1.consul", [], False),
     ],
 )
 def test_names(needed: str, offered: list[str], expected: bool) -> None:
     assert name_matches(needed, offered) is expected
+
+
+@pytest.mark.parametrize(
+    ("host", "is_valid"),
+    [
+        ("web.example", True),
+        ("192.0.2.1", True),
+        ("db.example", False),
+        ("192.0.2.2", False),
+        (None, False),
+    ],
+)
+def test_a_client_accepts_only_a_certificate_for_the_host_that_it_has_dialled(
+    tmp_path: Path, host: str | None, is_valid: bool
+) -> None:
+    files = TestAuthority(tmp_path).issue("web", ["web.example", "192.0.2.1"])
+    serving = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    serving.load_cert_chain(files.certificate, files.key)
+    to_client, to_server = ssl.MemoryBIO(), ssl.MemoryBIO()
+    server = serving.wrap_bio(to_server, to_client, server_side=True)
+    dialling = client_context([Path(files.ca).read_text(encoding="ascii")])
+    client = dialling.wrap_bio(to_client, to_server, server_hostname=host)
+    for side in (client, server):
+        with pytest.raises(ssl.SSLWantReadError):
+            side.do_handshake()
+    refused = pytest.raises(ssl.SSLCertVerificationError, match="Hostname mismatch")
+    with nullcontext() if is_valid else refused:
+        client.do_handshake()
 
 
 def test_a_context_that_is_built_during_a_reload_is_not_kept(

@@ -50,3 +50,19 @@ async def test_programs_the_console_and_admitted_pages_may_write(headers: dict[s
     assert (
         await send_request(api, "PUT", "/v1/kv/a", "1", host="agent:8500", **headers)
     ).status == 200
+
+
+@pytest.mark.parametrize(
+    ("headers", "status"),
+    [
+        ({"Access-Control-Allow-Origin": "*"}, 200),
+        ({"access-control-allow-origin": EVIL.upper()}, 200),
+        ({"Access-Control-Allow-Origin": "https://admitted"}, 403),
+        ({"Access-Control-Allow-Headers": "*"}, 403),
+    ],
+)
+async def test_only_the_cors_header_with_its_origin_or_a_wildcard_admits_a_page(
+    headers: dict[str, str], status: int
+) -> None:
+    api, _ = make(response_headers=headers)
+    assert (await send_request(api, "PUT", "/v1/kv/a", "1", origin=EVIL)).status == status

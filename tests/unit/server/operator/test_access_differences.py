@@ -8,12 +8,20 @@ from typing import Any
 import pytest
 
 from proconsul.domain.acl import types as t
+from proconsul.domain.base import raw_time
+from proconsul.domain.enrolment.machines import DNS, POLICY_RULES
+from proconsul.domain.enrolment.namesakes import Choices
 from proconsul.domain.federation.membership import Membership
-from proconsul.domain.federation.token_ledger import TokenLedger
+from proconsul.domain.federation.membership_rows import ListedToken
+from proconsul.domain.federation.token_ledger import TokenLedger, token_hash
 from proconsul.domain.mesh.config_entries import kinds as c
-from proconsul.domain.mesh.config_entries.intention_permissions import IntentionPermission
+from proconsul.domain.mesh.config_entries.intention_permissions import (
+    IntentionJWTProvider,
+    IntentionJWTRequirement,
+    IntentionPermission,
+)
 from proconsul.domain.mesh.intentions.types import Intention, completed
-from proconsul.domain.queries.types import PreparedQuery, ServiceQuery
+from proconsul.domain.queries.types import PreparedQuery, QueryTemplateOptions, ServiceQuery
 from proconsul.server.operator.access_differences import AccessComparison
 from proconsul.state import config_entries
 from proconsul.state.access import copy_access, keep_access
@@ -24,6 +32,7 @@ from proconsul.state.table import TABLES
 from proconsul.state.transaction import Transaction
 from proconsul.util.steps import run_to_completion
 
+NOW_NS = 10**18
 ID = "aaaaaaaa-0000-4000-8000-00000000000{}".format
 POLICY = t.ACLPolicy(ID(1), "no-payroll", rules='key_prefix "payroll" { policy = "deny" }')
 ROLE = t.ACLRole(ID(2), "staff", policies=[t.ACLLink(ID(1))])
@@ -32,6 +41,7 @@ LOGIN = t.ACLToken(ID(5), ID(6), auth_method="ci", policies=[t.ACLLink(ID(1))])
 WIDER_LOGIN = replace(LOGIN, service_identities=[t.ACLServiceIdentity("web")])
 METHOD = t.ACLAuthMethod("ci", "jwt", config={"BoundAudiences": ["us"]})
 RULE = t.ACLBindingRule(ID(7), auth_method="ci", bind_type="role", bind_name="staff")
+SERVICE_RULE = replace(RULE, bind_type="service")
 QUERY = PreparedQuery(ID(8), "db", token=ID(4), service=ServiceQuery("db"))
 ROW = completed(Intention(ID(9), source_name="web", destination_name="db", action="allow"))
 DEFAULTS = c.ServiceConfigEntry(name="db", protocol="http")
@@ -45,6 +55,8 @@ def sources(**fields: Any) -> c.ConfigEntry:
 ALLOW = sources(action="allow")
 DENY = sources(action="deny")
 SOME = sources(permissions=[IntentionPermission(action="allow")])
+SIGNED_IN = replace(DENY, jwt=IntentionJWTRequirement([IntentionJWTProvider("okta")]))
+SHARED = Choices(frozenset({"dc1"})).entry("db", {"dc1"})
 
 
 def state(rows: list[Any]) -> Store:
@@ -72,10 +84,11 @@ def reloaded(store: Store) -> Store:
     return fsm.store
 
 
-def verdicts(present: Store, saved: Store) -> list[bool]:
+def verdicts(present: Store, saved: Store, **changes: Any) -> list[bool]:
     comparison = AccessComparison(
-        copy_access(present.tables), saved.tables, TokenLedger(Membership()), 0, False
+        copy_access(present.tables), saved.tables, TokenLedger(Membership()), NOW_NS, False
     )
+    comparison = replace(comparison, **changes)
     return [row.gives_access for row in run_to_completion(comparison.differences())]
 
 
@@ -99,9 +112,19 @@ CASES: dict[str, tuple[list[Any], list[Any], list[bool]]] = {
     "an auth method was created": ([], [METHOD, RULE], [False, False]),
     "a binding rule was deleted": ([METHOD, RULE], [METHOD], [True]),
     "a binding rule may restrict": ([METHOD], [METHOD, RULE], [True]),
+    "a new binding rule only grants": ([METHOD], [METHOD, SERVICE_RULE], [False]),
+    "a granting binding rule was deleted": ([METHOD, SERVICE_RULE], [METHOD], [True]),
     "the ACLs were bootstrapped": ([], [BOOTSTRAP], [True]),
     "a query with a token was deleted": ([QUERY], [], [True]),
     "a query without a token was deleted": ([replace(QUERY, token="")], [], []),
+    "a query got a token": ([replace(QUERY, token="")], [QUERY], []),
+    "a query was renamed": ([QUERY], [replace(QUERY, name="other")], [True]),
+    "a query finds another service": ([QUERY], [replace(QUERY, service=ServiceQuery("x"))], [True]),
+    "a query is no template any more": (
+        [replace(QUERY, template=QueryTemplateOptions("name_prefix_match"))],
+        [QUERY],
+        [True],
+    ),
     "an allowing row was deleted": ([ROW], [], [True]),
     "an allowing source was deleted": ([ALLOW], [], [True]),
     "a row became a source": ([ROW], [ALLOW], []),
@@ -116,6 +139,12 @@ CASES: dict[str, tuple[list[Any], list[Any], list[bool]]] = {
         [ALLOW],
         [True, False],
     ),
+    "a peer's source was deleted": ([sources(action="allow", peer="p")], [ALLOW], [True, False]),
+    "a JWT became required": ([DENY], [SIGNED_IN], [True, False]),
+    "a JWT is no longer required": ([SIGNED_IN], [DENY], [True, False]),
+    "the leader has deleted a choice of failover": ([SHARED], [], []),
+    "a choice of failover was changed": ([SHARED], [replace(SHARED, datacenters=["dc2"])], [True]),
+    "an operator's failover was deleted": ([replace(SHARED, meta=None)], [], [True]),
     "an entry was deleted": ([DEFAULTS], [], [True]),
     "an entry was created": ([], [DEFAULTS], [True]),
 }
@@ -187,3 +216,38 @@ def test_an_edit_that_bears_on_access_is_reported_whatever_else_has_changed(kind
         expected = [True] if access else [False] if other else []
         present = with_row(replace(row, **access, **other))
         assert verdicts(present, saved) == expected, [*access, *other]
+
+
+@pytest.mark.parametrize("row", [POLICY, ROLE], ids=["policy", "role"])
+def test_a_removal_is_access_if_a_login_that_stays_has_permissions_from_elsewhere(row: Any) -> None:
+    own, other = ("policies", "roles") if row is POLICY else ("roles", "policies")
+    linking = t.ACLToken(ID(5), ID(6), **{own: [t.ACLLink(row.id)]})
+    further = [{}, {other: LINKS}, *({name: value} for name, value in IDENTITIES.items())]
+    for fields, method, is_expired, allows in product(further, ("", "ci"), *[(False, True)] * 2):
+        expiry = raw_time(NOW_NS + (-1 if is_expired else 1))
+        token = replace(linking, auth_method=method, raw_expiration_time=expiry, **fields)
+        found = verdicts(state([row, token]), state([]), allows_by_default=allows)
+        stays = bool(method) and not is_expired
+        assert any(found) == (stays and (allows or bool(fields))), (token, allows)
+
+
+@pytest.mark.parametrize(
+    ("row", "may_restrict"),
+    [
+        (POLICY, True),
+        (replace(POLICY, rules=POLICY_RULES[DNS]), False),
+        (ROLE, True),
+        (replace(ROLE, policies=None), False),
+    ],
+)
+def test_a_removal_in_a_primary_is_access_if_it_may_restrict_a_token_of_another_site(
+    row: Any, may_restrict: bool
+) -> None:
+    assert verdicts(state([row]), state([]), has_secondaries=True) == [may_restrict]
+
+
+def test_a_token_that_the_servers_would_create_again_is_listed_only_if_it_differs() -> None:
+    listed = ListedToken(token_hash(TOKEN.secret_id), "e1", "dc1", 0, "n1", DNS, TOKEN.accessor_id)
+    ledger = TokenLedger(Membership.of(listed), "dc1")
+    assert verdicts(state([]), state([TOKEN]), ledger=ledger) == []
+    assert verdicts(state([replace(TOKEN, policies=None)]), state([TOKEN]), ledger=ledger) == [True]
