@@ -75,7 +75,7 @@ MODULES = (
     "peering: restore",
     "server/writes: access_journal",
     # Durable files
-    "runtime: atomic_file file_format journaled_file portable regular_file",
+    "runtime: atomic_file file_format journaled_file regular_file",
     "agent/services: persisted",
     "gossip: keyring_file snapshot_file",
     "server/scheduled_snapshots: stores",

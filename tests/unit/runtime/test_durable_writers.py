@@ -202,7 +202,7 @@ def skipped_entries(root: Path) -> Iterator[None]:
     yield
 
 
-def host_names(root: Path) -> Iterator[None]:
+def hosts_files(root: Path) -> Iterator[None]:
     (root / "hosts").write_text("127.0.0.1 localhost\n")
     yield
     hosts_file._overwrite(root / "hosts", b"127.0.0.1 other\n")
@@ -226,7 +226,7 @@ WRITERS = (
     scheduled_snapshots,
     saved_snapshots,
     skipped_entries,
-    host_names,
+    hosts_files,
 )
 
 
@@ -279,3 +279,12 @@ def test_a_debug_archive_is_durable_before_its_sources_are_deleted(
     with power_cuts(tmp_path) as model:
         debug._pack(tmp_path / "debug", tmp_path / "debug.tar.gz")
         assert (model.early_renames, model.at_risk()) == ([], [])
+
+
+def test_a_journal_neither_outgrows_its_file_nor_outlives_it(tmp_path: Path) -> None:
+    file = JournaledFile(tmp_path / "file.json", FileFormat.of(list[int]))
+    file.replace(b"[1,2,34]")
+    assert [file.append(b"[5]") for _ in range(3)] == [True, True, False]
+    file.replace(b"[1,2,34]")
+    file.path.unlink()
+    assert not file.append(b"[5]")
