@@ -2,6 +2,7 @@
 
 import shutil
 import time
+from itertools import combinations_with_replacement, product
 from pathlib import Path
 
 import pytest
@@ -9,8 +10,8 @@ import pytest
 from proconsul.raft import snapshots as snapshots_module
 from proconsul.raft.core.log import Compacted
 from proconsul.raft.core.types import HardState, RaftOutput, SnapshotMeta
-from proconsul.raft.loading import load
-from proconsul.raft.recovery import last_members
+from proconsul.raft.loading import contradicts, load
+from proconsul.raft.recovery import has_state, last_members
 from proconsul.raft.snapshots import (
     FileSnapshotStore,
     RollbackError,
@@ -176,3 +177,32 @@ def test_a_clock_that_goes_back_makes_no_newer_snapshot_older(
     taken = [take(store, 5), take(store, 5), take(store, 5)]
     assert [s.path.name for s in taken] == ["1-5-10000", "1-5-10001", "1-5-10002"]
     assert store.list() == [taken[2], taken[1]]
+
+
+def test_only_a_log_of_a_later_term_without_its_last_entry_contradicts_a_snapshot() -> None:
+    logs = (terms for size in range(4) for terms in combinations_with_replacement((1, 2, 3), size))
+    for terms, index, term in product(logs, (1, 2, 3), (1, 2)):
+        has_entry = terms[index - 1 : index] == (term,)
+        expected = max(terms, default=0) > term and not has_entry
+        meta = SnapshotMeta(index, term, ONE, 0)
+        assert contradicts(log_of(list(terms)), meta) == expected, (terms, meta)
+
+
+@pytest.mark.parametrize("trace", ["entry", "term", "snapshot", ""])
+def test_any_trace_of_a_cluster_counts_as_state(tmp_path: Path, trace: str) -> None:
+    store, snapshots = MemoryStore(), FileSnapshotStore(tmp_path)
+    entries = [Entry(1, 1, LogType.NOOP, b"")] * (trace == "entry")
+    store.write([RaftOutput(1, HardState(int(trace == "term")), append=entries)])
+    if trace == "snapshot":
+        take(snapshots, 5)
+    assert has_state(store, snapshots) == bool(trace)
+
+
+def test_a_snapshot_whose_files_were_replaced_by_those_of_another_is_damaged(
+    tmp_path: Path,
+) -> None:
+    store = FileSnapshotStore(tmp_path)
+    older, newer = take(store, 5), take(store, 6)
+    assert store.damaged() == []
+    shutil.copytree(older.path, newer.path, dirs_exist_ok=True)
+    assert store.damaged() == [newer.path]

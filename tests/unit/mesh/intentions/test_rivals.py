@@ -1,9 +1,9 @@
 """Which of the intentions for the same call decides, if several groups cover the called datacenter."""
 
+from copy import replace
 from itertools import combinations, product
 
 import pytest
-from msgspec.structs import replace
 
 from proconsul.domain.mesh.config_entries.intention_permissions import (
     EVERY_REQUEST,

@@ -12,7 +12,7 @@ from proconsul.domain.base import raw_time
 from proconsul.domain.enrolment.machines import DNS, POLICY_RULES
 from proconsul.domain.enrolment.namesakes import Choices
 from proconsul.domain.federation.membership import Membership
-from proconsul.domain.federation.membership_rows import ListedToken
+from proconsul.domain.federation.membership_rows import ListedToken, Revocation, Revoked
 from proconsul.domain.federation.token_ledger import TokenLedger, token_hash
 from proconsul.domain.mesh.config_entries import kinds as c
 from proconsul.domain.mesh.config_entries.intention_permissions import (
@@ -21,6 +21,7 @@ from proconsul.domain.mesh.config_entries.intention_permissions import (
     IntentionPermission,
 )
 from proconsul.domain.mesh.intentions.types import Intention, completed
+from proconsul.domain.operator.restore import ADDED, CHANGED, REMOVED, RestoreDifference
 from proconsul.domain.queries.types import PreparedQuery, QueryTemplateOptions, ServiceQuery
 from proconsul.server.operator.access_differences import AccessComparison
 from proconsul.state import config_entries
@@ -84,17 +85,21 @@ def reloaded(store: Store) -> Store:
     return fsm.store
 
 
-def verdicts(present: Store, saved: Store, **changes: Any) -> list[bool]:
+def differences(present: Store, saved: Store, **changes: Any) -> tuple[RestoreDifference, ...]:
     comparison = AccessComparison(
         copy_access(present.tables), saved.tables, TokenLedger(Membership()), NOW_NS, False
     )
-    comparison = replace(comparison, **changes)
-    return [row.gives_access for row in run_to_completion(comparison.differences())]
+    return run_to_completion(replace(comparison, **changes).differences())
+
+
+def verdicts(present: Store, saved: Store, **changes: Any) -> list[bool]:
+    return [row.gives_access for row in differences(present, saved, **changes)]
 
 
 CASES: dict[str, tuple[list[Any], list[Any], list[bool]]] = {
     "nothing changed": ([POLICY, ROLE, TOKEN, METHOD, RULE, QUERY, SOME, DEFAULTS],) * 2 + ([],),
     "a token was deleted": ([TOKEN], [], [True]),
+    "a token has expired": ([replace(TOKEN, raw_expiration_time=raw_time(NOW_NS - 1))], [], []),
     "a token was created": ([], [TOKEN], [False]),
     "a token lost a policy": ([TOKEN], [replace(TOKEN, policies=None)], [True]),
     "a token got a policy that may deny": ([replace(TOKEN, policies=None)], [TOKEN], [True]),
@@ -251,3 +256,25 @@ def test_a_token_that_the_servers_would_create_again_is_listed_only_if_it_differ
     ledger = TokenLedger(Membership.of(listed), "dc1")
     assert verdicts(state([]), state([TOKEN]), ledger=ledger) == []
     assert verdicts(state([replace(TOKEN, policies=None)]), state([TOKEN]), ledger=ledger) == [True]
+
+
+def test_a_revoked_token_is_not_listed() -> None:
+    listed = ListedToken(token_hash(TOKEN.secret_id), "e1", "dc1", 0, "n1", DNS, TOKEN.accessor_id)
+    ledger = TokenLedger(Membership.of(listed, Revocation(Revoked.TOKEN, listed.id)), "dc1")
+    assert verdicts(state([]), state([TOKEN]), ledger=ledger) == []
+
+
+@pytest.mark.parametrize(
+    ("saved", "present", "change"),
+    [
+        ([POLICY], [], ADDED),
+        ([], [POLICY], REMOVED),
+        ([POLICY], [replace(POLICY, rules="")], CHANGED),
+        ([QUERY], [], ADDED),
+        ([QUERY], [replace(QUERY, token="")], CHANGED),
+    ],
+)
+def test_a_difference_says_what_the_restore_does_to_the_row(
+    saved: list[Any], present: list[Any], change: str
+) -> None:
+    assert [row.change for row in differences(state(present), state(saved))] == [change]

@@ -1,11 +1,11 @@
 """Which of two logs has to yield, and which logs a server waits for (docs/design/consensus.md)."""
 
 from contextlib import nullcontext
+from copy import replace
 from itertools import product
 from typing import Any
 
 import pytest
-from msgspec.structs import replace
 
 from proconsul.domain.errors import DomainError
 from proconsul.domain.operator.lineage import Lineage
@@ -166,3 +166,25 @@ def test_a_recovery_is_refused_if_it_is_needless_or_loses_more_than_it_must(
 def test_only_voters_without_a_report_are_silent() -> None:
     own = report("a", servers=(*WITH_NONVOTER, ListedServer("c", "c"), ListedServer("d", "d")))
     assert silent_voters(own, [report("c")]) == [ListedServer("d", "d")]
+
+
+def test_neither_another_history_nor_a_twin_is_a_witness() -> None:
+    witness = report("b")
+    assert isinstance(rules.prove(emptied("a"), [witness, report("c")]), rules.Proof)
+    for other in (report("c", lineage=THEIRS), report("a")):
+        assert isinstance(rules.prove(emptied("a"), [witness, other]), rules.Unproven)
+
+
+@pytest.mark.parametrize(
+    ("lineage", "leader", "is_proof"), [(None, "b", True), (None, "", False), (OURS, "b", False)]
+)
+def test_only_a_leader_of_consul_is_believed_without_further_witnesses(
+    lineage: Lineage | None, leader: str, is_proof: bool
+) -> None:
+    result = rules.prove(emptied("a"), [report("b", lineage=lineage, leader=leader)])
+    assert isinstance(result, rules.Proof) == is_proof
+
+
+def test_a_proof_covers_the_log_of_a_leader_that_is_removing_itself() -> None:
+    others = [report(name, leader="d") for name in "bc"] + [report("d", leader="d", last_index=20)]
+    assert rules.prove(emptied("a"), others) == rules.Proof(2, (2, 20))

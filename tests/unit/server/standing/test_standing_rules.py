@@ -219,3 +219,16 @@ def test_a_recovery_is_given_up_only_if_it_cannot_succeed_and_nothing_is_lost() 
     assert not rules.leader_despite_recovery(own, [*old, elected])
     assert not rules.leader_despite_recovery(replace(own, last_index=11), old)
     assert not rules.leader_despite_recovery(report("a", "a", lineage=RECOVERED), old)
+
+
+@pytest.mark.parametrize(("reason", "has_peers_file"), list(product(("", "a copy"), (False, True))))
+def test_a_directory_is_set_aside_only_if_it_is_marked_and_no_recovery_needs_it(
+    tmp_path: Path, reason: str, has_peers_file: bool
+) -> None:
+    (directory := tmp_path / "raft").mkdir()
+    (directory / "data.mdb").touch()
+    if has_peers_file:
+        (directory / "peers.json").touch()
+    disk.write(directory, disk.DiskRecord(set_aside=reason))
+    disk.set_aside_if_marked(directory)
+    assert (directory / "data.mdb").exists() == (has_peers_file or not reason)
