@@ -206,3 +206,10 @@ def test_a_snapshot_whose_files_were_replaced_by_those_of_another_is_damaged(
     assert store.damaged() == []
     shutil.copytree(older.path, newer.path, dirs_exist_ok=True)
     assert store.damaged() == [newer.path]
+
+
+def test_a_snapshot_with_changed_metadata_is_not_used(tmp_path: Path) -> None:
+    store = FileSnapshotStore(tmp_path)
+    meta = take(store, 5).path / "meta.json"
+    meta.write_text(meta.read_text().replace('"Index": 5', '"Index": 6'))
+    assert store.list() == []

@@ -128,6 +128,8 @@ def raft_log(root: Path) -> Iterator[None]:
 
 
 def journal_of_a_killed_process(root: Path) -> Iterator[None]:
+    (root / "journal").touch()
+    yield
     journal.create(root / "journal")
     yield
     with (
@@ -238,7 +240,7 @@ def _contents(root: Path) -> dict[Path, bytes]:
 def test_a_power_cut_neither_tears_a_write_nor_undoes_a_finished_one(
     writer: Callable[[Path], Iterator[None]], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(journal, "FILE_BYTES", 8192)
+    monkeypatch.setattr(journal, "FILE_BYTES", 4096)
     with closing(writer(tmp_path)) as steps:
         next(steps)
         before = _contents(tmp_path)

@@ -188,3 +188,15 @@ def test_only_a_leader_of_consul_is_believed_without_further_witnesses(
 def test_a_proof_covers_the_log_of_a_leader_that_is_removing_itself() -> None:
     others = [report(name, leader="d") for name in "bc"] + [report("d", leader="d", last_index=20)]
     assert rules.prove(emptied("a"), others) == rules.Proof(2, (2, 20))
+
+
+def test_a_lineage_is_learned_only_from_servers_that_list_this_one() -> None:
+    assert rules.learned_lineage(report("a", lineage=Lineage()), [report("b", "bc")]) == Lineage()
+
+
+def test_a_removed_voter_is_awaited_only_until_a_quorum_has_its_removal() -> None:
+    change = {"servers_index": 10, "committed_servers": report("a", "abcd").servers}
+    own, b, c = (report(name, disk=COPIED, **change) for name in "abc")
+    assert isinstance(rules.prove(own, [b, c]), rules.Proof)
+    behind = [report(name, "abcd", disk=COPIED, last_index=9) for name in "bc"]
+    assert rules.prove(own, behind) == rules.Unproven((ListedServer("d", "d"),), own)
