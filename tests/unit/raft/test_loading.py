@@ -190,7 +190,8 @@ def test_only_a_log_of_a_later_term_without_its_last_entry_contradicts_a_snapsho
 
 @pytest.mark.parametrize("trace", ["entry", "term", "snapshot", ""])
 def test_any_trace_of_a_cluster_counts_as_state(tmp_path: Path, trace: str) -> None:
-    store, snapshots = MemoryStore(), FileSnapshotStore(tmp_path)
+    store = MemoryStore()
+    snapshots = FileSnapshotStore(tmp_path)
     entries = [Entry(1, 1, LogType.NOOP, b"")] * (trace == "entry")
     store.write([RaftOutput(1, HardState(int(trace == "term")), append=entries)])
     if trace == "snapshot":
@@ -202,7 +203,8 @@ def test_a_snapshot_whose_files_were_replaced_by_those_of_another_is_damaged(
     tmp_path: Path,
 ) -> None:
     store = FileSnapshotStore(tmp_path)
-    older, newer = take(store, 5), take(store, 6)
+    older = take(store, 5)
+    newer = take(store, 6)
     assert store.damaged() == []
     shutil.copytree(older.path, newer.path, dirs_exist_ok=True)
     assert store.damaged() == [newer.path]
