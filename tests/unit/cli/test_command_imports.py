@@ -4,7 +4,7 @@ The imports are read from the source, because one process for each command would
 """
 
 import ast
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 from functools import cache
 from importlib.util import resolve_name
 from pathlib import Path
@@ -46,30 +46,40 @@ def _statements(module: str) -> list[ast.stmt]:
     return ast.parse(file.read_text()).body
 
 
-def _imported_by(nodes: Iterable[ast.AST]) -> Iterator[str]:
-    for node in nodes:
-        if isinstance(node, ast.Import):
-            yield from filter(_file_of, (alias.name for alias in node.names))
-        elif isinstance(node, ast.ImportFrom) and node.module:
-            names = node.module, *(f"{node.module}.{alias.name}" for alias in node.names)
-            yield from filter(_file_of, names)
+def _imports(module: str, *, is_lazy: bool) -> Iterator[tuple[str, str]]:
+    """Yields each imported name with each of our modules that it loads."""
+    for node in _statements(module):
+        if isinstance(node, ast.Import | ast.ImportFrom) and bool(node.is_lazy) == is_lazy:
+            for alias in node.names:
+                package = getattr(node, "module", None)
+                paths = (package, f"{package}.{alias.name}") if package else (alias.name,)
+                yield from ((alias.asname or alias.name, path) for path in paths if _file_of(path))
 
 
 @cache
 def _loaded_with(module: str) -> list[str]:
-    return [module.rpartition(".")[0] or module, *_imported_by(_statements(module))]
+    imported = (path for _, path in _imports(module, is_lazy=False))
+    return [module.rpartition(".")[0] or module, *imported]
 
 
-def _loaded_on_demand(module: str, function: str) -> Iterator[str]:
-    """Yields the imports within a function, and within the definitions of its module that it uses."""
+def _evaluated_names(node: ast.AST) -> Iterator[str]:
+    if isinstance(node, ast.Name):
+        yield node.id
+    annotations = getattr(node, "annotation", None), getattr(node, "returns", None)
+    for child in ast.iter_child_nodes(node):
+        if child not in annotations:
+            yield from _evaluated_names(child)
+
+
+def _loaded_on_demand(module: str, function: str) -> list[str]:
+    """Returns the lazy imports that a function uses, also through the definitions of its module."""
     kinds = ast.FunctionDef, ast.AsyncFunctionDef, ast.ClassDef
     unvisited = {node.name: node for node in _statements(module) if isinstance(node, kinds)}
-    names = [function]
-    while names:
-        if definition := unvisited.pop(names.pop(), None):
-            nodes = list(ast.walk(definition))
-            names += (node.id for node in nodes if isinstance(node, ast.Name))
-            yield from _imported_by(nodes)
+    used = [function]
+    for name in used:
+        if definition := unvisited.pop(name, None):
+            used.extend(_evaluated_names(definition))
+    return [path for name, path in _imports(module, is_lazy=True) if name in used]
 
 
 def _chain_to_a_server(command: str) -> list[str]:
