@@ -85,7 +85,6 @@ async def create(
     record = context.membership.current
     check_trust(record, request, site)
     servers = (request.servers or 1) if SERVER in roles and not site.has_started else 0
-    usual_uses = max(servers, USUAL_SERVERS) + USUAL_GATEWAYS if SERVER in roles else 1
     gateways = primary_gateways(context, site.datacenter, admitting.topology)
     line = inv.InvitationLine(
         secret=secrets.token_urlsafe(SECRET_BYTES),
@@ -102,7 +101,9 @@ async def create(
         secret_hash=inv.hash_secret(line.secret),
         datacenter=site.datacenter,
         roles=roles,
-        uses_max=1 if predecessor else request.uses or usual_uses,
+        uses_max=1
+        if predecessor
+        else request.uses or _usual_uses(roles, servers, is_branch=is_branch),
         servers=servers,
         expires_ns=context.unix_ns() + (request.ttl_ns or inv.HOUR_NS),
         pins=pins,
@@ -113,6 +114,11 @@ async def create(
         replaces=predecessor,
     )
     warnings = _warnings(context, site, request.replaces) if SERVER in roles else ()
+    if request.uses is None and invitation.uses_max < servers:
+        warnings += (
+            f"{site.datacenter} awaits {servers} servers, but this invitation admits one machine."
+            " Give -uses, or invite each machine with the same -servers.",
+        )
     warnings += tuple(_role_warnings(context.membership.roles, admitting, request))
     if SERVER in roles and site.datacenter in admitting.outbound_only:
         warnings += tuple(_address_warnings(context, site.datacenter, admitting.topology))
@@ -135,6 +141,16 @@ async def create(
         trust=inv.BRANCH if is_branch else inv.FULL,
         declared=predecessor.services if predecessor else (),
     )
+
+
+def _usual_uses(roles: tuple[str, ...], servers: int, *, is_branch: bool) -> int:
+    """Returns the default number of uses. `servers` is how many a new datacenter awaits, or 0.
+
+    Most branches are one machine, so a spare use would stay open for anybody who has seen the line.
+    """
+    if is_branch or SERVER not in roles:
+        return 1
+    return max(servers, USUAL_SERVERS) + USUAL_GATEWAYS
 
 
 def _predecessor(context: ServerContext, request: inv.InviteRequest) -> inv.Predecessor:

@@ -48,7 +48,7 @@ def test_three_servers_and_a_gateway_found_a_branch_and_change_roles(
     federation.set_relays("dc1")
     federation.spokes.add("dc2")
     federation.branches.add("dc2")
-    line = federation.invite("dc2", "-branch -servers 3")
+    line = federation.invite("dc2", "-branch -servers 3 -uses 4")
     for name, role in ("gw2", "gateway"), ("t1", "server"), ("t2", "server"), ("t3", "server"):
         result = federation.machine("dc2", name, role).set_up(f"-join {line}")
         assert result, result.output

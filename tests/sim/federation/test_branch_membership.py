@@ -90,6 +90,26 @@ def test_no_command_makes_a_branch_more_than_a_spoke(federation: Federation) -> 
 
 
 @starts_from(hub_and_branch)
+def test_an_invitation_for_a_branch_admits_one_machine_unless_it_has_more_uses(
+    federation: Federation,
+) -> None:
+    s1, t1 = federation.machines.values()
+    path = "/v1/operator/federation/invitation"
+    for machine, arguments, admitted in (
+        (s1, "-branch shop1", "1 machine"),
+        (s1, "shop1", "1 machine"),
+        (s1, "dc2", "1 machine"),
+        (t1, "dc2", "1 machine"),
+        (s1, "-uses 3 dc2", "3 machines"),
+        (s1, "-full dc3", "5 machines"),
+    ):
+        assert f"admits {admitted} to" in machine.run(f"federation invite {arguments}")
+    created = s1.http("PUT", path, {"Datacenter": "shop2", "Branch": True, "Servers": 3}).json()
+    assert created["Uses"] == 1
+    assert "awaits 3 servers, but this invitation admits one machine" in created["Warnings"][0]
+
+
+@starts_from(hub_and_branch)
 def test_a_mistyped_name_invites_no_full_member(federation: Federation) -> None:
     s1 = federation["s1"]
     path = "/v1/operator/federation/invitation"

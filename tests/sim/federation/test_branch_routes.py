@@ -118,7 +118,7 @@ def test_three_founders_share_a_key_across_a_rotation_and_survive_faults(
     federation.set_relays("dc1")
     federation.spokes.add("dc2")
     federation.branches.add("dc2")
-    line = federation.invite("dc2", "-branch -servers 3")
+    line = federation.invite("dc2", "-branch -servers 3 -uses 4")
     for name in ("t1", "t2", "t3"):
         assert federation.machine("dc2", name, "server").set_up(f"-join {line}")
         s1.run("keyring -rotate")

@@ -47,7 +47,7 @@ def test_a_server_and_a_gateway_join_with_one_invitation(
 ) -> None:
     federation.network.nats["dc2"] = Nat(federation.new_address())
     federation.branches.update(["dc2"] if options else [])
-    line = federation.invite("dc2", f"-outbound-only {options}")
+    line = federation.invite("dc2", f"-outbound-only -uses 2 {options}")
     federation.join(federation.machine("dc2", "t1", "server"), line)
     federation.join(federation.machine("dc2", "gw2", "gateway"), line)
     _wait_until_whole(federation)

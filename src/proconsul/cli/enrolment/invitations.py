@@ -46,7 +46,9 @@ _MADE_BY = string_flag(
     bool_flag("outbound-only", "Declares the datacenter a spoke that needs no inbound port."),
     bool_flag("often-offline", "Declares that the datacenter's absence is no fault."),
     bool_flag("full", "Declares a new datacenter a full member, which gets all secrets."),
-    uint_flag("uses", "How many machines may join. Default: 5 if servers may join, else 1."),
+    uint_flag(
+        "uses", "How many machines may join. Default: 1, or 5 if servers may join a full member."
+    ),
     string_flag("ttl", "How long the invitation is valid. Default: 1h."),
     string_flag(
         "retire-after",

@@ -46,7 +46,7 @@ export function invite() {
         <summary>More options</summary>
         <div class="stack">
           ${textField("Valid for", "TTL", "", { hint: "1h" })}
-          ${textField("Number of machines", "Uses", "", { hint: "5 if servers may join, else 1" })}
+          ${textField("Number of machines", "Uses", "", { hint: "1, or 5 for a full member's servers" })}
           ${textField("Servers that a new datacenter waits for", "Servers", "", { hint: "1" })}
           ${checkbox("Spoke", "The datacenter is a spoke, which dials only the relays")}
           ${checkbox("OutboundOnly", "The datacenter is outbound-only, and needs no inbound port")}
