@@ -6,6 +6,7 @@ A test fails if a line of that page has neither a detector here, nor a reason wh
 from operator import attrgetter
 
 from proconsul.config.tls import has_open_server_port
+from proconsul.domain.acl import bindings
 from proconsul.domain.acl.claims import lacks_audiences
 from proconsul.domain.acl.raw_envoy import raw_settings_of
 from proconsul.domain.mesh.config_entries.extensions import scope
@@ -96,6 +97,15 @@ DIFFERENCES = (
         d.rows_where(POLICIES, d.has_unknown_keys_or_capitals),
     ),
     Difference("A refused login gets 403 and the reason", d.unusable_selectors, is_obstacle=True),
+    Difference(
+        "A claim cannot choose a built-in policy, or a role that has one",
+        d.rows_where(
+            BINDING_RULES,
+            lambda rule: (
+                rule.bind_type in (bindings.POLICY, bindings.ROLE) and bindings.has_variables(rule)
+            ),
+        ),
+    ),
     Difference(
         "A JWT auth method with discovery needs BoundAudiences",
         d.rows_where(AUTH_METHODS, lacks_audiences),

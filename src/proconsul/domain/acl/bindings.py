@@ -4,15 +4,19 @@ Unlike in Consul, a login fails if a missing or empty claim would shorten a name
 grants `admin`. A service or node identity with capitals is granted in both spellings, unless the token's
 policies deny the lower-case one at that time. Later policies must therefore name both. Proxies that Consul
 configures compare names exactly, so their services need an intention that denies `*`.
+
+Also unlike in Consul, a claim never chooses the built-in policies or a role that has one. A user who can
+create a project named `global-management` at the issuer would otherwise get a management token.
 """
 
 import re
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from typing import NamedTuple
 
 from msgspec import Struct
 
 from proconsul.domain.acl import types as t
+from proconsul.domain.acl.ready_roles import ADMIN_ROLE
 from proconsul.domain.acl.templates import NODE_TEMPLATE, SERVICE_TEMPLATE, check_template
 from proconsul.domain.errors import DomainError
 from proconsul.util.gocase import ascii_lower
@@ -26,6 +30,12 @@ TEMPLATE = "templated-policy"
 _NAMES = {SERVICE: t.IDENTITY_NAME, NODE: t.IDENTITY_NAME, ROLE: t.ROLE_NAME, POLICY: t.POLICY_NAME}
 BIND_TYPES = (*_NAMES, TEMPLATE)
 _IDENTITY_TEMPLATES = {SERVICE_TEMPLATE: SERVICE, NODE_TEMPLATE: NODE}
+_BUILTIN_POLICY_IDS = (t.POLICY_MANAGEMENT_ID, t.POLICY_READ_ONLY_ID)
+_RESERVED_NAMES = {
+    POLICY: ("global-management", "builtin/global-read-only"),
+    ROLE: (ADMIN_ROLE,),
+    TEMPLATE: ("builtin/nomad-server",),  # It has `acl:write`.
+}
 
 _VARIABLE = re.compile(r"\$\{([^${}]*)\}")
 """Unicode's rules would turn the Kelvin sign into `k`, and so one user's name into that of another."""
@@ -62,6 +72,20 @@ def empty_variables(rule: t.ACLBindingRule, variables: Mapping[str, str]) -> lis
     """Returns the variables that the rule uses, and for which the caller has no value."""
     text = rule.bind_name + (rule.bind_vars.name if rule.bind_vars else "")
     return [name for name in map(str.strip, _VARIABLE.findall(text)) if not variables.get(name)]
+
+
+def has_variables(rule: t.ACLBindingRule) -> bool:
+    """Returns True if claims choose the bind name."""
+    return _VARIABLE.search(rule.bind_name) is not None
+
+
+def is_reserved(bind_type: str, name: str, policy_ids: Iterable[str]) -> bool:
+    """Returns True if only a rule without variables may bind this name, which is in lower case.
+
+    `policy_ids` are the policies that the name stands for. They decide too, since rows can be renamed.
+    """
+    is_builtin = any(policy_id in _BUILTIN_POLICY_IDS for policy_id in policy_ids)
+    return is_builtin or name in _RESERVED_NAMES.get(bind_type, ())
 
 
 def bound_name(rule: t.ACLBindingRule, variables: Mapping[str, str]) -> str:

@@ -134,6 +134,7 @@ class Logins:
                     names[rule.bind_type].append(bindings.bound_name(rule, identity.variables))
             except DomainError as error:
                 raise PermissionDeniedError(f"binding rule {rule.id}: {error}") from None
+        self._refuse_reserved(rules, identity)
         await store_if_linked(
             self._system, [t.ACLLink(name=name) for name in names[bindings.POLICY]]
         )
@@ -152,6 +153,36 @@ class Logins:
             node_identities=[t.ACLNodeIdentity(name, here) for name in names[bindings.NODE]],
             templated_policies=templates,
         )
+
+    def _refuse_reserved(
+        self, rules: list[t.ACLBindingRule], identity: bindings.LoginIdentity
+    ) -> None:
+        """Raises `PermissionDeniedError` if a claim chooses a reserved name that no fixed rule grants.
+
+        Skipping the rule is not safe, since the other policies of a role may deny.
+        """
+        fixed = {
+            (rule.bind_type, go_lower(rule.bind_name))
+            for rule in rules
+            if not bindings.has_variables(rule)
+        }
+        for rule in rules:
+            kind = rule.bind_type
+            name = go_lower(bindings.interpolate(rule.bind_name, identity.variables))
+            if (kind, name) in fixed:
+                continue
+            if bindings.is_reserved(kind, name, self._policy_ids(kind, name)):
+                raise PermissionDeniedError(
+                    f"binding rule {rule.id}: a claim cannot choose the {kind} {name}, because that"
+                    " gives access to everything: bind it by a rule with a selector and a fixed name"
+                )
+
+    def _policy_ids(self, bind_type: str, name: str) -> list[str]:
+        """Returns the stored policies that a bind name stands for."""
+        if bind_type == bindings.POLICY:
+            return [link.id for link in self._links(POLICIES, [name])]
+        role = self._rows.stored_by_name(ROLES, name) if bind_type == bindings.ROLE else None
+        return [link.id for link in role.policies or ()] if role else []
 
     async def _with_capitals(
         self, token: t.ACLToken, rules: list[t.ACLBindingRule], identity: bindings.LoginIdentity

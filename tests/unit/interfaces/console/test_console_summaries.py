@@ -74,6 +74,15 @@ def test_holders_include_tokens_with_a_role_and_future_logins(evaluate: Evaluate
     ]
 
 
+def test_no_claim_makes_a_login_a_holder_of_the_management_policy(evaluate: Evaluate) -> None:
+    policy = {"ID": "00000000-0000-0000-0000-000000000001", "Name": "global-management"}
+    rules = [
+        {"AuthMethod": "ci", "BindType": "policy", "BindName": "${value.project}"},
+        {"AuthMethod": "sso", "BindType": "policy", "BindName": "global-management"},
+    ]
+    assert evaluate(HOLDERS, [policy, [], [], rules]) == [["sso", "directly"]]
+
+
 def test_targets_have_the_conditions_of_their_routes_and_their_shares(evaluate: Evaluate) -> None:
     def route(node: str, **match: object) -> dict[str, object]:
         return {"Definition": {"Match": {"HTTP": match}}, "NextNode": node}

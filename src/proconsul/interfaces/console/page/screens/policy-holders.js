@@ -60,6 +60,9 @@ function holderTable(rows) {
 export function holders(policy, allRoles, tokens, rules, dc) {
   const hasIt = (/** @type {Grants} */ { Policies }) => Boolean(Policies?.some(({ ID }) => ID === policy.ID));
   const roles = allRoles.filter(hasIt);
+  // The servers let no claim choose a built-in policy, or a role that has one.
+  const isBuiltin = /^0{8}-0{4}-0{4}-0{4}-0{11}[12]$/.test(policy.ID);
+  const mayReach = (/** @type {ACLBindingRule} */ { BindName }) => !(isBuiltin && BindName.includes("${"));
   /** @param {boolean} isDirect @param {(role: ACLRole) => unknown} hasRole */
   const through = (isDirect, hasRole) => [
     ...(isDirect ? ["directly"] : []),
@@ -78,7 +81,7 @@ export function holders(policy, allRoles, tokens, rules, dc) {
       address: link("tokens", { dc, accessor: token.AccessorID }),
       through: through(hasIt(token), (role) => token.Roles?.some(({ ID }) => ID === role.ID)),
     })),
-    ...rules.map((rule) => ({
+    ...rules.filter(mayReach).map((rule) => ({
       kind: rule.BindName.includes("${") ? "Logins, depending on their claims" : "Logins",
       name: rule.AuthMethod,
       address: link("auth-methods", { dc, name: rule.AuthMethod }),
