@@ -232,7 +232,9 @@ def _make_mistakes(team: Team) -> None:
     assert "do not know your token" in run("ada", "logout")
     for _ in range(2):
         assert "Signed in" in team.sign_in()
-    assert "KEEP THEIR ACCESS: ada@example.com" in run("grace", "people remove ada")
+    mistake = run("grace", "people remove ada 2>&1 || echo status $?")
+    assert "KEEP THEIR ACCESS: ada@example.com" in mistake
+    assert "status 1" in mistake
     assert "ada" in team.desk.run(f"echo whoami | {team.command('ada', team.step('ssh'))}")
     run("ada", "logout")
     assert re.search(r"ada@example.com +- +0 ", run("grace", "people list"))

@@ -259,6 +259,9 @@ def people(server: Machine, name: str) -> None:
         token = finish(branch, begin(branch, PROVIDER))["SecretID"]
     call(branch, "Federation.ReportDial", token=token, service="people", target="ssh")
     send(branch, "POST", "acl/logout", token=token)
+    server.run("people roles")
+    for role in "people-admin", "people-read":
+        call(server, "People.Add", name=name, roles=(role,))
     call(server, "People.Remove", name=name)
 
 

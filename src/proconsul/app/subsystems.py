@@ -52,9 +52,9 @@ from proconsul.mesh.traffic.endpoints import live_traffic
 from proconsul.mesh.virtual_ips.endpoints import virtual_ips
 from proconsul.peering.endpoints import peering
 from proconsul.server.acl.endpoints import access_control
+from proconsul.server.acl.other_sites import OtherSites
 from proconsul.server.catalog.coordinates import nearest_datacenters
 from proconsul.server.catalog.endpoints import catalog
-from proconsul.server.context import ServerContext
 from proconsul.server.kv.endpoints import key_value_store
 from proconsul.server.operator.endpoints import operator
 from proconsul.server.queries.endpoints import prepared_queries
@@ -75,7 +75,18 @@ def subsystems(
     """Returns all subsystems, in the order in which a new leader prepares them."""
     context = consensus.context
     network = cluster.network
-    core = _core_subsystems(consensus, cluster, federation, peers, state)
+    names = ServiceNames(
+        context,
+        router=network.router,
+        routes=cluster.routes,
+        exchange=federation.role_exchange,
+        recorder=federation.recorder,
+    )
+    sites = OtherSites(federation.sites.others, federation.sites.absence, lambda: names.lists)
+    core = [
+        access_control(context, cluster.acl, sites),
+        *_core_subsystems(consensus, cluster, federation, peers, state),
+    ]
     replicators = replicators_of(core)
     publisher = ChangePublisher(context)
     relay = ReportRelay(context, network.router, cluster.routes)
@@ -92,7 +103,7 @@ def subsystems(
             resolver=cluster.acl,
             spreader=federation.spreader,
         ),
-        _history(context, cluster, federation),
+        history(context, tokens=cluster.acl, recorder=federation.recorder, names=names),
         peers.reporter.subsystem(),
         branch_copies(context),
         replication(context, replicators),
@@ -143,13 +154,12 @@ def _core_subsystems(
     peers: PeeringParts,
     state: StateParts,
 ) -> list[Subsystem]:
-    """Returns the subsystems that serve the datacenter's data. Only these may have replicators."""
+    """Returns the subsystems that serve the datacenter's data. Only these and the ACLs have replicators."""
     context = consensus.context
     network = cluster.network
     datacenters = partial(nearest_datacenters, network.router, network.gossip)
     locator = cluster.federation.locator if cluster.federation else None
     return [
-        access_control(context, cluster.acl),
         operator(
             context,
             raft=consensus.raft,
@@ -210,18 +220,3 @@ def _promotion(
         partial(catch_up, replicators, cluster.leadership.reassert),
     )
     return promotion(context, promotions, planner, federation.role_exchange)
-
-
-def _history(
-    context: ServerContext, cluster: ClusterParts, federation: FederationParts
-) -> Subsystem:
-    network = cluster.network
-    recorder = federation.recorder
-    names = ServiceNames(
-        context,
-        router=network.router,
-        routes=cluster.routes,
-        exchange=federation.role_exchange,
-        recorder=recorder,
-    )
-    return history(context, tokens=cluster.acl, recorder=recorder, names=names)

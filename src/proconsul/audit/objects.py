@@ -131,6 +131,8 @@ FIELDS: dict[type, str] = {
     agent_ca.SignedRequest: "",
     machines.RevokeRequest: "target node force keep_invitation keep_connections dry_run",
     machines.RevocationReport: "refusal machine.keys invitation=closed_invitation confirmed",
+    people.AddPersonRequest: "person=name roles as_service dry_run",
+    people.PersonAddition: "ended_tokens token.accessor_id *token",
     people.RemovePersonRequest: "name keep_connections dry_run",
     agent_ca.RotateRequest: "skip",
     FederationStateRequest: "op target=state.datacenter",

@@ -95,6 +95,7 @@ ELSEWHERE = {
     "Machines.Contacts",
     "Machines.Revoke",
     "Machines.Withdraw",
+    "People.Add",
     "People.List",
     "People.Remove",
     "People.Certified",

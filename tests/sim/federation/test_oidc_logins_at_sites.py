@@ -64,6 +64,7 @@ def test_a_removed_person_whom_the_provider_accepts_signs_in_at_a_branch_again(
     hub = federation["s1"]
     till = federation["c1"]
     configure(hub, provider)
+    finish(till, begin(till, provider))
     assert "CAN SIGN IN AGAIN" in hub.run("people remove ada@example.com")
     assert till.get(SELF, finish(till, begin(till, provider))["SecretID"])
 

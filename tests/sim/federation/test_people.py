@@ -379,7 +379,7 @@ def test_the_expiry_of_his_last_token_closes_only_the_identity_as_which_he_has_d
     federation.until(lambda: not any(of_carl), 60)
     federation.sleep(ENDED_S)
     assert all(of_bob)
-    assert "carl" not in s1.run("people list")
+    assert re.search(r"carl +people-dial-vendor +expired", s1.run("people list"))
 
 
 @pytest.mark.nightly

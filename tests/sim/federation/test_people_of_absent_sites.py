@@ -83,6 +83,7 @@ def test_a_site_of_an_older_release_keeps_its_connections(federation: Federation
     def find_as_before(table: EndpointTable, name: str) -> Endpoint:
         return find(table, name.replace("People.Certified", "Unknown.Certified"))
 
+    add(s1, "ada")
     with mock.patch.object(EndpointTable, "find", find_as_before):
         s1.run("people remove ada")
         federation.sleep(PROMISED_S)
@@ -115,7 +116,9 @@ def test_sites_that_confirm_keep_their_connections_and_are_asked_only_once(
     isolate(t1)
     isolate(u1)
     s1.run(f"snapshot restore {snapshot}")
-    s1.run("people remove -keep-connections eve")
+    assert (
+        "No answer came from dc2, dc3" in s1.try_run("people remove -keep-connections eve").output
+    )
     federation.sleep(PROMISED_S)
     assert all([from_branch, from_member])
 

@@ -6,6 +6,7 @@ import pwd
 import re
 from collections.abc import Iterator
 from pathlib import Path
+from unittest import mock
 
 import pytest
 from cryptography.hazmat.primitives import serialization as s
@@ -30,6 +31,7 @@ def new_key() -> str:
     return public.public_bytes(s.Encoding.OpenSSH, s.PublicFormat.OpenSSH).decode()
 
 
+ADD = "/v1/operator/people/add"
 KEY = new_key()
 OTHER_KEY = new_key()
 
@@ -51,7 +53,7 @@ class Hub:
             "acl/policy": {"ID": "p", "Rules": role.rules},
             f"acl/role/name/{role.name}": {"ID": "r", "Policies": [{"ID": "p"}]},
             "acl/auth-methods": [{"Name": "staff", "Type": "oidc"}],
-            "acl/token": {"SecretID": "first-secret"},
+            "operator/people/add": {"Roles": [role.name], "Token": {"SecretID": "first-secret"}},
             "acl/token/self": {"Description": "person carl"},
             "operator/people": {},
             "operator/people/remove": {},
@@ -87,7 +89,8 @@ class Hub:
         return self.run("add", "-ssh-key", str(path), *flags, name)
 
     def tokens_created(self) -> int:
-        return sum(row[:2] == ("PUT", "/v1/acl/token") for row in self.agent.requests)
+        additions = (row for row in self.agent.requests if row[1].startswith(ADD))
+        return sum("dry-run" not in row[1] for row in additions)
 
 
 @pytest.fixture
@@ -201,6 +204,22 @@ def test_no_user_of_somebody_else_is_taken_over(hub: Hub) -> None:
 def test_flags_that_do_not_fit_change_nothing(hub: Hub, flags: str) -> None:
     assert hub.add("carl", *flags.split()).startswith("failed")
     assert (hub.tokens_created(), accounts.all_accounts()) == (0, [])
+
+
+def test_a_renewal_without_an_identity_keeps_that_of_his_role(hub: Hub) -> None:
+    kept = {"Roles": ["people-dial-vendor"], "KeepsRoles": True, "Token": {"SecretID": "second"}}
+    hub.agent.responses[ADD] = 200, kept
+    with mock.patch("proconsul.cli.acl.people._ensure_role"):
+        assert "keeps the role people-dial-vendor" in hub.add("carl")
+    assert read_account("carl").identity == "vendor"
+    assert not any("role=" in row[1] for row in hub.agent.requests)
+
+
+def test_a_name_that_only_an_account_has_is_known_to_its_removal(hub: Hub) -> None:
+    hub.add("ada@example.com", "-sign-in", "staff")
+    assert hub.run("remove", "ada").startswith("failed")
+    for _ in range(2):
+        assert not hub.run("remove", "ada@example.com").startswith("failed")
 
 
 def test_a_connection_of_a_withdrawn_key_gets_neither_the_new_token_nor_the_new_port(

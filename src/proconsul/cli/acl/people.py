@@ -1,10 +1,9 @@
 """The `people` commands (docs/design/certificates.md)."""
 
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from datetime import datetime
-from difflib import get_close_matches
 from functools import partial
 
 from proconsul.cli import arrival
@@ -24,13 +23,17 @@ from proconsul.cli.reports import decode_report, only_argument, table
 from proconsul.client import ApiError, Client
 from proconsul.client.models import ACLLink, ACLToken
 from proconsul.config.goflags import Parsed, bool_flag, string_flag, strings_flag
-from proconsul.domain.acl.people import NAME, NAME_RULE, description_of, folded
+from proconsul.domain.acl.people import NAME, NAME_RULE, folded
 from proconsul.domain.acl.ready_roles import (
+    DEFAULT_IDENTITY,
+    DIAL_ROLE,
     READ_ROLE,
     READY_ROLES,
     ROLE_PREFIX,
     ReadyRole,
     dialling_role,
+    identity_of,
+    ready_role,
 )
 from proconsul.domain.acl.types import IDENTITY_NAME, POLICY_MANAGEMENT_ID
 from proconsul.domain.mesh.ca.people import (
@@ -40,6 +43,7 @@ from proconsul.domain.mesh.ca.people import (
     PersonSummary,
 )
 from proconsul.util.command_errors import CommandError, UsageError, error_prefix
+from proconsul.util.listing import some_names
 from proconsul.util.printable import printable
 from proconsul.util.quoting import shell_word
 
@@ -50,11 +54,20 @@ _IDENTITY_FLAG = strings_flag(
 )
 
 
+_AS_SERVICE_FLAG = bool_flag(
+    "as-service",
+    "Accept an identity that is a registered service. She can then call all that this service may call.",
+)
+
+
 @command(
     string_flag(
-        "role", "One of read, dial and admin. Default: read, or dial with -identity or -ssh-key."
+        "role",
+        "One of read, dial and admin. Default: dial with -identity, or else her present role. A new"
+        " person gets read, or dial with -ssh-key.",
     ),
     _IDENTITY_FLAG,
+    _AS_SERVICE_FLAG,
     string_flag(
         "expires",
         "The token's lifetime, such as 8h or 30d, or its last day as YYYY-MM-DD. Default: 90d.",
@@ -69,9 +82,9 @@ _IDENTITY_FLAG = strings_flag(
 def add(parsed: Parsed) -> int:
     """Prints a token for a person, which is valid in all datacenters. The role `read` sees the
     reports, `dial` can also run `connect dial`, and `admin` can do everything. Intentions decide
-    what an identity may reach. Her earlier tokens keep their roles, so remove her first to take a
-    role away. When her last token expires, she is removed, and the open connections of the
-    identities as which she has dialled are closed. It needs acl = "write".
+    what an identity may reach. Another role or identity than she has ends her earlier tokens and
+    their certificates. That closes the open connections of the identities as which she has dialled,
+    and so does the expiry of her last token. It needs acl = "write".
 
     With -ssh-key, her laptop needs only OpenSSH, and the command prints what she runs there.
     Repeat it to renew her access, or to change her keys.
@@ -82,29 +95,54 @@ def add(parsed: Parsed) -> int:
     """
     name = _name(parsed)
     has_account = ssh_accounts.wants_account(parsed)
-    roles = _chosen_roles(parsed, "dial" if has_account else "read")
-    if has_account and roles[0].name == READ_ROLE:
-        raise UsageError("-ssh-key needs a role that can dial")
+    chosen = _chosen_roles(parsed)
     expires_ns = lifetime_ns(parsed["expires"])
     client = connect(parsed)
+    send = partial(
+        client.operator.add_person, ttl=f"{expires_ns}ns", as_service=parsed["as-service"]
+    )
     with error_prefix(f"Error adding {name}"):
-        links = [_ensure_role(client, role) for role in roles]
+        keys = ssh_accounts.read_keys(parsed) if has_account else []
+        if parsed["sign-in"]:  # She gets no token, so hers stay as they are.
+            plan = send(role=chosen or [DIAL_ROLE], dry_run=True)
+        else:
+            plan = send(name=name, role=chosen, dry_run=True)
+            if has_account and not (chosen or plan.keeps_roles):
+                chosen = [DIAL_ROLE]
+                plan = send(name=name, role=chosen, dry_run=True)
+    roles = chosen or plan.roles
+    identity = _account_identity(roles) if has_account else ""
+    with error_prefix(f"Error adding {name}"):
+        for role in filter(None, map(ready_role, roles)):
+            _ensure_role(client, role)
 
         def create() -> ACLToken:
-            return client.acl.create_token(
-                description=description_of(name), roles=links, expiration_ttl=expires_ns
-            )
+            if (created := send(name=name, role=chosen).token) is None:
+                raise CommandError("the agent has returned no token")
+            return created
 
         if has_account:
-            ssh_accounts.open_account(parsed, client, name, expires_ns, lambda: create().secret_id)
+            ssh_accounts.open_account(
+                parsed,
+                client,
+                name,
+                identity=identity,
+                keys=keys,
+                expires_ns=expires_ns,
+                create_token=lambda: create().secret_id,
+            )
         else:
             token = create()
             out_result(parsed, token.raw, token.secret_id)
-    role_names = " and ".join(role.name for role in roles)
+    role_names = " and ".join(roles)
     if parsed["sign-in"]:
         err(f"==> A binding rule of {parsed['sign-in']} must give her the role {role_names}.")
     else:
-        err(f"==> {name} has the role {role_names}.")
+        err(f"==> {name} {'keeps' if plan.keeps_roles else 'has'} the role {role_names}.")
+    if plan.ended_tokens:
+        err(
+            f"==> Her earlier tokens ({plan.ended_tokens}) have ended, because her role has changed."
+        )
     if not has_account:
         err("==> She can sign in to the console with this token, or set CONSUL_HTTP_TOKEN to it.")
         ssh_accounts.note_unchanged_account(name)
@@ -118,16 +156,28 @@ def add(parsed: Parsed) -> int:
             f"==> She shares an identity with {', '.join(colleagues)}. When her last token expires, their"
             " open connections are closed once, too. `-identity NAME` gives her one of her own."
         )
-    return arrival.await_on_request(parsed, client, arrival.TOKENS)
+    kind = arrival.REMOVED_PEOPLE if plan.ended_tokens else arrival.TOKENS
+    return arrival.await_on_request(parsed, client, kind)
 
 
-def _sharing_identity(client: Client, name: str, roles: list[ReadyRole]) -> list[str]:
+def _account_identity(roles: Sequence[str]) -> str:
+    """Returns the identity as which an SSH account with these roles dials. Raises `UsageError`."""
+    if list(roles) == [READ_ROLE]:
+        raise UsageError("-ssh-key needs a role that can dial: give -role dial, or -identity")
+    identities = set(map(identity_of, roles)) - {""}
+    if len(identities) > 1:
+        raise UsageError("An SSH account dials as one identity: choose it with -identity")
+    return next(iter(identities), DEFAULT_IDENTITY)
+
+
+def _sharing_identity(client: Client, name: str, roles: Sequence[str]) -> list[str]:
     """Returns the other people who have one of her roles that dial, or have dialled as its identity."""
-    dialling = {role.name for role in roles} - {READ_ROLE}
+    dialling = set(roles) - {READ_ROLE}
     return [
         person.name
         for person in (_listed_people(client) if dialling else ())
         if person.name != name
+        and not person.expired
         and dialling & {*person.roles, *(dialling_role(row).name for row in person.identities)}
     ]
 
@@ -139,7 +189,7 @@ def _listed_people(client: Client) -> tuple[PersonSummary, ...]:
     return ()
 
 
-@command(_IDENTITY_FLAG, JSON_FLAG, *CLIENT_FLAGS)
+@command(_IDENTITY_FLAG, _AS_SERVICE_FLAG, JSON_FLAG, *CLIENT_FLAGS)
 def create_roles(parsed: Parsed) -> None:
     """Creates the roles people-read, people-dial and people-admin, for the binding rules of an
     auth method. Each -identity gets a further role that dials. It needs acl = "write".
@@ -151,6 +201,8 @@ def create_roles(parsed: Parsed) -> None:
     roles = dict.fromkeys((*READY_ROLES, *_dialling_roles(parsed)))
     client = connect(parsed)
     with error_prefix("Error creating the roles"):
+        if own := [role.name for role in _dialling_roles(parsed)]:
+            client.operator.add_person(role=own, as_service=parsed["as-service"], dry_run=True)
         document = {role.name: _ensure_role(client, role).id for role in roles}
     rows = ([role.name, role.description] for role in roles)
     out_result(parsed, document, "".join(table(["Role", "Permissions"], rows)))
@@ -158,8 +210,8 @@ def create_roles(parsed: Parsed) -> None:
 
 @command(JSON_FLAG, *CLIENT_FLAGS)
 def list_all(parsed: Parsed) -> None:
-    """Lists the people with their roles and their last sign-in. A person who has logged out stays
-    listed until she is removed. It needs acl = "read".
+    """Lists the people with their roles and their last sign-in. A person who has logged out, or whose
+    last token has expired, stays listed until she is removed. It needs acl = "read".
 
     $ proconsul people list
     """
@@ -177,7 +229,7 @@ def _cells(person: PersonSummary) -> list[str]:
     return [
         person.name,
         ",".join(person.roles),
-        str(person.active),
+        "expired" if person.expired else str(person.active),
         person.last_sign_in,
         ",".join(person.auth_methods),
         ",".join(person.identities),
@@ -198,6 +250,8 @@ def remove(parsed: Parsed) -> int:
     colleagues. If a full member is away, it closes those of all identities. It also closes her
     SSH account on this machine. It needs acl = "write", and the primary must be reachable.
 
+    If no site has known the name, the removal is still recorded, but the exit status is 1.
+
     $ proconsul people remove ada
     """
     arrival.refuse_with_dry_run(parsed)
@@ -212,13 +266,18 @@ def remove(parsed: Parsed) -> int:
         if not parsed["dry-run"]:
             document = send().raw
     report = decode_report(document, PersonRemovalReport)
-    lines = list(_outcome(client, report, is_done=not parsed["dry-run"]))
+    # An account with -sign-in has no token until her first sign-in.
+    is_known = report.known or report.person.last_sign_in or ssh_accounts.has_account(name)
+    lines = list(_outcome(report, is_done=not parsed["dry-run"]))
     if not parsed["dry-run"]:
         lines += ssh_accounts.close_account(name)
     text = "\n".join(map(printable, lines))
-    return arrival.conclude(
+    status = arrival.conclude(
         parsed, client, None if parsed["dry-run"] else arrival.REMOVED_PEOPLE, document, text
     )
+    if not is_known:
+        raise CommandError(printable(_unknown_name(report)))
+    return status
 
 
 def _describe_connections(person: PersonSummary, keeps: bool) -> str:
@@ -235,16 +294,16 @@ def _describe_connections(person: PersonSummary, keeps: bool) -> str:
     )
 
 
-def _outcome(client: Client, report: PersonRemovalReport, *, is_done: bool) -> Iterator[str]:
+def _outcome(report: PersonRemovalReport, *, is_done: bool) -> Iterator[str]:
     person = report.person
     verb = "Removed" if is_done else "This would remove"
-    if person.last_sign_in or person.identities:
+    if person.last_sign_in or person.identities or person.expired:
         yield f"{verb} {person.name}, with her certificates and her tokens ({person.active})."
     else:
         yield f"{verb} only the name {person.name}."
-        yield "The primary knows no token and no certificate of hers. Check the spelling of the name."
-        if similar := _similar_names(client, person.name):
-            yield f"These people KEEP THEIR ACCESS: {', '.join(similar)}."
+        yield "The primary knows no token and no certificate of hers."
+        if report.similar:
+            yield f"These people KEEP THEIR ACCESS: {', '.join(report.similar)}."
     if report.providers:
         subject = "She" if person.auth_methods else "If she has an account at a provider, she"
         yield (
@@ -260,11 +319,13 @@ def _outcome(client: Client, report: PersonRemovalReport, *, is_done: bool) -> I
         yield "Nothing was changed."
 
 
-def _similar_names(client: Client, name: str) -> list[str]:
-    """Returns the listed people that may have been meant, such as `ada@example.com` for `ada`."""
-    listed = [row.name for row in _listed_people(client)]
-    close = get_close_matches(name, listed, cutoff=0.8)
-    return [other for other in listed if other in close or other.startswith(name)]
+def _unknown_name(report: PersonRemovalReport) -> str:
+    message = f"Error: No site has reported a person named {report.person.name}."
+    if report.unanswered:
+        message += f" No answer came from {some_names(report.unanswered, arrival.NAMES_MAX)}."
+    if report.similar:
+        return f"{message} Did you mean {' or '.join(report.similar)}?"
+    return f"{message} `proconsul people list` has the whole names."
 
 
 def _name(parsed: Parsed) -> str:
@@ -282,13 +343,18 @@ def _dialling_roles(parsed: Parsed) -> list[ReadyRole]:
     return list(map(dialling_role, identities))
 
 
-def _chosen_roles(parsed: Parsed, default: str) -> list[ReadyRole]:
+def _chosen_roles(parsed: Parsed) -> list[str]:
+    """Returns the roles that the flags name. Without any, the servers choose."""
+    if parsed.given.get("role") == "":  # An unset shell variable must not renew an administrator.
+        raise UsageError("-role is empty: give read, dial or admin")
     word = parsed["role"].removeprefix(ROLE_PREFIX)
     if dialling := _dialling_roles(parsed):
         if word not in ("", "dial"):
             raise UsageError("-identity applies only to the role dial")
-        return dialling
-    if chosen := [role for role in READY_ROLES if role.name == ROLE_PREFIX + (word or default)]:
+        return [role.name for role in dialling]
+    if not parsed["role"]:
+        return []
+    if chosen := [role.name for role in READY_ROLES if role.name == ROLE_PREFIX + word]:
         return chosen
     raise UsageError("-role must be read, dial or admin")
 

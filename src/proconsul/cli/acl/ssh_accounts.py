@@ -8,7 +8,6 @@ from proconsul.cli.command import err, out_result
 from proconsul.client import Client
 from proconsul.config.goflags import Parsed, string_flag
 from proconsul.domain.acl import oidc
-from proconsul.domain.acl.ready_roles import DEFAULT_IDENTITY
 from proconsul.host.ssh_accounts.account import LOOPBACK, SshAccount, all_accounts
 from proconsul.runtime import text_file
 from proconsul.util.command_errors import (
@@ -43,26 +42,35 @@ def wants_account(parsed: Parsed) -> bool:
         return False
     if empty := [flag.name for flag in SSH_FLAGS if parsed.given.get(flag.name) == ""]:
         raise UsageError(f"-{empty[0]} is empty")
-    if len(set(parsed["identity"])) > 1:
-        raise UsageError("An SSH account dials as one identity")
     if parsed["sign-in"] and parsed["role"]:
         raise UsageError("With -sign-in, the binding rules of the auth method give her a role")
     return True
 
 
-def open_account(
-    parsed: Parsed, client: Client, person: str, expires_ns: int, create_token: Callable[[], str]
-) -> None:
-    """Gives her an account, and prints how she uses it. `create_token` runs once sshd confines her."""
+def read_keys(parsed: Parsed) -> list[str]:
+    """Returns the keys of -ssh-key. Raises `CommandError`, also if this machine cannot have accounts."""
     path = parsed["ssh-key"]
     with file_errors("cannot read -ssh-key", path):
         text = text_file.read_argument(path, lossy=True)
     with error_prefix(f"cannot use {path}"):
         keys = sshd.public_keys(text)
     lifecycle.check_machine()
+    return keys
+
+
+def open_account(
+    parsed: Parsed,
+    client: Client,
+    person: str,
+    *,
+    identity: str,
+    keys: list[str],
+    expires_ns: int,
+    create_token: Callable[[], str],
+) -> None:
+    """Gives her an account, and prints how she uses it. `create_token` runs once sshd confines her."""
     method = parsed["sign-in"]
     _check_agent(client, method)
-    identity = next(iter(parsed["identity"]), DEFAULT_IDENTITY)
     wanted = SshAccount(parsed["ssh-user"], person, identity, 0, client.settings.address, method)
     try:
         with lifecycle.prepared(wanted, keys) as prepared:
@@ -99,6 +107,13 @@ def note_unchanged_account(person: str) -> None:
                     f"Warning: Her SSH account {account.user} is NOT renewed. For that, repeat this"
                     " with -ssh-key."
                 )
+
+
+def has_account(person: str) -> bool:
+    """Returns True if this machine has an account of hers that we can read, whether open or closed."""
+    with suppress(OSError, CommandError):
+        return any(account.person == person for account in all_accounts())
+    return False
 
 
 def close_account(person: str) -> Iterator[str]:

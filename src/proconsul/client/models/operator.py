@@ -89,6 +89,15 @@ class LeaderTransferResult(Model):
     success: bool = json_field("Success")
 
 
+class PersonAddition(Model):
+    """An object of `operator.add_person`."""
+
+    roles: list[str] = json_field("Roles")
+    keeps_roles: bool = json_field("KeepsRoles")
+    ended_tokens: int = json_field("EndedTokens")
+    token: models.ACLToken | None = json_field("Token")
+
+
 class PersonList(Model):
     """An object of `operator.people`."""
 
@@ -101,6 +110,9 @@ class PersonRemovalReport(Model):
     person: models.PersonSummary = json_field("Person")
     providers: list[str] = json_field("Providers")
     outdated: list[str] = json_field("Outdated")
+    known: bool = json_field("Known")
+    unanswered: list[str] = json_field("Unanswered")
+    similar: list[str] = json_field("Similar")
 
 
 class PersonSummary(Model):
@@ -112,6 +124,7 @@ class PersonSummary(Model):
     last_sign_in: str = json_field("LastSignIn")
     auth_methods: list[str] = json_field("AuthMethods")
     identities: list[str] = json_field("Identities")
+    expired: bool = json_field("Expired")
 
 
 class RaftConfigurationResponse(Model):

@@ -5,6 +5,8 @@ Their rules deny almost nothing, because a denial would win over a person's othe
 
 from typing import NamedTuple
 
+from proconsul.domain.acl.types import IDENTITY_NAME
+
 ROLE_PREFIX = "people-"
 READ_ROLE = "people-read"
 DIAL_ROLE = "people-dial"
@@ -42,3 +44,18 @@ READY_ROLES = (
     dialling_role(DEFAULT_IDENTITY),
     ReadyRole(ADMIN_ROLE, "Administers everything", None),
 )
+
+
+def identity_of(role_name: str) -> str:
+    """Returns the identity as which a ready role dials, or "" for any other role."""
+    if role_name == DIAL_ROLE:
+        return DEFAULT_IDENTITY
+    identity = role_name.removeprefix(f"{DIAL_ROLE}-")
+    return identity if identity != role_name else ""
+
+
+def ready_role(name: str) -> ReadyRole | None:
+    """Returns the ready role that has this name, or None."""
+    identity = identity_of(name)
+    candidates = (dialling_role(identity),) if IDENTITY_NAME.fullmatch(identity) else READY_ROLES
+    return next((role for role in candidates if role.name == name), None)

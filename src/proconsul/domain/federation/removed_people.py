@@ -10,6 +10,8 @@ reports them.
     person/NAME/TIME/branch/BRANCH/INCARNATION/IDENTITY
                                                  it closes only those of one identity from there
     person/NAME/TIME/settled                     the primary has written the cutoffs for all other sites
+    person/NAME/TIME/unknown                     no site knew the name, so it may be misspelt
+    person/NAME/TIME/roles                       the reason lists the roles of the token that has expired
 
 TIME is the primary's. It dates a removal no earlier than her tokens, and a new token after her last removal,
 so clocks do not decide that order. After a promotion, a restore can still revive a deleted token that the
@@ -27,7 +29,7 @@ a name learns when she was removed. The rows take about 150 bytes each, and are 
 
 import re
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 from urllib.parse import quote, unquote
 
@@ -62,13 +64,29 @@ class PersonRemoval(NamedTuple):
         return self._row("", "" if closes else _KEEPS)
 
     def expiry(self) -> Revocation:
-        """Returns the row of a removal by the expiry of her last token. It closes only known identities."""
+        """Returns the row of a routine removal, which closes only known identities.
+
+        Her last token has expired, or a token with another role is about to replace her earlier ones.
+        """
         return self._row("", _EXPIRED)
 
     def is_expiry(self, record: Membership) -> bool:
         """Returns True if the record has this removal as the result of `expiry`."""
         row = record.revocations.get(self.row().id)
         return row is not None and row.reason == _EXPIRED
+
+    def former_roles(self, names: Iterable[str]) -> Revocation:
+        """Returns the row that keeps an expired person's roles for her renewal."""
+        return self._row("/roles", ",".join(names))
+
+    def roles_in(self, record: Membership) -> tuple[str, ...]:
+        """Returns the names that `former_roles` has recorded, of which there may be none."""
+        row = record.revocations.get(self.former_roles(()).id)
+        return tuple(row.reason.split(",")) if row and row.reason else ()
+
+    def unknown_mark(self) -> Revocation:
+        """Returns the row that keeps this removal from making its name a known one."""
+        return self._row("/unknown")
 
     def cutoff_of_service(self, identity: str) -> Revocation:
         """Returns the row that closes the connections of an identity, given by its folded name or `*`."""
@@ -119,12 +137,23 @@ def removals_of(record: Membership, name: str) -> RemovedPerson:
     return RemovedPerson(person_tag(name), times_ns, closed_ns, is_expiry)
 
 
+def was_known(record: Membership, name: str) -> bool:
+    """Returns True if some site knew this person at one of her removals."""
+    rows = lookup(record.revocations, removed_name, name)
+    removals = (PersonRemoval(name, _removal_time_ns(row)) for row in rows)
+    return any(row.unknown_mark().id not in record.revocations for row in removals)
+
+
+def removed_names(record: Membership) -> list[str]:
+    """Returns everybody who was ever removed, also by an expiry."""
+    return [str(name) for name in grouped(record.revocations, removed_name) if name]
+
+
 def unsettled_removals(record: Membership) -> list[PersonRemoval]:
     """Returns the removals that close connections, and about which the primary has yet to ask the sites."""
-    names = filter(None, grouped(record.revocations, removed_name))
     removals = (
         PersonRemoval(removed_name(row), _removal_time_ns(row))
-        for row in lookup(record.revocations, removed_name, *names)
+        for row in lookup(record.revocations, removed_name, *removed_names(record))
         if row.reason != _KEEPS
     )
     return sorted(row for row in removals if row.settlement().id not in record.revocations)
@@ -141,8 +170,7 @@ def closed_identities(record: Membership, removal: PersonRemoval, here: str) -> 
 
 def latest_removed(record: Membership) -> tuple[RemovedPerson, ...]:
     """Returns the people whom the anchors exclude, the latest last."""
-    names = filter(None, grouped(record.revocations, removed_name))
-    people = [removals_of(record, str(name)) for name in names]
+    people = [removals_of(record, name) for name in removed_names(record)]
     return tuple(sorted(people, key=lambda row: (row.latest_ns, row.tag))[-PEOPLE_MAX:])
 
 

@@ -1,22 +1,56 @@
-"""`/v1/operator/people`: the list of people, and their removal (docs/design/certificates.md)."""
+"""`/v1/operator/people`: lists, adds and removes people (docs/design/certificates.md)."""
 
 import msgspec
 
-from proconsul.domain.acl.people import NAME
-from proconsul.domain.mesh.ca.people import RemovePersonRequest
+from proconsul.domain.acl.people import NAME, NAME_RULE, folded
+from proconsul.domain.codec.json_view import json_view
+from proconsul.domain.errors import UnknownMethodError
+from proconsul.domain.mesh.ca.people import AddPersonRequest, RemovePersonRequest
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.interfaces.http.api import HttpApi
-from proconsul.interfaces.http.errors import bad_request
+from proconsul.interfaces.http.errors import HttpError, bad_request
 from proconsul.interfaces.http.options import is_set
 from proconsul.interfaces.http.query import ApiRequest
 from proconsul.net.http import Response
 from proconsul.rpc import methods
+from proconsul.util.goduration import parse_duration_ns
+
+DEFAULT_TTL = "2160h"
 
 
 async def list_all(api: HttpApi, req: ApiRequest) -> Response:
     """Lists the people."""
     found = await api.agent.rpc(methods.PEOPLE_LIST, DCSpecificRequest(token=api.token(req)))
     return api.json(req, msgspec.to_builtins(found))
+
+
+async def add(api: HttpApi, req: ApiRequest) -> Response:
+    """Gives a person a token."""
+    name = folded(req.first("name"))
+    is_dry_run = is_set(req, "dry-run")
+    if not (NAME.fullmatch(name) or (is_dry_run and not name)):
+        raise bad_request(f"Name the person in ?name, with {NAME_RULE}")
+    try:
+        ttl_ns = parse_duration_ns(req.first("ttl") or DEFAULT_TTL)
+    except ValueError:
+        ttl_ns = 0
+    if ttl_ns <= 0:
+        raise bad_request("?ttl must be a positive duration, such as 8h")
+    request = AddPersonRequest(
+        token=api.token(req),
+        name=name,
+        roles=tuple(dict.fromkeys(req.params.get("role", ()))),
+        ttl_ns=ttl_ns,
+        as_service=is_set(req, "as-service"),
+        dry_run=is_dry_run,
+    )
+    try:
+        added = await api.agent.rpc(methods.PEOPLE_ADD, request)
+    except UnknownMethodError:
+        raise HttpError(
+            501, "a server is too old to add people: upgrade this site's and the primary's"
+        ) from None
+    return api.json(req, json_view(added))
 
 
 async def remove(api: HttpApi, req: ApiRequest) -> Response:

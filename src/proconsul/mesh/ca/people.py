@@ -112,11 +112,11 @@ class PersonalLeaves:
         """Returns the identities of a removed person, from her note or from the cutoffs that replace it."""
         context = self._context
         await context.consistent_read()
+        note = context.store.metadata.get(CERTIFIED_PEOPLE, request.name).value
         if self._anchors.query().value.removals_of(request.name).latest_ns < request.at_ns:
-            return CertifiedIdentities()
+            return CertifiedIdentities(is_known=note is not None)
         removal = PersonRemoval(request.name, request.at_ns)
         identities = closed_identities(context.membership.refresh(), removal, context.datacenter)
-        note = context.store.metadata.get(CERTIFIED_PEOPLE, request.name).value
         if note and note.closed_ns < request.at_ns:
             identities.update(note.identities)
         return CertifiedIdentities(tuple(sorted(identities)), is_final=True)

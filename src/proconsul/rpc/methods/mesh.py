@@ -82,6 +82,8 @@ CONNECT_CA_SIGN_INTERMEDIATE = write("ConnectCA.SignIntermediate", ca.CASignRequ
 
 PEOPLE_LIST = Method("People.List", o.DCSpecificRequest, people.PersonList, Routing.PRIMARY,
     capability=Capability.PEOPLE, is_synchronous=False)
+PEOPLE_ADD = write("People.Add", people.AddPersonRequest, people.PersonAddition, Routing.PRIMARY,
+    owner=Owner.PRIMARY)
 PEOPLE_REMOVE = write("People.Remove", people.RemovePersonRequest, people.PersonRemovalReport,
     Routing.PRIMARY, owner=Owner.PRIMARY)
 PEOPLE_CERTIFIED = Method("People.Certified", people.CertifiedRequest, people.CertifiedIdentities,

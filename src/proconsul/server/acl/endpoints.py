@@ -11,6 +11,7 @@ from proconsul.domain.acl.enforce import (
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.server.acl import (
+    added_people,
     auth_methods,
     binding_rules,
     bootstrap,
@@ -24,6 +25,7 @@ from proconsul.server.acl import (
     sign_ins,
     tokens,
 )
+from proconsul.server.acl.other_sites import OtherSites
 from proconsul.server.acl.system import AclSystem
 from proconsul.server.context import ServerContext
 from proconsul.server.subsystem import Subsystem
@@ -48,6 +50,7 @@ def endpoints(system: AclSystem) -> list[Endpoint]:
         sign_ins,
         legacy,
         people,
+        added_people,
     )
     return [
         *(endpoint for module in modules for endpoint in module.endpoints(system)),
@@ -55,9 +58,11 @@ def endpoints(system: AclSystem) -> list[Endpoint]:
     ]
 
 
-def access_control(context: ServerContext, resolver: TokenResolver) -> Subsystem:
+def access_control(
+    context: ServerContext, resolver: TokenResolver, sites: OtherSites | None = None
+) -> Subsystem:
     """All of `ACL`, the rows that every ACL system has, and the leader routines."""
-    system = AclSystem(context, resolver)
+    system = AclSystem(context, resolver, sites)
     return Subsystem(
         endpoints(system),
         partial(leader.initialize, system),

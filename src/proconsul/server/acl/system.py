@@ -23,6 +23,7 @@ from proconsul.domain.options import QueryMeta, QueryOptions
 from proconsul.rpc.table import Method
 from proconsul.runtime.scheduler import run_steps
 from proconsul.runtime.workers import compute
+from proconsul.server.acl.other_sites import OtherSites
 from proconsul.server.acl.validator_cache import ValidatorCache
 from proconsul.server.context import ServerContext
 from proconsul.server.reads import RequestError, scan
@@ -40,8 +41,11 @@ TOKEN_LIFE_NS_MAX = 2**63  # the longest duration of Go, about 292 years
 class AclSystem:
     """The ACLs of one server."""
 
-    def __init__(self, context: ServerContext, resolver: TokenResolver) -> None:
+    def __init__(
+        self, context: ServerContext, resolver: TokenResolver, sites: OtherSites | None = None
+    ) -> None:
         self.context = context
+        self.sites = sites or OtherSites()
         self.resolver = resolver
         self.settings = context.config.acl
         self.rows = context.store.acl

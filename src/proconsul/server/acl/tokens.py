@@ -22,7 +22,7 @@ from proconsul.domain.log.messages import MessageType
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.runtime.scheduler import run_steps
-from proconsul.server.acl import machine_tokens
+from proconsul.server.acl import machine_tokens, people, person_roles
 from proconsul.server.acl.branch_view import copy_for_operator
 from proconsul.server.acl.checks import (
     links_by_id,
@@ -31,7 +31,6 @@ from proconsul.server.acl.checks import (
     templated_policies,
     token_id,
 )
-from proconsul.server.acl.people import creation_time_ns, note_token
 from proconsul.server.acl.read_only import store_if_linked
 from proconsul.server.acl.system import TOKEN_LIFE_NS_MAX, TOKEN_LIFE_NS_MIN, AclSystem
 from proconsul.server.reads import RequestError, Scanner, read, scan
@@ -175,7 +174,27 @@ class Tokens:
     async def set(self, request: r.ACLTokenSetRequest, call: Call) -> t.ACLToken:
         call.authorizer.require("acl:write")
         await store_if_linked(self._system, request.acl_token.policies)
-        return await self._set(request.acl_token, create=request.create, cas=request.cas)
+        token = request.acl_token
+        system = self._system
+        is_new = request.create or not token.accessor_id
+        roles = person_roles.ready_roles_of(system, token) if is_new and system.is_primary else ()
+        if not roles:
+            return await self._set(token, create=request.create, cas=request.cas)
+        name = person_of(token)
+        async with people.exclusively(self._context, name):
+            await person_roles.refuse_services(system, roles, request.token)
+            require_unchanged(None, request.cas)
+            self.validate_new(token)
+            await person_roles.supersede(system, name, roles, request.token)
+            return await self.create(token)
+
+    def validate_new(self, token: t.ACLToken) -> None:
+        """Raises `RequestError` if `create` would refuse the fields of this token."""
+        self._checked(self._created(token))
+
+    async def create(self, token: t.ACLToken) -> t.ACLToken:
+        """Stores a new token. The caller has checked the permission."""
+        return await self._set(token, create=True)
 
     async def clone(self, request: r.ACLTokenSetRequest, call: Call) -> t.ACLToken:
         call.authorizer.require("acl:write")
@@ -242,7 +261,7 @@ class Tokens:
         token = self._checked(self._created(token) if is_new else self._updated(token))
         require_unchanged(self._rows.token_by_accessor(token.accessor_id).value, cas)
         await machine_tokens.before_write(self._context, token, original)
-        await note_token(self._context, token)
+        await people.note_token(self._context, token)
         await self._context.settled(MessageType.ACL_TOKEN_SET, r.ACLTokenBatchSetRequest([token]))
         # Meanwhile, another write may have taken its IDs, or changed or deleted it.
         if is_new:
@@ -256,7 +275,7 @@ class Tokens:
     async def issue(self, token: t.ACLToken, auth_method: str) -> t.ACLToken:
         """Creates the token of a login. The caller has checked that this datacenter may write it."""
         token = self._checked(replace(self._created(token), auth_method=auth_method))
-        await note_token(self._context, token)
+        await people.note_token(self._context, token)
         stored = await self._store(token, is_login=True)
         self._context.changes.note_login(stored)
         return stored
@@ -294,7 +313,7 @@ class Tokens:
             token,
             accessor_id=accessor,
             secret_id=secret,
-            raw_create_time=raw_time(creation_time_ns(self._context, token, now_ns)),
+            raw_create_time=raw_time(people.creation_time_ns(self._context, token, now_ns)),
             raw_expiration_time=NIL if expires_ns is None else raw_time(expires_ns),
             expiration_ttl_ns=0,
         )

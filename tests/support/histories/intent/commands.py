@@ -203,6 +203,9 @@ class Commands:
 
     def remove_person(self, at: str, person: str, *flags: str) -> Result:
         result = self._run(at, "people", "remove", *flags, person)
+        # After a logout and a promotion, the sites that knew her may be gone. She is removed all the same.
+        if result.status == 1 and "No site has reported a person" in result.output:
+            result = DONE
         # The model closes connections in this step, but the primary first waits for absent sites.
         federation = self._federation
         membership = federation.leader(federation.primary).agent.core.server.context.membership

@@ -11,6 +11,7 @@ from proconsul.domain.acl import types as t
 from proconsul.domain.acl.legacy import ACL
 from proconsul.domain.diagnosis import changes as c
 from proconsul.domain.federation.deletions import DeletionsRequest
+from proconsul.domain.mesh.ca.people import PersonAddition
 from proconsul.domain.mesh.config_entries.kinds import SERVICE_INTENTIONS
 from proconsul.domain.mesh.config_entries.messages import ConfigEntryRequest
 from proconsul.domain.mesh.config_entries.opaque import to_delete
@@ -39,6 +40,7 @@ _PATHS: dict[type, tuple[str, str]] = {
     r.ACLAuthMethodDeleteRequest: (c.AUTH_METHOD, "auth_method_name"),
     r.ACLRequest: (_BY_SECRET, "acl.id"),
     t.ACLToken: (c.TOKEN, "accessor_id"),
+    PersonAddition: (c.TOKEN, "token.accessor_id"),
     t.ACLPolicy: (c.POLICY, "id"),
     t.ACLRole: (c.ROLE, "id"),
     t.ACLBindingRule: (c.BINDING_RULE, "id"),

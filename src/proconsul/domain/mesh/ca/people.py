@@ -31,7 +31,9 @@ class CertifiedPerson(Struct, frozen=True):
     closed_ns: int = 0
     """The last of her removals for which no connection remains to be closed, or 0."""
     expires_ns: Annotated[int, Capability.PERSON_EXPIRY] = 0
-    """In the primary: when her last token expires, unless that is a sign-in's. She is removed then."""
+    """In the primary: when her last token expires, unless that is a sign-in's. Her access ends then."""
+    roles: Annotated[tuple[str, ...], Capability.PERSON_ROLES] = ()
+    """The names of that token's roles."""
 
     def with_token(self, token: ACLToken) -> CertifiedPerson:
         return replace(
@@ -57,12 +59,40 @@ class PersonSummary(GoStruct, frozen=True):
     auth_methods: tuple[str, ...] = ()
     identities: tuple[str, ...] = ()
     """The names for which the primary has signed her leaves. Other datacenters may know more."""
+    expired: bool = False
+    """True if her last token has expired. `roles` are then those that a renewal gives her."""
 
 
 class PersonList(GoStruct, frozen=True):
     """The response of `People.List`."""
 
     people: tuple[PersonSummary, ...] = ()
+
+
+class AddPersonRequest(WriteRequest, frozen=True):
+    """The request of `People.Add`."""
+
+    datacenter: str = ""
+    name: str = ""
+    """A dry run without a name checks only the identities of the roles."""
+    roles: tuple[str, ...] = ()
+    """Without any, she keeps her roles."""
+    ttl_ns: int = 0
+    as_service: bool = False
+    """True if she may dial under the name of a registered service."""
+    dry_run: bool = False
+
+
+class PersonAddition(GoStruct, frozen=True):
+    """What `People.Add` has done, or would do."""
+
+    roles: tuple[str, ...] = ()
+    keeps_roles: bool = False
+    """True if the request named no roles, and these are her earlier ones."""
+    ended_tokens: int = 0
+    """How many earlier tokens end, because one of them has other permissions."""
+    token: ACLToken | None = None
+    """The new token. A dry run has none."""
 
 
 class RemovePersonRequest(WriteRequest, frozen=True):
@@ -83,6 +113,12 @@ class PersonRemovalReport(GoStruct, frozen=True):
     """The auth methods with which she may be able to sign in again."""
     outdated: tuple[str, ...] = ()
     """The datacenters with servers that do not enforce the removal."""
+    known: bool = False
+    """False if no site has reported that it knows the name, now or at an earlier removal."""
+    unanswered: tuple[str, ...] = ()
+    """For an unknown name: the datacenters that did not say whether they know it."""
+    similar: tuple[str, ...] = ()
+    """If the primary does not list her: the listed people who may have been meant."""
 
 
 class CertifiedRequest(QueryOptions, frozen=True):
@@ -99,3 +135,5 @@ class CertifiedIdentities(GoStruct, frozen=True):
     identities: tuple[str, ...] = ()
     is_final: bool = False
     """True if it knows of the removal, and therefore signs no more for her earlier tokens."""
+    is_known: bool | None = None
+    """Whether it has issued her a token or a leaf since her last removal. None if it does not say."""

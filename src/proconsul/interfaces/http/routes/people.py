@@ -1,8 +1,13 @@
 """The operations for people."""
 
-from proconsul.domain.mesh.ca.people import PersonList, PersonRemovalReport
+from proconsul.domain.mesh.ca.people import PersonAddition, PersonList, PersonRemovalReport
 from proconsul.interfaces.http import people
-from proconsul.interfaces.http.operation import PRESENCE, ApiOperation, QueryParameter
+from proconsul.interfaces.http.operation import (
+    NOT_IMPLEMENTED,
+    PRESENCE,
+    ApiOperation,
+    QueryParameter,
+)
 from proconsul.rpc.table import Cost
 
 OPERATIONS = (
@@ -14,10 +19,41 @@ OPERATIONS = (
         description=(
             "Lists the [people](../how-to/people.md), as the primary knows them. Each has a `Name`, "
             "`Roles`, the number of `Active` tokens, her `LastSignIn` and `AuthMethods`, and the "
-            "`Identities` for which the primary has signed her certificates."
+            "`Identities` for which the primary has signed her certificates. A person whose last token "
+            "has `Expired` stays listed until she is removed."
         ),
         needs=["acl:read"],
         returns=PersonList,
+    ),
+    ApiOperation(
+        id="operator.add_person",
+        route="PUT /v1/operator/people/add",
+        handler=people.add,
+        cost=Cost.WRITE,
+        description=(
+            "Gives a person a token. The response has the `Token`, its `Roles`, and whether she "
+            "`KeepsRoles`. Other roles than she has end all her earlier tokens, which `EndedTokens` "
+            "counts. A caller cannot change her own roles."
+        ),
+        needs=["acl:write"],
+        parameters=[
+            QueryParameter(
+                "name", str, "The person's name. A dry run without it checks only the roles"
+            ),
+            QueryParameter(
+                "role",
+                list[str],
+                "A role that exists, as after `people roles`. Default: her present ones, or `people-read`",
+            ),
+            QueryParameter("ttl", str, f"The token's lifetime. Default: `{people.DEFAULT_TTL}`"),
+            QueryParameter(
+                "as-service", PRESENCE, "Lets her dial under the name of a registered service"
+            ),
+            QueryParameter("dry-run", PRESENCE, "Changes nothing"),
+        ],
+        returns=PersonAddition,
+        statuses=[NOT_IMPLEMENTED],
+        example_query="name=ada&role=people-dial&dry-run",
     ),
     ApiOperation(
         id="operator.remove_person",
@@ -27,7 +63,9 @@ OPERATIONS = (
         description=(
             "Ends a person's tokens, certificates and open connections. The response has the "
             "`Person` as she was, the `Providers` that may let her sign in again, and the "
-            "`Outdated` datacenters, whose servers do not enforce it."
+            "`Outdated` datacenters, whose servers do not enforce it. **Check `Known`:** it is false "
+            "if no site has reported that it knows the name. `Similar` then has the people who may have "
+            "been meant, and `Unanswered` the sites that did not say."
         ),
         needs=["acl:write"],
         parameters=[
