@@ -142,8 +142,8 @@ class Capability(Flag):
     """Stores and enforces intentions that name the called datacenter, or a group."""
     PERSON_NAMES = 1 << 67
     """Knows the tokens and removals of people whose names contain any of `' ! # ^ ~`."""
-    PERSON_ROLES = 1 << 68
-    """Serves `People.Add`, and remembers the roles of a person whose last token expires."""
+    PERSON_ROLES = 1 << 70
+    """Stores the roles of a person's last token, for a renewal after its expiry."""
 
     @property
     def names(self) -> list[str]:

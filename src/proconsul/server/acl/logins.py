@@ -134,7 +134,6 @@ class Logins:
                     names[rule.bind_type].append(bindings.bound_name(rule, identity.variables))
             except DomainError as error:
                 raise PermissionDeniedError(f"binding rule {rule.id}: {error}") from None
-        self._refuse_reserved(rules, identity)
         await store_if_linked(
             self._system, [t.ACLLink(name=name) for name in names[bindings.POLICY]]
         )
@@ -145,6 +144,7 @@ class Logins:
                     f"binding rule {rule.id}: {empty[0]} is missing or empty: "
                     "supply it, or require it in the rule's selector"
                 )
+        self._refuse_reserved(rules, identity)
         here = self._context.datacenter
         return t.ACLToken(
             policies=self._links(POLICIES, names[bindings.POLICY]),
