@@ -204,6 +204,7 @@ def test_differences_name_the_objects_that_they_affect() -> None:
         findings,
         BINDING_RULES,
         r=t.ACLBindingRule(id="r", auth_method="m", selector="unknown == 1"),
+        s=t.ACLBindingRule(id="s", auth_method="m", bind_type="role", bind_name="${value.name}"),
     )
     check_differences(findings)
     found = {" ".join(title.split()[:3]): names for title, names in findings.differences.items()}
@@ -212,6 +213,7 @@ def test_differences_name_the_objects_that_they_affect() -> None:
     assert found["Gateways do not"] == ["service/db on m"]
     assert found["An intention that"] == ["intention/DB => web"]
     assert found["Levels in capitals"] == ["policy/loud"]
+    assert len(found["A claim cannot"]) == 1
     assert found["A route with"] == ["service-router/web"]
     assert found["The web interface"] == ["setting ui_config.enabled"]
     assert "binding rule r" in str(findings.obstacles)

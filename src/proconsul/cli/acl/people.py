@@ -21,7 +21,7 @@ from proconsul.cli.command import (
 )
 from proconsul.cli.reports import decode_report, only_argument, table
 from proconsul.client import ApiError, Client
-from proconsul.client.models import ACLLink, ACLToken
+from proconsul.client.models import ACLLink, ACLToken, PersonAddition
 from proconsul.config.goflags import Parsed, bool_flag, string_flag, strings_flag
 from proconsul.domain.acl.people import NAME, NAME_RULE, folded
 from proconsul.domain.acl.ready_roles import (
@@ -98,18 +98,11 @@ def add(parsed: Parsed) -> int:
     chosen = _chosen_roles(parsed)
     expires_ns = lifetime_ns(parsed["expires"])
     client = connect(parsed)
-    send = partial(
-        client.operator.add_person, ttl=f"{expires_ns}ns", as_service=parsed["as-service"]
-    )
     with error_prefix(f"Error adding {name}"):
-        keys = ssh_accounts.read_keys(parsed) if has_account else []
-        if parsed["sign-in"]:  # She gets no token, so hers stay as they are.
-            plan = send(role=chosen or [DIAL_ROLE], dry_run=True)
-        else:
-            plan = send(name=name, role=chosen, dry_run=True)
-            if has_account and not (chosen or plan.keeps_roles):
-                chosen = [DIAL_ROLE]
-                plan = send(name=name, role=chosen, dry_run=True)
+        plan = _plan(parsed, client, name, chosen)
+        if has_account and not (chosen or plan.keeps_roles):
+            chosen = [DIAL_ROLE]
+            plan = _plan(parsed, client, name, chosen)
     roles = chosen or plan.roles
     identity = _account_identity(roles) if has_account else ""
     with error_prefix(f"Error adding {name}"):
@@ -117,9 +110,12 @@ def add(parsed: Parsed) -> int:
             _ensure_role(client, role)
 
         def create() -> ACLToken:
-            if (created := send(name=name, role=chosen).token) is None:
+            added = client.operator.add_person(
+                name=name, role=chosen, ttl=f"{expires_ns}ns", as_service=parsed["as-service"]
+            )
+            if added.token is None:
                 raise CommandError("the agent has returned no token")
-            return created
+            return added.token
 
         if has_account:
             ssh_accounts.open_account(
@@ -127,7 +123,6 @@ def add(parsed: Parsed) -> int:
                 client,
                 name,
                 identity=identity,
-                keys=keys,
                 expires_ns=expires_ns,
                 create_token=lambda: create().secret_id,
             )
@@ -158,6 +153,16 @@ def add(parsed: Parsed) -> int:
         )
     kind = arrival.REMOVED_PEOPLE if plan.ended_tokens else arrival.TOKENS
     return arrival.await_on_request(parsed, client, kind)
+
+
+def _plan(parsed: Parsed, client: Client, name: str, roles: list[str]) -> PersonAddition:
+    """Asks the servers what they would do. With -sign-in she gets no token, so hers do not count."""
+    return client.operator.add_person(
+        name="" if parsed["sign-in"] else name,
+        role=roles,
+        as_service=parsed["as-service"],
+        dry_run=True,
+    )
 
 
 def _account_identity(roles: Sequence[str]) -> str:
@@ -202,7 +207,9 @@ def create_roles(parsed: Parsed) -> None:
     client = connect(parsed)
     with error_prefix("Error creating the roles"):
         if own := [role.name for role in _dialling_roles(parsed)]:
-            client.operator.add_person(role=own, as_service=parsed["as-service"], dry_run=True)
+            client.operator.add_person(
+                name="", role=own, as_service=parsed["as-service"], dry_run=True
+            )
         document = {role.name: _ensure_role(client, role).id for role in roles}
     rows = ([role.name, role.description] for role in roles)
     out_result(parsed, document, "".join(table(["Role", "Permissions"], rows)))

@@ -47,28 +47,22 @@ def wants_account(parsed: Parsed) -> bool:
     return True
 
 
-def read_keys(parsed: Parsed) -> list[str]:
-    """Returns the keys of -ssh-key. Raises `CommandError`, also if this machine cannot have accounts."""
-    path = parsed["ssh-key"]
-    with file_errors("cannot read -ssh-key", path):
-        text = text_file.read_argument(path, lossy=True)
-    with error_prefix(f"cannot use {path}"):
-        keys = sshd.public_keys(text)
-    lifecycle.check_machine()
-    return keys
-
-
 def open_account(
     parsed: Parsed,
     client: Client,
     person: str,
     *,
     identity: str,
-    keys: list[str],
     expires_ns: int,
     create_token: Callable[[], str],
 ) -> None:
     """Gives her an account, and prints how she uses it. `create_token` runs once sshd confines her."""
+    path = parsed["ssh-key"]
+    with file_errors("cannot read -ssh-key", path):
+        text = text_file.read_argument(path, lossy=True)
+    with error_prefix(f"cannot use {path}"):
+        keys = sshd.public_keys(text)
+    lifecycle.check_machine()
     method = parsed["sign-in"]
     _check_agent(client, method)
     wanted = SshAccount(parsed["ssh-user"], person, identity, 0, client.settings.address, method)

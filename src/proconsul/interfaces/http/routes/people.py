@@ -38,7 +38,10 @@ OPERATIONS = (
         needs=["acl:write"],
         parameters=[
             QueryParameter(
-                "name", str, "The person's name. A dry run without it checks only the roles"
+                "name",
+                str,
+                "The person's name. If it is empty, a dry run checks only the roles",
+                is_required=True,
             ),
             QueryParameter(
                 "role",
