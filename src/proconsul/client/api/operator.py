@@ -301,7 +301,7 @@ class OperatorOperations[ClientT](ApiGroup[ClientT]):
     def add_person(
         self,
         *,
-        name: str | None = None,
+        name: str,
         role: Sequence[str] | None = None,
         ttl: str | None = None,
         as_service: bool = False,
@@ -316,7 +316,7 @@ class OperatorOperations[ClientT](ApiGroup[ClientT]):
         Permissions: acl:write.
 
         Args:
-            name: The person's name. A dry run without it checks only the roles
+            name: The person's name. If it is empty, a dry run checks only the roles
             role: A role that exists, as after `people roles`. Default: her present ones, or
                 `people-read`
             ttl: The token's lifetime. Default: `2160h`
@@ -327,7 +327,7 @@ class OperatorOperations[ClientT](ApiGroup[ClientT]):
             "PUT",
             "/v1/operator/people/add",
             query={
-                "name": name or None,
+                "name": name,
                 "role": role,
                 "ttl": ttl or None,
                 "as-service": as_service or None,
