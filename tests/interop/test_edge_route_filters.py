@@ -80,6 +80,27 @@ async def test_headers_are_changed_by_the_rule_the_backend_and_the_router_in_tur
     assert "x-internal" not in call.response_headers
 
 
+async def test_a_routers_expression_sees_only_the_rewritten_path_of_a_published_request(
+    edge: EdgeRouter,
+) -> None:
+    assert not await edge.configure(
+        route("r", rule("/img/.*", match="regex"), rule("/old", URLRewrite={"Path": "/new"})),
+        router("a", {"PathRegex": r".*w/.*\.png"}, Service="b"),
+    )
+    expected = {
+        "/old/x.png?q": "b/new/x.png?q",
+        "/old/x?.png": "a/new/x?.png",
+        "/img/w/x.png?q": "b/img/w/x.png?q",
+        "/img/w/x?.png": "a/img/w/x?.png",
+        "/img/x.png": "a/img/x.png",
+        "/new/x.png": "404",
+        "/img/../w/x.png": "404",
+    }
+    calls = {target: await edge.call(target) for target in expected}
+    seen = {target: row.service + row.target or str(row.status) for target, row in calls.items()}
+    assert seen == expected
+
+
 async def test_a_router_that_cannot_be_combined_fails_only_the_rule_concerned(
     edge: EdgeRouter,
 ) -> None:
@@ -90,9 +111,9 @@ async def test_a_router_that_cannot_be_combined_fails_only_the_rule_concerned(
             rule("/strip", URLRewrite={"Path": "/"}),
             rule("/old", URLRewrite={"Path": "/new"}),
         ),
-        router("a", {"PathRegex": r".*\.png"}, Service="b"),
+        router("a", {"PathRegex": r"(?s:.*)\.png"}, Service="b"),
     )
-    assert "begin its router's PathRegex with the new prefix" in problem
+    assert "begin that with the new prefix" in problem
     assert (await edge.call("/old/x")).status == 500
     assert (await edge.call("/x.png")).service == "b"
     assert (await edge.call("/strip/x.png")).service == "b"

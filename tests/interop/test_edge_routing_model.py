@@ -4,8 +4,7 @@
 
 The lookup of `mesh why` must agree, too. The generator leaves out weights, splitters, policies, invalid
 entries, TLS, HTTP/2, ports in the host, paths that need normalising or escaping, repeated headers and
-parameters, rewrites of other matches than prefixes, and the `PathRegex`es that a gateway cannot combine
-with a route.
+parameters, and rewrites of other matches than prefixes.
 """
 
 import os
@@ -30,7 +29,7 @@ _SECONDS = float(os.environ.get("FUZZ_SECONDS", "0"))
 HOSTNAMES = ("a.test", "x.a.test", "*.a.test", "*.x.a.test", "*.test")
 HOSTS = ("a.test", "x.a.test", "X.A.test", "y.a.test", "y.x.a.test", "xa.test", "other")
 PATHS = ("/", "/v", "/v/", "/v2", "/v/x", "/v/x/", "/v/xy", "/v/x/v", "/V/x", "/x", "/x/v", "/v/V")
-EXPRESSIONS = ("/v/x.+", "^/v/(x|V)$", "/x/v?", "/v2|/x")
+EXPRESSIONS = ("/v/x.+", "^/v/(x|V)$", "/x/v?", "/v2|/x", ".*/v", "/[^/]*/x.?")
 VALUES = ("1", "12", "21")
 
 
@@ -64,7 +63,7 @@ def some_rule(random: Random, label: str, paths: list[str]) -> Json:
     filters: Json = {"Headers": [{"Set": {"rule": label}}, *changes]}
     if kinds == {"prefix"} and random.random() < 0.6:
         filters["URLRewrite"] = {"Path": random.choice(["/", "/v", "/v/", "/x"])}
-    service = "a" if "regex" in kinds else random.choice("ab")
+    service = random.choice("ab")
     return {"Matches": matches, "Filters": filters, "Services": [{"Name": service}]}
 
 
@@ -86,7 +85,7 @@ def some_router(random: Random, name: str, kinds: list[str]) -> Json:
     for kind in random.choices(kinds, k=random.randrange(5)):
         header: Json = {"Present": True} if random.random() < 0.5 else {"Exact": "1"}
         http = {
-            kind: random.choice(EXPRESSIONS[:3] if kind == "PathRegex" else PATHS),
+            kind: random.choice(EXPRESSIONS if kind == "PathRegex" else PATHS),
             "CaseInsensitive": random.random() < 0.3,
             "Header": [{"Name": "h", "Invert": random.random() < 0.3, **header}]
             * random.randrange(2),

@@ -24,7 +24,7 @@ HEADER = {"Match": "exact", "Name": "x", "Value": "1"}
 ROUTER = {
     "Kind": "service-router",
     "Name": "web",
-    "Routes": [{"Match": {"HTTP": {"PathRegex": ".*b"}}}],
+    "Routes": [{"Match": {"HTTP": {"PathRegex": r".*\bb"}}}],
 }
 
 

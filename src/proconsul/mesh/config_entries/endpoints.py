@@ -19,6 +19,7 @@ from proconsul.domain.mesh.config_entries.content import content
 from proconsul.domain.mesh.config_entries.forms import make
 from proconsul.domain.mesh.config_entries.keys import entry_key
 from proconsul.domain.mesh.config_entries.opaque import to_delete
+from proconsul.mesh.config_entries import route_conflicts
 from proconsul.mesh.config_entries.acme import delete_issued
 from proconsul.mesh.config_entries.admission import (
     check_among_others,
@@ -55,6 +56,7 @@ from proconsul.mesh.config_entries.reads import ConfigEntryReads
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.runtime.scheduler import FairSemaphore, run_steps
+from proconsul.runtime.workers import compute
 from proconsul.server.context import ServerContext
 from proconsul.server.kv.shares import changing_shares
 from proconsul.server.reads import RequestError, refuse
@@ -97,6 +99,12 @@ class ConfigEntries:
                 return True
         async with self._alone(entry), context.groups.changing([entry]):
             await run_steps(check_chain_sizes(context.store, entry))
+            if entry.kind in route_conflicts.KINDS:
+                key = entry_key(entry.kind, entry.name)
+                stored = dict(context.store.tables.config_entries)
+                await compute(
+                    route_conflicts.check_route_conflicts, stored, stored | {key: entry}, key
+                )
             if entry.kind in (ACME_CERTIFICATE, c.MESH):
                 await context.settled(MessageType.SERVICE_INTENTIONS, request)
                 request = self._replacing(replace(request, entry=entry))
@@ -144,15 +152,13 @@ class ConfigEntries:
         return encode(content(stored)) == encode(content(entry))  # as objects, True would equal 1
 
     def _alone(self, entry: c.ConfigEntry) -> AbstractAsyncContextManager[None]:
-        """Changes of chains wait for each other, because two small ones can make one chain too large."""
+        """Changes of chains and routes wait for each other, because two valid ones can conflict."""
         if isinstance(entry, c.SharedKeysConfigEntry):
             return changing_shares(self._context, [entry] if entry.prefix else [])
         if entry.kind == c.SERVICE_INTENTIONS:
             return exclusively(self._context, entry.name)
-        is_alone = entry.kind in (
-            *c.CHAIN_KINDS,
-            c.MESH,
-        )  # A write of `mesh` keeps a part of the last one.
+        # A write of `mesh` keeps a part of the last one.
+        is_alone = entry.kind in (*c.CHAIN_KINDS, *route_conflicts.KINDS, c.MESH)
         return self._changing_chain.slot() if is_alone else nullcontext()
 
     def refuse_unreadable(self, request: ce.ConfigEntryRequest) -> ce.ConfigEntryRequest:

@@ -12,6 +12,7 @@ from proconsul.domain.system_metadata import SystemMetadataEntry
 from proconsul.mesh.config_entries import admission
 from proconsul.mesh.config_entries.extensions import check_guarded_protocol
 from proconsul.mesh.config_entries.intentions import check_fit
+from proconsul.mesh.config_entries.route_conflicts import check_route_conflicts
 from proconsul.state import final_state
 from proconsul.state.config_graph import place_entry
 from proconsul.state.final_state import Misfit
@@ -40,7 +41,7 @@ def try_changes(
     except ChainTooLargeError as error:
         return [Misfit(next(iter(changes)), str(error))]
     misfits = list(final_state.misfits(store.tables, replaced))
-    return misfits or list(_refusals_of_leader(store, replaced))
+    return misfits or list(_refusals_of_leader(store, stored, replaced))
 
 
 def _check_costs(store: Store, replaced: Mapping[EntryKey, c.ConfigEntry | None]) -> None:
@@ -52,7 +53,9 @@ def _check_costs(store: Store, replaced: Mapping[EntryKey, c.ConfigEntry | None]
 
 
 def _refusals_of_leader(
-    store: Store, replaced: Mapping[EntryKey, c.ConfigEntry | None]
+    store: Store,
+    stored: Mapping[EntryKey, c.ConfigEntry],
+    replaced: Mapping[EntryKey, c.ConfigEntry | None],
 ) -> Iterator[Misfit]:
     """Runs the checks that only a leader makes of a single change, each beside all other changes."""
     for key, old in replaced.items():
@@ -64,5 +67,6 @@ def _refusals_of_leader(
             check_guarded_protocol(store, entry)
             admission.check_ingress_policy(store, entry)
             admission.check_among_others(store, entry)
+            check_route_conflicts(stored, store.tables.config_entries, key)
         except ProconsulError as error:
             yield Misfit(key, str(error))

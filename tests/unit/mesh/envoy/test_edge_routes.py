@@ -226,10 +226,18 @@ def test_a_large_router_fails_only_its_own_backend(monkeypatch: pytest.MonkeyPat
         assert translate(*entries)[-1].route.cluster.startswith("a.")
 
 
+@pytest.mark.parametrize(
+    "matching", [rule("/x.*", "b", "regex"), rule("/old", "b", URLRewrite={"Path": "/new"})]
+)
+def test_a_routers_expression_applies_behind_a_regex_or_a_rewrite(matching: Json) -> None:
+    translated = translate(route("r", matching), router({"PathRegex": r".*\.png"}, Service="c"))
+    assert {row.route.cluster.partition(".")[0] for row in translated} == {"b", "c"}
+
+
 def test_the_status_and_the_diagnosis_report_exactly_the_routers_that_fail() -> None:
     filters: list[Json] = [{}, *({"URLRewrite": {"Path": path}} for path in ("/", "/new"))]
     filters += ({"Headers": [{"Set": {"H": value}}]} for value in ("1", "%HOSTNAME%"))
-    conditions: list[Json] = [{"PathRegex": text} for text in (".*png", "/new/.*")]
+    conditions: list[Json] = [{"PathRegex": text} for text in (".*png", "/new/.*", r".*\bpng")]
     conditions += (
         {"Header": [{"Name": "h", **test}]} for test in ({"Exact": "1"}, {"Present": True})
     )

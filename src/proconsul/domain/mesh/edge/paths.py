@@ -6,10 +6,11 @@ from dataclasses import dataclass
 
 from proconsul.domain.golang.regexp import matches_whole
 from proconsul.domain.mesh.config_entries.http_route import HTTPPathMatch
+from proconsul.domain.mesh.edge.expressions import after_prefix
 from proconsul.domain.mesh.spellings import UNRESOLVED_PATH, traversals
 
 UNDECIDED_EXPRESSION = (
-    "the route rewrites paths, so begin its router's PathRegex with the new prefix"
+    "the route has a rewrite, so simplify the PathRegex, or begin that with the new prefix"
 )
 _LITERAL_START = re.compile(r"(\(\?i\))?\^?((?:(?:[-\w/~%]|\\[^\w\s])(?![?*+{]))*)(.*)", re.DOTALL)
 """Splits an expression into the flag for ignoring case, its literal beginning, and the rest."""
@@ -100,7 +101,9 @@ def before_rewrite(inner: PathSet, outer: PathSet) -> PathSet | None:
             return PathSet("regex", expression)
         if not (rest and PathSet("prefix", literal, ignores_case=bool(flag)).contains(stem)):
             return None
-    raise ValueError(UNDECIDED_EXPRESSION)
+    if (remainder := after_prefix(inner.value, seen)) is None:
+        raise ValueError(UNDECIDED_EXPRESSION)
+    return PathSet("regex", re.escape(outer.value) + remainder)
 
 
 def literal_start(expression: str) -> str:

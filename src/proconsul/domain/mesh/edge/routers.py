@@ -1,12 +1,14 @@
 """Finds the matches of an `http-route` that Envoy cannot combine with a backend's `service-router`.
 
-Statuses and diagnoses use this, because servers do not translate routes. No reason quotes a value.
+Statuses, diagnoses and the check of writes use this, because servers do not translate routes. No reason
+quotes a value.
 """
 
 from collections.abc import Iterator, Mapping
 from itertools import product
 from typing import NamedTuple, Self
 
+from proconsul.domain.golang.regexp import RegexpError, check_for_envoy
 from proconsul.domain.mesh.config_entries.http_route import (
     HTTPMatch,
     HTTPRouteConfigEntry,
@@ -14,9 +16,12 @@ from proconsul.domain.mesh.config_entries.http_route import (
     HTTPService,
 )
 from proconsul.domain.mesh.config_entries.kinds import ServiceRouterConfigEntry
+from proconsul.domain.mesh.edge.expressions import with_any_query
 from proconsul.domain.mesh.edge.paths import PathSet, before_rewrite, normalize_path, path_sets
 
-TWO_EXPRESSIONS = "its service-router has a PathRegex, so match a prefix in the route"
+TWO_EXPRESSIONS = (
+    "the route has a regex, so simplify its router's PathRegex, or match a prefix in the route"
+)
 VARIABLE_HEADER = "its service-router compares a header, so set that without variables"
 EXPRESSION_CHARS_MAX = 2048
 """Bounds the work that the owner of a router can cause the leader. Proxies report any further conflict."""
@@ -29,7 +34,7 @@ class RouterConditions(NamedTuple):
     headers: set[str]
 
     @classmethod
-    def of(cls, router: ServiceRouterConfigEntry) -> Self:
+    def of(cls, router: ServiceRouterConfigEntry, chars_max: int = EXPRESSION_CHARS_MAX) -> Self:
         conditions = cls([], set())
         chars = 0
         for route in router.routes or ():
@@ -38,7 +43,7 @@ class RouterConditions(NamedTuple):
                     row.name.lower() for row in wanted.header or () if not row.present
                 )
                 chars += len(wanted.path_regex)
-                if wanted.path_regex and chars <= EXPRESSION_CHARS_MAX:
+                if wanted.path_regex and chars <= chars_max:
                     flag = "(?i)" if wanted.case_insensitive else ""
                     conditions.expressions.append(PathSet("regex", flag + wanted.path_regex))
         return conditions
@@ -84,11 +89,27 @@ def _conflict(
         return VARIABLE_HEADER
     rewrite = backend.filters.url_rewrite or rule.filters.url_rewrite
     *_, outer = path_sets(normalize_path(match.path), rewrite.path if rewrite else "")
-    if not outer.rewrite:
-        return TWO_EXPRESSIONS if outer.kind == "regex" and router.expressions else None
+    for inner in router.expressions:
+        if (reason := _path_conflict(inner, outer)) and _is_usable(inner.value):
+            return reason
+    return None
+
+
+def _path_conflict(inner: PathSet, outer: PathSet) -> str | None:
+    if outer.kind == "regex" and not outer.rewrite:
+        return None if with_any_query(inner.value) else TWO_EXPRESSIONS
     try:
-        for inner in router.expressions if outer.kind == "prefix" else ():
+        if outer.kind == "prefix":
             before_rewrite(inner, outer)
     except ValueError as error:
         return str(error)
     return None
+
+
+def _is_usable(expression: str) -> bool:
+    """Returns False if gateways leave out the router's route, because Envoy might reject it."""
+    try:
+        check_for_envoy(expression)
+    except RegexpError:
+        return False
+    return True

@@ -15,6 +15,7 @@ from envoy.type.matcher.v3.string_pb2 import StringMatcher
 
 from proconsul.domain.golang.regexp import check_for_envoy
 from proconsul.domain.mesh.config_entries.http_route import HTTPMatch, HTTPValueMatch
+from proconsul.domain.mesh.edge.expressions import with_any_query
 from proconsul.domain.mesh.edge.paths import PathSet, before_rewrite, traversals_of, value_matches
 from proconsul.domain.mesh.edge.routers import TWO_EXPRESSIONS, VARIABLE_HEADER, has_variable
 from proconsul.mesh.envoy.routes import header_matcher, string_matcher
@@ -89,8 +90,6 @@ def restrict_paths(route: Route, outer: PathSet) -> bool:
     inner = _paths_of(route)
     seen = outer.rewrite or outer.value
     if outer.kind == "regex" and not outer.rewrite:
-        if inner.kind == "regex":
-            raise ValueError(TWO_EXPRESSIONS)
         _require_both(route, outer, inner)
         _replace_start(route, inner)
         return True
@@ -140,13 +139,17 @@ def _set_paths(match: RouteMatch, paths: PathSet) -> None:
         match.prefix = paths.value
 
 
-def _require_both(route: Route, paths: PathSet, literal: PathSet) -> None:
-    """A match has one path, so `literal` is compared with the header `:path`, which has the query."""
+def _require_both(route: Route, paths: PathSet, other: PathSet) -> None:
+    """A match has one path, so `other` is compared with the header `:path`, which has the query."""
     _set_paths(route.match, paths)
-    if literal.kind == "prefix":
-        text = StringMatcher(prefix=literal.value, ignore_case=literal.ignores_case)
+    if other.kind == "prefix":
+        text = StringMatcher(prefix=other.value, ignore_case=other.ignores_case)
+    elif other.kind == "exact":
+        text = StringMatcher(safe_regex={"regex": _start_expression(other, r"(\?.*)?")})
+    elif expression := with_any_query(other.value):
+        text = StringMatcher(safe_regex={"regex": expression})
     else:
-        text = StringMatcher(safe_regex={"regex": _start_expression(literal, r"(\?.*)?")})
+        raise ValueError(TWO_EXPRESSIONS)
     route.match.headers.append(header_matcher(":path", text))
 
 
