@@ -66,9 +66,12 @@ class Batch(NamedTuple):
 
 def _is_possible(case: Case) -> bool:
     if case.upstream == "prepared_query":
-        # Gateways choose the instance by the name of the service, and know nothing of a query's tags.
-        is_direct = case.has_sidecars and case.route in ("same-datacenter", "none")
-        return case.feature in ("plain", "failover-datacenter", "subset" if is_direct else "")
+        # A query selects a terminating gateway by its own tags, and not the instances behind it.
+        return case.feature in (
+            "plain",
+            "failover-datacenter",
+            "subset" if case.has_sidecars else "",
+        )
     if case.upstream == "ingress" and case.mode_set_in in ("upstream", "proxy"):
         return False
     return case.protocol != "tcp" or case.feature not in ("splitter", "router")

@@ -12,7 +12,7 @@ import pytest
 
 from proconsul.dev import proof
 from proconsul.dev.mesh import Instance, Mesh, call, upstream
-from proconsul.dev.waiting import until
+from proconsul.dev.waiting import equals, until
 from proconsul.mesh.envoy.pools import POOL_HINT
 from proconsul.mesh.envoy.profile import HTTP1_LINGER_S
 from proconsul.testing.worlds import Worlds, world_spec
@@ -40,7 +40,7 @@ def test_a_query_for_the_primary_never_reaches_the_replica(mesh: Mesh) -> None:
     here = world.host("dc1-g1")
     mesh.service(there, "db", instance="primary", Tags=["primary"])
     selection = {"Service": "db", "Tags": ["primary"], "Failover": {"Datacenters": ["dc2"]}}
-    mesh.primary.post("/v1/query", {"Name": "writes", "Service": selection})
+    created = json.loads(mesh.primary.post("/v1/query", {"Name": "writes", "Service": selection}))
     by_query = {**upstream("writes", mode="local"), "DestinationType": "prepared_query"}
     web = mesh.service(here, "web", by_query, upstream("db", "dc2", "local"))
     port = mesh.port()
@@ -51,19 +51,25 @@ def test_a_query_for_the_primary_never_reaches_the_replica(mesh: Mesh) -> None:
     world.run(
         here, "built-in", [*world.programs.command(here.software), "connect", "proxy", *flags]
     )
-    callers = web.upstreams["writes"], mesh.client(here, port)
+    remote = mesh.service(here, "direct", {**by_query, "MeshGateway": {"Mode": "remote"}})
+    callers = web.upstreams["writes"], remote.upstreams["writes"], mesh.client(here, port)
     for caller in callers:
         assert until(lambda api=caller: call(api))["name"] == "primary"
 
-    replica = mesh.service(there, "db", instance="replica", Tags=["replica"])
+    mesh.service(there, "db", instance="replica", Tags=["replica"])
     web.reaches("db", "replica")
-    web.is_refused("writes", timeout_s=15)
-    for caller in callers * 10:
-        with pytest.raises(OSError):  # noqa: PT011 - a reset, or an end of file
-            call(caller)
+    assert {call(caller)["name"] for caller in callers * 10} == {"primary"}
 
-    mesh.remove(replica)
-    web.reaches("writes", "primary")
+    _, outside = mesh.application(there, "outside")
+    mesh.register(there, {"Name": "db", "ID": "outside", "Address": "127.0.0.1", "Port": outside})
+    gateway = {"Kind": "terminating-gateway", "Name": "exit", "Port": mesh.port()}
+    mesh.register(there, gateway | {"Meta": {"kind": "external"}})
+    mesh.configure("terminating-gateway", "exit", Services=[{"Name": "db"}])
+    mesh.envoy(there, "exit", "-proxy-id=exit")
+    selection |= {"Tags": [], "ServiceMeta": {"kind": "external"}}
+    mesh.primary.put(f"/v1/query/{created['ID']}", {"Name": "writes", "Service": selection})
+    for caller in callers:
+        until(lambda api=caller: call(api)["name"], accept=equals("outside"))
 
 
 def download(connection: http.client.HTTPConnection, pause_at_bytes: int) -> int:

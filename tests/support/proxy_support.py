@@ -29,6 +29,7 @@ from proconsul.domain.peering.requests import (
     IndexedTrustBundle,
     IndexedTrustBundles,
 )
+from proconsul.domain.queries.types import GatewaySubsets
 from proconsul.mesh.envoy.resources import ResourceSet
 from proconsul.mesh.proxycfg.environment import ProxyEnvironment
 from proconsul.mesh.proxycfg.queries import ProxyQueries
@@ -88,6 +89,7 @@ class Servers:
         self.set(methods.CONNECT_CA_LEAF_HOLDERS, LeafHolderAddresses())
         self.set(methods.INTERNAL_ROUND_TRIPS, RoundTrips())
         self.set(methods.INTERNAL_LINKS, LinkReport())
+        self.set(methods.PREPARED_QUERY_SUBSETS, GatewaySubsets())
         self.set("consul.dc1", c.IndexedCheckServiceNodes())
 
     def set(self, name: str, response: Any) -> None:

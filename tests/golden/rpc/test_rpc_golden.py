@@ -58,6 +58,8 @@ ELSEWHERE = {
     "Internal.ServerDetails",
     "Internal.NearestDatacenters",
     "Internal.Links",
+    "PreparedQuery.AnnounceSubset",
+    "PreparedQuery.Subsets",
     "Internal.RoundTrips",
     "Catalog.BranchLookup",
     "Edge.Describe",

@@ -12,6 +12,7 @@ from copy import replace
 from itertools import product
 from pathlib import Path
 from typing import Any
+from unittest import mock
 from unittest.mock import AsyncMock
 
 import pytest
@@ -21,6 +22,7 @@ from proconsul.client.models import AgentService
 from proconsul.client.settings import read_settings
 from proconsul.domain.catalog.types import MESH_GATEWAY, META_WAN_FEDERATION
 from proconsul.domain.mesh.ca.spiffe import SigningId
+from proconsul.mesh.builtin_proxy import dialer
 from proconsul.mesh.builtin_proxy.admission import AdmissionWait
 from proconsul.mesh.builtin_proxy.config import from_registration
 from proconsul.mesh.builtin_proxy.routes import CalledService
@@ -221,6 +223,16 @@ async def test_a_query_without_tags_or_metadata_is_always_called_through_gateway
     mesh.respond("query/near/execute", result | {"IgnoresLabels": True})
     assert await mesh.call(callee) == "hello"
     assert any("labels=true" in target for _, target, _, _ in mesh.agent.requests)
+
+
+async def test_a_query_that_leaves_out_an_instance_is_called_by_its_subset(mesh: Mesh) -> None:
+    result = {"Service": "ssh", "Datacenter": "dc2", "Nodes": [NOBODY], "GatewaySubset": "query_1"}
+    mesh.answers_as("dc2")
+    mesh.respond("health/connect/ssh", [NOBODY, NOBODY | {"Node": {"Meta": {"rack": "2"}}}])
+    mesh.respond("query/near/execute", result)
+    with mock.patch.object(dialer, "client_handshake", wraps=dialer.client_handshake) as handshake:
+        assert await mesh.call(CalledService("near", "dc2", is_query=True)) == "hello"
+    assert handshake.call_args.kwargs["server_name"].startswith("query_1.ssh.default.dc2.")
 
 
 @pytest.mark.parametrize(

@@ -42,6 +42,7 @@ UNVERIFIED = {
     "ACL.RoleResolve",
     "ACL.GetPolicy",
     "Internal.Links",
+    "PreparedQuery.Subsets",
     "Subscription.Poll",
 }
 """Only agents call these, and never with the mode `consistent`."""

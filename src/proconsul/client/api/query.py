@@ -192,7 +192,9 @@ class QueryOperations[ClientT](ApiGroup[ClientT]):
             near: Sorts by the estimated round trip from this node. `_agent` is the agent's own
             limit: The most instances to return
             connect: `true` returns proxies and native instances
-            labels: Adds `IgnoresLabels` if the query names no tag and no metadata
+            labels: Adds `IgnoresLabels` if the query names no tag and no metadata. Otherwise, with
+                `connect`, adds the `GatewaySubset` by which another datacenter's gateways keep to
+                the query, and `IsSubsetServed` if all of them know it
         """
         return ApiCall(
             "GET",

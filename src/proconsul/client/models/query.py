@@ -45,6 +45,8 @@ class PreparedQueryResult(Model):
     peer_name: str = json_field("PeerName")
     failovers: int = json_field("Failovers")
     ignores_labels: bool = json_field("IgnoresLabels")
+    gateway_subset: str = json_field("GatewaySubset")
+    is_subset_served: bool = json_field("IsSubsetServed")
 
 
 class QueryDNSOptions(Model):

@@ -207,7 +207,10 @@ def _of_query(facts: Facts, source: Hop, overrides: DiscoveryChainRequest) -> _B
     name = facts.call.destination
     hop = Hop("chain", overrides.evaluate_in_datacenter)
     request = PreparedQueryExecuteRequest(
-        datacenter=hop.datacenter, query_id_or_name=name, connect=True
+        datacenter=hop.datacenter,
+        query_id_or_name=name,
+        connect=True,
+        caller_datacenter=facts.call.datacenter,
     )
     found = facts.get(methods.PREPARED_QUERY_EXECUTE, request)
     if is_error(found.error, QueryNotFoundError):
@@ -289,8 +292,9 @@ def _target_hops(facts: Facts, target: chains.DiscoveryTarget, branch: _Branch) 
         name, there, connect=True, subset=proxy_filter(target.subset)
     )
     destination, healthy = destination_hop(facts, target, proxies)
-    is_selective = branch.query_result and not branch.query_result.response.ignores_labels
-    if healthy and is_selective and first_gateways(target, here):
+    result = branch.query_result.response if branch.query_result else None
+    needs_plain_name = result and not (result.ignores_labels or result.is_subset_served)
+    if healthy and needs_plain_name and first_gateways(target, here):
         destination = selection_hop(facts, target, destination, proxies.response.nodes)
     if destination.has_cause(calls.NOT_REGISTERED) and needs_intention_to_see(facts, there):
         return _Leg([*connecting, hidden_hop(facts, name, there)], [])

@@ -148,6 +148,8 @@ class PreparedQueryExecuteRequest(QueryOptions, frozen=True, gc=False):
     connect: bool = False
     source: QuerySource = QuerySource()
     agent: QuerySource = QuerySource()
+    caller_datacenter: str | UnsetType = UNSET
+    """Set by a proxy, which may have to call the result through mesh gateways."""
 
 
 class PreparedQueryExecuteRemoteRequest(QueryOptions, frozen=True, gc=False):
@@ -174,6 +176,39 @@ class PreparedQueryExecuteResponse(QueryMeta, frozen=True, gc=False):
     peer_name: str | UnsetType = UNSET
     ignores_labels: bool | UnsetType = UNSET
     """Set if the query names no tag and no metadata, so that a mesh gateway may choose any instance."""
+    gateway_subset: str | UnsetType = UNSET
+    """Otherwise, for a proxy of another datacenter: the subset by which gateways keep to the query."""
+    is_subset_served: bool | UnsetType = UNSET
+    """Set if all healthy gateways there are known to serve such subsets."""
+
+
+class SubsetAnnouncement(QueryOptions, frozen=True, gc=False):
+    """Tells a datacenter that proxies call the instances that meet these conditions."""
+
+    datacenter: str = ""
+    conditions: ServiceQuery = ServiceQuery()
+
+
+class AnnouncedSubset(GoStruct, frozen=True, gc=False):
+    """Whether gateways are offered the subset, and whether all healthy ones read such offers."""
+
+    is_accepted: bool = False
+    is_served: bool = False
+
+
+class GatewaySubsetsRequest(QueryOptions, frozen=True, gc=False):
+    """Requests the announced subsets for one instance of the service `gateway`."""
+
+    datacenter: str = ""
+    node: str = ""
+    gateway: str = ""
+    gateway_id: str = ""
+
+
+class GatewaySubsets(QueryMeta, frozen=True, gc=False):
+    """The conditions of the announced subsets. `index` is a checksum."""
+
+    subsets: list[ServiceQuery] | None = None
 
 
 class PreparedQueryExplainResponse(QueryMeta, frozen=True, gc=False):

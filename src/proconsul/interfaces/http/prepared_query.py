@@ -82,6 +82,8 @@ async def execute(api: HttpApi, req: ApiRequest) -> Response:
                 " invalid syntax",
             )
         request = replace(request, connect=connect)
+    if req.has("labels") and request.connect:
+        request = replace(request, caller_datacenter=api.config.datacenter)
 
     def render(out: q.PreparedQueryExecuteResponse) -> Response:
         # The query may have failed over.
@@ -94,6 +96,8 @@ async def execute(api: HttpApi, req: ApiRequest) -> Response:
             **({"PeerName": out.peer_name} if out.peer_name else {}),
             "Failovers": out.failovers,
             **({"IgnoresLabels": True} if out.ignores_labels and req.has("labels") else {}),
+            **({"GatewaySubset": out.gateway_subset} if out.gateway_subset else {}),
+            **({"IsSubsetServed": True} if out.is_subset_served else {}),
             **meta_view(out, consistency_of(request)),
         }
         return api.json(req, body, api.meta(out, request))

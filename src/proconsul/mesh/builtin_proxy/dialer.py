@@ -4,6 +4,7 @@ import asyncio
 import logging
 import random
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from functools import partial
 from typing import Any
 
@@ -27,6 +28,8 @@ ATTEMPTS_MAX = 3
 CONNECT_TIMEOUT_S = 10.0
 NO_UNACKED_LIMIT = 0.0
 """An application may stop reading for as long as it likes."""
+SUBSET_PAUSES_S = (0.25, 0.5, 1.0, 2.0)
+"""The first call of a prepared query may arrive before the gateways have loaded its subset."""
 
 
 class DialError(CommandError):
@@ -53,6 +56,7 @@ class MeshDialer:
         self._certificates = certificates
         self._routes = RouteLookup(agent, certificates)
         self._last: dict[str, Any] = {}
+        self._subset = ("", "")
         self._admission = AdmissionWait(
             lambda: agent.execute(calls.agent.leaf_certificate(certificates.service, renew=True))
         )
@@ -65,10 +69,21 @@ class MeshDialer:
         for key, look_up in (await self._lookups()).items():
             try:
                 route = await self._fresh_or_last(key, look_up)
+                for pause_s in SUBSET_PAUSES_S if self._is_new_subset(route) else ():
+                    with suppress(DialError):
+                        return await self._connect_by(route), route
+                    await asyncio.sleep(pause_s)
                 return await self._connect_by(route), route
             except CommandError as error:
                 errors.append(error)
         raise next((error for error in errors if not _lacks_instances(error)), errors[0])
+
+    def _is_new_subset(self, route: DialRoute) -> bool:
+        """Returns True for the first call by each subset of a prepared query."""
+        subset = route.datacenter, route.subset
+        is_new = self._callee.is_query and bool(route.subset) and subset != self._subset
+        self._subset = subset
+        return is_new
 
     async def _lookups(self) -> dict[str, Callable[[], Awaitable[DialRoute]]]:
         """Returns a lookup for each target, so that a failover target costs nothing until it is needed."""

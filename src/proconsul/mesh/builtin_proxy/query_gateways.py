@@ -22,7 +22,7 @@ async def check_selection(
     if any(map(is_terminating, proxies)):
         behind = _rows(await execute(calls.health.service(service, dc=datacenter, stale=True)))
     if not reaches_only(labels_of(_rows(selected)), gateway_choices(proxies, behind)):
-        raise CommandError(f"{UNSELECTED}: call a subset of a service-resolver instead")
+        raise CommandError(f"{UNSELECTED}: see `proconsul mesh why`")
 
 
 def _rows(entries: Sequence[ServiceEntry]) -> list[catalog.CheckServiceNode]:

@@ -138,7 +138,15 @@ class RouteLookup:
             return route
         if result.ignores_labels:
             return through_gateways
-        await check_selection(self._agent.execute, result.nodes, result.service, datacenter)
+        to_subset = through_gateways._replace(subset=result.gateway_subset)
+        if result.gateway_subset and result.is_subset_served:
+            return to_subset
+        try:
+            await check_selection(self._agent.execute, result.nodes, result.service, datacenter)
+        except CommandError:
+            if not result.gateway_subset:
+                raise
+            return to_subset  # Some of the gateways may know it.
         return through_gateways
 
     async def _is_known_to_be_critical(self, target: DiscoveryTarget) -> bool:

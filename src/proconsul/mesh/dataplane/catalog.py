@@ -193,6 +193,7 @@ class CatalogSource:
         return replace(
             self._environment,
             address=address,
+            node=node,
             exposed_checks=lambda _: (),
             wait_for_defaults=None,
             protected=self._environment.protected and machine,

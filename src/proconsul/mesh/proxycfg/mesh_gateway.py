@@ -21,7 +21,9 @@ from proconsul.domain.mesh.config_entries.kinds import (
 )
 from proconsul.domain.mesh.discovery_chain.graph import NO_RESOLVER
 from proconsul.domain.mesh.gateways import GatewayService
-from proconsul.domain.mesh.rules import proxy_filter
+from proconsul.domain.mesh.rules import proxy_filter, without_ignored_checks
+from proconsul.domain.queries.selector import Selector
+from proconsul.domain.queries.types import ServiceQuery
 from proconsul.mesh.envoy.endpoints import ClusterEndpoint
 from proconsul.mesh.envoy.mesh_gateway import (
     LocalService,
@@ -60,14 +62,16 @@ from proconsul.mesh.proxycfg.mesh_instances import (
 )
 from proconsul.mesh.proxycfg.own_addresses import federation_sources, own_addresses
 from proconsul.mesh.proxycfg.peer_routes import collect_peer_routes, stream_servers
+from proconsul.mesh.proxycfg.prepared_queries import subsets_by_service
 from proconsul.mesh.proxycfg.tunnels import collect_tunnels
 from proconsul.util.address import host_port, is_ip
 from proconsul.util.gocase import go_lower
-from proconsul.util.steps import Steps
+from proconsul.util.steps import Steps, filter_rows
 
 CUTOFF_DELAY_S = 2.0
 """The sidecars get this long to distrust a removed datacenter, or it would just connect again."""
 _ALL = ServiceResolverSubset()
+type _QuerySubsets = Mapping[str, Mapping[str, ServiceQuery]]
 
 
 class _Draft(NamedTuple):
@@ -87,8 +91,9 @@ def mesh_gateway_snapshot(
     servers = inputs.get(fetch.servers)
     datacenters = inputs.get(fetch.remote_datacenters)
     permitted = destination_filter(gateway, agent, inputs)
+    of_queries = subsets_by_service(inputs, agent.node, gateway) if datacenters else {}
     services = yield from _local_services(
-        inputs, agent.datacenter, permitted, guarded_ports(gateway, agent, inputs)
+        inputs, agent.datacenter, permitted, guarded_ports(gateway, agent, inputs), of_queries
     )
     limits = inputs.get_section("the limits", fetch.upstream_limits, gateway.service)
     if trust is None or servers is None or datacenters is None:
@@ -191,11 +196,13 @@ def _local_services(
     datacenter: str,
     permitted: DestinationFilter,
     guarded: frozenset[int] | None,
+    of_queries: _QuerySubsets,
 ) -> Steps[list[LocalService]]:
     """Only changed shards are computed again, and the services that depend on further queries."""
     instances = inputs.get(mesh_instances) or MeshInstances()
     services: list[LocalService] = []
     resolvers = yield from inputs.derive(0, _by_shard, inputs.get(fetch.resolvers) or {})
+    queries = yield from inputs.derive(1, _by_shard, of_queries)
     links = []
     for group in instances.of(""):
         if group.name and group.rows[0].service.kind == TERMINATING_GATEWAY:
@@ -210,6 +217,7 @@ def _local_services(
             instances.shards.get(number, {}),
             gateways.get(number, {}),
             resolvers.get(number, {}),
+            queries.get(number, {}),
         )
         finished, drafts = yield from inputs.derive(number, _shard_services, *shard, guarded)
         services += finished
@@ -241,6 +249,7 @@ def _shard_services(
     proxies: Shard,
     gateways: Shard,
     resolvers: Mapping[str, ServiceResolverConfigEntry],
+    of_queries: _QuerySubsets,
     guarded: frozenset[int] | None,
 ) -> Steps[tuple[list[LocalService], list[_Draft]]]:
     finished = []
@@ -249,9 +258,13 @@ def _shard_services(
         resolver = resolvers.get(name, NO_RESOLVER)
         timeout_s = resolver.connect_timeout_ns / 1e9
         balancer = resolver.load_balancer or None
-        for label, subset in [("", _ALL), *sorted((resolver.subsets or {}).items())]:
-            own = yield from _subset(proxies.get(name, ()), subset)
-            terminating = yield from _subset(gateways.get(name, ()), subset)
+        subsets = [("", _ALL), *sorted((resolver.subsets or {}).items())]
+        choices = [(label, subset, partial(_subset, subset)) for label, subset in subsets]
+        for label, conditions in of_queries.get(name, {}).items():
+            choices.append((label, _ALL, partial(_selected, conditions)))
+        for label, subset, choose in choices:
+            own = yield from choose(proxies.get(name, ()))
+            terminating = yield from choose(gateways.get(name, ()))
             endpoints = own + terminating
             service = LocalService(
                 name=name,
@@ -284,8 +297,14 @@ def _finish(
     return replace(draft.service, endpoints=permitted(name, endpoints))
 
 
+def _selected(conditions: ServiceQuery, groups: Sequence[Group]) -> Steps[Endpoints]:
+    rows = [row for group in groups for row in group.rows]
+    rows = yield from filter_rows(rows, Selector(conditions).selects)
+    return endpoints_of(without_ignored_checks(rows), wan=False)
+
+
 def _subset(
-    groups: Sequence[Group], subset: ServiceResolverSubset
+    subset: ServiceResolverSubset, groups: Sequence[Group]
 ) -> Steps[tuple[ClusterEndpoint, ...]]:
     if not groups or (len(groups) == 1 and subset is _ALL):
         return groups[0].endpoints if groups else ()

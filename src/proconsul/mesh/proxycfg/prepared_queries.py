@@ -1,11 +1,12 @@
-"""Executes the prepared queries of upstreams, and checks that mesh gateways keep to their results."""
+"""Executes the prepared queries of upstreams, and lets gateways keep to their results."""
 
 import asyncio
 from copy import replace
 
 from msgspec import Struct
 
-from proconsul.domain.errors import QueryNotFoundError
+from proconsul.domain.catalog.types import NodeService
+from proconsul.domain.errors import QueryNotFoundError, UnknownMethodError
 from proconsul.domain.mesh.rules import is_terminating, without_ignored_checks
 from proconsul.domain.options import ServiceSpecificRequest
 from proconsul.domain.queries.gateways import (
@@ -13,16 +14,24 @@ from proconsul.domain.queries.gateways import (
     gateway_choices,
     labels_of,
     reaches_only,
+    subset_name,
 )
-from proconsul.domain.queries.types import PreparedQueryExecuteRequest
+from proconsul.domain.queries.types import (
+    GatewaySubsetsRequest,
+    PreparedQueryExecuteRequest,
+    ServiceQuery,
+)
 from proconsul.mesh.envoy.registrations import endpoints_of
 from proconsul.mesh.proxycfg.fetch import Instances, instances_from_rows
 from proconsul.mesh.proxycfg.inputs import ProxyInputs
+from proconsul.mesh.proxycfg.links import UNKNOWN_METHOD_S
 from proconsul.mesh.proxycfg.queries import WAIT_NS, ProxyQuery
 from proconsul.rpc import methods
 
 POLL_S = 2.0
 """Prepared queries cannot block."""
+KEPT_S = 300.0
+"""A gateway serves a subset for one or two such periods after its leader has ceased to list it."""
 
 
 class QuerySelection(Struct, frozen=True):
@@ -31,6 +40,8 @@ class QuerySelection(Struct, frozen=True):
     instances: Instances
     labels: frozenset[InstanceLabels] = frozenset()
     ignores_labels: bool = False
+    gateway_subset: str = ""
+    is_subset_served: bool = False
 
 
 async def prepared_query(
@@ -43,7 +54,11 @@ async def prepared_query(
     query.make_optional()
     await asyncio.sleep(0 if query.value is None else POLL_S)
     request = PreparedQueryExecuteRequest(
-        datacenter=datacenter, query_id_or_name=name, connect=True, allow_stale=True
+        datacenter=datacenter,
+        query_id_or_name=name,
+        connect=True,
+        allow_stale=True,
+        caller_datacenter=query.datacenter,
     )
     try:
         response = await query.call(methods.PREPARED_QUERY_EXECUTE, request)
@@ -55,7 +70,49 @@ async def prepared_query(
             Instances(response.service, "", endpoints_of(nodes, wan=True), peer=peer)
         )
     found = instances_from_rows(query, response.service, response.datacenter, nodes)
-    return QuerySelection(found, labels_of(nodes), bool(response.ignores_labels))
+    return QuerySelection(
+        instances=found,
+        labels=labels_of(nodes),
+        ignores_labels=bool(response.ignores_labels),
+        gateway_subset=response.gateway_subset or "",
+        is_subset_served=bool(response.is_subset_served),
+    )
+
+
+async def announced_subsets(
+    query: ProxyQuery, node: str, gateway: str, gateway_id: str
+) -> dict[str, ServiceQuery]:
+    """Returns the conditions of the queries that other datacenters call, by the names of their subsets.
+
+    A missing subset is kept for a while, because a new leader knows none at first.
+    """
+    query.make_optional()
+    query.wait_ns = int(KEPT_S * 1e9) if query.deadlines else WAIT_NS
+    request = GatewaySubsetsRequest(node=node, gateway=gateway, gateway_id=gateway_id)
+    try:
+        response = await query.next(methods.PREPARED_QUERY_SUBSETS, request, allow_stale=False)
+    except UnknownMethodError:
+        await asyncio.sleep(0 if query.value is None else UNKNOWN_METHOD_S)
+        return query.value or {}
+    announced = {subset_name(conditions): conditions for conditions in response.subsets or ()}
+    now = asyncio.get_running_loop().time()
+    earlier = query.value or {}
+    ends = {name: query.deadlines.get(name, now + KEPT_S) for name in earlier.keys() - announced}
+    query.deadlines = {name: end for name, end in ends.items() if now < end}
+    return announced | {name: earlier[name] for name in ends if name in query.deadlines}
+
+
+def subsets_by_service(
+    inputs: ProxyInputs, node: str, gateway: NodeService
+) -> dict[str, dict[str, ServiceQuery]]:
+    """Returns the subsets that a gateway serves for prepared queries, by their service in lower case."""
+    announced = inputs.get_section(
+        "the prepared queries", announced_subsets, node, gateway.service, gateway.id
+    )
+    by_service: dict[str, dict[str, ServiceQuery]] = {}
+    for name, conditions in sorted((announced or {}).items()):
+        by_service.setdefault(conditions.service, {})[name] = conditions
+    return by_service
 
 
 async def gateway_labels(
@@ -73,12 +130,21 @@ async def gateway_labels(
     return gateway_choices(proxies, behind)
 
 
-def is_safe_through_gateways(
+def subset_to_call(
     inputs: ProxyInputs, name: str, datacenter: str, result: QuerySelection
-) -> bool:
-    """Returns True if mesh gateways lead only to instances that the query `name` of `datacenter` selects."""
-    if result.ignores_labels:
-        return True
+) -> str | None:
+    """Returns the subset by which mesh gateways keep to the query `name` of `datacenter`.
+
+    It is "" for the whole service, and None if no name is safe.
+    """
+    if result.gateway_subset and result.is_subset_served:
+        return result.gateway_subset
+    if _selects_all(inputs, name, datacenter, result):
+        return ""
+    return result.gateway_subset or None  # Some of the gateways may know it.
+
+
+def _selects_all(inputs: ProxyInputs, name: str, datacenter: str, result: QuerySelection) -> bool:
     found = result.instances
     choices = inputs.get(gateway_labels, found.service, found.datacenter)
     if not choices:

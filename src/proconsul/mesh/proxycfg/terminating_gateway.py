@@ -24,6 +24,7 @@ from proconsul.mesh.proxycfg.destinations import DestinationFilter, destination_
 from proconsul.mesh.proxycfg.environment import ProxyEnvironment
 from proconsul.mesh.proxycfg.exported import names_leading_to
 from proconsul.mesh.proxycfg.inputs import ProxyInputs
+from proconsul.mesh.proxycfg.prepared_queries import subsets_by_service
 from proconsul.mesh.proxycfg.tokens import leaf_of
 from proconsul.util.gocase import go_lower
 from proconsul.util.steps import Steps
@@ -44,6 +45,7 @@ def terminating_gateway_snapshot(
         trust = replace(trust, other_domains=(*trust.other_domains, first))
     timeout_s = Settings(gateway.proxy.config).seconds("connect_timeout_ms") or CONNECT_TIMEOUT_S
     services = []
+    of_queries = subsets_by_service(inputs, agent.node, gateway)
     permitted = destination_filter(gateway, agent, inputs)
     for name in (link.service.name for link in links):
         # The settings in `links` are incomplete, and may be those of `*` although the service is named.
@@ -63,7 +65,9 @@ def terminating_gateway_snapshot(
             if service.access.may_have_peers and (peers := calling_peers(inputs, trust, name)):
                 names = names_leading_to(inputs, name, agent.datacenter, resolvers)
                 service = replace(service, peers=peers, exported_as=names)
-            services.append(service)
+            # A query selects this gateway as a whole, and not the instances behind it.
+            selected = dict.fromkeys(of_queries.get(go_lower(name), ()), service.subsets[""])
+            services.append(replace(service, subsets={**service.subsets, **selected}))
         yield
     return TerminatingGatewaySnapshot(
         datacenter=agent.datacenter,

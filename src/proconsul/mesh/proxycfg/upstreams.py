@@ -1,7 +1,7 @@
 """Collects where the calls for an upstream go: to its instances, or to mesh gateways that lead to them."""
 
 from copy import replace
-from functools import lru_cache
+from functools import lru_cache, partial
 
 from proconsul.domain.catalog import types as catalog
 from proconsul.domain.mesh.ca.spiffe import DEFAULT_NAMESPACE, SpiffeServiceId
@@ -11,7 +11,7 @@ from proconsul.domain.mesh.discovery_chain import types as chains
 from proconsul.domain.mesh.discovery_chain.compile import CONNECT_TIMEOUT_NS, customization_hash
 from proconsul.domain.mesh.requests import DiscoveryChainRequest
 from proconsul.domain.mesh.rules import first_gateways, gateway_mode_entries
-from proconsul.domain.queries.gateways import UNSELECTED
+from proconsul.domain.queries.gateways import NO_SUBSET, UNSELECTED
 from proconsul.mesh.envoy.endpoints import ClusterEndpoint
 from proconsul.mesh.envoy.names import is_valid_sni, peer_cluster, service_sni, trust_domain_of
 from proconsul.mesh.envoy.resources import digest_of
@@ -27,7 +27,7 @@ from proconsul.mesh.proxycfg.inputs import ProxyInputs
 from proconsul.mesh.proxycfg.overrides import PREPARED_QUERY, overrides_of
 from proconsul.mesh.proxycfg.peer_targets import PeerTargets
 from proconsul.mesh.proxycfg.pools import Pools
-from proconsul.mesh.proxycfg.prepared_queries import is_safe_through_gateways, prepared_query
+from proconsul.mesh.proxycfg.prepared_queries import QuerySelection, prepared_query, subset_to_call
 
 
 class Upstreams:
@@ -215,15 +215,31 @@ class Upstreams:
                 sni=service_sni(found.service, found.datacenter, self._trust_domain),
             )
         resolved = self._target(target, found)
-        is_called = resolved.is_behind_gateways and found is not None and found.is_healthy
-        if (
-            result
-            and is_called
-            and not is_safe_through_gateways(self._inputs, name, datacenter, result)
-        ):
-            self._inputs.leave_out(f"the route of the prepared query {name}", UNSELECTED)
-            resolved = replace(resolved, endpoints=())
+        if result and found and not result.ignores_labels:
+            resolved = self._kept_to_query(
+                name, datacenter, replace(result, instances=found), resolved
+            )
         return ResolvedUpstream(chain, {name: pools.to_datacenter(resolved, found)}, wanted.config)
+
+    def _kept_to_query(
+        self, name: str, datacenter: str, result: QuerySelection, target: UpstreamTarget
+    ) -> UpstreamTarget:
+        """Returns the target with a server name that leads no gateway to an unselected instance.
+
+        That also holds while it dials no gateway. At a failover, Envoy gives the new endpoints to the old
+        version of the cluster for a moment.
+        """
+        found = result.instances
+        sni = partial(service_sni, found.service, found.datacenter, self._trust_domain)
+        closed = sni(subset=NO_SUBSET)
+        if not (target.is_behind_gateways and found.is_healthy):
+            is_needed = bool(found.terminating) and not target.is_behind_gateways
+            return target if is_needed or not is_valid_sni(closed) else replace(target, sni=closed)
+        subset = subset_to_call(self._inputs, name, datacenter, result)
+        if subset is not None and is_valid_sni(wanted := sni(subset=subset)):
+            return replace(target, sni=wanted)
+        self._inputs.leave_out(f"the route of the prepared query {name}", UNSELECTED)
+        return replace(target, sni=closed if is_valid_sni(closed) else "", endpoints=())
 
     def _is_other_branch(self, datacenter: str) -> bool:
         return datacenter in self._branches and datacenter != self._datacenter

@@ -23,6 +23,7 @@ from functools import partial
 from msgspec import Struct
 
 from proconsul.domain.mesh.shared_envoy import SEPARATOR, member_of
+from proconsul.domain.queries.gateways import SUBSET_NAME
 from proconsul.mesh.envoy.resources import (
     CLUSTER,
     DESTINATIONS,
@@ -49,6 +50,9 @@ NEW_CLUSTER_WAIT_S_MAX = 15.0
 """They wait this long while Envoy is still building a new cluster, since calls for it would fail."""
 REBIND_S = 15.0
 """How often the shared Envoy retries a port that is in use. A restart would cut the calls of all members."""
+RESUMED_SUBSETS_S = 60.0
+"""A gateway keeps the subsets of prepared queries this long after a restart of its agent. The leader may have
+restarted too, and then knows them only after their next announcement."""
 _REFERRED = frozenset(SENDING_ORDER) - ROOTS
 
 
@@ -99,6 +103,7 @@ class Subscriptions:
         self._entrances_wait_since = 0.0
         self._in_grace: dict[str, float | None] = {}
         """Clusters that have left the target, with the end of their grace period once that has begun."""
+        self._resumed_subsets: list[str] = []
         self._unbound: set[str] = set()
         """The listeners of members whose ports are in use."""
         self._rebind_at: float | None = None
@@ -165,6 +170,8 @@ class Subscriptions:
             for name, version in request.initial_versions.items():
                 # A cluster may be warming. It waits for its endpoints even if they have not changed.
                 state.resume(name, "" if url == ENDPOINT else version)
+            if url == CLUSTER:
+                self._resumed_subsets = list(filter(SUBSET_NAME.match, request.initial_versions))
         for name in request.subscribe:
             state.subscribe(name, again=not first)
         for name in request.unsubscribe:
@@ -231,6 +238,8 @@ class Subscriptions:
             for name, end in self._in_grace.items()
             if end is None or now < end
         }
+        self._in_grace |= dict.fromkeys(self._resumed_subsets, now + RESUMED_SUBSETS_S)
+        self._resumed_subsets = []
         self._rebind(target, now)
         offers = [self._offer(url) for url in DESTINATIONS if url in unsent]
         if self._entrances_may_go(target, now):

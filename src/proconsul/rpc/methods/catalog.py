@@ -12,6 +12,7 @@ from proconsul.domain.queries import types as q
 from proconsul.rpc import urgency
 from proconsul.rpc.table import (
     LARGE_REQUEST_BYTES_MAX,
+    Access,
     BranchAccess,
     Empty,
     Method,
@@ -92,3 +93,8 @@ PREPARED_QUERY_EXECUTE = Method("PreparedQuery.Execute",
 PREPARED_QUERY_EXECUTE_REMOTE = Method("PreparedQuery.ExecuteRemote",
     q.PreparedQueryExecuteRemoteRequest, q.PreparedQueryExecuteResponse,
     timer="consul.prepared-query.execute_remote", is_discovery=True)
+PREPARED_QUERY_ANNOUNCE = Method("PreparedQuery.AnnounceSubset", q.SubsetAnnouncement, q.AnnouncedSubset,
+    access=Access.SERVERS, is_synchronous=False, branch=BranchAccess(
+        "Has the gateways serve up to 16 prepared queries for services that an intention lets it call."))
+PREPARED_QUERY_SUBSETS = Method("PreparedQuery.Subsets", q.GatewaySubsetsRequest, q.GatewaySubsets,
+    is_synchronous=False)

@@ -19,6 +19,7 @@ from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.runtime.scheduler import FairSemaphore
 from proconsul.server.context import ServerContext, new_id
 from proconsul.server.queries.execution import Execution
+from proconsul.server.queries.subsets import SubsetRegistry
 from proconsul.server.reads import RequestError, Scanner, read, with_meta
 from proconsul.server.subsystem import Subsystem
 from proconsul.state.keys import uuid_key
@@ -195,7 +196,10 @@ def prepared_queries(
     """All of `PreparedQuery`. `datacenters()` returns all known ones, the nearest first."""
     execution = Execution(context, tokens, datacenters)
     queries = PreparedQueryEndpoints(context, execution)
+    subsets = SubsetRegistry(context)
     endpoints = [
+        Endpoint(methods.PREPARED_QUERY_ANNOUNCE, Cost.ROWS, subsets.announce),
+        Endpoint(methods.PREPARED_QUERY_SUBSETS, Cost.ROWS, subsets.read),
         Endpoint(methods.PREPARED_QUERY_APPLY, Cost.WRITE, queries.apply),
         Endpoint(methods.PREPARED_QUERY_GET, Cost.POINT, queries.get, token_last=True),
         Endpoint(methods.PREPARED_QUERY_LIST, Cost.ROWS, queries.every),

@@ -18,12 +18,14 @@ from proconsul.domain.catalog.types import CheckServiceNode
 from proconsul.domain.errors import QueryNotFoundError
 from proconsul.domain.options import QueryOptions, QuerySource
 from proconsul.domain.queries import types as q
+from proconsul.domain.queries.gateways import subset_name
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call
 from proconsul.runtime.scheduler import checkpoint, run_steps
 from proconsul.server.catalog.near import nearest_first
 from proconsul.server.context import ServerContext
 from proconsul.server.queries.selection import node_first, selected
+from proconsul.server.queries.subsets import SubsetAnnouncer
 from proconsul.server.reads import with_meta
 from proconsul.util.errors import ProconsulError
 from proconsul.util.throttle import LogDeduplicator
@@ -46,6 +48,7 @@ class Execution:
         self._tokens = tokens
         self._datacenters = datacenters
         self._failures = LogDeduplicator()
+        self._announcer = SubsetAnnouncer(context)
 
     async def resolved(self, request: q.PreparedQueryExecuteRequest) -> q.PreparedQuery:
         """Returns the query for an ID or a name, with its template filled in. Raises `DomainError`."""
@@ -72,7 +75,16 @@ class Execution:
         if not rows:
             response = await self._failed_over(request, query, response)
         has_labels = query.service.tags or query.service.node_meta or query.service.service_meta
-        return replace(response, ignores_labels=UNSET if has_labels else True)
+        subset = q.AnnouncedSubset()
+        is_remote = request.caller_datacenter and request.caller_datacenter != response.datacenter
+        if has_labels and is_remote and response.nodes and not response.peer_name:
+            subset = await self._announcer.announce(response.datacenter, query.service)
+        return replace(
+            response,
+            ignores_labels=UNSET if has_labels else True,
+            gateway_subset=subset_name(query.service) if subset.is_accepted else UNSET,
+            is_subset_served=subset.is_served or UNSET,
+        )
 
     async def execute_remote(
         self, request: q.PreparedQueryExecuteRemoteRequest, _call: Call

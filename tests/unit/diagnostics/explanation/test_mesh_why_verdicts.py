@@ -224,6 +224,9 @@ def test_a_prepared_query_selects_the_target(mesh: TwoDatacenters) -> None:
     tagged = [replace(row, service=replace(row.service, tags=["primary"])) for row in found.nodes]
     mesh.dc1.fixed[methods.PREPARED_QUERY_EXECUTE] = replace(result, nodes=tagged)
     assert mesh.outcome() == "fails at destination: query-behind-gateways"
+    served = replace(result, nodes=tagged, gateway_subset="query_1", is_subset_served=True)
+    mesh.dc1.fixed[methods.PREPARED_QUERY_EXECUTE] = served
+    assert mesh.outcome() == "works"
     untagged = replace(result, nodes=tagged, ignores_labels=True)
     mesh.dc1.fixed[methods.PREPARED_QUERY_EXECUTE] = untagged
     assert mesh.outcome() == "works"

@@ -1,4 +1,4 @@
-"""A prepared query is called through mesh gateways only while they keep to its selection."""
+"""A prepared query is called through mesh gateways only by a name that keeps them to its selection."""
 
 import asyncio
 from collections.abc import AsyncIterator
@@ -6,13 +6,20 @@ from contextlib import asynccontextmanager
 from copy import replace
 
 import pytest
+from envoy.config.cluster.v3.cluster_pb2 import Cluster
+from envoy.extensions.transport_sockets.tls.v3.tls_pb2 import UpstreamTlsContext
 
 from proconsul.domain.catalog import types as c
-from proconsul.domain.queries.gateways import gateway_choices, labels_of, reaches_only
-from proconsul.domain.queries.types import PreparedQueryExecuteResponse
-from proconsul.mesh.envoy.resources import ENDPOINT, ResourceSet
+from proconsul.domain.queries.gateways import gateway_choices, labels_of, reaches_only, subset_name
+from proconsul.domain.queries.types import (
+    GatewaySubsets,
+    PreparedQueryExecuteResponse,
+    ServiceQuery,
+)
+from proconsul.mesh.envoy.resources import CLUSTER, ENDPOINT, ResourceSet
 from proconsul.rpc import methods
 from tests.support.proxy_support import Servers, running_agent, sidecar_row
+from tests.unit.mesh.proxycfg.test_mesh_gateway_snapshot import gateway
 from tests.unit.mesh.proxycfg.test_proxy_isolation import TO_QUERY, healthy, sidecar
 
 GATEWAY = "10.0.0.9"
@@ -89,7 +96,7 @@ def dialled(resources: ResourceSet) -> list[str]:
     ("mode", "alone", "beside_replica"),
     [("local", [GATEWAY], []), ("none", ["10.0.1.1"], ["10.0.1.1"])],
 )
-async def test_calls_through_gateways_fail_as_soon_and_as_long_as_there_is_a_replica(
+async def test_calls_through_gateways_without_subsets_fail_as_soon_and_as_long_as_there_is_a_replica(
     mode: str, alone: list[str], beside_replica: list[str]
 ) -> None:
     async with caller(mode) as (servers, seen):
@@ -128,3 +135,62 @@ async def test_a_further_selected_instance_interrupts_no_call() -> None:
         register(servers, [PRIMARY, instance("primary", pod="b")])
         await asyncio.sleep(10)
         assert all(dialled(resources) == [GATEWAY] for resources in seen)
+
+
+def server_name(resources: ResourceSet) -> str:
+    (name,) = resources.of_type(ENDPOINT)
+    socket = Cluster.FromString(resources.of_type(CLUSTER)[name].body).transport_socket
+    return UpstreamTlsContext.FromString(socket.typed_config.value).sni.partition(".default")[0]
+
+
+@pytest.mark.virtual_time
+@pytest.mark.parametrize(
+    ("is_served", "others", "expected"),
+    [(True, [], "query_1.db"), (False, [], "db"), (False, [REPLICA], "query_1.db")],
+)
+async def test_the_plain_name_is_used_only_if_it_is_safe_and_a_gateway_may_need_it(
+    is_served: bool, others: list[c.CheckServiceNode], expected: str
+) -> None:
+    async with caller("local") as (servers, seen):
+        register(servers, [PRIMARY], *others)
+        result = servers.responses[methods.PREPARED_QUERY_EXECUTE]
+        result = replace(result, gateway_subset="query_1", is_subset_served=is_served)
+        servers.set(methods.PREPARED_QUERY_EXECUTE, result)
+        await asyncio.sleep(3)
+        assert (server_name(seen[-1]), dialled(seen[-1])) == (expected, [GATEWAY])
+        register(servers, [], REPLICA)
+        await asyncio.sleep(3)
+        assert (server_name(seen[-1]), dialled(seen[-1])) == ("query_none.db", [])
+
+
+@pytest.mark.virtual_time
+async def test_a_gateway_serves_the_selected_instances_and_outlasts_a_new_leader() -> None:
+    def at(host: str, row: c.CheckServiceNode) -> c.CheckServiceNode:
+        return replace(row, service=replace(row.service, address=host))
+
+    conditions = ServiceQuery("db", tags=["primary"], only_passing=True)
+    cluster = f"{subset_name(conditions)}.db.default.dc1.internal.t.consul"
+    warning = instance("primary", c.WARNING)
+    rows = [at("10.0.1.1", PRIMARY), at("10.0.1.2", REPLICA), at("10.0.1.3", warning)]
+    async with running_agent() as agent:
+        servers = agent.servers
+        remote = c.DatacenterIndexedCheckServiceNodes(datacenter_nodes={"dc2": []})
+        servers.set(methods.FEDERATION_STATE_LIST_MESH_GATEWAYS, remote)
+        servers.set(methods.INTERNAL_SERVICE_DUMP, c.ServiceDump(nodes=rows))
+        servers.set(methods.PREPARED_QUERY_SUBSETS, GatewaySubsets(subsets=[conditions]))
+        seen = agent.serve(gateway())
+        await asyncio.sleep(10)
+        assert healthy(seen[-1], cluster) == ["10.0.1.1"]
+        servers.set(methods.PREPARED_QUERY_SUBSETS, GatewaySubsets())
+        await asyncio.sleep(10)
+        assert healthy(seen[-1], cluster) == ["10.0.1.1"]
+        servers.set(methods.INTERNAL_SERVICE_DUMP, c.ServiceDump(nodes=rows[1:]))
+        await asyncio.sleep(1)
+        assert healthy(seen[-1], cluster) == []
+
+
+def test_the_name_of_a_subset_is_fixed_and_depends_only_on_what_is_selected() -> None:
+    name = subset_name(ServiceQuery("db", tags=["a", "!b"], node_meta={"k": "v"}))
+    assert name == "query_a0280fcf8a36c662c2e9be0a2dc3f451"
+    assert name == subset_name(ServiceQuery("DB", near="n", tags=["!b", "A"], node_meta={"k": "v"}))
+    assert name != subset_name(ServiceQuery("db", tags=["a", "!b"], service_meta={"k": "v"}))

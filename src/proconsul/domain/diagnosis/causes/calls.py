@@ -165,8 +165,11 @@ QUERY_BEHIND_GATEWAYS = Cause(
     "query-behind-gateways",
     Component.CONFIGURATION,
     Severity.CRITICAL,
-    "Calls fail because a prepared query selects only some instances, and a gateway chooses among all.",
-    investigate("define a subset in a `service-resolver`, and call that instead of the query"),
+    "Calls fail because a prepared query selects only some instances, and a gateway does not know which.",
+    investigate(
+        "upgrade the servers of both datacenters and the agents of the called gateways. Beside Consul, or"
+        " beyond the limit of such queries, call a subset of a `service-resolver` instead"
+    ),
 )
 UNHEALTHY = Cause(
     "unhealthy",

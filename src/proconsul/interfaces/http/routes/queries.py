@@ -102,7 +102,11 @@ OPERATIONS = (
             QueryParameter("limit", Uint64, "The most instances to return"),
             QueryParameter("connect", bool, "`true` returns proxies and native instances"),
             QueryParameter(
-                "labels", bool, "Adds `IgnoresLabels` if the query names no tag and no metadata"
+                "labels",
+                bool,
+                "Adds `IgnoresLabels` if the query names no tag and no metadata. Otherwise, with `connect`,"
+                " adds the `GatewaySubset` by which another datacenter's gateways keep to the query, and"
+                " `IsSubsetServed` if all of them know it",
             ),
         ],
         returns=PreparedQueryResult,

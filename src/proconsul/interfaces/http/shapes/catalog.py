@@ -19,6 +19,8 @@ class PreparedQueryResult(ResultMeta, kw_only=True, frozen=True):
     peer_name: str = ""
     failovers: int
     ignores_labels: bool = False
+    gateway_subset: str = ""
+    is_subset_served: bool = False
 
 
 class PreparedQueryExplanation(ResultMeta, kw_only=True, frozen=True):
