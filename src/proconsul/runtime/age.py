@@ -4,7 +4,8 @@ Keys are those of `age-keygen`, or SSH keys. Passphrases and plugins are not sup
 load the library. No error quotes a key, since a private one may have been given by mistake.
 """
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
 from typing import IO, Any
 
 lazy import pyrage
@@ -39,6 +40,17 @@ def key_lines(text: str) -> list[str]:
     return [line for line in map(str.strip, text.splitlines()) if line and line[0] != "#"]
 
 
+@contextmanager
+def _panic_as(message: str) -> Iterator[None]:
+    """Turns a panic of the library into an `AgeError`. No `except Exception` would catch it."""
+    try:
+        yield
+    except BaseException as error:
+        if type(error).__name__ != "PanicException":  # PyO3 does not export the class
+            raise
+        raise AgeError(message) from None
+
+
 class AgeRecipients:
     """Public keys. Any one of their private keys can decrypt a file."""
 
@@ -52,7 +64,8 @@ class AgeRecipients:
         """Encrypts the rest of `source` into a buffered file. Raises `AgeError` and `OSError`."""
         writer = _CheckedWriter(target)
         try:
-            pyrage.encrypt_io(source, writer, self._keys)
+            with _panic_as("a public key is damaged"):
+                pyrage.encrypt_io(source, writer, self._keys)
         except pyrage.EncryptError as error:
             raise writer.error or AgeError(str(error)) from None
         if writer.error:
@@ -65,11 +78,16 @@ def _recipient(key: str, number: int) -> Any:
         raise AgeError(f"key {number} is a private key")
     if "\n" in key:  # the library would take all further SSH keys for a comment
         raise AgeError(f"key {number} has several lines")
-    kind = pyrage.ssh if key.startswith("ssh-") else pyrage.x25519
+    invalid = f"key {number} is not a public X25519, ssh-ed25519 or ssh-rsa key"
     try:
-        return kind.Recipient.from_str(key)
-    except pyrage.RecipientError, UnicodeError:
-        raise AgeError(f"key {number} is not a public X25519, ssh-ed25519 or ssh-rsa key") from None
+        with _panic_as(invalid):
+            if not key.startswith("ssh-"):
+                return pyrage.x25519.Recipient.from_str(key)
+            # pyrage panics at an empty number in an RSA key, and Rust then prints a backtrace.
+            serialization.load_ssh_public_key(key.encode())
+            return pyrage.ssh.Recipient.from_str(key)
+    except pyrage.RecipientError, ValueError, UnsupportedAlgorithm:
+        raise AgeError(invalid) from None
 
 
 class _CheckedWriter:
@@ -98,7 +116,9 @@ class AgeIdentities:
         self._ssh_key = text.encode() if text.startswith(_PEM) else None
         try:
             if self._ssh_key:
-                self._keys = [pyrage.ssh.Identity.from_buffer(self._ssh_key)]
+                # Nothing checks it before, since a partly damaged key may still open the only backup.
+                with _panic_as("the private SSH key is damaged"):
+                    self._keys = [pyrage.ssh.Identity.from_buffer(self._ssh_key)]
             else:
                 self._keys = list(map(pyrage.x25519.Identity.from_str, key_lines(text)))
         except pyrage.IdentityError:
@@ -115,7 +135,8 @@ class AgeIdentities:
     def decrypt(self, source: IO[bytes]) -> bytes:
         """Returns the content once all of it is authenticated. Raises `AgeError` and `OSError`."""
         try:
-            return bytes(pyrage.decrypt(source.read(), self._keys))
+            with _panic_as("the key or the file is damaged"):
+                return bytes(pyrage.decrypt(source.read(), self._keys))
         except pyrage.DecryptError as error:
             raise AgeError(f"the key is wrong, or the file is damaged ({error})") from None
 

@@ -12,6 +12,7 @@ import pytest
 from proconsul.config.last_good import record
 from proconsul.raft.store import LOCK_FILE
 from tests.sim.federation.layouts import hub_and_branch, one_server, server_and_client, starts_from
+from tests.support.age_keys import DAMAGED_RSA_KEY, PUBLIC_KEY
 from tests.support.simulation.federation import Federation
 from tests.support.simulation.machine import Machine
 from tests.support.simulation.services import AddedService
@@ -51,6 +52,23 @@ def occupy(machine: Machine, port: int, seconds: float) -> None:
         server.close()
 
     machine.spawn(listen())
+
+
+@pytest.mark.ci
+@starts_from(one_server)
+def test_a_damaged_key_for_snapshots_leaves_the_last_working_configuration(
+    federation: Federation,
+) -> None:
+    s1 = federation["s1"]
+    working = f'{RACK}snapshot_agent {{ snapshot {{ encrypt_to = ["{PUBLIC_KEY}"] }} }}'
+    reload(s1, working)
+    edit(s1, working.replace(PUBLIC_KEY, DAMAGED_RSA_KEY))
+    assert "encrypt_to is invalid: key 1" in s1.try_run("reload").output
+
+    cut_power(s1)
+
+    federation.until(lambda: CAUSE in findings(s1))
+    assert rack_of(s1) == "7"
 
 
 @starts_from(one_server)

@@ -8,6 +8,8 @@ from pathlib import Path
 
 import pyrage
 import pytest
+from cryptography.hazmat.primitives import serialization
+from cryptography.hazmat.primitives.asymmetric import rsa
 
 from proconsul.cli.main import main
 from proconsul.domain.kv.types import KV_SET, DirEntry, KVSRequest
@@ -15,7 +17,7 @@ from proconsul.domain.log.messages import MessageType, encode_command
 from proconsul.raft.snapshot_archive import ArchiveMeta, write_archive
 from proconsul.state.fsm import Fsm
 from proconsul.wire.raft import Configuration
-from tests.support.age_keys import PRIVATE_KEY, PUBLIC_KEY
+from tests.support.age_keys import DAMAGED_RSA_KEY, PRIVATE_KEY, PUBLIC_KEY
 from tests.unit.cli.cli_support import Agent, fake_agent
 
 READERS = (
@@ -114,3 +116,25 @@ def test_no_byte_of_a_damaged_file_is_sent(agent: Agent, capsys: Output) -> None
             assert read(READERS[0], "damaged", "key") == 1
             assert "damaged" in capsys.readouterr().err
     assert agent.requests == []
+
+
+def test_a_damaged_public_rsa_key_gets_one_message(
+    agent: Agent, capfd: pytest.CaptureFixture[str]
+) -> None:
+    assert main(["snapshot", "save", f"-encrypt-to={DAMAGED_RSA_KEY}", "new"]) == 1
+    (line,) = capfd.readouterr().err.splitlines()
+    assert "key 1 is not a public" in line
+    assert agent.requests == []
+
+
+@pytest.mark.usefixtures("agent")
+def test_a_damaged_private_rsa_key_gets_a_message(capsys: Output) -> None:
+    key = rsa.generate_private_key(65537, 2048).private_bytes(
+        serialization.Encoding.PEM,
+        serialization.PrivateFormat.OpenSSH,
+        serialization.NoEncryption(),
+    )
+    # This character is the end of the modulus's length. The next number then has the length 0.
+    Path("damaged").write_bytes(key[:506] + b"A" + key[507:])
+    assert read("snapshot inspect {}", "sealed", "damaged") == 1
+    assert "the private SSH key is damaged" in capsys.readouterr().err
