@@ -176,8 +176,6 @@ def test_each_task_takes_two_commands_survives_a_reboot_and_leaves_nothing(site:
     _check_failures_outside(site)
 
     _remove_all(site)
-    # A server that has accepted a peer keeps that port open while it runs, and admits nobody there.
-    before.add(("listeners", site.peer.number, f"{site.peer.address}:8503"))
 
     def check_state() -> None:
         if differences := state_of(site) ^ before:

@@ -12,7 +12,6 @@ from proconsul.mesh.ca.leaf import LeafManager
 from proconsul.mesh.ca.leaf_request import LeafRequest
 from proconsul.net import trust
 from proconsul.net.tls_config import VERSIONS
-from proconsul.rpc.blocking import next_change
 from proconsul.runtime.backoff import Backoff
 from proconsul.server.context import ServerContext
 from proconsul.util.errors import ProconsulError
@@ -26,15 +25,6 @@ RETRY_S_MIN = 0.05
 RETRY_S_MAX = 5.0
 QUIET_FAILURES = 6
 """This many failures are not logged, because a leader or its token may not exist yet."""
-
-
-async def until_peers_are_expected(context: ServerContext) -> None:
-    """Returns once this datacenter is the acceptor of a peering."""
-    while True:
-        _, peerings, watch = context.store.peerings.all()
-        if not all(peering.is_dialer for peering in peerings):
-            return
-        await next_change([watch])
 
 
 class ServerCertificate:

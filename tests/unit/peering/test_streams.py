@@ -66,6 +66,37 @@ async def test_a_deletion_ends_the_stream_and_removes_the_data_on_both_sides(sid
         assert "consul_peering_healthy{" in other.server.metrics.prometheus()
 
 
+async def is_open(site: Site) -> bool:
+    try:
+        (await tcp.connect(site.address, asyncio.get_running_loop().time() + 30)).abort()
+    except tcp.ConnectError:
+        return False
+    return True
+
+
+async def is_closed(site: Site) -> bool:
+    return not await is_open(site)
+
+
+@pytest.mark.parametrize("side", [0, 1], ids=["acceptor", "dialer"])
+async def test_the_port_closes_with_the_last_peering_and_opens_for_the_next(side: int) -> None:
+    async with peered() as both:
+        acceptor, dialer = both
+        await acceptor.call("Peering.GenerateToken", peer_name="second")
+        await acceptor.call("Peering.Delete", name="second")
+        await until(lambda: acceptor.server.store.peerings.get("second").value is None)
+        assert await is_open(acceptor)
+
+        await both[side].call("Peering.Delete", name="peer")
+        await until(lambda: is_closed(acceptor))
+
+        await until(lambda: both[1 - side].row.state == p.TERMINATED)
+        await both[1 - side].call("Peering.Delete", name="peer")
+        await until(lambda: acceptor.row is None and dialer.row is None)
+        await dialer.establish(await acceptor.token())
+        await until(lambda: dialer.status.is_connected)
+
+
 @pytest.mark.parametrize("side", [0, 1], ids=["acceptor", "dialer"])
 async def test_an_unknown_state_stops_the_stream_and_removes_nothing(side: int) -> None:
     async with peered() as both:

@@ -131,7 +131,7 @@ def _unreachable(
         + then
         + of_gateway
         + provided("the fault is behind these addresses", remedies.ask_peer(peer))
-        + provided("the peer has other addresses now", renew),
+        + provided("the peer has other addresses now, or has lost its last peering", renew),
     )
 
 

@@ -139,7 +139,8 @@ UNREACHABLE = PlainCause(
     "peer-unreachable",
     Component.STREAM,
     Severity.CRITICAL,
-    "No TLS handshake succeeds, because of a firewall, a gateway without a route, or a dead peer.",
+    "No TLS handshake succeeds, because of a firewall, a gateway without a route, or a peer that is"
+    " dead or has no peering any more.",
     investigate("open the firewall towards the peer") + _ASK_PEER,
 )
 NOT_DIALED = PlainCause(
