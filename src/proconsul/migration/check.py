@@ -11,6 +11,7 @@ from proconsul.migration.peerings import check_peerings
 from proconsul.migration.running import check_agent, check_servers
 from proconsul.raft.snapshot_archive import ArchiveError
 from proconsul.runtime.age import AgeIdentities
+from proconsul.runtime.snapshot_memory import SnapshotTooLargeError, memory_errors
 from proconsul.server.scheduled_snapshots.locations import decrypted
 from proconsul.util.command_errors import error_prefix
 
@@ -49,7 +50,8 @@ def check_saved(
     with error_prefix("Error reading the configuration", OSError):
         findings.check_configuration(paths, flags, {})
     with (
-        error_prefix("Error reading the snapshot", ArchiveError, OSError),
+        error_prefix("Error reading the snapshot", ArchiveError, SnapshotTooLargeError, OSError),
+        memory_errors(),
         open(snapshot, "rb") as archive,
     ):
         findings.check_snapshot(decrypted(archive, identities))

@@ -135,7 +135,10 @@ class Findings(Struct):
                 )
 
     def check_snapshot(self, archive: BinaryIO) -> None:
-        """Without `members`, it takes them from the catalog. Raises `ArchiveError`, `OSError`."""
+        """Without `members`, it takes them from the catalog.
+
+        Raises `ArchiveError`, `SnapshotTooLargeError` and `OSError`.
+        """
         _, chunks = stream_state(archive)
         try:
             tables, ineffective = examine(chunks, self._note_key)

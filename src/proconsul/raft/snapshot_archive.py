@@ -20,6 +20,7 @@ from msgspec import Struct
 
 from proconsul.runtime.age import is_encrypted
 from proconsul.runtime.disk_space import no_space_error, usable_bytes
+from proconsul.runtime.snapshot_memory import require_memory
 from proconsul.util.errors import ProconsulError, WireError
 from proconsul.util.goquote import go_quote
 from proconsul.wire.raft import (
@@ -45,6 +46,8 @@ _INDEX_END = 1 << 62
 """An index must be lower, because the log continues after it, in 64 bits."""
 _TRAILING_BYTES_MAX = 64 << 20
 """How many bytes after the end are counted. A few compressed bytes may unpack to any number."""
+_EXPANSION_MAX = 100
+"""Real states are less than this many times as large as their archives. Gzip reaches a thousand."""
 
 
 class ArchiveError(ProconsulError):
@@ -124,17 +127,22 @@ def _padding(size: int) -> bytes:
     return bytes(-size % _BLOCK)
 
 
-def read_archive(source: BinaryIO, state: BinaryIO | None) -> ArchiveMeta:
+def read_archive(
+    source: BinaryIO, state: BinaryIO | None, *, streamed_bytes_max: int | None = None
+) -> ArchiveMeta:
     """Checks a whole archive and copies its `state.bin` to `state`. Returns its metadata.
 
     `source` must be seekable. After an error, ignore what was copied. Nothing is copied if the length differs
     from the announced one, or if the disk has too little space. Raises `ArchiveError` with Consul's messages,
     and OSError if `state` cannot be written.
+
+    A state above `streamed_bytes_max` must fit into memory. Otherwise this raises `SnapshotTooLargeError`
+    before it unpacks the state.
     """
     reader = _Reader(source)
     reader.begin()
     try:
-        meta = _read(reader, state)
+        meta = _read(reader, state, streamed_bytes_max)
     except _Damage as error:
         raise ArchiveError(f"failed to read snapshot file: {error}") from None
     if extra := reader.count_trailing_bytes():
@@ -142,14 +150,22 @@ def read_archive(source: BinaryIO, state: BinaryIO | None) -> ArchiveMeta:
     return meta
 
 
-def stream_state(source: BinaryIO) -> tuple[ArchiveMeta, Iterator[bytes]]:
+def stream_state(
+    source: BinaryIO, *, is_loaded: bool = False
+) -> tuple[ArchiveMeta, Iterator[bytes]]:
     """Checks a whole archive. Returns its metadata, and its `state.bin` in chunks.
 
     It reads `source` twice, so that no secret is written to a temporary file. `source` must be seekable, and
-    stay open until the last chunk. Raises `ArchiveError` and `OSError`.
+    stay open until the last chunk. Raises `ArchiveError`, `SnapshotTooLargeError` and `OSError`.
+
+    With `is_loaded`, the state must fit into memory. Otherwise it may be larger, so that a small machine can
+    inspect a large server's snapshot, but not if it also expands as no real state does.
     """
     start = source.tell()
-    meta = read_archive(source, None)
+    archive_bytes = source.seek(0, os.SEEK_END) - start
+    source.seek(start)
+    streamed_bytes_max = 0 if is_loaded else archive_bytes * _EXPANSION_MAX
+    meta = read_archive(source, None, streamed_bytes_max=streamed_bytes_max)
     source.seek(start)
     reader = _Reader(source)
     while (entry := _entry(reader)) and entry[0] != STATE:
@@ -229,7 +245,7 @@ class _Reader:
         return data
 
 
-def _read(reader: _Reader, state: BinaryIO | None) -> ArchiveMeta:
+def _read(reader: _Reader, state: BinaryIO | None, streamed_bytes_max: int | None) -> ArchiveMeta:
     digests: dict[str, str] = {}
     meta: ArchiveMeta | None = None
     sums: bytes | None = None
@@ -242,6 +258,8 @@ def _read(reader: _Reader, state: BinaryIO | None) -> ArchiveMeta:
         elif name == STATE and STATE not in digests:
             if state is not None:
                 _admit(size, meta, state)
+            if streamed_bytes_max is not None and size > streamed_bytes_max:
+                require_memory(size, "its unpacked state")
             digests[STATE] = _copy(reader, size, state)
         elif name == SUMS and sums is None:
             sums = _small(reader, size, "failed to read snapshot hashes")

@@ -17,12 +17,14 @@ Every command loads this module, so slow imports are inside the functions.
     address templates              do not know the default route, and `.MTU` is an error
     DNS at a wildcard address      responds from an address that the kernel chooses
     a restarted agent              does not notice a reboot, and knows a copied Raft log only by its inode
+    the memory for a snapshot      counts as all of the machine's memory
     metrics and profiles           lack used memory, CPU time and uptime
 """
 
 import errno
 import fcntl
 import os
+import resource
 import socket
 import struct
 import sys
@@ -40,6 +42,7 @@ from proconsul.util.command_errors import CommandError
 IS_LINUX = sys.platform == "linux"
 IS_MACOS = sys.platform == "darwin"
 PROC = "/proc"
+CGROUPS = "/sys/fs/cgroup"
 IFF_MULTICAST = 0x8000 if IS_MACOS else 0x1000
 
 _SOCKET_PATH_BYTES_MAX = 107
@@ -282,10 +285,40 @@ def _read_proc(name: str) -> str:
         return ""
 
 
+def available_memory_bytes() -> int:
+    """Returns how much more memory this process can get, as far as the system reports it.
+
+    It is the least that is left of the machine's memory and swap, of the limits of our control groups, and of
+    `ulimit -v` and `ulimit -d`. Other processes in a control group are not counted.
+    """
+    rows = map(str.split, (_read_proc("meminfo") + _read_proc("self/status")).splitlines())
+    sizes = {row[0].rstrip(":"): int(row[1]) << 10 for row in rows if row[2:] == ["kB"]}
+    if "MemAvailable" not in sizes:
+        return memory_limit_bytes()
+    left = [sizes["MemAvailable"] + sizes.get("SwapFree", 0)]
+    left += (limit - sizes.get("RssAnon", 0) for limit in _cgroup_limits())
+    for kind, used in ((resource.RLIMIT_AS, "VmSize"), (resource.RLIMIT_DATA, "VmData")):
+        if (limit := resource.getrlimit(kind)[0]) != resource.RLIM_INFINITY:
+            left.append(limit - sizes.get(used, 0))
+    return max(min(left), 0)
+
+
+def _cgroup_limits() -> Iterator[int]:
+    """Yields the memory limits of our control group and of those above it, such as a unit's `MemoryMax`."""
+    for line in _read_proc("self/cgroup").splitlines():
+        controllers, _, group = line.partition(":")[2].partition(":")
+        if controllers in {"", "memory"}:  # Version 2 names no controller.
+            name = "memory.limit_in_bytes" if controllers else "memory.max"
+            own = Path(group.lstrip("/"))
+            for folder in (own, *own.parents):
+                with suppress(OSError, ValueError):
+                    yield int(Path(CGROUPS, controllers, folder, name).read_bytes())
+
+
 def memory_limit_bytes() -> int:
     """Returns the machine's memory, or the limit of this container if Linux reports a lower one."""
     limits = [os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")]
     for name in ("memory.max", "memory/memory.limit_in_bytes"):
         with suppress(OSError, ValueError):  # Without a limit, the file has the word "max".
-            limits.append(int(Path("/sys/fs/cgroup", name).read_bytes()))
+            limits.append(int(Path(CGROUPS, name).read_bytes()))
     return min(limits)

@@ -87,17 +87,20 @@ class Ineffective(NamedTuple):
 
 
 def examine(
-    chunks: Iterable[bytes], on_key: Callable[[str], None] | None = None
+    chunks: Iterable[bytes],
+    on_key: Callable[[str], None] | None = None,
+    *,
+    is_rehearsal: bool = False,
 ) -> tuple[Tables, list[Ineffective]]:
     """Returns a snapshot's state without the KV store, and all that would lose its effect here.
 
     `on_key` gets the name of each key. It blocks for as long as a restore of these records.
-    Raises `FsmError`.
+    Raises `FsmError` and `SnapshotTooLargeError`. With `is_rehearsal`, a restore here must fit too.
     """
     dropped: list[tuple[str, str]] = []
 
     def without_keys() -> Iterator[bytes]:
-        for records in split_supplied(chunks):
+        for records in split_supplied(chunks, is_rehearsal=is_rehearsal):
             for record in records:
                 if on_key and record[0] == MessageType.KVS:
                     on_key(decode_large(record[1:], DirEntry).key)

@@ -24,6 +24,7 @@ from proconsul.raft.snapshot_archive import stream_state
 from proconsul.raft.snapshots import FileSnapshotStore
 from proconsul.raft.store import LmdbStore
 from proconsul.runtime.atomic_file import sync_directory
+from proconsul.runtime.snapshot_memory import memory_errors
 from proconsul.server.standing import disk
 from proconsul.state.errors import StateError
 from proconsul.state.fsm import Fsm
@@ -41,8 +42,9 @@ class SavedState:
 
     def __init__(self, archive: BinaryIO) -> None:
         self._fsm = Fsm()
-        self._meta, chunks = stream_state(archive)
-        self._fsm.restore(map(b"".join, split_supplied(chunks)))
+        self._meta, chunks = stream_state(archive, is_loaded=True)
+        with memory_errors():
+            self._fsm.restore(map(b"".join, split_supplied(chunks)))
         self.store = self._fsm.store
         if (ca := self.store.metadata.get(AGENT_CA).value) is None:
             raise CommandError(

@@ -16,6 +16,7 @@ from proconsul.domain.kv.types import DirEntry
 from proconsul.domain.log.messages import MessageType
 from proconsul.domain.mesh.config_entries.messages import open_request
 from proconsul.raft.snapshot_archive import ArchiveError, stream_state
+from proconsul.runtime.snapshot_memory import SnapshotTooLargeError, memory_errors
 from proconsul.state.errors import FsmError
 from proconsul.state.restore import split_supplied
 from proconsul.util.command_errors import error_prefix, file_errors
@@ -56,7 +57,9 @@ def read_contents(file: BinaryIO, path: Path) -> Iterator[SnapshotContents]:
     """Reads the archive or `state.bin` that was opened from `path`. Raises `CommandError`."""
     with (
         file_errors("Error opening snapshot file", path),
-        error_prefix("Error verifying snapshot", ArchiveError, msgspec.DecodeError),
+        error_prefix(
+            "Error verifying snapshot", ArchiveError, SnapshotTooLargeError, msgspec.DecodeError
+        ),
     ):
         if path.name == "state.bin":
             meta = _meta_beside(path)
@@ -65,7 +68,8 @@ def read_contents(file: BinaryIO, path: Path) -> Iterator[SnapshotContents]:
             archived, chunks = stream_state(file)
             meta = json.loads(archived.to_json())
     records = chain.from_iterable(split_supplied(chunks))
-    with error_prefix("Error extracting snapshot data", ArchiveError, FsmError, WireError):
+    failures = ArchiveError, FsmError, SnapshotTooLargeError, WireError
+    with error_prefix("Error extracting snapshot data", *failures), memory_errors():
         yield SnapshotContents(meta, islice(records, 1, None))
 
 
