@@ -89,7 +89,7 @@ def _turn(archive: bytes, interval_s: float, seconds: float) -> float:
         program.chmod(0o700)
         quorum = stack.enter_context(cluster(str(program), "127.58.3", Path(scratch)))
         url = f"http://{quorum.leader()}:{HTTP_PORT}/v1"
-        restore = urllib.request.Request(f"{url}/snapshot?force", archive, method="PUT")
+        restore = urllib.request.Request(f"{url}/snapshot?force&foreign", archive, method="PUT")
         urllib.request.urlopen(restore).close()
         write_for([quorum.leader()], CLIENTS, 5)  # the last follower installs the snapshot
         rate, _ = write_for([quorum.leader()], CLIENTS, seconds)

@@ -80,7 +80,7 @@ def measure(program: beside.Program, nodes: int) -> Iterator[tuple[str, float]]:
         server = Agent(stack, HOST, SERVER, program)
         _wait_for_write()
         began = time.monotonic()
-        _request("PUT", "snapshot", snapshot)
+        _request("PUT", "snapshot?foreign", snapshot)  # the wait has written a key
         _wait_for_write()
         yield "Restore until the first write, s", time.monotonic() - began
         yield "Resident memory after the restore, MB", server.memory_mb()

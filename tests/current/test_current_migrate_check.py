@@ -98,7 +98,7 @@ def test_missing_features_are_restored_only_by_force(tmp_path: Path) -> None:
             )
         assert ours.request("PUT", "/v1/snapshot?force=false", Path(path).read_bytes())[0] == 500
         assert ours.get("/v1/kv/k")
-        assert clients[0].cli(OURS, "snapshot", "restore", "-force", path)[0] == 0
+        assert clients[0].cli(OURS, "snapshot", "restore", "-force", "-foreign", path)[0] == 0
         assert ours.request("GET", "/v1/kv/k")[0] == 404
 
 

@@ -484,7 +484,10 @@ def _rounds(
     for number, rng in enumerate(seeds):
         if number % 5 == 0:
             until(
-                lambda: leader.request("PUT", "/v1/snapshot?force&access=restore", start)[0] == 200
+                lambda: (
+                    leader.request("PUT", "/v1/snapshot?force&foreign&access=restore", start)[0]
+                    == 200
+                )
             )
         for fields in rng.choices(rng.sample(requests, 10) + requests[:2], k=ROUND):
             sample = fields[0].sample

@@ -36,9 +36,8 @@ def test_a_key_of_consuls_snapshot_is_usable_and_no_route_minds_its_name(
         assert different == {"/v1/agent/connect/ca/leaf/": 400}
         until(lambda: ours.get("/v1/event/list?name=%e9"))
 
-        assert (
-            ours.request("PUT", "/v1/snapshot", theirs.request("GET", "/v1/snapshot")[2])[0] == 200
-        )
+        snapshot = theirs.request("GET", "/v1/snapshot")[2]
+        assert ours.request("PUT", "/v1/snapshot?foreign", snapshot)[0] == 200
         assert ours.get("/v1/kv/caf%e9") == theirs.get("/v1/kv/caf%e9")
         monkeypatch.setenv("PYTHONIOENCODING", "utf-8:strict")
         monkeypatch.setenv("CONSUL_HTTP_ADDR", f"{ours.address}:8500")

@@ -130,7 +130,7 @@ def test_a_wiped_primary_is_followed_only_after_a_restore_or_the_command(
     wait_for_status(secondary, 0)
     assert contents(leader) == before
 
-    assert cli(primary, OURS, "snapshot", "restore", rebuilt)[0] == 0
+    assert cli(primary, OURS, "snapshot", "restore", "-foreign", rebuilt)[0] == 0
     call_json(leader, "PUT", "/v1/agent/token/replication", {"Token": MASTER})
     wait_for_status(secondary, 1, "another cluster answers as the primary")
     assert "now follows" in cli(secondary[1], OURS, "federation", "follow-primary")[1]

@@ -153,7 +153,7 @@ FIELDS: dict[type, str] = {
     operator.AutopilotSetConfigRequest: "",
     operator.KeyringRequest: "op=operation",
     operator.EventFireRequest: "name",
-    operator.SnapshotRequest: "force restores_access",
+    operator.SnapshotRequest: "force foreign restores_access",
 }
 """Paths of attributes. `a.b` is shown as `b`, and `c=a.b` as `c`. `*a` shows the listed fields of `a`."""
 _OF_READS = "key prefix node service_name kind name"

@@ -90,7 +90,7 @@ CAUSES: tuple[type[errors.KnownError], ...] = (
     errors.ProviderStateError, errors.RestoreError, errors.LeaderActionsError,
     errors.ForeignPrimaryError, errors.GrantRefusedError, errors.TrustRequiredError,
     errors.RowChangedError,
-    errors.AccessChoiceError,
+    errors.AccessChoiceError, errors.ForeignSnapshotError,
 )  # fmt: skip
 """An error has at most one of these classes. Here and below, a subclass stands before its base."""
 

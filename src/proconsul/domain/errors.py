@@ -305,6 +305,12 @@ class AccessChoiceError(RefusalError):
     MESSAGE = "nothing was restored, because the snapshot would give back access"
 
 
+class ForeignSnapshotError(RefusalError):
+    """The operator has to confirm that another cluster's or datacenter's state replaces the data here."""
+
+    MESSAGE = "nothing was restored, because the snapshot is not of this datacenter"
+
+
 class LeaderActionsError(RefusalError):
     """The snapshot is restored, but the leader routines have not started again."""
 

@@ -209,6 +209,24 @@ def test_kept_entries_go_on_working_with_the_restored_data(federation: Federatio
     assert s1.put(f"/v1/config?cas={stored['ModifyIndex']}", gateway) is True
 
 
+@pytest.mark.ci
+@starts_from(two_datacenters)
+def test_the_snapshot_of_another_datacenter_needs_its_own_flag(federation: Federation) -> None:
+    s1 = federation["s1"]
+    s1.run("kv put site dc1")
+    federation["t1"].run("kv put site dc2")
+    snapshot = shutil.copy(federation.snapshot("dc2"), federation.directory / "backup.snap")
+
+    for flag in ("-force", "-dry-run", "-access=keep", "-access=restore"):
+        refusal = s1.try_run(f"snapshot restore {flag} {snapshot}")
+        assert refusal.status == 1
+        assert 'of the datacenter "dc2", and dc1 already has keys.' in refusal.output
+    assert s1.run("kv get site").strip() == "dc1"
+
+    s1.run(f"snapshot restore -foreign -access=keep {snapshot}")
+    assert s1.run("kv get site").strip() == "dc2"
+
+
 @starts_from(two_datacenters)
 def test_a_lost_primary_with_other_sites_is_set_up_only_after_a_choice(
     federation: Federation,

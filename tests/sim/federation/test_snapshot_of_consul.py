@@ -21,7 +21,7 @@ def server(federation: Federation) -> Machine:
     server = configure(
         federation.machine("dc1", "new", "server"), bootstrap=True, acl=acl, verify_incoming=False
     )
-    federation.until(lambda: server.http("PUT", "/v1/kv/before", b"1"))
+    federation.until(lambda: server.http("GET", "/v1/acl/token/self"))
     return server
 
 
@@ -61,6 +61,7 @@ def test_keys_tokens_and_the_ca_survive_with_feature_gates(
 def test_an_unknown_type_is_named_and_changes_nothing(
     federation: Federation, server: Machine
 ) -> None:
+    server.run("kv put before 1")
     path = _file(federation, FEATURE_GATES, b"\x2e\x80")
     for flag in ("", "force"):
         result = server.try_run(f"snapshot restore {flag and '-force'} {path}")
@@ -75,9 +76,10 @@ def test_a_forced_restore_says_what_has_lost_its_effect(
 ) -> None:
     token = {"AccessorID": fixed_id("a"), "SecretID": fixed_id("s"), "AllowedNetworks": ["::1"]}
     path = _file(federation, b"\x11" + pack(token))
-    assert "nothing was restored" in server.try_run(f"snapshot restore {path}").output
+    server.run("kv put before 1")
+    assert "lose their effect" in server.try_run(f"snapshot restore -foreign {path}").output
     assert server.get("/v1/kv/?keys") == ["before"]
-    output = server.run(f"snapshot restore -force {path}")
+    output = server.run(f"snapshot restore -force -foreign {path}")
     assert f"token/{fixed_id('a')}: AllowedNetworks" in output
 
 

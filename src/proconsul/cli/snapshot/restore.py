@@ -2,7 +2,7 @@
 
 import sys
 from pathlib import Path
-from typing import BinaryIO
+from typing import BinaryIO, NamedTuple
 
 from proconsul.cli.command import API_FLAGS, columnize, command, connect, out
 from proconsul.cli.snapshot.keys import DECRYPT_FLAG
@@ -23,6 +23,13 @@ _CHOICES = (
 )
 
 
+class _Overrides(NamedTuple):
+    """The flags that lift the leader's refusals, in a dry run as in a restore."""
+
+    force: bool
+    foreign: bool
+
+
 @command(
     string_flag(
         "access",
@@ -37,6 +44,11 @@ _CHOICES = (
     bool_flag(
         "force",
         "Restore it even if it is named after another datacenter, or uses features that proconsul lacks.",
+    ),
+    bool_flag(
+        "foreign",
+        "Restore it even if it is of another cluster or datacenter. A datacenter without keys,"
+        " intentions and hand-made ACLs does not need this.",
     ),
     DECRYPT_FLAG,
     *STORE_FLAGS,
@@ -64,21 +76,21 @@ def restore(parsed: Parsed) -> None:
     if "access" in parsed.given and access not in (KEEP, RESTORE):
         raise CommandError(f"-access must be {KEEP} or {RESTORE}")
     client = connect(parsed)
-    force = parsed["force"]
-    if not force:
+    overrides = _Overrides(force=parsed["force"], foreign=parsed["foreign"])
+    if not (overrides.force or overrides.foreign):
         _check_datacenter(file_argument(parsed), client)
     with open_snapshot(parsed) as file:
         if parsed["dry-run"]:
-            _print_dry_run(_dry_run(client, file, force=force), access)
+            _print_dry_run(_dry_run(client, file, overrides), access)
             return
         if access == KEEP:
             # An agent that knows no dry run would also ignore the choice, and restore everything.
-            _dry_run(client, file, force=force)
+            _dry_run(client, file, overrides)
         try:
-            report = _send(client, file, access, force=force)
+            report = _send(client, file, access, overrides)
         except _ChoiceNeededError:
-            access = _choose(_dry_run(client, file, force=force))
-            report = _send(client, file, access, force=force)
+            access = _choose(_dry_run(client, file, overrides))
+            report = _send(client, file, access, overrides)
     _print_result(report, access)
 
 
@@ -87,23 +99,31 @@ class _ChoiceNeededError(Exception):
 
 
 def _check_datacenter(path: Path, client: Client) -> None:
-    """Refuses a scheduled snapshot of another datacenter, which is easily picked from a shared bucket."""
+    """Refuses a scheduled snapshot of another datacenter, which is easily picked from a shared bucket.
+
+    The leader would accept it in an empty datacenter, which is where a recovery begins.
+    """
     if name := parse_name(path.name):
         with error_prefix("Error finding the agent's datacenter (-datacenter names it)"):
             target = client.settings.datacenter or client.agent.info().config.datacenter
         if target != name.datacenter:
             raise CommandError(
                 f"This snapshot is of {name.datacenter}, and would replace the data of {target}. "
-                "Choose another one, or add -force"
+                "Choose another one, or add -foreign"
             )
 
 
-def _send(client: Client, file: BinaryIO, access: str, *, force: bool) -> RestoreReport | None:
+def _send(
+    client: Client, file: BinaryIO, access: str, overrides: _Overrides
+) -> RestoreReport | None:
     """Restores the snapshot. Returns None if the agent is Consul, which makes no report."""
     file.seek(0)
     with error_prefix("Error restoring snapshot"):
         try:
-            response = client.send(calls.snapshot.restore(file, access=access or None, force=force))
+            call = calls.snapshot.restore(
+                file, access=access or None, force=overrides.force, foreign=overrides.foreign
+            )
+            response = client.send(call)
         except AccessChoiceError as error:
             if isinstance(error, ApiError) and error.status == 409:
                 raise _ChoiceNeededError from None
@@ -111,11 +131,11 @@ def _send(client: Client, file: BinaryIO, access: str, *, force: bool) -> Restor
     return response.result() if response.body else None
 
 
-def _dry_run(client: Client, file: BinaryIO, *, force: bool) -> RestoreReport:
+def _dry_run(client: Client, file: BinaryIO, overrides: _Overrides) -> RestoreReport:
     file.seek(0)
     with error_prefix("Error checking snapshot"):
         try:
-            return client.snapshot.dry_run(file, force=force)
+            return client.snapshot.dry_run(file, force=overrides.force, foreign=overrides.foreign)
         except ApiError as error:
             if error.status == 404 or "unrecognized snapshot op" in error.body:
                 raise CommandError(

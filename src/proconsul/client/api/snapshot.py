@@ -33,6 +33,7 @@ class SnapshotOperations[ClientT](ApiGroup[ClientT]):
         *,
         access: str | None = None,
         force: bool = False,
+        foreign: bool = False,
         dc: str | None = None,
     ) -> ApiCall[models.RestoreReport]:
         """Replaces the state of a datacenter by the snapshot in the body.
@@ -47,18 +48,30 @@ class SnapshotOperations[ClientT](ApiGroup[ClientT]):
             access: `keep` keeps the present ACLs, intentions and config entries, and restores the
                 rest. `restore` restores everything
             force: The same as `-force` of `snapshot restore`
+            foreign: Lets a snapshot of another cluster or datacenter replace keys, intentions or
+                hand-made ACLs
         """
         return ApiCall(
             "PUT",
             "/v1/snapshot",
-            query={"access": access or None, "force": force or None, "dc": dc or None},
+            query={
+                "access": access or None,
+                "force": force or None,
+                "foreign": foreign or None,
+                "dc": dc or None,
+            },
             body=raw_body(body),
             returns="RestoreReport",
         )
 
     @operation
     def dry_run(
-        self, body: bytes | str | IO[bytes], *, force: bool = False, dc: str | None = None
+        self,
+        body: bytes | str | IO[bytes],
+        *,
+        force: bool = False,
+        foreign: bool = False,
+        dc: str | None = None,
     ) -> ApiCall[models.RestoreReport]:
         """Checks the snapshot in the body as a restore would, and changes nothing.
 
@@ -70,11 +83,13 @@ class SnapshotOperations[ClientT](ApiGroup[ClientT]):
 
         Args:
             force: The same as `-force` of `snapshot restore`
+            foreign: Lets a snapshot of another cluster or datacenter replace keys, intentions or
+                hand-made ACLs
         """
         return ApiCall(
             "PUT",
             "/v1/snapshot/dry-run",
-            query={"force": force or None, "dc": dc or None},
+            query={"force": force or None, "foreign": foreign or None, "dc": dc or None},
             body=raw_body(body),
             returns="RestoreReport",
         )

@@ -171,6 +171,8 @@ class SnapshotRequest(GoStruct, frozen=True, gc=False):
     """Ours: restore even if something would lose its effect."""
     restores_access: bool | UnsetType = UNSET
     """Ours: `RESTORE` may give back access."""
+    foreign: bool | UnsetType = UNSET
+    """Ours: the snapshot may be of another cluster or datacenter. Dropping it causes a refusal."""
 
 
 class SnapshotResponse(QueryMeta, frozen=True, gc=False):

@@ -16,6 +16,7 @@ _STATUSES = {
     errors.GrantRefusedError: 400,
     errors.TrustRequiredError: 409,
     errors.AccessChoiceError: 409,
+    errors.ForeignSnapshotError: 409,
     errors.RowChangedError: 409,
     errors.RetryElsewhereError: 429,
     errors.OverBudgetError: 429,

@@ -249,6 +249,7 @@ def _snapshot_request(api: HttpApi, req: ApiRequest, op: SnapshotOp) -> Snapshot
         allow_stale=req.has("stale"),
         op=op,
         force=(op != SnapshotOp.SAVE and req.has("force")) or UNSET,
+        foreign=(op != SnapshotOp.SAVE and req.has("foreign")) or UNSET,
         **api.write_options(req),
     )
 

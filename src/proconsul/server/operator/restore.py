@@ -9,6 +9,7 @@ state and amends it, so that no revocation can fall between the comparison and t
     of this federation    restores access      the snapshot's, with the present tokens from logins
     of this federation    makes no choice      the same, or `AccessChoiceError` if a difference gives access
 
+Before that, `snapshot_origin` refuses a snapshot that is not this datacenter's, unless the request allows it.
 A secondary follows the same rules, although replication later corrects its copies: it may be cut off.
 
 The comparison needs no record of deletions. Keeping access keeps all ACLs, intentions and config entries,
@@ -39,6 +40,7 @@ from proconsul.raft.node import RaftNode, RestoreUndecided
 from proconsul.rpc.gate import CallGate
 from proconsul.rpc.methods.streams import SNAPSHOT_RESTORE
 from proconsul.runtime.scheduler import run_steps
+from proconsul.runtime.snapshot_memory import memory_errors
 from proconsul.runtime.workers import load
 from proconsul.server.operator.access_differences import AccessComparison
 from proconsul.server.operator.archive_files import (
@@ -47,7 +49,7 @@ from proconsul.server.operator.archive_files import (
     closing_on_thread,
     temporary_file,
 )
-from proconsul.server.replication.fingerprint import federation_fingerprint
+from proconsul.server.operator.snapshot_origin import check_origin, is_of_federation
 from proconsul.server.writes.change_queue import PendingChange
 from proconsul.state.access import (
     copy_access,
@@ -60,7 +62,6 @@ from proconsul.state.amendment import Amendment, amend
 from proconsul.state.errors import FsmError
 from proconsul.state.portability import Ineffective, examine, unshareable
 from proconsul.state.store import Store
-from proconsul.state.table import TOKENS
 from proconsul.state.tables import Tables
 from proconsul.state.transaction import Transaction
 from proconsul.util.defaults import ANONYMOUS_SECRET
@@ -123,13 +124,15 @@ class Restorer:
             raise DomainError(
                 "nothing was restored: this datacenter has lost its state, and has no access to keep"
             )
-        with ExitStack() as files:
+        with memory_errors(), ExitStack() as files:
             meta, state = await _unpack(body, files)
             checked = await self._check(state, force=bool(request.force))
             snapshot = _CheckedSnapshot(meta, state, *checked)
             if request.op == SnapshotOp.DRY_RUN:
                 await self._context.consistent_read()
-                return await self._compare(copy_access(self._context.store.tables), snapshot)
+                return await self._compare(
+                    request, copy_access(self._context.store.tables), snapshot
+                )
             await self._gate.handle(SNAPSHOT_RESTORE)
             # The restore continues even if the caller disconnects, so it takes over the file.
             restore = partial(self._run, request, snapshot, files.pop_all())
@@ -148,7 +151,8 @@ class Restorer:
 
         def search() -> tuple[Tables, Refusal | None, list[Ineffective]]:
             state.seek(0)
-            tables, ineffective = examine(iter(lambda: state.read(READ_BYTES), b""))
+            chunks = iter(lambda: state.read(READ_BYTES), b"")
+            tables, ineffective = examine(chunks, is_rehearsal=True)
             return tables, _obstacle(tables, older), ineffective
 
         try:
@@ -170,11 +174,16 @@ class Restorer:
             )
         return tables, lost
 
-    async def _compare(self, present: Tables, snapshot: _CheckedSnapshot) -> RestoreReport:
+    async def _compare(
+        self, request: SnapshotRequest, present: Tables, snapshot: _CheckedSnapshot
+    ) -> RestoreReport:
+        """Returns how the snapshot's access differs. Raises `ForeignSnapshotError`."""
         context = self._context
+        if not request.foreign:
+            check_origin(context, snapshot.tables, snapshot.meta.configuration)
         if not (context.config.acl.enabled or context.config.connect.enabled):
             return RestoreReport(True, (), snapshot.lost_features)  # nothing restricts access
-        if context.is_empty or not _is_related(context.store, snapshot.tables):
+        if context.is_empty or not is_of_federation(context.store, snapshot.tables):
             return RestoreReport(lost_features=snapshot.lost_features)
         others = context.store.tables.federation_states.keys() - {context.datacenter}
         comparison = AccessComparison(
@@ -196,7 +205,7 @@ class Restorer:
         secret = request.token or ANONYMOUS_SECRET
         author = self._tokens.peek(secret)[1] if self._tokens.settings.enabled else None
         async with self._restoring:
-            with files:
+            with memory_errors(), files:
                 report, failure = await self._replace(request, snapshot)
             self._context.restores += 1
             self._context.changes.put(_record(request, snapshot.meta, report, author, failure))
@@ -231,7 +240,7 @@ class Restorer:
     async def _prepare(self, request: SnapshotRequest, snapshot: _CheckedSnapshot) -> RestoreReport:
         """Compares the snapshot, and writes the rows that must stay into its file. Writes must be held."""
         present = copy_access(self._context.store.tables)
-        report = await self._compare(present, snapshot)
+        report = await self._compare(request, present, snapshot)
         keeps_access = request.op == SnapshotOp.RESTORE_KEEPING_ACCESS
         if report.returning and not (keeps_access or request.restores_access):
             raise _choice_error(report)
@@ -276,7 +285,9 @@ async def _unpack(body: AsyncIterator[bytes], files: ExitStack) -> tuple[Archive
             await asyncio.to_thread(spool.write, chunk)
         spool.seek(0)
         state = files.enter_context(closing_on_thread(temporary_file()))
-        meta = await asyncio.to_thread(read_archive, cast("BinaryIO", spool), state)
+        meta = await asyncio.to_thread(
+            read_archive, cast("BinaryIO", spool), state, streamed_bytes_max=0
+        )
     if (size := state.tell()) != meta.size:
         raise ArchiveError(
             f"failed to read snapshot file: snapshot size didn't match ({size} != {meta.size})"
@@ -284,20 +295,6 @@ async def _unpack(body: AsyncIterator[bytes], files: ExitStack) -> tuple[Archive
     if meta.version > SNAPSHOT_VERSION:
         raise errors.RestoreError(f"unsupported snapshot version {meta.version}")
     return meta, state
-
-
-def _is_related(store: Store, tables: Tables) -> bool:
-    """Returns True if a snapshot is of this federation. Another one never had the access that it lacks."""
-    saved = Store()
-    saved.replace_all(tables)
-    if federation_fingerprint(store).is_same_federation(federation_fingerprint(saved)):
-        return True
-    # A cluster from before Consul 1.4 may have no fingerprint, nor does a secondary before its first copy.
-    tokens = TOKENS.rows(store.tables)
-    return any(
-        secret != ANONYMOUS_SECRET and tokens.get(secret) == token
-        for secret, token in TOKENS.rows(tables).items()
-    )
 
 
 def _write(index: int, change: Callable[[Transaction], None], restored: Store) -> tuple[()]:

@@ -32,6 +32,11 @@ from proconsul.rpc.table import Cost
 _FORCE = QueryParameter(
     "force", PRESENCE, "The same as `-force` of [`snapshot restore`](commands.md#snapshot-restore)"
 )
+_FOREIGN = QueryParameter(
+    "foreign",
+    PRESENCE,
+    "Lets a snapshot of another cluster or datacenter replace keys, intentions or hand-made ACLs",
+)
 
 OPERATIONS = (
     ApiOperation(
@@ -213,12 +218,14 @@ OPERATIONS = (
                 "`restore` restores everything",
             ),
             _FORCE,
+            _FOREIGN,
         ],
         body=Media("application/octet-stream", is_stream=True),
         returns=RestoreReport,
         statuses=[
             ResponseStatus(
-                409, "It would give back access, and nothing has changed. Give `access`."
+                409,
+                "Nothing has changed, because it needs `access` or `foreign`. The body says why.",
             )
         ],
         example_body="@backup.snap",
@@ -237,9 +244,10 @@ OPERATIONS = (
         needs=["acl:write"],
         supports=Supports.DC,
         traits=Trait.IGNORES_NAMESPACE | Trait.OWN_BODY_LIMIT,
-        parameters=[_FORCE],
+        parameters=[_FORCE, _FOREIGN],
         body=Media("application/octet-stream", is_stream=True),
         returns=RestoreReport,
+        statuses=[ResponseStatus(409, "It needs `foreign`. The body says why.")],
         example_body="@backup.snap",
     ),
     ApiOperation(
