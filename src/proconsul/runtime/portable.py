@@ -24,7 +24,6 @@ Every command loads this module, so slow imports are inside the functions.
 import errno
 import fcntl
 import os
-import resource
 import socket
 import struct
 import sys
@@ -33,6 +32,7 @@ from contextlib import contextmanager, suppress
 from functools import cache
 from itertools import islice, takewhile
 from typing import IO
+lazy import resource
 lazy import tempfile
 lazy from ctypes import string_at
 lazy from pathlib import Path
