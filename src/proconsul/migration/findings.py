@@ -18,6 +18,7 @@ from proconsul.domain.catalog.types import MESH_GATEWAY, HealthCheck, NodeServic
 from proconsul.domain.log.messages import MessageType
 from proconsul.mesh.envoy.escape_hatches import unreadable_resources
 from proconsul.raft.snapshot_archive import stream_state
+from proconsul.runtime.snapshot_memory import MemoryGuard
 from proconsul.settings.agent import AgentConfig
 from proconsul.state.errors import FsmError
 from proconsul.state.portability import examine, proxy_configs, unshareable
@@ -141,7 +142,7 @@ class Findings(Struct):
         """
         _, chunks = stream_state(archive)
         try:
-            tables, ineffective = examine(chunks, self._note_key)
+            tables, ineffective = examine(chunks, self._note_key, check_memory=MemoryGuard().check)
         except FsmError as error:
             self.obstacles.append(str(error))
             return

@@ -83,7 +83,7 @@ def _recipient(key: str, number: int) -> Any:
         with _panic_as(invalid):
             if not key.startswith("ssh-"):
                 return pyrage.x25519.Recipient.from_str(key)
-            # pyrage panics at an empty number in an RSA key, and Rust then prints a backtrace.
+            # pyrage panics if a number in an RSA key is zero, and Rust then prints a backtrace.
             serialization.load_ssh_public_key(key.encode())
             return pyrage.ssh.Recipient.from_str(key)
     except pyrage.RecipientError, ValueError, UnsupportedAlgorithm:

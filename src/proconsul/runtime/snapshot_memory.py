@@ -9,6 +9,8 @@ from contextlib import contextmanager
 from proconsul.runtime import portable
 from proconsul.util.errors import ProconsulError
 
+_CHUNK_GROWTH = 16
+"""This many times the size of a chunk stays free for the rows in it."""
 _REMEDY = "Check the file, or use a machine with more memory"
 
 
@@ -26,6 +28,27 @@ def require_memory(needed_bytes: int, purpose: str) -> None:
             f"{purpose} needs at least {-(-needed_bytes >> 20)} MiB more, and {available >> 20} MiB are"
             " available"
         )
+
+
+class MemoryGuard:
+    """Watches the memory while the records of one snapshot are read."""
+
+    def __init__(self, *, is_rehearsal: bool = False) -> None:
+        """A rehearsal drops the keys, and keeps the other rows. Loading everything again must then fit."""
+        self._is_rehearsal = is_rehearsal
+        self._resident_before = portable.process_memory_bytes()[1]
+
+    def check(self, chunk_bytes: int, unfinished_bytes: int, key_bytes: int) -> None:
+        """Raises `SnapshotTooLargeError` unless the next chunk fits.
+
+        `unfinished_bytes` counts the records that are not complete yet, including that chunk. `key_bytes` is
+        the memory that the keys so far need once they are loaded.
+        """
+        needed = 2 * unfinished_bytes  # A finished record is joined, and then decoded.
+        if self._is_rehearsal:
+            growth = portable.process_memory_bytes()[1] - self._resident_before
+            needed = key_bytes + max(needed, growth)
+        require_memory(needed + _CHUNK_GROWTH * chunk_bytes, "loading its rows")
 
 
 @contextmanager

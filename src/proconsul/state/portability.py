@@ -58,7 +58,7 @@ from proconsul.domain.requirements import (
 )
 from proconsul.domain.system_metadata import KEY_PREFIX
 from proconsul.state import peerings
-from proconsul.state.restore import load, row_type_of, split_supplied
+from proconsul.state.restore import MemoryCheck, load, row_type_of, split_supplied
 from proconsul.state.table import METADATA, TABLES
 from proconsul.state.tables import GUARDED_COMMANDS, Tables
 from proconsul.util import unsupported
@@ -90,17 +90,17 @@ def examine(
     chunks: Iterable[bytes],
     on_key: Callable[[str], None] | None = None,
     *,
-    is_rehearsal: bool = False,
+    check_memory: MemoryCheck | None = None,
 ) -> tuple[Tables, list[Ineffective]]:
     """Returns a snapshot's state without the KV store, and all that would lose its effect here.
 
     `on_key` gets the name of each key. It blocks for as long as a restore of these records.
-    Raises `FsmError` and `SnapshotTooLargeError`. With `is_rehearsal`, a restore here must fit too.
+    Raises `FsmError`, and the errors of `check_memory`.
     """
     dropped: list[tuple[str, str]] = []
 
     def without_keys() -> Iterator[bytes]:
-        for records in split_supplied(chunks, is_rehearsal=is_rehearsal):
+        for records in split_supplied(chunks, check_memory):
             for record in records:
                 if on_key and record[0] == MessageType.KVS:
                     on_key(decode_large(record[1:], DirEntry).key)

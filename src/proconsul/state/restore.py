@@ -26,8 +26,6 @@ from proconsul.domain.mesh.ca.types import CAConfiguration, CAConsulProviderStat
 from proconsul.domain.mesh.config_entries.messages import wrapped_parts
 from proconsul.domain.mesh.virtual_ips import FreeVirtualIP, ServiceVirtualIP
 from proconsul.domain.operator.types import AutopilotConfig
-from proconsul.runtime.portable import process_memory_bytes
-from proconsul.runtime.snapshot_memory import require_memory
 from proconsul.state import (
     config_entries,
     connect,
@@ -71,8 +69,10 @@ _PROTOBUF_BYTES_MAX = 4 * ROW_VALUES_MAX
 """Protobuf's values cannot be counted without decoding them. Real rows have a few certificates."""
 _KEY_OVERHEAD_BYTES = 280
 """A loaded key needs this much more memory than its record. Measured are 290 to 300 bytes."""
-_CHUNK_GROWTH = 16
-"""This many times the size of a chunk stays free for the rows in it."""
+
+type MemoryCheck = Callable[[int, int, int], None]
+"""Raises unless the next chunk fits. It gets the bytes of that chunk, of the unfinished records including it,
+and of all keys so far once they are loaded."""
 
 
 def load(chunks: Iterable[bytes]) -> tuple[Tables, ChunkAssembler]:
@@ -120,25 +120,21 @@ def _load(batches: Iterator[list[bytes]]) -> tuple[Tables, ChunkAssembler]:
     return tables, chunker
 
 
-def split_supplied(chunks: Iterable[bytes], *, is_rehearsal: bool = False) -> Iterator[list[bytes]]:
+def split_supplied(
+    chunks: Iterable[bytes], check_memory: MemoryCheck | None
+) -> Iterator[list[bytes]]:
     """Does the same as `split_records` for a user's file, in which a few bytes may expand to a huge row.
 
     A server's own snapshots and its leader's have no limit, since it must load whatever was committed.
-
-    Raises `SnapshotTooLargeError` before the caller's rows use up the memory. `is_rehearsal` says that the
-    caller drops the keys, keeps the other rows, and then loads everything again. That must fit, too.
     """
-    resident_before = process_memory_bytes()[1]
     unfinished_bytes = key_bytes = 0
 
     def admitted() -> Iterator[bytes]:
         nonlocal unfinished_bytes
         for chunk in chunks:
             unfinished_bytes += len(chunk)
-            needed = 2 * unfinished_bytes  # A finished record is joined, and then decoded.
-            if is_rehearsal:
-                needed = key_bytes + max(needed, process_memory_bytes()[1] - resident_before)
-            require_memory(needed + _CHUNK_GROWTH * len(chunk), "loading its rows")
+            if check_memory:
+                check_memory(len(chunk), unfinished_bytes, key_bytes)
             yield chunk
 
     for records in split_records(admitted(), partial(limit_values, values_max=ROW_VALUES_MAX)):

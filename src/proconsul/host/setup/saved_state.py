@@ -24,7 +24,7 @@ from proconsul.raft.snapshot_archive import stream_state
 from proconsul.raft.snapshots import FileSnapshotStore
 from proconsul.raft.store import LmdbStore
 from proconsul.runtime.atomic_file import sync_directory
-from proconsul.runtime.snapshot_memory import memory_errors
+from proconsul.runtime.snapshot_memory import MemoryGuard, memory_errors
 from proconsul.server.standing import disk
 from proconsul.state.errors import StateError
 from proconsul.state.fsm import Fsm
@@ -44,7 +44,7 @@ class SavedState:
         self._fsm = Fsm()
         self._meta, chunks = stream_state(archive, is_loaded=True)
         with memory_errors():
-            self._fsm.restore(map(b"".join, split_supplied(chunks)))
+            self._fsm.restore(map(b"".join, split_supplied(chunks, MemoryGuard().check)))
         self.store = self._fsm.store
         if (ca := self.store.metadata.get(AGENT_CA).value) is None:
             raise CommandError(

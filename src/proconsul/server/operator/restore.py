@@ -40,7 +40,7 @@ from proconsul.raft.node import RaftNode, RestoreUndecided
 from proconsul.rpc.gate import CallGate
 from proconsul.rpc.methods.streams import SNAPSHOT_RESTORE
 from proconsul.runtime.scheduler import run_steps
-from proconsul.runtime.snapshot_memory import memory_errors
+from proconsul.runtime.snapshot_memory import MemoryGuard, memory_errors
 from proconsul.runtime.workers import load
 from proconsul.server.operator.access_differences import AccessComparison
 from proconsul.server.operator.archive_files import (
@@ -152,7 +152,7 @@ class Restorer:
         def search() -> tuple[Tables, Refusal | None, list[Ineffective]]:
             state.seek(0)
             chunks = iter(lambda: state.read(READ_BYTES), b"")
-            tables, ineffective = examine(chunks, is_rehearsal=True)
+            tables, ineffective = examine(chunks, check_memory=MemoryGuard(is_rehearsal=True).check)
             return tables, _obstacle(tables, older), ineffective
 
         try:

@@ -16,7 +16,7 @@ from proconsul.domain.kv.types import DirEntry
 from proconsul.domain.log.messages import MessageType
 from proconsul.domain.mesh.config_entries.messages import open_request
 from proconsul.raft.snapshot_archive import ArchiveError, stream_state
-from proconsul.runtime.snapshot_memory import SnapshotTooLargeError, memory_errors
+from proconsul.runtime.snapshot_memory import MemoryGuard, SnapshotTooLargeError, memory_errors
 from proconsul.state.errors import FsmError
 from proconsul.state.restore import split_supplied
 from proconsul.util.command_errors import error_prefix, file_errors
@@ -67,7 +67,7 @@ def read_contents(file: BinaryIO, path: Path) -> Iterator[SnapshotContents]:
         else:
             archived, chunks = stream_state(file)
             meta = json.loads(archived.to_json())
-    records = chain.from_iterable(split_supplied(chunks))
+    records = chain.from_iterable(split_supplied(chunks, MemoryGuard().check))
     failures = ArchiveError, FsmError, SnapshotTooLargeError, WireError
     with error_prefix("Error extracting snapshot data", *failures), memory_errors():
         yield SnapshotContents(meta, islice(records, 1, None))

@@ -134,7 +134,7 @@ def test_a_damaged_private_rsa_key_gets_a_message(capsys: Output) -> None:
         serialization.PrivateFormat.OpenSSH,
         serialization.NoEncryption(),
     )
-    # This character is the end of the modulus's length. The next number then has the length 0.
+    # This character is a part of the length of the modulus.
     Path("damaged").write_bytes(key[:506] + b"A" + key[507:])
     assert read("snapshot inspect {}", "sealed", "damaged") == 1
     assert "the private SSH key is damaged" in capsys.readouterr().err
