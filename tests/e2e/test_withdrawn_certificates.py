@@ -1,4 +1,4 @@
-"""`machines withdraw` with real agents and Envoys in two datacenters (docs/design/envoy.md)."""
+"""`machines withdraw` and `revoke` with real agents and Envoys in two datacenters (docs/design/envoy.md)."""
 
 import re
 import time
@@ -19,6 +19,19 @@ STEAL = (
     " localhost:8500/v1/agent/connect/ca/leaf/job | python -c 'import json, sys;"
     ' leaf = json.load(sys.stdin); print(leaf["CertPEM"] + leaf["PrivateKeyPEM"])\''
 )
+POOL = """import socket, sys, time
+REQUEST = b"GET / HTTP/1.1\\r\\nHost: db\\r\\n\\r\\n"
+while not sys.argv[1:]:
+    sys.stdout.buffer.write(REQUEST)
+    sys.stdout.flush()
+    time.sleep(0.5)
+connection = socket.create_connection(("127.0.0.1", int(sys.argv[1])))
+try:
+    while connection.send(REQUEST) and not time.sleep(0.5) and (data := connection.recv(4096)):
+        print(data, flush=True)
+finally:
+    print("closed", flush=True)"""
+"""Keeps one connection to a port busy. Without a port, it writes the requests to its output."""
 
 
 def is_admitted(leaf: str, callee: Node) -> bool:
@@ -48,3 +61,42 @@ def test_envoy_refuses_a_withdrawn_certificate_also_after_a_new_grant(tmp_path: 
         caller.run(f"proconsul machines grant s1 job; {ADD}")
         assert is_admitted(caller.run(STEAL), federation.api)
         assert not is_admitted(old, federation.api)
+
+
+def test_callers_close_their_connections_to_a_thief_who_keeps_them_open(tmp_path: Path) -> None:
+    with setup_federation(
+        tmp_path, {"s1": "server,gateway"}, {"t1": "server,gateway", "c2": "client"}
+    ) as federation:
+        caller = federation.web
+        thief = federation.api
+        thief.run("proconsul machines grant dc2/c2 db")
+        thief.add_service("db -port 8080")
+        caller.run("proconsul machines grant s1 job")
+        for callee in ("db", "api"):
+            caller.run(f"proconsul intention create job {callee}")
+        caller.add_service("job -port 8082 -upstream db.dc2:5001 -upstream api.dc2:5002")
+        caller.run(
+            "(proconsul connect proxy -service job -upstream db.dc2:5003 > proxy.log 2>&1 &)"
+        )
+        caller.run(f"cat > pool.py <<'END'\n{POOL}\nEND")
+        for port in (5001, 5002, 5003):
+            caller.until(f"curl -sS -m 10 localhost:{port}", HELLO)
+            caller.run(f"(python pool.py {port} > {port}.log 2>&1 &)")
+        dial = "proconsul connect dial -service job db.dc2"
+        caller.run(f"(python pool.py | ({dial}; echo closed) > dial.log 2>&1 &)")
+        caller.until(
+            "cat {5001,5002,5003,dial}.log >&2 && ! grep -L hello {500?,dial}.log | grep ."
+        )
+
+        def closed() -> set[str]:
+            time.sleep(ENDED_S)
+            return set(
+                re.findall(r"(\w+)\.log", caller.run("grep -l closed {500?,dial}.log; true"))
+            )
+
+        assert not closed()
+        thief.stop("agent", signal="KILL")  # Its Envoys keep what they have.
+        caller.run("proconsul machines withdraw dc2/c2 db")
+        assert closed() == {"5001", "5003", "dial"}
+        caller.run("proconsul machines revoke dc2/c2")
+        assert closed() == {"5001", "5002", "5003", "dial"}

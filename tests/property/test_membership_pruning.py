@@ -2,6 +2,7 @@
 
 import random
 from collections import Counter
+from copy import replace
 from functools import reduce
 
 import pytest
@@ -126,7 +127,13 @@ class _History:
 
 
 def _cutoffs(record: Membership) -> object:
-    return anchors_of(AnchorSources("dc1", record, IndexedCARoots())).cutoffs
+    """A pruned withdrawal of a branch stays only in the total, which closes nothing by itself."""
+    cutoffs = anchors_of(AnchorSources("dc1", record, IndexedCARoots())).cutoffs
+    called = {
+        name: replace(row, services={}) if record.roles.is_branch(name) else row
+        for name, row in (cutoffs.called or {}).items()
+    }
+    return replace(cutoffs, called=called)
 
 
 def _assert_same_decisions(record: Membership, model: Membership) -> None:

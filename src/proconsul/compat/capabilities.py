@@ -144,6 +144,8 @@ class Capability(Flag):
     """Knows the tokens and removals of people whose names contain any of `' ! # ^ ~`."""
     PERSON_ROLES = 1 << 70
     """Stores the roles of a person's last token, for a renewal after its expiry."""
+    CALLED_CUTOFFS = 1 << 72
+    """Counts the events that end the connections to a revoked machine (docs/design/envoy.md)."""
 
     @property
     def names(self) -> list[str]:

@@ -2,7 +2,7 @@
 
 import asyncio
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from copy import replace
 from unittest.mock import Mock
 
@@ -13,10 +13,13 @@ from proconsul.domain.mesh.ca.types import CASignRequest, Requester
 from proconsul.mesh.envoy.names import datacenter_hint, source_hint
 from proconsul.mesh.proxycfg import fetch
 from proconsul.mesh.proxycfg.queries import ProxyQueries, ProxyQuery
+from proconsul.net import tcp
 from proconsul.pki.agent_ca import new_key
 from proconsul.pki.ca import authority_request, holder_of
 from proconsul.pki.certificates import load_certificate, load_key
 from proconsul.rpc import methods
+from proconsul.util.address import Address
+from proconsul.util.errors import ProconsulError
 from tests.sim.federation.layouts import (
     clients_in_both,
     hub_and_branch,
@@ -193,6 +196,62 @@ def test_a_revocation_ends_the_calls_of_one_machine_everywhere(
     assert not is_authorized(leaf.serial_number)
     assert is_authorized(stolen_leaf(honest).serial_number)
     assert c1.get("/v1/agent/connect/ca/anchors")["Cutoffs"] == (0 if option else 1)
+
+
+class PooledCall:
+    """A connection of an application through its sidecar. It is true while it is open."""
+
+    def __init__(self, caller: Service, callee: Service) -> None:
+        federation = caller.machine.federation
+        federation.until(lambda: caller.calls(callee))
+        self._has_response = False
+        self._task = caller.machine.spawn(self._hold(caller.upstream_address(callee.label)))
+        federation.until(lambda: self._has_response)
+
+    async def _hold(self, address: Address) -> None:
+        with suppress(ProconsulError):
+            stream = await tcp.connect(address, asyncio.get_running_loop().time() + 5)
+            await stream.write(b"hello")
+            while await stream.read():
+                self._has_response = True
+
+    def __bool__(self) -> bool:
+        return not self._task.done()
+
+
+@pytest.mark.parametrize(
+    ("command", "is_branch"),
+    [
+        pytest.param(
+            "withdraw dc2/t1 db", True, marks=[pytest.mark.ci, starts_from(hub_and_branch)]
+        ),
+        pytest.param("revoke dc2/c2", False, marks=[pytest.mark.ci, starts_from(clients_in_both)]),
+    ],
+)
+def test_callers_close_their_connections_to_a_machine_that_does_not_cooperate(
+    federation: Federation, command: str, is_branch: bool
+) -> None:
+    s1 = federation["s1"]
+    t1 = federation["t1"]
+    thief = t1 if is_branch else federation["c2"]
+    db = AddedService(thief, "db")
+    api = AddedService(t1, "api")
+    web = AddedService(s1, "web", [db.label, api.label])
+    for callee in (db, api):
+        s1.run(f"intention create web {callee.name}")
+    snapshot = federation.snapshot("dc1")
+    stolen = PooledCall(web, db)
+    honest = PooledCall(web, api)
+    thief.running["db"].program._apply = lambda _resources: None
+    s1.run(f"machines {command}")
+    federation.sleep(ENDED_S)
+    assert (bool(stolen), bool(honest)) == (False, True)
+    s1.run(f"snapshot restore -access=restore {snapshot}")
+    federation.sleep(ENDED_S)
+    assert honest
+    assert not web.calls(db)
+    counts = s1.get("/v1/agent/connect/ca/anchors?counts-only")
+    assert (counts["Certificates"], counts["Called"]["dc2"]["Services"]) == ("", {"db": 1})
 
 
 @pytest.mark.ci

@@ -22,7 +22,7 @@ from proconsul.client.models import AgentService
 from proconsul.client.settings import read_settings
 from proconsul.domain.catalog.types import MESH_GATEWAY, META_WAN_FEDERATION
 from proconsul.domain.mesh.ca.spiffe import SigningId
-from proconsul.mesh.builtin_proxy import dialer
+from proconsul.mesh.builtin_proxy import dialer, single_call
 from proconsul.mesh.builtin_proxy.admission import AdmissionWait
 from proconsul.mesh.builtin_proxy.config import from_registration
 from proconsul.mesh.builtin_proxy.routes import CalledService
@@ -34,6 +34,7 @@ from proconsul.net.tcp_server import TcpServer
 from proconsul.net.tls import server_handshake
 from proconsul.util.command_errors import CommandError
 from tests.support.mesh_signers import Signer
+from tests.support.waiting import eventually
 from tests.unit.cli.cli_support import Agent, fake_agent
 
 FEDERATION = Signer.root()
@@ -155,6 +156,31 @@ async def test_only_the_named_service_of_the_called_site_under_its_own_root_is_b
         mesh.answers_as(claimed, signer, service)
         is_genuine = (claimed, signer, service) == (called, called, "ssh")
         assert (await mesh.call() == "hello") == is_genuine, (claimed, signer, service)
+
+
+@pytest.mark.parametrize(
+    ("called", "is_ended"),
+    [
+        ({"dc2": {"Total": 1, "Services": {"ssh": 1}}}, True),
+        ({"dc2": {"Total": 1, "Services": {"db": 1}}, "dc1": {"Total": 1}}, False),
+    ],
+)
+async def test_a_call_ends_when_a_machine_of_the_called_service_is_revoked(
+    mesh: Mesh, monkeypatch: pytest.MonkeyPatch, called: dict[str, Any], is_ended: bool
+) -> None:
+    async def outlast_revocation(stream: PushStream) -> None:
+        await stream.write(b"hello")
+        polls = len(mesh.agent.requests)
+        mesh.respond("agent/connect/ca/anchors", {"Called": called})
+        await eventually(lambda: len(mesh.agent.requests) > polls + 5 or call.done())
+        await stream.write_eof()
+
+    monkeypatch.setattr(single_call, "CUTOFFS_S", 0.001)
+    mesh.leads_to("dc2")
+    mesh.answers_as("dc2")
+    mesh.application = outlast_revocation
+    call = asyncio.create_task(mesh.call())
+    assert ("has lost its access" if is_ended else "hello") in await call
 
 
 async def test_another_mesh_under_the_same_root_is_not_believed(mesh: Mesh) -> None:

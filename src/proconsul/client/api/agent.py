@@ -628,16 +628,22 @@ class AgentOperations[ClientT](ApiGroup[ClientT]):
         )
 
     @operation
-    def ca_anchors(self, *, dc: str | None = None) -> ApiCall[models.TrustAnchorBundle]:
+    def ca_anchors(
+        self, *, counts_only: bool = False, dc: str | None = None
+    ) -> ApiCall[models.TrustAnchorBundle]:
         """Returns the roots with name constraints that exclude removed datacenters and revoked
         machines.
 
         Consul lacks it, and its servers lead to 404.
+
+        Args:
+            counts_only: Returns only `Cutoffs` and `Called`, from the agent's cache and without
+                blocking
         """
         return ApiCall(
             "GET",
             "/v1/agent/connect/ca/anchors",
-            query={"dc": dc or None},
+            query={"counts-only": counts_only or None, "dc": dc or None},
             returns="TrustAnchorBundle",
             can_block=True,
         )

@@ -149,6 +149,13 @@ class CARootList(Model):
     roots: list[models.PublicCARoot] = json_field("Roots")
 
 
+class CalledCutoffs(Model):
+    """An object of `agent.ca_anchors`."""
+
+    total: int = json_field("Total")
+    services: dict[str, int] = json_field("Services")
+
+
 class CheckDefinition(Model):
     """An object of `agent.register_check`."""
 
@@ -459,6 +466,7 @@ class TrustAnchorBundle(Model):
     certificates: str = json_field("Certificates")
     cutoffs: int = json_field("Cutoffs")
     branches: dict[str, str] = json_field("Branches")
+    called: dict[str, models.CalledCutoffs] = json_field("Called")
 
 
 class Upstream(Model):

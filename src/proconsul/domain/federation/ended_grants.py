@@ -64,8 +64,13 @@ class Withdrawals(NamedTuple):
     ended: list[EndedGrant]
     cut_services: Counter[str]
     """The cutoffs by service. Those of other branches do not count."""
-    cut_datacenters: Counter[tuple[str, int]]
-    """The cutoffs by datacenter and incarnation."""
+    cut_by_holder: dict[tuple[str, int], Counter[str]]
+    """The cutoffs by datacenter and incarnation, and then by service."""
+
+    @property
+    def cut_datacenters(self) -> Counter[tuple[str, int]]:
+        """The cutoffs by datacenter and incarnation."""
+        return Counter({holder: counts.total() for holder, counts in self.cut_by_holder.items()})
 
 
 class WithdrawalCache:
@@ -73,7 +78,7 @@ class WithdrawalCache:
 
     def __init__(self) -> None:
         self._sources: object = None
-        self._result = Withdrawals([], Counter(), Counter())
+        self._result = Withdrawals([], Counter(), {})
 
     def get(self, record: Membership) -> Withdrawals:
         """Returns the withdrawals of a record. The caller must not change them."""
@@ -92,7 +97,7 @@ def withdrawals_in(record: Membership) -> Withdrawals:
     such markers, or 128 if it is a branch, and its most recently withdrawn grants come first. A branch can
     choose the counters of its grants, so the cost does not grow with them.
     """
-    found = Withdrawals([], Counter(), Counter())
+    found = Withdrawals([], Counter(), {})
     for grant in lookup(record.grants, _was_withdrawn, True):
         if SCOPE_END not in grant.enrolment_id:
             found.cut_services[grant.service] += len(cutoffs_of(record, grant))
@@ -100,9 +105,9 @@ def withdrawals_in(record: Membership) -> Withdrawals:
     for machine in _with_withdrawals(record):
         by_holder[machine.place[:2]].update(dict.fromkeys(grants_of(record, machine), machine))
     for holder, grants in by_holder.items():
-        found.cut_datacenters[holder] = sum(
-            len(cutoffs_of(record, row, holder[0])) for row in grants
-        )
+        counts = found.cut_by_holder[holder] = Counter()
+        for grant in grants:
+            counts[grant.service] += len(cutoffs_of(record, grant, holder[0]))
         limit = BRANCH_MARKERS_MAX if record.roles.was_branch(*holder) else MARKERS_MAX
         found.ended.extend(islice(_latest_first(grants), limit))
     found.ended.sort()

@@ -212,6 +212,18 @@ class TombstoneTable(dict[str, TombstoneBatch]):
         return Counter(name for name, _ in sorted(cuts))
 
     @cached_property
+    def cut_callees(self) -> Counter[tuple[tuple[str, int], str]]:
+        """Like `cut_services`, for each datacenter and incarnation."""
+        cuts = {
+            ((batch.datacenter, batch.incarnation), name, value)
+            for batch in self.values()
+            for group in batch.groups
+            for name in (() if batch.is_scoped else group.services)
+            for value in unpack(group.fingerprints)
+        }
+        return Counter(cut[:2] for cut in cuts)
+
+    @cached_property
     def cut_machines(self) -> Counter[tuple[str, int]]:
         """How many pruned machines have ended connections, by datacenter and incarnation."""
         return self._count(lambda group: group.is_cut)

@@ -29,11 +29,12 @@ from proconsul.interfaces.http.errors import (
     refused,
     refusing,
 )
-from proconsul.interfaces.http.options import query_options
+from proconsul.interfaces.http.options import is_set, query_options
 from proconsul.interfaces.http.query import ApiRequest
 from proconsul.interfaces.http.shapes.mesh import ConnectAuthorization, TrustAnchorBundle
 from proconsul.mesh.connect import AuthorizeRequestError
 from proconsul.net.http import Response
+from proconsul.reads.agent_cache.types import CA_ANCHORS
 from proconsul.rpc import methods
 from proconsul.runtime.workers import compute
 from proconsul.util.errors import ProconsulError
@@ -117,6 +118,10 @@ async def anchors(api: HttpApi, req: ApiRequest) -> Response:
     """Returns the mesh's trust anchors. They are public, like the roots."""
     request = replace(DCSpecificRequest(**query_options(req, api.config)), token="", filter="")
     try:
+        if is_set(req, "counts-only"):
+            own = DCSpecificRequest(datacenter=request.datacenter or api.config.identity.datacenter)
+            cached, _ = await api.agent.cache.get(CA_ANCHORS, own)
+            return api.json(req, _anchor_bundle(MeshAnchors(cutoffs=cached.cutoffs)))
         found = await api.agent.rpc(methods.CONNECT_CA_ANCHORS, request)
     except UnknownMethodError:
         raise HttpError(404, "These servers have no trust anchors: use the roots") from None
@@ -125,7 +130,9 @@ async def anchors(api: HttpApi, req: ApiRequest) -> Response:
 
 def _anchor_bundle(found: MeshAnchors) -> TrustAnchorBundle:
     branches = {name: bundle(own) for name, own in found.branches.items()}
-    return TrustAnchorBundle(local_bundle(found), found.cutoffs.of_any_source(), branches)
+    return TrustAnchorBundle(
+        local_bundle(found), found.cutoffs.of_any_source(), branches, found.cutoffs.called or {}
+    )
 
 
 async def configuration(api: HttpApi, req: ApiRequest) -> Response:

@@ -6,6 +6,7 @@ from proconsul.mesh.builtin_proxy.agent_api import AgentApi
 from proconsul.mesh.builtin_proxy.certificates import Certificates
 from proconsul.mesh.builtin_proxy.config import PREPARED_QUERY, UpstreamListener
 from proconsul.mesh.builtin_proxy.dialer import MeshDialer
+from proconsul.mesh.builtin_proxy.open_calls import CallCutError, OpenCalls
 from proconsul.mesh.builtin_proxy.relay import TcpRelay
 from proconsul.mesh.builtin_proxy.routes import CalledService
 from proconsul.net.stream import PushStream
@@ -25,8 +26,10 @@ class Outbound:
         config: UpstreamListener,
         agent: AgentApi,
         certificates: Certificates,
+        open_calls: OpenCalls,
         metrics: Metrics,
     ) -> None:
+        self._open_calls = open_calls
         self._name = config.name
         is_query = config.kind == PREPARED_QUERY
         self.callee = CalledService(
@@ -42,9 +45,15 @@ class Outbound:
 
     async def serve(self, caller: PushStream) -> None:
         """Serves one connection until it ends."""
+        cutoffs = self._open_calls.cutoffs
         try:
-            callee, _ = await self._dialer.connect()
+            callee, route = await self._dialer.connect()
         except CommandError as error:
             log.error("cannot call the upstream %s: %s", self._name, error)
-        else:
-            await self._relay.run(caller, callee)
+            return
+        try:
+            await self._open_calls.guard(self._relay.run(caller, callee), route, cutoffs)
+        except CallCutError:
+            log.info("closing a connection after a revocation: upstream=%s", self._name)
+            callee.abort()
+            caller.abort()

@@ -7,7 +7,7 @@ from functools import partial
 
 from proconsul.client import ApiCall, ApiError, calls
 from proconsul.client.call import required
-from proconsul.client.models import AgentService, MeshConfigEntry
+from proconsul.client.models import AgentService, MeshConfigEntry, TrustAnchorBundle
 from proconsul.domain.diagnosis.call_outcomes import CallOutcome
 from proconsul.domain.errors import UnknownKindError
 from proconsul.mesh.builtin_proxy.agent_api import AgentApi
@@ -16,6 +16,7 @@ from proconsul.mesh.builtin_proxy.certificates import Certificates
 from proconsul.mesh.builtin_proxy.config import ProxyConfig, UpstreamListener, from_registration
 from proconsul.mesh.builtin_proxy.inbound import InboundListener
 from proconsul.mesh.builtin_proxy.local_callers import LocalCallers
+from proconsul.mesh.builtin_proxy.open_calls import OpenCalls
 from proconsul.mesh.builtin_proxy.outbound import Outbound
 from proconsul.net import tcp_server
 from proconsul.net.stream import PushStream
@@ -43,6 +44,7 @@ class Proxy:
         self._metrics = metrics
         self._certificates = Certificates()
         self._inbound = InboundListener(config.service, agent, self._certificates, metrics)
+        self._open_calls = OpenCalls()
         self._callers = LocalCallers(agent)
         self._outbound: dict[UpstreamListener, Outbound] = {}
         self._handlers: dict[Address, Callable[[PushStream], Awaitable[None]]] = {}
@@ -69,7 +71,7 @@ class Proxy:
             await self._inbound.ready.wait()
         await certificates.ready.wait()
         if await self._load_anchors():
-            follow(calls.agent.ca_anchors(), self._inbound.take_anchors)
+            follow(calls.agent.ca_anchors(), self._take_anchors)
         if await self._load_mesh_entry():
             follow(calls.config.list("mesh"), self._inbound.take_mesh)
         await self._callers.read_token()
@@ -81,11 +83,15 @@ class Proxy:
     async def _load_anchors(self) -> bool:
         """Returns False if the agent or its servers have none, as with Consul."""
         try:
-            await self._inbound.take_anchors(await self._agent.execute(calls.agent.ca_anchors()))
+            await self._take_anchors(await self._agent.execute(calls.agent.ca_anchors()))
         except ApiError as error:
             log.info("trusting the plain roots, because there are no trust anchors: %s", error)
             return error.status != 404
         return True
+
+    async def _take_anchors(self, anchors: TrustAnchorBundle) -> None:
+        await self._inbound.take_anchors(anchors)
+        self._open_calls.take_cutoffs(anchors)
 
     async def _load_mesh_entry(self) -> bool:
         """Returns False if the servers do not know this kind, like those of Consul 1.8."""
@@ -154,6 +160,7 @@ class Proxy:
             config=config,
             agent=self._agent,
             certificates=self._certificates,
+            open_calls=self._open_calls,
             metrics=self._metrics,
         )
 

@@ -1,7 +1,7 @@
 """One call through the mesh for `connect dial`, and the reason if it fails.
 
-It starts for every SSH session, so it watches nothing but a person's token, and asks for a diagnosis only
-after a failure.
+It starts for every SSH session, so it watches nothing but a person's token and the cutoffs, and asks for a
+diagnosis only after a failure.
 """
 
 import asyncio
@@ -22,6 +22,7 @@ from proconsul.mesh.builtin_proxy.http_mismatch import (
     describe_mismatch,
     is_http_response,
 )
+from proconsul.mesh.builtin_proxy.open_calls import OpenCalls
 from proconsul.mesh.builtin_proxy.person_session import PersonSession
 from proconsul.mesh.builtin_proxy.routes import CalledService, DialRoute, is_critical
 from proconsul.mesh.envoy.settings import Settings
@@ -37,6 +38,8 @@ REQUEST_S = 30.0
 DIAGNOSIS_S = 3.0
 SILENCE_S = 3.0
 """After this time without a response, a caller that does not speak HTTP may get a warning."""
+CUTOFFS_S = 2.0
+"""The pause between two polls. Blocking queries of many calls would exceed the agent's limit for a client."""
 _CANNOT_TELL = 400
 """The status of a check in a branch about another datacenter."""
 
@@ -79,6 +82,7 @@ class SingleCall:
         self._agent = _Agent(Client(own))
         self._session = PersonSession(settings.token, read_secret, self._agent.execute_as)
         self._certificates = Certificates()
+        self._open_calls = OpenCalls()
         self._input, self._output = files
 
     async def run(self, callee: CalledService, timeout_s: float) -> None:
@@ -122,7 +126,7 @@ class SingleCall:
         except DialError as error:
             raise await self._failure(error.route, str(error)) from None
         try:
-            await self._session.guard(self._exchange(stream, route))
+            await self._session.guard(self._exchange_until_cut(stream, route))
         except StreamError as error:
             raise CommandError(f"The connection to {_name(route)} was lost: {error}") from None
         except BrokenPipeError:
@@ -153,10 +157,25 @@ class SingleCall:
             try:
                 anchors = await execute(calls.agent.ca_anchors())
                 certificates.take_anchors(anchors.certificates, anchors.branches)
+                self._open_calls.take_cutoffs(anchors)
             except ApiError as error:
                 if error.status != 404:  # Consul has only the roots.
                     raise
             await certificates.take_roots(await execute(calls.agent.ca_roots()))
+
+    async def _exchange_until_cut(self, stream: PushStream, route: DialRoute) -> None:
+        open_calls = self._open_calls
+
+        async def poll() -> None:
+            while True:
+                await asyncio.sleep(CUTOFFS_S)
+                with suppress(CommandError):  # The call outlasts a restart of the agent.
+                    counts = await self._agent.execute(calls.agent.ca_anchors(counts_only=True))
+                    open_calls.take_cutoffs(counts)
+
+        async with TaskScope("cutoffs") as scope:
+            _ = scope.spawn("poll", poll())
+            await open_calls.guard(self._exchange(stream, route), route, open_calls.cutoffs)
 
     async def _exchange(self, stream: PushStream, route: DialRoute) -> None:
         async def send() -> Exception | None:

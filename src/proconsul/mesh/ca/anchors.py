@@ -21,6 +21,7 @@ from copy import replace
 from msgspec import UNSET, Struct
 
 from proconsul.domain.federation import ended_grants, exclusions, removed_people
+from proconsul.domain.federation.called_cutoffs import called_cutoffs
 from proconsul.domain.federation.membership import Membership
 from proconsul.domain.federation.membership_indexes import by_datacenter
 from proconsul.domain.federation.membership_rows import ListedMachine
@@ -168,6 +169,12 @@ def anchors_of(sources: AnchorSources) -> MeshAnchors:
         if cuts and holder.rpartition(".")[0] != here
     }
     with_tunnels = (row for row in revoked if exclusions.may_have_tunnel(record, row))
+    cut_machines = record.pruned.cut_machines + withdrawals.cut_datacenters
+    to_branches = _branch_cutoffs(record, others, revoked, cut_machines) | {
+        name: (roles.incarnation(name) + 1) * _INCARNATION_STEP
+        for name in roles.removed - {here}
+        if roles.is_branch(name)
+    }
     found = replace(
         MeshAnchors.of_roots(sources.roots),
         federation=AnchorSet(
@@ -187,20 +194,16 @@ def anchors_of(sources: AnchorSources) -> MeshAnchors:
                 + removed_people.service_cutoffs(record, here)
             ),
             branches=_branch_cutoffs(
-                record,
-                others,
-                revoked,
-                record.pruned.cut_machines
-                + withdrawals.cut_datacenters
-                + removed_people.branch_cutoffs(record, here),
+                record, others, revoked, cut_machines + removed_people.branch_cutoffs(record, here)
             ),
             tunnels=_branch_cutoffs(record, others, with_tunnels, record.pruned.cut_tunnels),
             at_gateways=sources.has_gateways,
             identities=removed_people.identity_cutoffs(record, here) or UNSET,
+            called=called_cutoffs(record, here, revoked, withdrawals, to_branches) or UNSET,
         ),
         people=people or UNSET,
     )
-    return _with_copy(found, sources.copied) if sources.copied else found
+    return _with_copy(found, sources.copied, here) if sources.copied else found
 
 
 def copy_for_branch(known: Collection[str], anchors: MeshAnchors) -> MeshAnchors:
@@ -212,10 +215,18 @@ def copy_for_branch(known: Collection[str], anchors: MeshAnchors) -> MeshAnchors
     counts = {name: count for name in branches if (count := anchors.cutoffs.branches.get(name))}
     all_named = anchors.cutoffs.identities or {}
     named = {name: all_named[name] for name in branches if name in all_named}
+    unknown = anchors.branches.keys() - branches.keys()
+    called = {key: row for key, row in (anchors.cutoffs.called or {}).items() if key not in unknown}
     return replace(
         anchors,
         branches={name: own for name, own in branches.items() if own.anchors},
-        cutoffs=replace(anchors.cutoffs, branches=counts, tunnels=UNSET, identities=named or UNSET),
+        cutoffs=replace(
+            anchors.cutoffs,
+            branches=counts,
+            tunnels=UNSET,
+            identities=named or UNSET,
+            called=called or UNSET,
+        ),
     )
 
 
@@ -265,11 +276,14 @@ def _branch_cutoffs(
     }
 
 
-def _with_copy(own: MeshAnchors, copied: MeshAnchors) -> MeshAnchors:
+def _with_copy(own: MeshAnchors, copied: MeshAnchors, here: str) -> MeshAnchors:
     """A branch has neither the federation's roots nor the whole record, so it relies on the primary."""
     holders = {*own.federation.excluded_holders, *copied.federation.excluded_holders}
+    called = {key: row for key, row in (copied.cutoffs.called or {}).items() if key != here}
+    called |= {key: row for key, row in (own.cutoffs.called or {}).items() if key == here}
     cutoffs = replace(
         copied.cutoffs,
+        called=called or UNSET,
         datacenters=max(own.cutoffs.datacenters, copied.cutoffs.datacenters),
         services=dict(Counter(own.cutoffs.services) + Counter(copied.cutoffs.services)),
     )

@@ -90,6 +90,10 @@ class BranchCa:
         # Only relays need these counts.
         cutoffs = replace(response.cutoffs, tunnels=UNSET)
         servers = self._context.raft_servers()
+        if servers.refusal(
+            Capability.CALLED_CUTOFFS, "cannot store the counts for called services"
+        ):
+            cutoffs = replace(cutoffs, called=UNSET)
         if servers.refusal(Capability.PERSON_EXPIRY, "cannot store expired people"):
             cutoffs = replace(cutoffs, identities=UNSET)
             people = tuple(replace(row, has_expired=False) for row in response.people or ())

@@ -18,6 +18,7 @@ from envoy.extensions.filters.network.http_connection_manager.v3.http_connection
 from envoy.extensions.filters.network.set_filter_state.v3 import set_filter_state_pb2
 from msgspec import Struct
 
+from proconsul.domain.mesh.ca.called import Callee
 from proconsul.domain.mesh.discovery_chain.types import CompiledDiscoveryChain
 from proconsul.domain.peering.service_names import exported_sni
 from proconsul.mesh.envoy import clusters, forwarding, profile, tls
@@ -46,6 +47,8 @@ class GatewayExport(Struct, frozen=True):
     """For TCP: the gateway's cluster of the local service that answers."""
     upstream: ResolvedUpstream | None = None
     """For HTTP: the chain, with only local endpoints."""
+    callees: frozenset[Callee] = frozenset()
+    """The local services that answer."""
 
 
 class GatewayExports(Struct, frozen=True):
@@ -76,7 +79,7 @@ def add_exports(
             assembly.share_group(part, part, add_clusters, gateway, service.upstream)
         for peer in service.peers:
             # Names come from registrations. An odd or repeated one would make Envoy reject the listener.
-            name = exported_sni(service.name, peer.name, exports.trust.domain).lower()
+            name = _chain_name(service, peer, exports.trust)
             if name not in taken and is_valid_sni(name):
                 taken.add(name)
                 chains.setdefault(part, []).extend(
@@ -85,6 +88,19 @@ def add_exports(
                     )
                 )
     return assembly.fit(chains), sorted(taken)
+
+
+def exported_callees(exports: GatewayExports) -> dict[str, frozenset[Callee]]:
+    """Returns the local services behind the chains of `add_exports`, by the name of the chain."""
+    return {
+        _chain_name(service, peer, exports.trust): service.callees
+        for service in exports.services
+        for peer in service.peers
+    }
+
+
+def _chain_name(service: GatewayExport, peer: tls.PeerTrust, trust: tls.ProxyTrust) -> str:
+    return exported_sni(service.name, peer.name, trust.domain).lower()
 
 
 def _add_chain(

@@ -31,6 +31,7 @@ from proconsul.domain.mesh.discovery_chain.types import CompiledDiscoveryChain
 from proconsul.domain.mesh.gateways import GatewayService
 from proconsul.mesh.envoy import tls
 from proconsul.mesh.envoy.assembly import Assembly, Part
+from proconsul.mesh.envoy.callees import ALL_CHAINS, calling
 from proconsul.mesh.envoy.clusters import alpn_of
 from proconsul.mesh.envoy.edge.clients import client_chains, stall_limit
 from proconsul.mesh.envoy.forged_headers import remove_twins
@@ -45,7 +46,7 @@ from proconsul.mesh.envoy.listeners import (
 )
 from proconsul.mesh.envoy.resources import ResourceSet, XdsResource, digest_of, encode, pack
 from proconsul.mesh.envoy.routes import change_headers, virtual_host
-from proconsul.mesh.envoy.upstreams import ResolvedUpstream, add_visitor_clusters
+from proconsul.mesh.envoy.upstreams import ResolvedUpstream, add_visitor_clusters, callees_of
 
 
 @dataclass(frozen=True, slots=True)
@@ -87,17 +88,19 @@ def ingress_gateway_resources(snapshot: IngressGatewaySnapshot, assembly: Assemb
                 if services[0].link.protocol in HTTP_PROTOCOLS
                 else {}
             )
-            assembly.add(
-                f"port {listener.port}",
-                _listeners,
-                gateway,
-                snapshot.addresses,
-                services,
-                hosts,
-                secured,
-                snapshot.policy,
-                snapshot.envoy_version,
-            )
+            upstreams = (snapshot.upstreams[service.link.service.name] for service in services)
+            with calling(assembly, {ALL_CHAINS: callees_of(upstreams)}, snapshot.trust.cutoffs):
+                assembly.add(
+                    f"port {listener.port}",
+                    _listeners,
+                    gateway,
+                    snapshot.addresses,
+                    services,
+                    hosts,
+                    secured,
+                    snapshot.policy,
+                    snapshot.envoy_version,
+                )
     if snapshot.policy.redirect_to_https or snapshot.policy.redirect_port:
         assembly.leave_out("the redirect to HTTPS", "it needs an API gateway")
     return assembly.finish()

@@ -7,6 +7,7 @@ equal configurations are equal values.
 """
 
 from collections.abc import Iterable, Mapping
+from contextlib import nullcontext
 from copy import replace
 from dataclasses import dataclass
 from itertools import groupby
@@ -23,8 +24,9 @@ from proconsul.domain.mesh.config_entries.load_balancer import LoadBalancer
 from proconsul.mesh.envoy import clusters, timeouts
 from proconsul.mesh.envoy.assembly import Assembly, Part
 from proconsul.mesh.envoy.balancing import balance_cluster
+from proconsul.mesh.envoy.callees import calling
 from proconsul.mesh.envoy.endpoints import ClusterEndpoint, preferring_healthy
-from proconsul.mesh.envoy.exported import GatewayExports, add_exports
+from proconsul.mesh.envoy.exported import GatewayExports, add_exports, exported_callees
 from proconsul.mesh.envoy.gateway_routes import (
     GatewayRoute,
     add_source_filters,
@@ -192,18 +194,24 @@ def mesh_gateway_resources(snapshot: MeshGatewaySnapshot, assembly: Assembly) ->
     add_source_filters(assembly, routes.values(), snapshot.sources)
     exported = add_exports(assembly, snapshot.exports)
     to_peers = add_peer_routes(assembly, snapshot.peer_routes, snapshot.limits)
-    has_listener = assembly.add(
-        "the listener",
-        route_listeners,
-        snapshot.binds,
-        [*routes.values()],
-        local_names,
-        banner,
-        exported,
-        [*to_peers, *planner.entrances, *_own_name_refusals(snapshot)],
-        snapshot.cutoffs,
-        bool(snapshot.splicer_directory),
-    )
+    exports = snapshot.exports
+    with (
+        calling(assembly, exported_callees(exports), exports.trust.cutoffs)
+        if exports
+        else nullcontext()
+    ):
+        has_listener = assembly.add(
+            "the listener",
+            route_listeners,
+            snapshot.binds,
+            [*routes.values()],
+            local_names,
+            banner,
+            exported,
+            [*to_peers, *planner.entrances, *_own_name_refusals(snapshot)],
+            snapshot.cutoffs,
+            bool(snapshot.splicer_directory),
+        )
     if has_listener and snapshot.tunnels and snapshot.tunnels.relays:
         planner.add_exit(assembly.resources[-1])
     if snapshot.binds and (relayed := [route for route in routes.values() if route.has_transit]):

@@ -10,6 +10,7 @@ Envoy that reconnects is therefore sent nothing that it has already. The idea is
 
 import hashlib
 from collections.abc import Callable, Iterable, Iterator, Mapping
+from copy import replace
 from dataclasses import dataclass, field
 from typing import Protocol
 
@@ -66,6 +67,10 @@ class XdsResource:
         body = encode(message)
         type_url = TYPE_PREFIX + message.DESCRIPTOR.full_name
         return cls(type_url, name, digest_of(body, _VERSION_BYTES), body)
+
+    def with_body(self, body: bytes) -> XdsResource:
+        """Returns the resource with another serialised message."""
+        return replace(self, version=digest_of(body, _VERSION_BYTES), body=body)
 
 
 @dataclass(frozen=True, slots=True)

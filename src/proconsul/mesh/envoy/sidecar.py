@@ -25,6 +25,7 @@ from proconsul.mesh.envoy import clusters, tls
 from proconsul.mesh.envoy.access import ServiceAccess
 from proconsul.mesh.envoy.assembly import Assembly, Part
 from proconsul.mesh.envoy.branch_callers import add_branches, fit_branches, without_branches
+from proconsul.mesh.envoy.callees import ALL_CHAINS, calling
 from proconsul.mesh.envoy.endpoints import ClusterEndpoint
 from proconsul.mesh.envoy.escape_hatches import parse_resource
 from proconsul.mesh.envoy.external_target import ExternalCredentials
@@ -151,17 +152,18 @@ def sidecar_resources(snapshot: SidecarSnapshot, assembly: Assembly) -> Resource
         is_balanced = _is_balanced(assembly, upstream.config, "balance_outbound_connections")
         # Each thread has its own pool. Exact balancing gives all infrequent calls to the first thread.
         is_balanced |= upstream.is_distant
-        assembly.add(
-            bind.listener,
-            _upstream_listener,
-            bind,
-            upstream.chain,
-            upstream.leases,
-            hatches,
-            is_balanced,
-        )
+        with calling(assembly, {ALL_CHAINS: upstream.callees}, snapshot.trust.cutoffs):
+            assembly.add(
+                bind.listener,
+                _upstream_listener,
+                bind,
+                upstream.chain,
+                upstream.leases,
+                hatches,
+                is_balanced,
+            )
     if snapshot.outbound:
-        add_outbound(assembly, service, snapshot.outbound)
+        add_outbound(assembly, service, snapshot.outbound, snapshot.trust.cutoffs)
     for path in snapshot.exposed:
         hosts = (snapshot.public, snapshot.application.host, snapshot.agent_address)
         part = f"exposed port {path.listener_port}"

@@ -9,6 +9,7 @@ changes, Envoy drains the open outbound connections. Escape hatches and `Balance
 named upstream.
 """
 
+from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence
 from ipaddress import IPv4Network, ip_network
 
@@ -31,11 +32,14 @@ from envoy.extensions.upstreams.http.v3.http_protocol_options_pb2 import HttpPro
 from google.protobuf.message import Message
 from msgspec import Struct
 
+from proconsul.domain.mesh.ca.anchors import Cutoffs
+from proconsul.domain.mesh.ca.called import Callee
 from proconsul.domain.mesh.discovery_chain.graph import HTTP_PROTOCOLS
 from proconsul.domain.mesh.discovery_chain.types import CompiledDiscoveryChain
 from proconsul.domain.mesh.virtual_ips import DEFAULT_NETWORK, reserved_networks
 from proconsul.mesh.envoy import clusters, tls
 from proconsul.mesh.envoy.assembly import Assembly, Part
+from proconsul.mesh.envoy.callees import calling
 from proconsul.mesh.envoy.http import http_filter, routes_resource, single_route, upstream_filter
 from proconsul.mesh.envoy.leases import Leases, holding, set_leases
 from proconsul.mesh.envoy.listeners import (
@@ -93,10 +97,13 @@ class Interception(Struct, frozen=True):
     is_dialed_directly: bool
 
 
-def add_outbound(assembly: Assembly, source: str, outbound: OutboundTargets) -> None:
+def add_outbound(
+    assembly: Assembly, source: str, outbound: OutboundTargets, cutoffs: Cutoffs
+) -> None:
     """Adds the outbound listener of the service `source`, with its routes and clusters."""
     filters = dict.fromkeys(outbound.ambiguous, _encoded(_refusal()))
     http_hosts: dict[int, dict[str, CompiledDiscoveryChain | None]] = {}
+    callees = defaultdict[str, frozenset[Callee]](frozenset)
     for dialed in outbound.ambiguous:
         if not is_ip(dialed.host):
             http_hosts.setdefault(dialed.port, {})[dialed.host] = None
@@ -106,7 +113,9 @@ def add_outbound(assembly: Assembly, source: str, outbound: OutboundTargets) -> 
         assembly.share_group(name, (source, name), add_clusters, source, upstream)
         if chain.protocol in HTTP_PROTOCOLS and not is_ip(dialed.host):
             http_hosts.setdefault(dialed.port, {})[dialed.host] = chain
+            callees[_host_routes_name(dialed.port)] |= upstream.callees
         else:
+            callees[name] = upstream.callees
             built = assembly.share(name, name, _upstream_filter, name, chain, upstream.leases)
             filters[dialed], routes = built or (_encoded(_refusal()), [])
             assembly.resources += routes
@@ -114,20 +123,23 @@ def add_outbound(assembly: Assembly, source: str, outbound: OutboundTargets) -> 
         name = f"passthrough~{target.names.sni}"
         assembly.add(name, _direct_cluster, name, source, target)
         statistics = service_statistics(target.service, target.names.datacenter)
-        filters[dialed] = _encoded(tcp_filter(statistics, name, 1), f"{name}~{dialed.host}")
+        own_name = f"{name}~{dialed.host}"
+        filters[dialed] = _encoded(tcp_filter(statistics, name, 1), own_name)
+        callees[own_name] = frozenset({(target.names.datacenter, target.service)})
     if is_open := not outbound.mesh_destinations_only:
         assembly.add(PASSTHROUGH, _passthrough_cluster)
     for port, hosts in http_hosts.items():
         assembly.add(_host_routes_name(port), _host_routes, port, hosts, is_open)
-    assembly.add(
-        OUTBOUND_LISTENER,
-        _listener,
-        outbound.bind,
-        filters,
-        sorted(http_hosts),
-        is_open,
-        outbound.virtual_network,
-    )
+    with calling(assembly, dict(callees), cutoffs):
+        assembly.add(
+            OUTBOUND_LISTENER,
+            _listener,
+            outbound.bind,
+            filters,
+            sorted(http_hosts),
+            is_open,
+            outbound.virtual_network,
+        )
 
 
 def dialed_name(dialed: Dialed, upstream: ResolvedUpstream) -> str:

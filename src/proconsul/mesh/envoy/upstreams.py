@@ -9,13 +9,14 @@ for TCP, so there the statistics of a cluster are named after its target.
 """
 
 import zlib
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from copy import replace
 from typing import Any
 
 from envoy.config.cluster.v3.cluster_pb2 import Cluster
 from msgspec import Struct
 
+from proconsul.domain.mesh.ca.called import Callee
 from proconsul.domain.mesh.config_entries.load_balancer import LoadBalancer
 from proconsul.domain.mesh.discovery_chain.compile import CONNECT_TIMEOUT_NS
 from proconsul.domain.mesh.discovery_chain.graph import HTTP_PROTOCOLS
@@ -74,6 +75,8 @@ class UpstreamTarget(Struct, frozen=True):
     """True if it is in another datacenter, and the endpoints are mesh gateways."""
     pool: pools.KeptPool | None = None
     """Without it, HTTP connections are renewed every few seconds."""
+    service: str = ""
+    """The name under which it runs in `datacenter`. It is empty for a peer."""
 
     @property
     def is_healthy(self) -> bool:
@@ -101,6 +104,13 @@ class ResolvedUpstream(Struct, frozen=True):
         deleted = {lease_name("peer", name): None for name in named - peered}
         return Leases(
             {lease_name("peer", name): 0 for name in peered}, {f"peer/{ANY}": 0, **deleted}
+        )
+
+    @property
+    def callees(self) -> frozenset[Callee]:
+        """The services of our own mesh to which calls may go."""
+        return frozenset(
+            (row.datacenter, row.service) for row in self.targets.values() if row.service
         )
 
     @property
@@ -142,6 +152,11 @@ class _Cluster(Struct, frozen=True):
     dials_wan: bool
     marks_visitors: bool
     pool: pools.KeptPool | None
+
+
+def callees_of(upstreams: Iterable[ResolvedUpstream]) -> frozenset[Callee]:
+    """Returns the services to which the calls for any of these upstreams may go."""
+    return frozenset(callee for upstream in upstreams for callee in upstream.callees)
 
 
 def add_visitor_clusters(assembly: Assembly, source: str, upstream: ResolvedUpstream) -> None:

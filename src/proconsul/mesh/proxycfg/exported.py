@@ -52,16 +52,18 @@ def collect_exports(
         peers = tuple(peer for peer in trusted if peer.name in consumers)
         if peers and (chain := _chain(inputs, name, datacenter)):
             if chain.protocol in HTTP_PROTOCOLS:
-                services.append(
-                    GatewayExport(name, peers, upstream=_upstream(chain, trust, endpoints))
-                )
+                upstream = _upstream(chain, trust, endpoints)
+                services.append(GatewayExport(name, peers, "", upstream, upstream.callees))
             elif target := _tcp_target(chain):
                 cluster = service_sni(
                     target.service, datacenter, trust.domain, subset=target.service_subset
                 )
                 instances = endpoints.get((go_lower(target.service), target.service_subset), ())
                 is_down = bool(instances) and not any(row.healthy for row in instances)
-                services.append(GatewayExport(name, peers, NO_CLUSTER if is_down else cluster))
+                callees = frozenset({(datacenter, target.service)})
+                services.append(
+                    GatewayExport(name, peers, NO_CLUSTER if is_down else cluster, callees=callees)
+                )
         yield
     leaf = None
     if any(service.upstream for service in services):
@@ -143,7 +145,13 @@ def _upstream(
         identity, *aliases = (service_identity(service, here, domain) for domain in trust.domains)
         endpoints = local.get((go_lower(service), subset), ()) if is_local else ()
         targets[key] = UpstreamTarget(
-            here, sni, identity, endpoints, is_routed_by_sni=True, aliases=tuple(aliases)
+            here,
+            sni,
+            identity,
+            endpoints,
+            is_routed_by_sni=True,
+            aliases=tuple(aliases),
+            service=service if is_local else "",
         )
     return ResolvedUpstream(replace(chain, nodes=nodes, targets=renamed), targets)
 

@@ -297,6 +297,7 @@ class Upstreams:
                 has_local_endpoints=not is_remote and not target.subset.filter,
                 is_remote=is_remote,
                 caller_datacenter=self._datacenter,
+                service=target.service,
             )
         if gateways := self._gateways(through):
             gateways = self._permitted(GATEWAYS, gateways)
@@ -318,6 +319,7 @@ class Upstreams:
             is_remote=is_remote,
             branch_roots=branch_roots,
             is_behind_gateways=True,
+            service=target.service,
             caller_datacenter=self._datacenter,
         )
 

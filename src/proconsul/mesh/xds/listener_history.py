@@ -14,6 +14,7 @@ from typing import NamedTuple
 
 from msgspec import msgpack
 
+from proconsul.mesh.envoy.callees import without_callees
 from proconsul.mesh.envoy.resources import XdsResource
 from proconsul.mesh.xds.retirement import ListenerRecord, next_listener
 from proconsul.mesh.xds.subscriptions import DeltaRequest, DeltaResponse
@@ -118,7 +119,7 @@ class ListenerHistory:
                 update = next_listener(resource.body, self._previous(resource), now)
             except ValueError as error:
                 warnings.append(f"{resource.name}: a change closes its connections, as {error}")
-                resources.append(resource)
+                resources.append(replace(resource, body=without_callees(resource.body)))
                 continue
             ticket = self._offered[resource.name] = _seal(update.record)
             self._has_matcher |= update.has_matcher

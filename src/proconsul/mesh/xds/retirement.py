@@ -2,7 +2,8 @@
 
 Envoy closes the connections of a filter chain that an update lacks, and all connections if anything else in
 the listener changes. So a replaced chain is retired instead: it stays in the listener for as long as its
-leases are renewed, but gets no new connections. This module is pure. `listener_history` keeps the state.
+leases are renewed and no machine behind it is revoked, but gets no new connections. This module is pure.
+`listener_history` keeps the state.
 
 Only the removal of a chain makes Envoy close both a silent TCP connection and an HTTP stream. A failed health
 check only drains HTTP pools. Filters as separate resources (ECDS) cover neither TLS settings nor a change of
@@ -20,7 +21,7 @@ See docs/design/envoy.md.
 """
 
 import re
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
 from copy import replace
 from typing import Annotated, NamedTuple
 
@@ -31,6 +32,7 @@ from google.protobuf.message import Message
 from msgspec import Meta, Struct, json
 
 from proconsul.mesh.envoy.admitted_callers import AdmittedCallers
+from proconsul.mesh.envoy.callees import ALL_CHAINS, ListenerCallees, pop_callees
 from proconsul.mesh.envoy.caller_leases import LostCallers
 from proconsul.mesh.envoy.leases import (
     Leases,
@@ -80,6 +82,8 @@ class ListenerRecord(Struct, frozen=True, array_like=True):
     chains: Annotated[list[ChainRecord], Meta(max_length=1 << 16)]
     admitted: dict[str, AdmittedCallers] = {}
     """The `Leases.admitted` of the current chains. It is empty unless the listener enforces intentions."""
+    callees: Annotated[bytes, Meta(max_length=1 << 21)] = b"{}"
+    """A `ListenerCallees` as JSON, with all services to which the chains may have connections."""
 
 
 class ListenerUpdate(NamedTuple):
@@ -105,9 +109,14 @@ def next_listener(wanted: bytes, previous: ListenerRecord | None, now: int) -> L
     renewed = {key: value for row in leases for key, value in (row.renewed | row.held).items()}
     admitted = {name: callers for row in leases for name, callers in row.admitted.items()}
     lost = LostCallers(previous.admitted if previous else {}, admitted)
+    callees = pop_callees(listener)
+    called = json.decode(previous.callees if previous else b"{}", type=ListenerCallees)
+    cut = called.cut_chains(callees)
     earlier = _latest_names(previous.chains if previous else ())
     current = [
-        _record_chain(chain, own, earlier, lost, now)
+        _record_chain(
+            chain, own, earlier, now, is_ended=_is_cut(chain.name, cut) or lost.may_hold(own.held)
+        )
         for chain, own in zip((*chains, *default), leases, strict=True)
     ]
     deferred = _pop_fields(listener, DEFERRED_FIELDS)
@@ -120,7 +129,7 @@ def next_listener(wanted: bytes, previous: ListenerRecord | None, now: int) -> L
             allows_earlier or previous.inspection == inspection
         ):
             record = _carry_over(
-                previous=previous,
+                previous=replace(previous, chains=_uncut(previous.chains, cut)),
                 wanted=record,
                 renewed=renewed,
                 lost=lost,
@@ -129,6 +138,8 @@ def next_listener(wanted: bytes, previous: ListenerRecord | None, now: int) -> L
             )
         else:
             warnings.append("its connections are closed, as Envoy cannot make this change in place")
+    spared = {ALL_CHAINS, *(_given_name(chain) for chain in record.chains)} - cut
+    record = replace(record, callees=callees.including(called, spared).encoded())
     if has_matcher := len(record.chains) > len(chains):
         select_by_name(listener, chains, default[0].name if default else "")
     parts = [encode(listener), record.deferred, record.inspection]
@@ -151,20 +162,34 @@ def _latest_names(chains: Iterable[ChainRecord]) -> dict[str, str]:
     return {_TIME.sub("", chain.name): chain.name for chain in chains}
 
 
+def _given_name(chain: ChainRecord) -> str:
+    """Returns the name that the builder has given to a chain."""
+    return chain.name.rpartition("#")[0]
+
+
+def _is_cut(name: str, cut: Container[str]) -> bool:
+    return name in cut or ALL_CHAINS in cut
+
+
+def _uncut(chains: Iterable[ChainRecord], cut: Container[str]) -> list[ChainRecord]:
+    return [chain for chain in chains if not _is_cut(_given_name(chain), cut)]
+
+
 def _record_chain(
-    chain: FilterChain, leases: Leases, earlier: Mapping[str, str], lost: LostCallers, now: int
+    chain: FilterChain, leases: Leases, earlier: Mapping[str, str], now: int, *, is_ended: bool
 ) -> ChainRecord:
     """Gives a chain its unique name, and returns its record.
 
-    Rules for HTTP are in the routes, so a denial does not change the chain that callers share. It then
-    gets another name, because Envoy would otherwise keep the streams of the denied caller.
+    Rules for HTTP are in the routes, so a denial does not change the chain that callers share. Nor does the
+    revocation of a called machine change any chain. With `is_ended`, it gets another name, because Envoy
+    would otherwise keep its connections.
     """
     # A chain that responds and closes has nothing to spare.
     is_brief = any(entry.name.endswith(".direct_response") for entry in chain.filters)
     held = json.encode(_NEVER_RENEWED if is_brief else leases.held)
     name = f"{chain.name}#{digest_of(encode(chain) + held, _DIGEST_BYTES)}"
     chain.name = earlier.get(name, name)
-    if name in earlier and lost.may_hold(leases.held):
+    if name in earlier and is_ended:
         last = _TIME.search(chain.name)
         chain.name = f"{name}@{max(now, int(last[1]) + 1 if last else 0)}"
     return ChainRecord(chain.name, encode(Listener(filter_chains=[chain])), held, now)

@@ -39,6 +39,7 @@ from proconsul.domain.mesh.ca.anchors import (
     marked_serial,
     serial_tags,
 )
+from proconsul.domain.mesh.ca.called import CalledCutoffs
 from proconsul.domain.mesh.ca.spiffe import SpiffeServiceId
 from proconsul.domain.mesh.ca.types import (
     CA_SET_CONFIG,
@@ -254,7 +255,11 @@ def test_a_branchs_roots_and_revocations_concern_only_itself() -> None:
     assert passes(OTHER.leaf("web"), found, "dc2")
     assert not passes(OTHER.leaf("web", exclusions.marker_of(MACHINE)), found, "dc2")
     assert found.federation == anchors(roles, MACHINE).federation
-    assert found.cutoffs == Cutoffs(branches={"dc2": 1, "dc3": 0}, tunnels={"dc2": 0, "dc3": 0})
+    assert found.cutoffs == Cutoffs(
+        branches={"dc2": 1, "dc3": 0},
+        tunnels={"dc2": 0, "dc3": 0},
+        called={"dc2": CalledCutoffs(1)},
+    )
     assert not any(reported_by(Membership(roles), "dc3", Membership.of(published), is_primary=True))
     successor = replace(roles, removals={"dc2": 2}).with_branch("dc2")
     assert not anchors(successor, published).branches["dc2"].anchors

@@ -19,6 +19,7 @@ from proconsul.domain.federation.roles import Roles
 from proconsul.domain.federation.token_ledger import token_row
 from proconsul.domain.log.messages import MessageType
 from proconsul.domain.mesh.ca.anchors import MeshAnchors
+from proconsul.domain.mesh.ca.called import CalledCutoffs
 from proconsul.domain.mesh.ca.types import CASignRequest, IndexedCARoots, Requester
 from proconsul.enrolment import grants
 from proconsul.federation.membership import branch_border
@@ -158,7 +159,8 @@ def test_pruning_keeps_the_counts_of_withdrawals(scope: str) -> None:
     after = before.merged(Membership.of(batch.with_scope(is_scoped=bool(scope))))
     counts = anchors(after).cutoffs
     assert not after.grants
-    assert counts == anchors(before).cutoffs
+    assert counts.called == {"dc2": CalledCutoffs(2, {} if scope else {"web": 2})}
+    assert counts == replace(anchors(before).cutoffs, called=counts.called)
     assert counts.services | counts.branches == {"dc2" if scope else "web": 2}
 
 

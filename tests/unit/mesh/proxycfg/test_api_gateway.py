@@ -17,6 +17,7 @@ from proconsul.domain.catalog import types as c
 from proconsul.domain.errors import UnknownKindError
 from proconsul.domain.mesh.config_entries.forms import from_map
 from proconsul.domain.mesh.config_entries.messages import ConfigEntryResponse, IndexedConfigEntries
+from proconsul.mesh.envoy.callees import without_callees
 from proconsul.mesh.envoy.edge import gateway as edge_gateway
 from proconsul.mesh.envoy.edge import routes
 from proconsul.mesh.envoy.errors import ProxyDeniedError
@@ -61,7 +62,12 @@ async def edge(*listeners: Json) -> AsyncIterator[Importer]:
 
 
 def changed_types(before: ResourceSet, after: ResourceSet) -> set[str]:
-    return {url for url in after.by_type if before.of_type(url) != after.of_type(url)}
+    """Compares what Envoy gets, which lacks our note of the called services."""
+
+    def bodies(resources: ResourceSet, url: str) -> dict[str, bytes]:
+        return {name: without_callees(row.body) for name, row in resources.of_type(url).items()}
+
+    return {url for url in after.by_type if bodies(before, url) != bodies(after, url)}
 
 
 async def test_a_route_keeps_its_backend_until_the_new_one_in_a_peer_is_known() -> None:

@@ -22,6 +22,7 @@ from msgspec import UNSET, Struct, UnsetType, field
 
 from proconsul.compat.capabilities import Capability
 from proconsul.domain.base import GoStruct
+from proconsul.domain.mesh.ca.called import CalledCutoffs
 from proconsul.domain.mesh.ca.types import IndexedCARoots
 from proconsul.domain.mesh.intentions.types import WILDCARD, folded
 from proconsul.domain.options import QueryMeta
@@ -134,6 +135,8 @@ class Cutoffs(GoStruct, frozen=True):
     """Like `branches`, without events that cannot concern a tunnel. A branch stores none."""
     identities: Annotated[dict[str, dict[str, int]] | UnsetType, Capability.PERSON_EXPIRY] = UNSET
     """Like `services`, for the callers from each other branch. It counts the people who have expired."""
+    called: Annotated[dict[str, CalledCutoffs] | UnsetType, Capability.CALLED_CUTOFFS] = UNSET
+    """The counts for the connections to each datacenter. All other fields concern callers."""
 
     @property
     def _of_everybody(self) -> int:

@@ -4,6 +4,7 @@ from proconsul.domain.mesh.ca.types import CAConfiguration, IssuedCert
 from proconsul.domain.mesh.virtual_ips import ManualVIPsRequest
 from proconsul.interfaces.http import connect, coordinate, virtual_ips
 from proconsul.interfaces.http.operation import (
+    PRESENCE,
     ApiOperation,
     Media,
     QueryParameter,
@@ -95,6 +96,13 @@ OPERATIONS = (
         ),
         needs=[],
         supports=Supports.DC | Supports.BLOCKING,
+        parameters=[
+            QueryParameter(
+                "counts-only",
+                PRESENCE,
+                "Returns only `Cutoffs` and `Called`, from the agent's cache and without blocking",
+            )
+        ],
         returns=TrustAnchorBundle,
     ),
     ApiOperation(

@@ -5,6 +5,7 @@ from typing import Any
 
 from proconsul.domain.base import GoStruct, Uint64
 from proconsul.domain.catalog.types import ServiceName
+from proconsul.domain.mesh.ca.called import CalledCutoffs
 from proconsul.domain.mesh.config_entries.directories import Checkout, EntryClaim
 from proconsul.domain.mesh.discovery_chain.types import CompiledDiscoveryChain
 
@@ -118,6 +119,8 @@ class TrustAnchorBundle(GoStruct, frozen=True):
     """When this number rises, open connections may be those of an excluded caller."""
     branches: dict[str, str]
     """The anchors (PEM) of each other branch. Trust them only for that branch, which can sign any name."""
+    called: dict[str, CalledCutoffs]
+    """By datacenter. When these counts rise, open connections may lead to an excluded machine."""
 
 
 class VirtualIPOwner(GoStruct, frozen=True):

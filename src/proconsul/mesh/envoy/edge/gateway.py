@@ -45,6 +45,7 @@ from proconsul.domain.mesh.edge.protection import (
 from proconsul.domain.mesh.edge.published import is_published, published_chain
 from proconsul.mesh.envoy import tls
 from proconsul.mesh.envoy.assembly import Assembly
+from proconsul.mesh.envoy.callees import ALL_CHAINS, calling
 from proconsul.mesh.envoy.edge.authorizers import skip_by_default
 from proconsul.mesh.envoy.edge.certificates import (
     CertificateEntry,
@@ -60,7 +61,7 @@ from proconsul.mesh.envoy.edge.policies import add_policies, limit_port, limits_
 from proconsul.mesh.envoy.edge.redirects import add_offloaded, add_redirects
 from proconsul.mesh.envoy.edge.routes import RouteInputs, virtual_hosts
 from proconsul.mesh.envoy.resources import ResourceSet, XdsResource
-from proconsul.mesh.envoy.upstreams import ResolvedUpstream, add_visitor_clusters
+from proconsul.mesh.envoy.upstreams import ResolvedUpstream, add_visitor_clusters, callees_of
 
 type _Certificates = Mapping[tuple[str, str], ShownCertificate]
 """By the kind and the name of their entries."""
@@ -97,7 +98,14 @@ def api_gateway_resources(snapshot: APIGatewaySnapshot, assembly: Assembly) -> R
     ports = listeners_by_port(binding)
     for listeners in ports.values():
         if usable := [bound for bound in listeners if bound.is_usable]:
-            _add_listeners(assembly, snapshot, binding, usable, certificates)
+            backends = (
+                snapshot.upstreams[name]
+                for bound in usable
+                for attachment in bound.attachments
+                for name in attachment.route.valid_backends
+            )
+            with calling(assembly, {ALL_CHAINS: callees_of(backends)}, snapshot.trust.cutoffs):
+                _add_listeners(assembly, snapshot, binding, usable, certificates)
     assembly.share_group(
         "the routes",
         gateway,
