@@ -12,11 +12,13 @@ from typing import Any
 import pytest
 
 from proconsul.dev.waiting import equals
+from proconsul.domain.federation.ended_grants import RECENT_MARKERS_MAX
 from proconsul.domain.mesh.ca.anchors import (
     AnchorSet,
     Cutoffs,
     MeshAnchors,
     TrustAnchor,
+    grant_marker,
     machine_marker,
 )
 from proconsul.domain.mesh.ca.types import IssuedCert
@@ -33,6 +35,7 @@ pytestmark = [pytest.mark.peer, pytest.mark.ci]
 DB = service_sni("db", "dc1", DOMAIN)
 STOLEN = machine_marker("dc1.0", "stolen")
 HONEST = machine_marker("dc1.0", "honest")
+WITHDRAWN = tuple(grant_marker(HONEST, "cron", number) for number in range(RECENT_MARKERS_MAX))
 
 
 def trust(cluster: Exporter, federation: AnchorSet, **counts: Any) -> None:
@@ -118,7 +121,7 @@ async def test_the_handshake_refuses_exactly_the_excluded_chains(tmp_path: Path)
         await eventually(admitted, accept=equals({*kept, *ended}))
         callers = resuming_callers(removed.leaf("payments"), cluster, tmp_path)
         assert await outcomes(callers * 2) == {"new"}
-        trust(cluster, AnchorSet(anchors, ("dc_2.0",), (STOLEN,)))
+        trust(cluster, AnchorSet(anchors, ("dc_2.0",), (*WITHDRAWN, STOLEN)))
         await eventually(admitted, accept=equals({*kept}))
         assert await outcomes(callers) == {"refused"}
 

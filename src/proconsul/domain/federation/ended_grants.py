@@ -16,8 +16,14 @@ A *cutoff* is a withdrawal without `-keep-connections`. The marker of a grant co
 withdrawals. If `db` is granted, withdrawn and granted again, the leaves with the number 0 stay excluded, and
 the new ones have the number 1. A role has no such number, so its earlier leaves work again if it returns.
 
-Proxies can hold only a limited number of markers, so the oldest ones are dropped. Machines whose keys are
-revoked have a separate limit, and `exclusions` handles them.
+A withdrawal is *recent* while its leaves can be valid, and is never dropped then. Each datacenter may have
+8,192 such markers, but a branch only 128 in other datacenters. Beyond that, coarser markers replace them
+until enough leaves have expired: first those of the whole machines with the most withdrawals, and then one
+for the whole datacenter. That also refuses innocent leaves, but only those of the same site.
+
+The other markers fill the space up to 1,024, or 128 for a branch, and the oldest ones are dropped. They
+include expired withdrawals, because clocks can be wrong, and a site that was cut off may have issued later
+leaves. Machines whose keys are revoked have a separate limit, and `exclusions` handles them.
 
 A stored token that lacks the count of its grant's changes, as the earliest ones do, stays valid in a
 branch that misses both a withdrawal and the next grant.
@@ -37,15 +43,18 @@ from proconsul.domain.federation.exclusions import BRANCH_MARKERS_MAX, MARKERS_M
 from proconsul.domain.federation.membership import Membership
 from proconsul.domain.federation.membership_indexes import by_enrolment, by_kind, changed_enrolment
 from proconsul.domain.federation.membership_rows import SCOPE_END, ListedMachine, Revoked
+from proconsul.domain.federation.roles import holder_name
 from proconsul.domain.federation.row_maps import grouped, lookup
-from proconsul.domain.mesh.ca.anchors import grant_marker, role_marker
+from proconsul.domain.mesh.ca.anchors import grant_marker, holder_domain, role_marker
 
+RECENT_MARKERS_MAX = 8192
+"""The limit for the recent withdrawals of one datacenter. It adds about 500 kB to each anchor."""
 WITHDRAWALS_MAX = 32
-"""How many of the latest withdrawals of one name from one machine are excluded."""
+"""How many of the latest withdrawals of one name from one machine are excluded after they have expired."""
 CUTOFFS_MAX = 256
 """How many withdrawals of one grant can close connections. A machine gets no more tokens than that."""
 PRECEDENCE_S = 72 * 3600
-"""For the default life of a leaf, a withdrawal outranks later routine events such as retirements."""
+"""For this long, a withdrawal outranks later routine events such as retirements."""
 CUTOFF = "cutoff"
 """The kind of tombstone for `GRANT/NUMBER`, with a number from `cutoffs_of`."""
 
@@ -61,11 +70,15 @@ class EndedGrant(NamedTuple):
 class Withdrawals(NamedTuple):
     """The effect of all withdrawals in a record."""
 
-    ended: list[EndedGrant]
+    recent: list[tuple[ListedMachine, str]]
+    """The markers that have to be excluded, each with a machine of its datacenter."""
+    expired: list[EndedGrant]
     cut_services: Counter[str]
     """The cutoffs by service. Those of other branches do not count."""
     cut_by_holder: dict[tuple[str, int], Counter[str]]
     """The cutoffs by datacenter and incarnation, and then by service."""
+    overflowed: list[str]
+    """The machines and datacenters that `recent` excludes as a whole."""
 
     @property
     def cut_datacenters(self) -> Counter[tuple[str, int]]:
@@ -78,40 +91,80 @@ class WithdrawalCache:
 
     def __init__(self) -> None:
         self._sources: object = None
-        self._result = Withdrawals([], Counter(), {})
+        self._result = Withdrawals([], [], Counter(), {}, [])
 
-    def get(self, record: Membership) -> Withdrawals:
+    def get(self, record: Membership, here: str = "", expired_s: int = 0) -> Withdrawals:
         """Returns the withdrawals of a record. The caller must not change them."""
         grants = grouped(record.grants, _was_withdrawn).get(True)
-        sources = grants, _with_withdrawals(record), record.roles, record.tombstones
+        sources = (
+            grants,
+            _with_withdrawals(record),
+            record.roles,
+            record.tombstones,
+            here,
+            expired_s,
+        )
         if sources != self._sources:
-            self._result = withdrawals_in(record)
+            self._result = withdrawals_in(record, here, expired_s)
             self._sources = sources
         return self._result
 
 
-def withdrawals_in(record: Membership) -> Withdrawals:
+def withdrawals_in(record: Membership, here: str = "", expired_s: int = 0) -> Withdrawals:
     """Returns the markers of withdrawn grants, and counts the withdrawals that close connections.
 
-    Only the last 32 withdrawals of one name from one machine get a marker. A datacenter gets at most 1,024
-    such markers, or 128 if it is a branch, and its most recently withdrawn grants come first. A branch can
-    choose the counters of its grants, so the cost does not grow with them.
+    All leaves from before the Unix time `expired_s` have expired. A grant stores only the time of its last
+    withdrawal, so that decides for its earlier ones, too. A branch can choose the counters and the times of
+    its grants, so the cost in the datacenter `here` does not grow with them.
     """
-    found = Withdrawals([], Counter(), {})
+    found = Withdrawals([], [], Counter(), {}, [])
     for grant in lookup(record.grants, _was_withdrawn, True):
         if SCOPE_END not in grant.enrolment_id:
             found.cut_services[grant.service] += len(cutoffs_of(record, grant))
     by_holder = defaultdict[tuple[str, int], dict[Grant, ListedMachine]](dict)
     for machine in _with_withdrawals(record):
         by_holder[machine.place[:2]].update(dict.fromkeys(grants_of(record, machine), machine))
-    for holder, grants in by_holder.items():
+    for holder, grants in sorted(by_holder.items()):
         counts = found.cut_by_holder[holder] = Counter()
         for grant in grants:
             counts[grant.service] += len(cutoffs_of(record, grant, holder[0]))
-        limit = BRANCH_MARKERS_MAX if record.roles.was_branch(*holder) else MARKERS_MAX
-        found.ended.extend(islice(_latest_first(grants), limit))
-    found.ended.sort()
+        is_branch = record.roles.was_branch(*holder)
+        expired = {row: owner for row, owner in grants.items() if row.withdrawn_s <= expired_s}
+        limit = BRANCH_MARKERS_MAX if is_branch else MARKERS_MAX
+        found.expired.extend(islice(_latest_first(expired), limit))
+        recent = {
+            row: owner for row, owner in grants.items() if row.withdrawals and row not in expired
+        }
+        limit = BRANCH_MARKERS_MAX if is_branch and holder[0] != here else RECENT_MARKERS_MAX
+        _add_recent(found, recent, limit)
+    found.expired.sort()
     return found
+
+
+def _add_recent(found: Withdrawals, grants: Mapping[Grant, ListedMachine], limit: int) -> None:
+    """Adds at most `limit` markers that cover all withdrawals of these grants of one datacenter."""
+    counts = Counter[ListedMachine]()
+    for grant, machine in grants.items():
+        counts[machine] += grant.withdrawals
+    if len(counts) > limit:
+        machine = min(counts)
+        found.recent.append((machine, holder_domain(holder_name(*machine.place[:2]))))
+        found.overflowed.append(machine.datacenter)
+        return
+    needed = counts.total()
+    whole = set[ListedMachine]()
+    for machine in sorted(counts, key=lambda row: (-counts[row], row)):
+        if needed > limit:
+            needed -= counts[machine] - 1
+            whole.add(machine)
+            found.recent.append((machine, marker_of(machine)))
+            found.overflowed.append(f"{machine.datacenter}/{machine.node}")
+    found.recent.extend(
+        (machine, grant_marker(marker_of(machine), grant.service, number))
+        for grant, machine in grants.items()
+        if machine not in whole
+        for number in range(grant.withdrawals)
+    )
 
 
 def _latest_first(grants: Mapping[Grant, ListedMachine]) -> Iterator[EndedGrant]:
@@ -123,12 +176,14 @@ def _latest_first(grants: Mapping[Grant, ListedMachine]) -> Iterator[EndedGrant]
 
 
 def ended_grants(record: Membership, withdrawals: Withdrawals) -> list[EndedGrant]:
-    """Returns all markers to exclude, in ascending order of rank.
+    """Returns the markers to exclude beside `withdrawals.recent`, in ascending order of rank.
 
     Callers drop the first ones if there are too many. The rank is the time of the event. A withdrawal counts
-    as 72 hours later than it was, so that routine retirements cannot displace it while its leaves are valid.
+    as 72 hours later than it was, so that routine retirements do not displace it first.
     """
-    return sorted((*withdrawals.ended, *_of_dropped_roles(record), *_of_departed_machines(record)))
+    return sorted(
+        (*withdrawals.expired, *_of_dropped_roles(record), *_of_departed_machines(record))
+    )
 
 
 def _of_dropped_roles(record: Membership) -> Iterator[EndedGrant]:

@@ -47,7 +47,7 @@ from proconsul.domain.mesh.intentions.types import folded
 
 MARKERS_MAX = 1024
 """How many of the latest revoked machines an anchor excludes. Each takes about 50 bytes in a proxy.
-`ended_grants` may add the same number again."""
+`ended_grants` adds the same number again, or more for recent withdrawals."""
 BRANCH_MARKERS_MAX = 128
 INCARNATIONS_MAX = 64
 """How many incarnations of one name are excluded. An intruder may have raised the count at will."""

@@ -49,6 +49,14 @@ class PruningRound(Struct, frozen=True):
 PRUNING_ROUND = Record("pruning-round", PruningRound)
 
 
+def longest_leaf_s(context: ServerContext, elapsed_s: int = 0) -> int:
+    """Returns for how many seconds a leaf can still be valid, `elapsed_s` after the round's last step."""
+    stored = context.store.metadata.get(PRUNING_ROUND).value or PruningRound()
+    _, config = context.store.connect.roots_and_config().value
+    ttl_s = parse_lenient(config.config).leaf_ttl_ns // 10**9 if config else 0
+    return max(ROUND_S_MIN, ttl_s, stored.leaves_s - elapsed_s)
+
+
 async def prune_forever(context: ServerContext) -> None:
     """A leader routine. It advances the round every `STEP_S`."""
     while True:
@@ -60,9 +68,7 @@ async def advance(context: ServerContext, elapsed_s: int) -> None:
     """Counts time towards the round. At its end, sweeps and begins the next one. Raises Raft's errors."""
     membership = context.membership
     before = context.store.metadata.get(PRUNING_ROUND).value or PruningRound()
-    _, config = context.store.connect.roots_and_config().value
-    ttl_s = parse_lenient(config.config).leaf_ttl_ns // 10**9 if config else 0
-    leaves_s = max(ROUND_S_MIN, ttl_s, before.leaves_s - elapsed_s)
+    leaves_s = longest_leaf_s(context, elapsed_s)
     after = PruningRound(before.marked, max(before.remaining_s - elapsed_s, 0), leaves_s)
     if not after.remaining_s:
         ended = await compute(prunable, membership.refresh(), membership.policy)

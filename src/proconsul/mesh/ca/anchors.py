@@ -14,6 +14,7 @@ See docs/design/envoy.md.
 """
 
 import asyncio
+import logging
 from collections import Counter, defaultdict
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from copy import replace
@@ -36,6 +37,7 @@ from proconsul.domain.mesh.ca.anchors import (
     SuspectRoots,
     TrustAnchor,
 )
+from proconsul.federation.membership.pruning import longest_leaf_s
 from proconsul.pki.ca import holder_of
 from proconsul.pki.certificates import facts_of
 from proconsul.server.context import ServerContext
@@ -43,7 +45,10 @@ from proconsul.state.store import Store
 from proconsul.state.watch import QueryResult, Watch, WatchRegistry
 from proconsul.util.errors import ProconsulError
 
+log = logging.getLogger("proconsul.connect.ca")
+
 _ANCHORS = "anchors"
+_HOUR_S = 3600
 _INCARNATION_STEP = 1 << 16
 """It exceeds the revoked machines of a branch, so that a successor's cutoffs are higher."""
 
@@ -74,6 +79,7 @@ class AnchorView:
         self._index = 0
         self._anchors = MeshAnchors()
         self._withdrawals = ended_grants.WithdrawalCache()
+        self._overflowed: set[str] = set()
         self._waiting = WatchRegistry()
         self._is_watching = False
 
@@ -104,8 +110,9 @@ class AnchorView:
         watch = roots.watch.merged(records.watch)
         index = max(roots.index, records.index)
         record = self._context.membership.refresh()
-        if self._version != (version := (watch.generation, index, record)):
-            anchors = anchors_of(self._sources(record, *roots.value))
+        hour = self._context.unix_ns() // 10**9 // _HOUR_S
+        if self._version != (version := (watch.generation, index, record, hour)):
+            anchors = anchors_of(self._sources(record, *roots.value, hour))
             if anchors != self._anchors or watch.generation != self._generation:
                 self._index = max(index, self._index + 1)
                 self._waiting.fire({_ANCHORS})
@@ -117,11 +124,24 @@ class AnchorView:
         return QueryResult(max(self._index, 1), self._anchors, watch)
 
     def _sources(
-        self, record: Membership, roots: list[ca.CARoot], config: ca.CAConfiguration | None
+        self,
+        record: Membership,
+        roots: list[ca.CARoot],
+        config: ca.CAConfiguration | None,
+        hour: int,
     ) -> AnchorSources:
         context = self._context
         metadata = context.store.metadata
         domain = f"{config.cluster_id}.consul" if config and config.cluster_id else ""
+        # The further hour allows for the difference between clocks.
+        expired_s = (hour - 1) * _HOUR_S - longest_leaf_s(context)
+        withdrawals = self._withdrawals.get(record, context.datacenter, expired_s)
+        for name in sorted(set(withdrawals.overflowed) - self._overflowed):
+            log.warning(
+                "proxies refuse all certificates of %s until some expire, because it has too many"
+                " withdrawals; see docs/how-to/take-access-away.md", name,
+            )  # fmt: skip
+        self._overflowed = set(withdrawals.overflowed)
         return AnchorSources(
             datacenter=context.datacenter,
             record=record,
@@ -130,7 +150,7 @@ class AnchorView:
             suspects=metadata.get(SUSPECT_ROOTS).value or SuspectRoots(),
             copied=metadata.get(FEDERATION_ANCHORS).value if context.is_branch else None,
             has_gateways=context.config.federates_through_gateways,
-            withdrawals=self._withdrawals.get(record),
+            withdrawals=withdrawals,
         )
 
 
@@ -141,10 +161,11 @@ def anchors_of(sources: AnchorSources) -> MeshAnchors:
     roles = record.roles
     revoked = exclusions.revoked_machines(record)
     of_revoked = _latest_markers(record, ((row, exclusions.marker_of(row)) for row in revoked))
-    withdrawals = sources.withdrawals or ended_grants.withdrawals_in(record)
+    withdrawals = sources.withdrawals or ended_grants.withdrawals_in(record, here)
     of_ended = _latest_markers(
         record,
         ((row.machine, row.marker) for row in ended_grants.ended_grants(record, withdrawals)),
+        required=withdrawals.recent,
     )
     people = (
         (sources.copied.people or ()) if sources.copied else removed_people.latest_removed(record)
@@ -248,16 +269,25 @@ def _former_members(record: Membership) -> set[str]:
 
 
 def _latest_markers(
-    record: Membership, rows: Iterable[tuple[ListedMachine, str]]
+    record: Membership,
+    rows: Iterable[tuple[ListedMachine, str]],
+    required: Sequence[tuple[ListedMachine, str]] = (),
 ) -> defaultdict[str, list[str]]:
-    """Returns the last markers that fit, by the branch of their machine, or "" for all full members."""
+    """Returns the markers by the branch of their machine, or "" for all full members.
+
+    They are the `required` ones, and the last of the others that fit beside them.
+    """
+
+    def branch_of(machine: ListedMachine) -> str:
+        return machine.datacenter if record.roles.was_branch(*machine.place[:2]) else ""
+
     found = defaultdict[str, list[str]](list)
-    for machine, marker in rows:
-        name = machine.datacenter
-        has_been_confined = (record.roles.confined or {}).get(name, -1) >= machine.incarnation
-        found[name if has_been_confined else ""].append(marker)
+    for machine, marker in (*rows, *required):
+        found[branch_of(machine)].append(marker)
+    needed = Counter(branch_of(machine) for machine, _ in required)
     for branch, markers in found.items():
-        del markers[: -(exclusions.BRANCH_MARKERS_MAX if branch else exclusions.MARKERS_MAX)]
+        limit = exclusions.BRANCH_MARKERS_MAX if branch else exclusions.MARKERS_MAX
+        del markers[: -max(limit, needed[branch])]
     return found
 
 

@@ -17,6 +17,7 @@ from proconsul.compat.releases import CONSUL_1_16, THIS_BUILD
 from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.federation import exclusions
 from proconsul.domain.federation.branch_rows import reported_by
+from proconsul.domain.federation.ended_grants import RECENT_MARKERS_MAX
 from proconsul.domain.federation.exclusions import REVOKED_SERVER_S, expelled_holders
 from proconsul.domain.federation.membership import Membership, Row
 from proconsul.domain.federation.membership_rows import ListedMachine, Revocation, Revoked
@@ -174,7 +175,7 @@ def test_openssl_takes_the_anchor_of_an_rsa_root_as_self_signed() -> None:
 
 def test_the_largest_anchor_keeps_the_check_of_the_trust_domain() -> None:
     markers = tuple(machine_marker("dc1.0", str(n)) for n in range(exclusions.MARKERS_MAX))
-    markers += tuple(grant_marker(marker, "web", 0) for marker in markers)
+    markers += tuple(grant_marker(markers[0], "web", n) for n in range(RECENT_MARKERS_MAX))
     holders = tuple(f"shop{number}.0" for number in range(100))
     assert is_anchored(bundle(AnchorSet((TrustAnchor(ROOT.pem),), holders, markers)))
 

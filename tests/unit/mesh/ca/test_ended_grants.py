@@ -18,12 +18,19 @@ from proconsul.domain.federation.pruning import tombstones_for
 from proconsul.domain.federation.roles import Roles
 from proconsul.domain.federation.token_ledger import token_row
 from proconsul.domain.log.messages import MessageType
-from proconsul.domain.mesh.ca.anchors import MeshAnchors
+from proconsul.domain.mesh.ca.anchors import MeshAnchors, grant_marker
 from proconsul.domain.mesh.ca.called import CalledCutoffs
-from proconsul.domain.mesh.ca.types import CASignRequest, IndexedCARoots, Requester
+from proconsul.domain.mesh.ca.types import (
+    CA_SET_CONFIG,
+    CAConfiguration,
+    CARequest,
+    CASignRequest,
+    IndexedCARoots,
+    Requester,
+)
 from proconsul.enrolment import grants
 from proconsul.federation.membership import branch_border
-from proconsul.mesh.ca.anchors import AnchorSources, anchors_of
+from proconsul.mesh.ca.anchors import AnchorSources, AnchorView, anchors_of
 from proconsul.mesh.ca.requesters import record_leaf
 from proconsul.rpc.table import Call
 from tests.support.listed_machines import leader_with
@@ -114,7 +121,9 @@ async def test_the_leaf_of_a_role_ends_with_that_role(role: str) -> None:
     assert is_refused(leader, leaf)
 
 
-async def test_withdrawals_displace_only_older_withdrawals(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_expired_withdrawals_displace_only_older_ones(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr(exclusions, "MARKERS_MAX", 2)
     leader = await leader_with(APP, OTHER, TILL, Grant(TILL.enrolment_id, "web", 1))
     leaves = [await sign(leader, "other", "web")]
@@ -123,7 +132,58 @@ async def test_withdrawals_displace_only_older_withdrawals(monkeypatch: pytest.M
         leaves.append(await sign(leader, "app", name))
         await leader.membership.commit(replace(GRANT, service=name).withdrawn(now_s, cuts=True))
     await leader.membership.commit(replace(revocation(TILL), at_s=9, reason=RETIRED))
-    assert [is_refused(leader, leaf) for leaf in leaves] == [True, False, False, True, True]
+    excluded = AnchorView(leader).query().value.federation.excluded_markers
+    assert [leaf[0] in excluded or leaf[1] in excluded for leaf in leaves] == [
+        True,
+        False,
+        False,
+        True,
+        True,
+    ]
+
+
+@pytest.mark.parametrize(
+    ("age_h", "ttl", "count"), [(71, "72h", 1100), (75, "72h", 1024), (75, "96h", 1100)]
+)
+async def test_every_withdrawal_works_while_its_leaves_can_be_valid(
+    age_h: int, ttl: str, count: int
+) -> None:
+    leader = await leader_with(APP)
+    config = CAConfiguration(provider="consul", config={"LeafCertTTL": ttl})
+    await leader.apply(MessageType.CONNECT_CA, CARequest(op=CA_SET_CONFIG, config=config))
+    at_s = leader.unix_ns() // 10**9 - age_h * 3600
+    rows = (Grant(APP.enrolment_id, f"s{n}", 2 * 11, at_s) for n in range(100))
+    leader.membership.learn(Membership.of(*rows))
+    assert len(set(AnchorView(leader).query().value.federation.excluded_markers)) == count
+
+
+def test_all_withdrawals_of_one_name_count() -> None:
+    found = anchors(record(APP, Grant(APP.enrolment_id, "web", 2 * 40, 1)))
+    assert grant_marker(exclusions.marker_of(APP), "web", 0) in found.federation.excluded_markers
+
+
+@pytest.mark.parametrize(("machines", "names", "spared"), [(2, 64, 2), (2, 65, 1), (129, 1, 0)])
+def test_a_branch_keeps_its_bound_and_no_withdrawn_leaf_passes(
+    machines: int, names: int, spared: int
+) -> None:
+    tills = [machine(f"till{n}", "dc2", "client") for n in range(machines)]
+    rows = [Grant(till.enrolment_id, f"s{n}", 2, 1) for till in tills for n in range(names)]
+    outside = anchors(record(BRANCH, *tills, *(row.scoped("dc2@0:") for row in rows)))
+    inside = anchors_of(
+        AnchorSources("dc2", record(BRANCH, *tills, *rows), IndexedCARoots(), own=("",))
+    )
+
+    def passing(excluded: tuple[str, ...], service: str) -> int:
+        markers = map(exclusions.marker_of, tills)
+        leaves = ({row, grant_marker(row, service, 0), row.partition("@")[2]} for row in markers)
+        return sum(leaf.isdisjoint(excluded) for leaf in leaves)
+
+    excluded = outside.branches["dc2"].excluded_markers
+    assert len(excluded) <= exclusions.BRANCH_MARKERS_MAX
+    assert not outside.federation.excluded_markers
+    for markers, innocent in ((excluded, spared), (inside.own.excluded_markers, machines)):
+        assert not any(passing(markers, f"s{n}") for n in range(names))
+        assert passing(markers, "other") == innocent
 
 
 def test_a_branchs_grants_do_not_block_a_revocation(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -173,9 +233,9 @@ def test_an_older_servers_row_closes_nothing_and_loses_no_count() -> None:
 def test_a_late_machine_row_counts_and_forged_counters_cause_no_more_markers() -> None:
     rows = [Grant(f"dc2@0:{TILL.enrolment_id}", name, 1 << 30) for name in "abcdefgh"]
     cache = ended_grants.WithdrawalCache()
-    assert not cache.get(record(BRANCH, *rows)).ended
+    assert not cache.get(record(BRANCH, *rows)).expired
     found = cache.get(record(BRANCH, TILL, *rows))
-    assert len(found.ended) == exclusions.BRANCH_MARKERS_MAX
+    assert len(found.expired) == exclusions.BRANCH_MARKERS_MAX
     assert cache.get(record(BRANCH, TILL, APP, GRANT, *rows)) is found
 
 
