@@ -37,6 +37,7 @@ REFUSED_FOR_ANOTHER_REASON = {
     "PUT /v1/agent/force-leave/:member": "No node found",
     "DELETE /v1/operator/machines/services": "was not granted",
     "POST /v1/peering/establish": "server addresses value is empty",
+    "PUT /v1/internal/machine-retirement": "must be a request",
     "PUT /v1/internal/machine-tokens": "must be a claim",
     "POST /v1/acl/oidc/auth-url": 'auth method "staff" not found',
     "POST /v1/acl/oidc/callback": 'auth method "staff" not found',

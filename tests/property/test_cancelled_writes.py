@@ -19,14 +19,17 @@ from msgspec.structs import asdict
 
 from proconsul.domain.enrolment.agent_ca import SignedRequest
 from proconsul.domain.enrolment.declarations import Declarations, ServiceDeclaration
+from proconsul.domain.enrolment.retirement import RetireRequest
 from proconsul.domain.federation.states import FederationState
 from proconsul.interfaces.http.routes import routes
 from proconsul.net.http import json_client
 from proconsul.pki.agent_ca import signing_request
 from proconsul.pki.agent_listings import sign_own_row
-from proconsul.pki.agent_proofs import sign_request
+from proconsul.pki.agent_proofs import sign_request, split_key
+from proconsul.pki.token_claims import sign_retirement
 from proconsul.rpc.methods import METHODS
 from proconsul.runtime.shield import WriteShield
+from proconsul.util.defaults import AGENT_CERT_FILE
 from tests.property.cancellations import Canceller
 from tests.property.plain_server import start_plain_server
 from tests.support.issuer_support import Issuer
@@ -192,9 +195,19 @@ def machines(server: Machine, name: str) -> None:
     for method in "PUT", "DELETE":
         send(server, method, f"operator/machines/services?node=dc2/{name}&services=web")
     call(server, "Machines.Declare", datacenter="dc2", row=_declarations(machine))
+    signed = sign_retirement(
+        RetireRequest(), *split_key((machine.data / AGENT_CERT_FILE).read_text())
+    )
     machine.put("/v1/agent/leave")
     machine.power_off()
     server.federation["t1"].put(f"/v1/agent/force-leave/{name}")
+    call(
+        server.federation["t1"],
+        "Machines.Retire",
+        certificate=signed.certificate,
+        signature=signed.signature,
+        address=f"{machine.address}:8301",
+    )
     call(server, "Machines.Withdraw", datacenter="dc2", target="dc2", node=name, force=True)
     server.put(f"/v1/operator/machines/revoke?node=dc2/{name}&force")
 

@@ -96,6 +96,7 @@ ELSEWHERE = {
     "Machines.List",
     "Machines.Contacts",
     "Machines.Revoke",
+    "Machines.Retire",
     "Machines.Withdraw",
     "People.Add",
     "People.List",

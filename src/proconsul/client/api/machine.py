@@ -126,6 +126,46 @@ class MachineOperations[ClientT](ApiGroup[ClientT]):
         )
 
     @operation
+    def retire(
+        self,
+        *,
+        datacenter: str | None = None,
+        dry_run: bool | None = None,
+        force: bool | None = None,
+        may_be_last: bool | None = None,
+        may_be_copy: bool | None = None,
+        certificate: str | None = None,
+        signature: str | None = None,
+        address: str | None = None,
+        body: models.RetireRequest | Mapping[str, Any] | None = None,
+    ) -> ApiCall[models.RetirementResult]:
+        """Passes a machine's signed request to be retired to its leader.
+
+        Only `reset` uses it. Without the managed CA, it only takes a server's vote, and needs
+        `operator:write` instead.
+
+        Permissions: agent:write on the agent.
+        """
+        return ApiCall(
+            "PUT",
+            "/v1/internal/machine-retirement",
+            body=object_body(
+                body,
+                {
+                    "Datacenter": datacenter,
+                    "DryRun": dry_run,
+                    "Force": force,
+                    "MayBeLast": may_be_last,
+                    "MayBeCopy": may_be_copy,
+                    "Certificate": certificate,
+                    "Signature": signature,
+                    "Address": address,
+                },
+            ),
+            returns="RetirementResult",
+        )
+
+    @operation
     def revoke(
         self,
         *,

@@ -57,6 +57,27 @@ class MachineSummary(Model):
     contact: models.MachineContact | None = json_field("Contact")
 
 
+class RetireRequest(Model):
+    """An object of `machine.retire`."""
+
+    datacenter: str = json_field("Datacenter")
+    dry_run: bool = json_field("DryRun")
+    force: bool = json_field("Force")
+    may_be_last: bool = json_field("MayBeLast")
+    may_be_copy: bool = json_field("MayBeCopy")
+    certificate: str = json_field("Certificate")
+    signature: str = json_field("Signature")
+    address: str = json_field("Address")
+
+
+class RetirementResult(Model):
+    """An object of `machine.retire`."""
+
+    refusal: str = json_field("Refusal")
+    is_retired: bool = json_field("IsRetired")
+    is_copy: bool = json_field("IsCopy")
+
+
 class RevocationReport(Model):
     """An object of `machine.revoke`."""
 

@@ -71,6 +71,12 @@ def load(data_dir: Path | None, own: IdentityClaim) -> LastRun:
     )
 
 
+def has_moved(data_dir: Path) -> bool:
+    """Returns True if the agent has had another address lately, as a copy of a machine has."""
+    last = _LAST_RUN.read_or_ignore(data_dir / LAST_RUN_FILE)
+    return last is not None and bool(last.former)
+
+
 def save(data_dir: Path, record: LastRun) -> None:
     """Writes the record for the next start atomically. Raises `OSError`."""
     _LAST_RUN.write(data_dir / LAST_RUN_FILE, msgspec.json.encode(record))

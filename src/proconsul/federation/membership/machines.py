@@ -1,4 +1,4 @@
-"""Lists and revokes machines. The leader of any datacenter answers, so neither needs the primary.
+"""Lists, revokes and retires machines. The leader of any datacenter answers, so none needs the primary.
 
 A revocation is a few rows of the membership record. Every server enforces them as soon as it has them.
 """
@@ -12,9 +12,12 @@ from proconsul.acl.resolver import TokenResolver
 from proconsul.domain.catalog.types import CRITICAL
 from proconsul.domain.enrolment.agent_ca import UnmanagedError
 from proconsul.domain.enrolment.machines import GATEWAY
+from proconsul.domain.enrolment.retirement import RetirementResult, RetireRequest
+from proconsul.domain.errors import PermissionDeniedError
+from proconsul.domain.federation import cluster_tokens
 from proconsul.domain.federation import machines as m
 from proconsul.domain.federation.exclusions import service_revocations, sparing
-from proconsul.domain.federation.membership_rows import ListedMachine, Revocation, Revoked
+from proconsul.domain.federation.membership_rows import RETIRED, ListedMachine, Revocation, Revoked
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.enrolment import issuer, tokens
 from proconsul.enrolment.agent_ca.listing import revocations_of
@@ -26,6 +29,9 @@ from proconsul.federation.membership.spread import RecordSpreader
 from proconsul.federation.primary.removal.connections import revocation_effect
 from proconsul.federation.primary.removal.exposures import machine_exposures
 from proconsul.federation.states.recorded import recorded_state
+from proconsul.gossip.core.serf import MemberStatus
+from proconsul.pki.token_claims import verify_retirement
+from proconsul.raft.core.membership import voters
 from proconsul.raft.node import RaftNode
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Cost, Endpoint
@@ -33,12 +39,14 @@ from proconsul.runtime.workers import compute
 from proconsul.server.context import ServerContext
 from proconsul.server.network import ServerNetwork
 from proconsul.server.subsystem import Subsystem
+from proconsul.util.address import host_port
 from proconsul.util.errors import ProconsulError
 from proconsul.util.refusal import Refusal
 
 log = logging.getLogger("proconsul.federation")
 
 WITHDRAW_S = 5.0
+SPREAD_S = 3.0
 SERVERS_TO_LOSE_ONE = 3
 
 
@@ -56,9 +64,12 @@ class _Machines:
         self._sites = spreader.sites
         self._resolver = resolver
         self._spreader = spreader
-        self._withdraw = partial(withdrawal.withdraw, context, raft, network)
+        self._raft = raft
+        self._network = network
+        self._withdrawing = asyncio.Lock()
+        """Each withdrawal has to count the voters that the previous one has left."""
         self._revoking = asyncio.Lock()
-        """Two concurrent revocations might otherwise take the last two servers or gateways."""
+        """Two concurrent revocations or retirements might otherwise take the last two servers or gateways."""
 
     async def list_all(self, _request: DCSpecificRequest, call: Call) -> m.MachineList:
         call.authorizer.require("operator:read")
@@ -75,6 +86,73 @@ class _Machines:
         call.authorizer.require("operator:write")
         refusal = await self._withdraw(request)
         return refusal.reason if refusal else ""  # The response on the wire is a string.
+
+    async def _withdraw(self, request: m.RevokeRequest) -> Refusal | None:
+        async with self._withdrawing:
+            return await withdrawal.withdraw(self._context, self._raft, self._network, request)
+
+    async def retire(self, request: RetireRequest, _call: Call) -> RetirementResult:
+        """Ends the key and the tokens of the machine that has signed the request. It may be repeated.
+
+        Unlike a revocation, it closes no connections, and replaces no signers. The primary's last server
+        stays listed, because its disk may be the only copy of the federation's state.
+        """
+        context = self._context
+        sender = await compute(verify_retirement, request)
+        async with self._revoking:
+            record = self._membership.refresh()
+            machine = record.machine(context.datacenter, sender.name.node, sender.key_id)
+            if machine is None:
+                raise PermissionDeniedError(
+                    f"this key is not that of a machine of {context.datacenter}"
+                )
+            if not record.is_active(machine, context.datacenter):
+                return RetirementResult(is_retired=True)
+            if original := self._other_address(machine, request.address):
+                reason = f"this machine is a copy of {machine.node}, which runs at {original}"
+                return RetirementResult(f"{reason}: first stop its agent", is_copy=True)
+            is_last = self._is_only_voter(machine) and (request.may_be_last or request.force)
+            if not is_last and (objection := await self._let_go(machine, request)):
+                return RetirementResult(objection.reason)
+            stays_listed = request.may_be_copy or (is_last and context.config.identity.is_primary)
+            if request.dry_run or stays_listed:
+                return RetirementResult()
+            await self._commit_retirement(machine)
+        failures = await self._spreader.failures(SPREAD_S)
+        # Nobody is left here to tell the primary later.
+        return RetirementResult(
+            is_retired=not (is_last and failures.get(context.primary.datacenter))
+        )
+
+    def _other_address(self, machine: ListedMachine, claimed: str) -> str:
+        """Returns where gossip shows the machine as alive, unless that is the `claimed` address."""
+        addresses = {
+            host_port(member.address)
+            for member in self._network.gossip.lan.members()
+            if member.name.lower() == machine.node and member.status is MemberStatus.ALIVE
+        }
+        return "" if claimed in addresses else min(addresses, default="")
+
+    def _is_only_voter(self, machine: ListedMachine) -> bool:
+        is_own = machine.node == self._context.config.identity.node_name.lower()
+        return is_own and len(voters(self._raft.configuration()[0])) == 1
+
+    async def _let_go(self, machine: ListedMachine, request: RetireRequest) -> Refusal | None:
+        release = m.RevokeRequest(
+            target=machine.datacenter,
+            node=machine.node,
+            force=request.force,
+            dry_run=request.dry_run,
+        )
+        return await self._release(machine, release, needs_gateway=bool(self._sites.others()))
+
+    async def _commit_retirement(self, machine: ListedMachine) -> None:
+        now_s = self._context.unix_ns() // 10**9
+        await self._membership.commit(
+            Revocation(Revoked.MACHINE, machine.enrolment_id, now_s, RETIRED),
+            *cluster_tokens.revocations_for(self._membership.current, machine, now_s),
+        )
+        log.info("a machine has retired itself: node=%s", machine.node)
 
     async def revoke(self, request: m.RevokeRequest, call: Call) -> m.RevocationReport:
         """It may be repeated, to learn which datacenters have confirmed since."""
@@ -141,7 +219,9 @@ class _Machines:
         key = " with this key" * bool(request.key)
         return f"no machine {name!r} is listed{key}: see `proconsul machines list`"
 
-    async def _release(self, machine: ListedMachine, request: m.RevokeRequest) -> Refusal | None:
+    async def _release(
+        self, machine: ListedMachine, request: m.RevokeRequest, *, needs_gateway: bool = True
+    ) -> Refusal | None:
         """Frees a server's vote. Unless forced, it returns instead why the datacenter needs the machine."""
         name = machine.node
         datacenter = machine.datacenter
@@ -155,7 +235,8 @@ class _Machines:
                 f"{name} is the last server of {datacenter}: first add another, or give the datacenter up"
                 f" with `proconsul federation remove {datacenter}`"
             )
-        if not request.force and GATEWAY in machine.roles and not self._has_other_gateway(machine):
+        is_gateway = needs_gateway and GATEWAY in machine.roles
+        if not request.force and is_gateway and not self._has_other_gateway(machine):
             return Refusal(
                 f"{datacenter} has no other working gateway: first add one with `proconsul federation"
                 f" invite -role gateway {datacenter}`"
@@ -234,6 +315,11 @@ def machines(
 ) -> Subsystem:
     """Returns the subsystem."""
     handlers = _Machines(context, raft=raft, network=network, resolver=resolver, spreader=spreader)
+
+    def stay_here(request: RetireRequest) -> RetireRequest:
+        """Callers without a certificate must not reach other datacenters."""
+        return replace(request, datacenter=context.datacenter, token="")
+
     routines = {"revoked-nodes": partial(withdrawal.deregister_forever, context)}
     if context.config.agent_ca.enabled:
         routines["record-pruning"] = partial(prune_forever, context)
@@ -248,6 +334,9 @@ def machines(
                 partial(list_contacts, context, network.gossip),
             ),
             Endpoint(methods.MACHINES_REVOKE, Cost.WRITE, handlers.revoke),
+            Endpoint(
+                methods.MACHINES_RETIRE, Cost.WRITE, handlers.retire, stay_here, needs_token=False
+            ),
             Endpoint(methods.MACHINES_WITHDRAW, Cost.WRITE, handlers.withdraw),
         ],
         partial(withdrawal.deregister_revoked, context),

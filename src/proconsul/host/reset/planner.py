@@ -1,7 +1,8 @@
 """Plans `reset`: it undoes what `setup`, `services add` and `people add` have installed.
 
-The order matters. Proxies drain while their agent still runs, the agent leaves before its unit stops, and
-the files move last, so that an interrupted command can be repeated.
+The order matters. Sidecars drain while their tokens still work, the machine is retired while its gateway
+still runs, the agent leaves before its unit stops, and the files move last, so that an interrupted command
+can be repeated.
 """
 
 import time
@@ -9,13 +10,14 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from proconsul.host import system as host
-from proconsul.host import texts
+from proconsul.host import texts, units
 from proconsul.host.changes.actions import Announce, CreateDirectory, WriteFile
 from proconsul.host.changes.executor import HostAction
 from proconsul.host.changes.unit_files import UnitFiles
 from proconsul.host.firewall import agent_ports
 from proconsul.host.installed import Installed
 from proconsul.host.reset import actions
+from proconsul.host.reset.retirement import RetireMachine, Retirement
 from proconsul.host.services import callers
 from proconsul.host.ssh_accounts import ports
 from proconsul.host.ssh_accounts.account import all_accounts
@@ -44,21 +46,39 @@ def places_aside(machine: Installed) -> list[Path]:
     return places
 
 
-def plan_reset(machine: Installed, places: list[Path]) -> list[HostAction]:
-    """Returns all steps. `places` is the result of `places_aside`. Raises `CommandError` and `OSError`."""
+def plan_reset(
+    machine: Installed, places: list[Path], retirement: Retirement | None
+) -> list[HostAction]:
+    """Returns all steps. `places` is the result of `places_aside`. Raises `CommandError` and `OSError`.
+
+    A fenced machine has no `retirement`, because its identity is the original's.
+    """
     leave = actions.LeaveDatacenter(machine)
-    plan = [leave] if machine.directory else list(_of_system(leave, places[-1]))
+    plan: list[HostAction]
+    if machine.directory:
+        plan = [RetireMachine(retirement), leave] if retirement else [leave]
+    else:
+        plan = list(_of_system(retirement, leave, places[-1]))
     plan += [actions.WithdrawHostNames(machine.directory), *map(actions.SetAside, places)]
     if not machine.has_units:
         plan.append(Announce("Stop its gateway and its sidecars, if they still run"))
     return plan
 
 
-def _of_system(leave: HostAction, aside: Path) -> Iterator[HostAction]:
-    proxies = [*_sidecar_units(), texts.EDGE_UNIT, texts.GATEWAY_UNIT]
+def _of_system(
+    retirement: Retirement | None, leave: HostAction, aside: Path
+) -> Iterator[HostAction]:
+    draining = [*_sidecar_units(), texts.EDGE_UNIT]
+    proxies = [*draining, texts.GATEWAY_UNIT]
     others = [texts.AGENT_UNIT, texts.DNS_UNIT]
     files = UnitFiles.observe([*proxies, *others, texts.SIDECAR_UNIT])
-    yield from files.plan_disabling(proxies)
+    yield from files.plan_disabling(draining)
+    if retirement:
+        running = [
+            name for name in draining if files.runs_systemd and units.state(name) == "active"
+        ]
+        yield RetireMachine(retirement, running)
+    yield from files.plan_disabling([texts.GATEWAY_UNIT])
     yield leave
     yield from files.plan_disabling(others)
     yield from files.plan_deletion([*proxies, *others, texts.SIDECAR_UNIT])

@@ -3,8 +3,9 @@
 import msgspec
 
 from proconsul.domain.enrolment.grants import GrantRequest, check_names
+from proconsul.domain.enrolment.retirement import RetireRequest
 from proconsul.domain.enrolment.token_claims import TokenClaim
-from proconsul.domain.errors import DomainError
+from proconsul.domain.errors import DomainError, UnknownMethodError
 from proconsul.domain.federation.machines import RevokeRequest
 from proconsul.interfaces.http.api import HttpApi
 from proconsul.interfaces.http.errors import HttpError, bad_request
@@ -12,6 +13,7 @@ from proconsul.interfaces.http.options import is_set
 from proconsul.interfaces.http.query import ApiRequest
 from proconsul.net.http import Response
 from proconsul.rpc import methods
+lazy from proconsul.enrolment.retirement import request_retirement
 
 CLAIM_BYTES_MAX = 32 << 10
 
@@ -87,6 +89,24 @@ async def claim_tokens(api: HttpApi, req: ApiRequest) -> Response:
     return api.json(
         req, msgspec.to_builtins(await api.agent.rpc(methods.MACHINES_CLAIM_TOKENS, claim))
     )
+
+
+async def retire(api: HttpApi, req: ApiRequest) -> Response:
+    """Forwards the request of `reset`, which root has signed with the machine's key."""
+    agent = api.agent
+    if api.config.agent_ca.enabled:  # Otherwise the servers check the token.
+        await agent.access.require_agent_write(api.token(req))
+    try:
+        request = msgspec.json.decode(req.request.body[:CLAIM_BYTES_MAX], type=RetireRequest)
+    except msgspec.DecodeError, ValueError, RecursionError:
+        raise bad_request("The body must be a request, as `proconsul reset` sends it") from None
+    try:
+        result = await request_retirement(
+            agent.core, api.config, msgspec.structs.replace(request, token=api.token(req))
+        )
+    except UnknownMethodError:
+        raise HttpError(404, "These servers cannot retire a machine: revoke it instead") from None
+    return api.json(req, msgspec.to_builtins(result))
 
 
 def _machine(req: ApiRequest) -> tuple[str, str]:

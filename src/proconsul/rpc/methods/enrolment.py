@@ -10,6 +10,7 @@ from proconsul.domain.enrolment.auto_config import AutoConfigRequest, ClientSett
 from proconsul.domain.enrolment.declarations import DeclareRequest
 from proconsul.domain.enrolment.grants import GrantRequest
 from proconsul.domain.enrolment.initial_config import InitialRequest, InitialResponse
+from proconsul.domain.enrolment.retirement import RetirementResult, RetireRequest
 from proconsul.domain.federation import machines as ma
 from proconsul.domain.federation.recovery import GossipKeys
 from proconsul.domain.mesh.ca import types as ca
@@ -55,6 +56,8 @@ MACHINES_CONTACTS = Method("Machines.Contacts", o.DCSpecificRequest, ma.MachineC
 MACHINES_GRANT = write("Machines.Grant", GrantRequest, list[str], owner=Owner.PRIMARY)
 MACHINES_DECLARE = write("Machines.Declare", DeclareRequest, int, owner=Owner.DATACENTER)
 MACHINES_REVOKE = write("Machines.Revoke", ma.RevokeRequest, ma.RevocationReport, owner=Owner.DATACENTER)
+MACHINES_RETIRE = write("Machines.Retire", RetireRequest, RetirementResult, owner=Owner.DATACENTER,
+    access=Access.INSECURE)
 MACHINES_WITHDRAW = write("Machines.Withdraw", ma.RevokeRequest, str, owner=Owner.DATACENTER,
     is_protected=False)
 MACHINES_MISSING_TOKENS = Method("Machines.MissingTokens", tc.TokenWatch, tc.MissingTokens)

@@ -1,5 +1,6 @@
 """When a machine may be revoked, and what is deleted with it."""
 
+import asyncio
 from collections.abc import Collection
 from copy import replace
 from types import SimpleNamespace
@@ -8,18 +9,25 @@ from unittest import mock
 
 import pytest
 
-from proconsul.domain.acl.authorizer import AllowAll
+from proconsul.domain.acl.authorizer import NOBODY, AllowAll
 from proconsul.domain.base import encode
 from proconsul.domain.catalog import types as c
-from proconsul.domain.enrolment.agent_ca import Readmission
+from proconsul.domain.enrolment.agent_ca import AgentName, Readmission
 from proconsul.domain.enrolment.grants import MANAGED_BY, Grant
+from proconsul.domain.enrolment.retirement import RetireRequest
 from proconsul.domain.errors import DomainError, PermissionDeniedError
 from proconsul.domain.federation import states
 from proconsul.domain.federation.machines import RevokeRequest
 from proconsul.domain.federation.membership import Membership, Row
-from proconsul.domain.federation.membership_rows import Datacenter, Revocation, Revoked
+from proconsul.domain.federation.membership_rows import (
+    Datacenter,
+    ListedMachine,
+    Revocation,
+    Revoked,
+)
 from proconsul.domain.federation.roles import Roles
 from proconsul.domain.log.messages import MessageType
+from proconsul.domain.mesh.ca.anchors import Cutoffs
 from proconsul.enrolment.agent_ca.listing import revocations_of
 from proconsul.enrolment.agent_ca.readmission import (
     ReadmissionClient,
@@ -30,6 +38,12 @@ from proconsul.federation.membership import machines, withdrawal
 from proconsul.federation.membership.enforcement import _is_out_of_wan
 from proconsul.federation.membership.spread import RecordSpreader
 from proconsul.federation.transport.sites import SiteRoster
+from proconsul.gossip.core.serf import MemberStatus
+from proconsul.mesh.ca.anchors import AnchorView
+from proconsul.pki.agent_ca import new_key, sign_agent, signing_request
+from proconsul.pki.agent_proofs import claims_of
+from proconsul.pki.certificates import utc
+from proconsul.pki.token_claims import sign_retirement
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call, EndpointTable
 from proconsul.util.errors import ProconsulError
@@ -37,7 +51,9 @@ from proconsul.wire.raft import Configuration, RaftPeer, Suffrage
 from tests.support.endpoint_support import authorizer_for, registration
 from tests.support.listed_machines import leader_with
 from tests.support.trust_values import (
+    NOW_NS,
     POLICY,
+    PRIMARY_SIGNER,
     READMITTED,
     REMOVED,
     SECONDARY_SIGNER,
@@ -78,7 +94,12 @@ class Revoker:
             resolver=self.resolver,
             spreader=RecordSpreader(leader, network.router, self.exchange, sites),
         )
-        self._handler: Any = EndpointTable(subsystem.endpoints)[methods.MACHINES_REVOKE].handler
+        self.lan = network.gossip.lan
+        self._endpoints: Any = EndpointTable(subsystem.endpoints)
+        self._handler: Any = self._endpoints[methods.MACHINES_REVOKE].handler
+
+    async def retire(self, request: RetireRequest) -> Any:
+        return await self._endpoints[methods.MACHINES_RETIRE].handler(request, Call(NOBODY, None))
 
     async def revoke(self, node: str, rules: str = "", **fields: Any) -> Any:
         call = Call(authorizer_for(rules) if rules else AllowAll(), None)
@@ -88,6 +109,62 @@ class Revoker:
 @pytest.fixture(autouse=True)
 def _no_exposures(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(machines, "machine_exposures", lambda *_: ())
+
+
+def enrolled(node: str, role: str, **options: bool) -> tuple[ListedMachine, RetireRequest]:
+    """Returns a machine of dc1 with a real key, and its request to be retired."""
+    key = new_key()
+    name = AgentName("dc1", node, role == "server")
+    certificate = sign_agent(PRIMARY_SIGNER, name, "consul", signing_request(key), utc(NOW_NS), 60)
+    row = replace(machine(node, "dc1", role), key_id=claims_of(certificate).key_id)
+    return row, sign_retirement(RetireRequest(address="10.0.0.1:8301", **options), certificate, key)
+
+
+async def test_only_its_own_key_retires_a_machine_and_that_closes_no_connections() -> None:
+    web, request = enrolled("web", "client")
+    leader = await leader_with(web, Grant(web.enrolment_id, "api", 1))
+    revoker = Revoker(leader)
+    _, of_namesake = enrolled("web", "client")
+    for forged in (
+        of_namesake,
+        replace(of_namesake, certificate=request.certificate),
+        replace(request, force=True),
+    ):
+        with pytest.raises(ProconsulError):
+            await revoker.retire(forged)
+    assert leader.membership.current.is_active(web)
+    for _ in range(2):
+        assert (await revoker.retire(request)).is_retired
+    assert not leader.membership.current.is_active(web)
+    assert AnchorView(leader).query().value.cutoffs == Cutoffs(tunnels={})
+
+
+@pytest.mark.parametrize(
+    ("host", "options"),
+    [
+        ("10.0.0.2", {"force": True}),
+        ("10.0.0.1", {"may_be_copy": True}),
+        ("10.0.0.1", {"dry_run": True}),
+    ],
+)
+async def test_a_copy_or_a_dry_run_retires_nothing(host: str, options: dict[str, bool]) -> None:
+    web, request = enrolled("web", "client", **options)
+    leader = await leader_with(web)
+    revoker = Revoker(leader)
+    member = SimpleNamespace(name="Web", status=MemberStatus.ALIVE, address=(host, 8301))
+    revoker.lan.members.return_value = [member]
+    result = await revoker.retire(request)
+    assert (result.is_retired, result.is_copy) == (False, host == "10.0.0.2")
+    assert leader.membership.current.is_active(web)
+
+
+async def test_of_two_servers_that_retire_concurrently_one_stays() -> None:
+    rows, requests = zip(*(enrolled(name, "server") for name in "ab"), strict=True)
+    leader = await leader_with(*rows)
+    leader.raft.remove_server = mock.AsyncMock()  # type: ignore[attr-defined]
+    results = await asyncio.gather(*map(Revoker(leader, "ab", "ab").retire, requests))
+    assert sorted(result.is_retired for result in results) == [False, True]
+    assert "is the last server" in max(result.refusal for result in results)
 
 
 @pytest.mark.parametrize("rules", ['operator = "write"', 'acl = "write"'])

@@ -30,7 +30,7 @@ NOT_SHARED = {
     "Catalog", "Coordinate", "KVS", "Txn", "Session", "PreparedQuery", "Operator", "Internal",
     "AutoConfig", "AutoEncrypt", "ConnectCA.Sign", "ConnectCA.SignIntermediate", "ACL.ReplicationStatus",
     "ACL.AuthMethodSet", "Federation.DiscardConflicts", "AgentCA.Renew",
-    "Machines.Declare", "Machines.Revoke", "Machines.Withdraw", "Peering",
+    "Machines.Declare", "Machines.Retire", "Machines.Revoke", "Machines.Withdraw", "Peering",
     "AgentCA.SignIntermediate", "AgentCA.Readmit", "Enrolment.GossipKeys",
     "Federation.ReportDial", "Federation.TestAlerts",
     # Each datacenter publishes its state again.

@@ -15,10 +15,12 @@ from proconsul.host.changes.executor import Executor
 from proconsul.host.installed import Installed
 from proconsul.host.reset import actions, planner
 from proconsul.host.reset.dependents import Dependents
+from proconsul.host.reset.retirement import Retirement
 from proconsul.host.services import hosts_file
 from proconsul.host.ssh_accounts import account as accounts
 from proconsul.runtime import atomic_file
 from proconsul.util.command_errors import CommandError
+from proconsul.util.refusal import Refusal
 
 ONE = frozenset({"a"})
 TWO = frozenset({"a", "b"})
@@ -117,11 +119,21 @@ def test_all_units_and_rules_go_and_all_data_stays(
 
     monkeypatch.setattr(host, "run", run)
     monkeypatch.setattr(actions.LeaveDatacenter, "apply", lambda *_: calls.append("disable leave"))
+    retirement = Mock(**{"request.side_effect": lambda **_: calls.append("disable retire")})
     places = planner.places_aside(system)
-    Executor(print, print).run(planner.plan_reset(system, places))
+    Executor(print, print).run(planner.plan_reset(system, places, retirement))
 
     assert [call.split()[-1].removeprefix("proconsul-") for call in calls if "disable" in call] == [
-        *("sidecar@_external", "sidecar@orphan", "edge", "gateway", "leave", "proconsul", "dns")
+        *(
+            "sidecar@_external",
+            "sidecar@orphan",
+            "edge",
+            "retire",
+            "gateway",
+            "leave",
+            "proconsul",
+            "dns",
+        )
     ]
     left = {
         path for path in host.UNIT_DIRECTORY.rglob("*") if path.is_file() and path.parent != wants
@@ -136,6 +148,38 @@ def test_all_units_and_rules_go_and_all_data_stays(
     kept = (path.read_text() for place in places for path in place.rglob("*") if path.is_file())
     assert sorted(kept) == sorted(data.values())
     assert {place.stat().st_mode & 0o777 for place in places} == {0o700}
+
+
+def test_the_sidecars_start_again_if_the_leader_refuses_at_the_last_moment(
+    system: Installed, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    atomic_file.write(units.drop_in("proconsul-sidecar@web"), "[Service]")
+    run = Mock(return_value="")
+    monkeypatch.setattr(host, "run", run)
+    monkeypatch.setattr(units, "state", lambda name: "active" if "web" in name else "inactive")
+    retirement = Mock(**{"request.return_value": Refusal("s1 is the last server")})
+    plan = planner.plan_reset(system, [texts.CONFIG_DIRECTORY / "aside"], retirement)
+    with pytest.raises(CommandError, match="because s1 is the last server"):
+        Executor(print, print).run(plan)
+    assert run.call_args.args[1:] == ("enable", "--now", "--no-block", "proconsul-sidecar@web")
+
+
+@pytest.mark.parametrize(
+    ("is_server", "status", "is_forced", "goes"),
+    [
+        (True, 500, False, False),
+        (True, 500, True, True),
+        (True, 404, False, True),
+        (False, 500, False, True),
+    ],
+    ids=["server", "forced", "older servers", "client"],
+)
+def test_only_a_server_has_to_wait_for_a_leader(
+    monkeypatch: pytest.MonkeyPatch, is_server: bool, status: int, is_forced: bool, goes: bool
+) -> None:
+    monkeypatch.setattr(Retirement, "_send", Mock(side_effect=ApiError("No leader", status)))
+    retirement = Retirement(Mock(config=Mock(server=is_server)), is_forced, is_last_server=False)
+    assert (retirement.request(is_dry_run=False) is None, retirement.is_retired) == (goes, False)
 
 
 def test_an_agent_that_refuses_to_leave_is_no_dead_end(

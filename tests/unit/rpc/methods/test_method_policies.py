@@ -48,7 +48,7 @@ def test_only_five_writes_to_the_primary_begin_outside_the_fence() -> None:
     }  # fmt: skip
 
 
-def test_callers_without_a_certificate_can_only_obtain_one() -> None:
+def test_callers_without_a_certificate_can_only_obtain_one_or_give_it_up() -> None:
     assert _names(lambda m: m.access is Access.ENROLMENT) == {
         "AgentCA.Readmit",
         "Enrolment.Roots",
@@ -56,7 +56,7 @@ def test_callers_without_a_certificate_can_only_obtain_one() -> None:
     }
     assert _names(lambda m: m.access is Access.INSECURE) == {
         "AutoConfig.Request", "AutoConfig.InitialConfiguration", "AutoEncrypt.Sign", "AgentCA.Renew",
-        "AgentCA.Servers",
+        "AgentCA.Servers", "Machines.Retire",
     }  # fmt: skip
 
 

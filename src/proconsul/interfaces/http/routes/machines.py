@@ -1,6 +1,7 @@
 """The operations for the agents' CA and the enrolled machines."""
 
 from proconsul.domain.enrolment.agent_ca import RotationStatus
+from proconsul.domain.enrolment.retirement import RetirementResult, RetireRequest
 from proconsul.domain.enrolment.token_claims import ClaimResult, TokenClaim
 from proconsul.domain.federation.machines import MachineList, RevocationReport
 from proconsul.interfaces.http import agent_ca, machines
@@ -131,6 +132,19 @@ OPERATIONS = (
         needs=["agent:write on the agent"],
         body=TokenClaim,
         returns=ClaimResult,
+    ),
+    ApiOperation(
+        id="machine.retire",
+        route="PUT /v1/internal/machine-retirement",
+        handler=machines.retire,
+        cost=Cost.WRITE,
+        description=(
+            "Passes a machine's signed request to be retired to its leader. Only `reset` uses it. "
+            "Without the managed CA, it only takes a server's vote, and needs `operator:write` instead."
+        ),
+        needs=["agent:write on the agent"],
+        body=RetireRequest,
+        returns=RetirementResult,
     ),
     ApiOperation(
         id="machine.revoke",

@@ -50,7 +50,7 @@ def test_each_write_that_controls_access_is_recorded_or_listed_here() -> None:
         # These are routine, or servers and machines call them by themselves.
         "ACL.Login", "ACL.ReplicationStatus", "AgentCA.Readmit", "AgentCA.Renew",
         "ConnectCA.SignIntermediate", "Federation.CatchUp", "Machines.ClaimTokens", "Machines.Declare",
-        "Machines.ReturnTokens", "Machines.Withdraw",
+        "Machines.Retire", "Machines.ReturnTokens", "Machines.Withdraw",
         # A sign-in is noted where its token is issued. A branch records its logouts itself.
         "ACL.OIDCCallback", "ACL.BranchLogout",
         # These change neither intentions, config entries, ACLs nor the membership.
