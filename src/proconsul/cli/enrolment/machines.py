@@ -137,8 +137,9 @@ def grant(parsed: Parsed) -> None:
 @command(JSON_FLAG, _BRANCH_FLAG, _KEEP_FLAG, arrival.WAIT_FLAG, *CLIENT_FLAGS, usage=_GRANT_USAGE)
 def withdraw(parsed: Parsed) -> int:
     """Revokes a machine's tokens and certificates for these services, and takes its instances out of
-    the catalog. It closes the open connections from these services, also those of other machines.
-    With -branch, it instead ends the failover to a branch. It needs acl = "write".
+    the catalog. It closes the open connections from these services, and to them in the machine's
+    datacenter, also those of other machines. With -branch, it instead ends the failover to a branch.
+    It needs acl = "write".
 
     $ proconsul machines withdraw dc2/app7 billing
     """
@@ -165,6 +166,7 @@ def _describe_withdrawal(services: str, *, cuts: bool) -> None:
             " wildcard allows. If the machine is in a branch, all connections from there to other"
             " datacenters are closed, too."
         )
+        out(f"Callers also close their connections to {services} in its datacenter.")
     else:
         out("Open connections stay. To close them, repeat this without -keep-connections.")
 

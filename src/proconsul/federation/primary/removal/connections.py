@@ -40,9 +40,11 @@ def revocation_effect(context: ServerContext, machine: ListedMachine, *, cuts: b
         return _KEPT
     callers = "the services that it has run"
     outbound_only = record.roles.outbound_only
+    called = f"these services in {machine.datacenter}"
     tunnels = ""
     if record.roles.is_branch(machine.datacenter):
         callers += f", or from {machine.datacenter} to other datacenters,"
+        called += ", and those from other datacenters to any service there"
         if machine.datacenter in outbound_only and may_have_tunnel(record, machine):
             tunnels = f" THE TUNNELS of {machine.datacenter} {_REDIAL}"
     elif machine.datacenter == context.datacenter:
@@ -60,5 +62,6 @@ def revocation_effect(context: ServerContext, machine: ListedMachine, *, cuts: b
         tunnels = f" If it has had a mesh gateway's certificate, ALL TUNNELS {_REDIAL}"
     return (
         f"{_REFUSED} OPEN CONNECTIONS from {callers} are closed, also those of other machines and"
-        f" those that a wildcard allows. Their callers have to connect again.{tunnels} {_AVOIDANCE}"
+        f" those that a wildcard allows. So are the connections to {called}. Their callers have to"
+        f" connect again.{tunnels} {_AVOIDANCE}"
     )
