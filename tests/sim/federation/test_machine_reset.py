@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
+from proconsul.agent.retirement import _give_up_vote
 from proconsul.domain.enrolment.retirement import RetirementResult, RetireRequest
-from proconsul.enrolment.retirement import _give_up_vote
 from proconsul.interfaces.http import machines
 from tests.sim.federation.layouts import (
     client_in_secondary,

@@ -5,6 +5,7 @@ from unittest import mock
 
 from proconsul.domain.federation.membership import Membership
 from proconsul.domain.federation.pruning import prunable
+from proconsul.domain.federation.pruning_round import ROUND_S_MIN
 from proconsul.federation.membership import pruning
 from proconsul.util.errors import ProconsulError
 from tests.support.simulation.machine import Machine
@@ -22,7 +23,7 @@ def prune(leader: Machine) -> int:
     before = context.membership.current.machines.keys()
     with mock.patch.object(pruning, "REVOKED_SERVER_S", 0):
         for _ in range(2):
-            leader.wait(pruning.advance(context, pruning.ROUND_S_MIN), unit="agent")
+            leader.wait(pruning.advance(context, ROUND_S_MIN), unit="agent")
     return len(before - context.membership.current.machines.keys())
 
 

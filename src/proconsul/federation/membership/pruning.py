@@ -12,8 +12,6 @@ import asyncio
 import logging
 from collections.abc import Sequence
 
-from msgspec import Struct
-
 from proconsul.compat.capabilities import Capability
 from proconsul.domain.catalog.kubernetes import DEPARTED_MACHINES
 from proconsul.domain.enrolment.agent_ca import AGENTS
@@ -21,40 +19,17 @@ from proconsul.domain.federation.exclusions import REVOKED_SERVER_S
 from proconsul.domain.federation.membership import Membership
 from proconsul.domain.federation.membership_rows import ListedMachine, Revoked
 from proconsul.domain.federation.pruning import prunable, server_revocations, tombstones_for
+from proconsul.domain.federation.pruning_round import PRUNING_ROUND, PruningRound
 from proconsul.domain.federation.tombstones import fingerprint, unpack
 from proconsul.domain.mesh.ca.anchors import CERTIFIED_NAMES
-from proconsul.domain.mesh.ca.config import parse_lenient
-from proconsul.domain.system_metadata import Record
 from proconsul.runtime.workers import compute
 from proconsul.server.context import ServerContext
 
 log = logging.getLogger("proconsul.federation")
 
 STEP_S = 3600
-ROUND_S_MIN = 72 * 3600
 MARKED_MAX = 20_000
 """The marks are one entry of the log. Further machines wait for the next round."""
-
-
-class PruningRound(Struct, frozen=True):
-    """The progress of one datacenter. A restore only sets it back."""
-
-    marked: bytes = b""
-    """The concatenated `_mark` of each machine that had ended when the round began."""
-    remaining_s: int = 0
-    leaves_s: int = ROUND_S_MIN
-    """No leaf is valid for longer. It falls only as time passes, even if `LeafCertTTL` was lowered."""
-
-
-PRUNING_ROUND = Record("pruning-round", PruningRound)
-
-
-def longest_leaf_s(context: ServerContext, elapsed_s: int = 0) -> int:
-    """Returns for how many seconds a leaf can still be valid, `elapsed_s` after the round's last step."""
-    stored = context.store.metadata.get(PRUNING_ROUND).value or PruningRound()
-    _, config = context.store.connect.roots_and_config().value
-    ttl_s = parse_lenient(config.config).leaf_ttl_ns // 10**9 if config else 0
-    return max(ROUND_S_MIN, ttl_s, stored.leaves_s - elapsed_s)
 
 
 async def prune_forever(context: ServerContext) -> None:
@@ -68,7 +43,8 @@ async def advance(context: ServerContext, elapsed_s: int) -> None:
     """Counts time towards the round. At its end, sweeps and begins the next one. Raises Raft's errors."""
     membership = context.membership
     before = context.store.metadata.get(PRUNING_ROUND).value or PruningRound()
-    leaves_s = longest_leaf_s(context, elapsed_s)
+    _, config = context.store.connect.roots_and_config().value
+    leaves_s = before.longest_leaf_s(config, elapsed_s)
     after = PruningRound(before.marked, max(before.remaining_s - elapsed_s, 0), leaves_s)
     if not after.remaining_s:
         ended = await compute(prunable, membership.refresh(), membership.policy)

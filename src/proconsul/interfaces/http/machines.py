@@ -13,7 +13,7 @@ from proconsul.interfaces.http.options import is_set
 from proconsul.interfaces.http.query import ApiRequest
 from proconsul.net.http import Response
 from proconsul.rpc import methods
-lazy from proconsul.enrolment.retirement import request_retirement
+lazy from proconsul.agent.retirement import request_retirement
 
 CLAIM_BYTES_MAX = 32 << 10
 

@@ -26,6 +26,7 @@ from proconsul.domain.federation.called_cutoffs import called_cutoffs
 from proconsul.domain.federation.membership import Membership
 from proconsul.domain.federation.membership_indexes import by_datacenter
 from proconsul.domain.federation.membership_rows import ListedMachine
+from proconsul.domain.federation.pruning_round import PRUNING_ROUND, PruningRound
 from proconsul.domain.federation.row_maps import lookup
 from proconsul.domain.mesh.ca import types as ca
 from proconsul.domain.mesh.ca.anchors import (
@@ -37,7 +38,6 @@ from proconsul.domain.mesh.ca.anchors import (
     SuspectRoots,
     TrustAnchor,
 )
-from proconsul.federation.membership.pruning import longest_leaf_s
 from proconsul.pki.ca import holder_of
 from proconsul.pki.certificates import facts_of
 from proconsul.server.context import ServerContext
@@ -133,8 +133,9 @@ class AnchorView:
         context = self._context
         metadata = context.store.metadata
         domain = f"{config.cluster_id}.consul" if config and config.cluster_id else ""
+        leaves_s = (metadata.get(PRUNING_ROUND).value or PruningRound()).longest_leaf_s(config)
         # The further hour allows for the difference between clocks.
-        expired_s = (hour - 1) * _HOUR_S - longest_leaf_s(context)
+        expired_s = (hour - 1) * _HOUR_S - leaves_s
         withdrawals = self._withdrawals.get(record, context.datacenter, expired_s)
         for name in sorted(set(withdrawals.overflowed) - self._overflowed):
             log.warning(

@@ -39,6 +39,7 @@ from proconsul.domain.federation.pruning import (
     server_revocations,
     tombstones_for,
 )
+from proconsul.domain.federation.pruning_round import PRUNING_ROUND, ROUND_S_MIN, PruningRound
 from proconsul.domain.federation.roles import Roles
 from proconsul.domain.federation.token_ledger import TokenLedger, token_row
 from proconsul.domain.federation.tombstones import TombstoneBatch, TombstoneGroup, fingerprint
@@ -47,9 +48,6 @@ from proconsul.domain.mesh.ca.anchors import MeshAnchors
 from proconsul.domain.mesh.ca.types import IndexedCARoots
 from proconsul.domain.operator.lineage import Lineage
 from proconsul.federation.membership.pruning import (
-    PRUNING_ROUND,
-    ROUND_S_MIN,
-    PruningRound,
     advance,
 )
 from proconsul.federation.membership.retirement import POLL_S, Absences, retire_forever
