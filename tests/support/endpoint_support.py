@@ -165,7 +165,7 @@ class ServerInMemory(ServerContext):
         return {
             "catalog": catalog(self, None, list),
             "kv": key_value_store(self),
-            "sessions": sessions(self),
+            "sessions": sessions(self, lambda: False),
             "operator": operator(self, self.raft, views, network, standing),
             "federation": federation_states(self, routes, FederationStateAntiEntropy(self), None),
         }

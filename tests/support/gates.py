@@ -29,9 +29,6 @@ class GivenFacts:
     def has_agent(self, node: str) -> bool:
         return False
 
-    def auth_method_type(self, name: str) -> str:
-        return ""
-
     def sender(self, method: Method, peer: PeerInfo, branch: str, stage: CallStage) -> CallSender:
         return CallSender(is_server=True, is_listed=True, branch=branch)
 

@@ -186,7 +186,7 @@ def _core_subsystems(
         group_findings(context),
         key_value_store(context),
         shared_keys(context, federation.sites.others, lambda: consensus.raft.applied_index),
-        sessions(context),
+        sessions(context, federation.gate.holds_writes),
         streaming(
             context,
             state.publisher,

@@ -101,6 +101,10 @@ class CallGate:
             return None
         return self._wait(method, sender)
 
+    def holds_writes(self) -> bool:
+        """Returns True while writes have to wait, and until all that have waited are released."""
+        return self._waiting_writes.locked() or self._facts.condition().may_be_replaced
+
     async def handle(self, method: Method) -> None:
         """Returns once this process may carry out a write that is not an RPC."""
         if (held := self.hold(method, None, is_local=True)) is not None:

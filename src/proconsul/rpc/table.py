@@ -114,8 +114,6 @@ class UrgencyFacts(Protocol):
 
     def has_agent(self, node: str) -> bool: ...
 
-    def auth_method_type(self, name: str) -> str: ...
-
 
 class Empty(GoStruct, frozen=True, gc=False):
     """Go's `struct{}`."""

@@ -4,7 +4,6 @@ The wait ends when another datacenter is reached, which takes a gateway. `rpc.me
 They grant no access: a caller that makes its request look urgent only risks the loss of that request.
 """
 
-from proconsul.domain.acl.requests import ACLLoginRequest
 from proconsul.domain.catalog.types import MESH_GATEWAY, DeregisterRequest, RegisterRequest
 from proconsul.domain.enrolment.invitations import InviteRequest, RedeemRequest
 from proconsul.domain.enrolment.machines import GATEWAY
@@ -22,14 +21,6 @@ def deregisters_for_agent(request: DeregisterRequest, facts: UrgencyFacts) -> bo
     return bool(request.service_id or request.check_id) and facts.has_agent(request.node)
 
 
-def logs_pod_in(request: ACLLoginRequest, facts: UrgencyFacts) -> bool:
-    """A gateway's pod logs in at each start, and cannot be told from other pods before that."""
-    return (
-        request.auth is not None
-        and facts.auth_method_type(request.auth.auth_method) == "kubernetes"
-    )
-
-
 def invites_own_gateway(request: InviteRequest, facts: UrgencyFacts) -> bool:
     """The default roles include the gateway."""
     return request.target == facts.datacenter and (GATEWAY in request.roles or not request.roles)
@@ -41,5 +32,5 @@ def enrols_gateway(request: RedeemRequest, _facts: UrgencyFacts) -> bool:
 
 
 def always(_request: object, _facts: UrgencyFacts) -> bool:
-    """This is for a write that only a server which knows of its replacement has to refuse."""
+    """This is for the tokens of machines: a gateway needs its own, and each machine repeats the call."""
     return True

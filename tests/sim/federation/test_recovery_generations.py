@@ -91,6 +91,50 @@ def test_a_lost_server_that_reaches_only_another_datacenter_accepts_no_write(
     assert federation.until(lambda: old.get("/v1/kv/later?raw&stale")) == 1
 
 
+@pytest.mark.ci
+@starts_from(two_datacenters)
+def test_a_lost_server_renews_no_session_before_it_hears_of_its_successor(
+    federation: Federation,
+) -> None:
+    s1 = federation["s1"]
+    old = federation["t1"]
+    session = old.put("/v1/session/create", {"TTL": "60s", "NodeChecks": []})["ID"]
+    new = federation.machine("dc2", "new", "server,gateway")
+    old.power_off()
+    federation.cut([old], [new, s1])
+    federation.cut([new, s1], [old])
+    federation.sleep(60)
+    federation.join(new, options="-start-empty")
+    federation.sleep(5)
+    old.power_on()
+    federation.sleep(2)
+
+    async def reconnect() -> None:
+        await asyncio.sleep(5)
+        federation.network.cuts -= {(old, s1)}
+
+    _ = s1.spawn(reconnect())
+    assert not old.http("PUT", f"/v1/session/renew/{session}")
+    federation.until(lambda: has_set_aside(old), 60)
+
+
+@pytest.mark.ci
+@pytest.mark.parametrize(("is_alone", "wait_s_max"), [(True, 16), (False, 5)])
+@starts_from(two_datacenters)
+def test_a_restarted_server_renews_sessions_after_contact_or_within_15_seconds(
+    federation: Federation, is_alone: bool, wait_s_max: float
+) -> None:
+    t1 = federation["t1"]
+    session = t1.put("/v1/session/create", {"TTL": "10s", "NodeChecks": []})["ID"]
+    if is_alone:
+        federation["s1"].power_off()
+    t1.restart()
+    federation.until(lambda: t1.get("/v1/status/leader"))
+    started = federation.now
+    assert t1.put(f"/v1/session/renew/{session}")
+    assert federation.now - started < wait_s_max
+
+
 @pytest.mark.nightly
 @starts_from(two_datacenters)
 def test_a_lost_quorum_accepts_no_write_before_it_hears_of_its_successor(

@@ -37,7 +37,6 @@ from proconsul.rpc.table import Access, Method
 from proconsul.server import lost_state
 from proconsul.server.context import ServerContext
 from proconsul.server.subsystem import Subsystem
-from proconsul.state.table import AUTH_METHODS
 
 CONFIRM_S = 15.0
 """How long writes wait for another datacenter once there is a leader. It must also work without any."""
@@ -119,11 +118,6 @@ class ConditionObserver:
         context = self._context
         rows = lookup(context.membership.current.machines, by_name, (self.datacenter, node.lower()))
         return bool(rows or context.store.catalog.check(node, SERF_CHECK_ID))
-
-    def auth_method_type(self, name: str) -> str:
-        """Returns "" for an unknown auth method."""
-        method = self._context.store.acl.by_name(AUTH_METHODS, name).value
-        return method.type if method else ""
 
     def _origin(self, peer: PeerInfo) -> CallSender:
         identity = self._context.config.identity

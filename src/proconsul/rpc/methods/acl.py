@@ -6,7 +6,6 @@ from proconsul.domain.acl import requests as r
 from proconsul.domain.acl import types as t
 from proconsul.domain.acl.enforce import ACLAuthorizationResponse, RemoteACLAuthorizationRequest
 from proconsul.domain.acl.legacy import ACL
-from proconsul.rpc import urgency
 from proconsul.rpc.table import LARGE_REQUEST_BYTES_MAX, BranchAccess, Method, Owner, Routing, write
 
 # fmt: off
@@ -59,8 +58,7 @@ ACL_BINDING_RULE_DELETE = write("ACL.BindingRuleDelete", r.ACLBindingRuleDeleteR
     owner=Owner.DATACENTER, is_fenced=True, timer="consul.acl.bindingrule.delete")
 # The wait for the issuer must not delay a handover, so the handler enters the fence afterwards.
 ACL_LOGIN = write("ACL.Login", r.ACLLoginRequest, t.ACLToken,
-    owner=Owner.PRIMARY, is_fenced=False, timer="consul.acl.login",
-    is_urgent=urgency.logs_pod_in)
+    owner=Owner.PRIMARY, is_fenced=False, timer="consul.acl.login")
 ACL_LOGOUT = write("ACL.Logout", r.ACLLogoutRequest, bool, owner=Owner.PRIMARY, timer="consul.acl.logout")
 ACL_OIDC_AUTH_URL = Method("ACL.OIDCAuthURL", r.ACLOIDCAuthURLRequest, str, Routing.PRIMARY,
     capability=Capability.SIGN_INS, is_synchronous=False,

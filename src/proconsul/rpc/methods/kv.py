@@ -5,7 +5,6 @@ from proconsul.domain.federation.sync import ChangesRequest, ChangesResponse
 from proconsul.domain.kv import session as ss
 from proconsul.domain.kv import txn
 from proconsul.domain.kv import types as k
-from proconsul.rpc import urgency
 from proconsul.rpc.table import LARGE_REQUEST_BYTES_MAX, Access, BranchAccess, Method, Owner, write
 
 # fmt: off
@@ -33,7 +32,6 @@ SESSION_GET = Method("Session.Get", ss.SessionSpecificRequest, ss.IndexedSession
 SESSION_LIST = Method("Session.List", ss.SessionSpecificRequest, ss.IndexedSessions)
 SESSION_NODE_SESSIONS = Method("Session.NodeSessions", o.NodeSpecificRequest, ss.IndexedSessions)
 # Not a read, because only the leader has the timer.
-# A session could expire during a wait. The successor of a replaced server gives its locks to others.
+# It is protected, because the successor of a replaced server gives the session's locks to others.
 SESSION_RENEW = write("Session.Renew", ss.SessionSpecificRequest, ss.IndexedSessions,
-    owner=Owner.DATACENTER, is_routine=True, timer="consul.session.renew",
-    is_urgent=urgency.always)
+    owner=Owner.DATACENTER, is_routine=True, timer="consul.session.renew")

@@ -152,9 +152,9 @@ def _allowed(row: s.Session | None, acl: AclFilter) -> s.IndexedSessions:
     return s.IndexedSessions(sessions=shown, is_filtered=acl.is_filtered)
 
 
-def sessions(context: ServerContext) -> Subsystem:
-    """All of `Session`, and the timers of the leader."""
-    timers = SessionTimers(context)
+def sessions(context: ServerContext, holds_renewals: Callable[[], bool]) -> Subsystem:
+    """All of `Session`, and the leader's timers. No session expires while `holds_renewals()` is true."""
+    timers = SessionTimers(context, holds_renewals)
     sessions = Sessions(context, timers)
     endpoints = [
         Endpoint(

@@ -1,11 +1,13 @@
 """Sessions with a time to live end when it is over (agent/consul/session_ttl.go).
 
-The timers are not replicated: a new leader gives every session its whole time to live again.
+The timers are not replicated: a new leader gives every session its whole time to live again. A session
+also gets it if its time ends while the leader itself lets renewals wait.
 """
 
 import asyncio
 import logging
 import math
+from collections.abc import Callable
 
 from proconsul.domain.kv.session import SESSION_DESTROY, Session, SessionRequest
 from proconsul.domain.log.messages import MessageType
@@ -28,8 +30,9 @@ RETRY_S = 10.0
 class SessionTimers:
     """Ends sessions when their time is over, while `run` is running. It runs on the leader."""
 
-    def __init__(self, context: ServerContext) -> None:
+    def __init__(self, context: ServerContext, holds_renewals: Callable[[], bool]) -> None:
         self._context = context
+        self._holds_renewals = holds_renewals
         self._timers: dict[str, asyncio.TimerHandle] = {}
         self._scope: TaskScope | None = None
 
@@ -62,7 +65,7 @@ class SessionTimers:
         if ttl_s > 0:
             self.clear(session.id)
             loop = asyncio.get_running_loop()
-            timer = loop.call_later(ttl_s * TTL_MULTIPLIER, self._expired, session.id)
+            timer = loop.call_later(ttl_s * TTL_MULTIPLIER, self._expired, session)
             self._timers[session.id] = timer
             self._context.metrics.gauge("consul.session_ttl.active", len(self._timers))
 
@@ -71,10 +74,12 @@ class SessionTimers:
         if (timer := self._timers.pop(session_id, None)) is not None:
             timer.cancel()
 
-    def _expired(self, session_id: str) -> None:
-        self._timers.pop(session_id, None)
-        if self._scope is not None:
-            _ = self._scope.spawn(session_id, self._invalidate(session_id))
+    def _expired(self, session: Session) -> None:
+        self._timers.pop(session.id, None)
+        if self._holds_renewals():
+            self.reset(session)
+        elif self._scope is not None:
+            _ = self._scope.spawn(session.id, self._invalidate(session.id))
 
     async def _invalidate(self, session_id: str) -> None:
         request = SessionRequest(

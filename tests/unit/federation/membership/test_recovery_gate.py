@@ -108,9 +108,8 @@ async def test_a_leader_refuses_the_first_write_after_the_news_of_its_replacemen
         (methods.CATALOG_DEREGISTER, {"Node": "web", "ServiceID": "db"}, False),
         (methods.CATALOG_DEREGISTER, {"Node": "rds", "ServiceID": "db"}, True),
         (methods.CATALOG_DEREGISTER, {"Node": "web"}, True),
-        (methods.ACL_LOGIN, {"Auth": {"AuthMethod": "my-kubernetes"}}, False),
+        (methods.ACL_LOGIN, {"Auth": {"AuthMethod": "my-kubernetes"}}, True),
         (methods.ACL_LOGIN, {"Auth": {"AuthMethod": "my-jwt"}}, True),
-        (methods.ACL_LOGIN, {}, True),
         (methods.INVITATION_CREATE, {"Target": "dc1"}, False),
         (methods.INVITATION_CREATE, {"Target": "dc1", "Roles": ["gateway"]}, False),
         (methods.INVITATION_CREATE, {"Target": "dc1", "Roles": ["client"]}, True),
@@ -118,7 +117,7 @@ async def test_a_leader_refuses_the_first_write_after_the_news_of_its_replacemen
         (methods.INVITATION_REDEEM, {"Applicant": {"Roles": ["gateway"]}}, False),
         (methods.INVITATION_REDEEM, {"Applicant": {"Roles": ["client"]}}, True),
         (methods.MACHINES_CLAIM_TOKENS, {}, False),
-        (methods.SESSION_RENEW, {}, False),
+        (methods.SESSION_RENEW, {}, True),
     ],
 )
 async def test_only_urgent_writes_skip_the_wait_and_a_replaced_server_refuses_them(

@@ -9,6 +9,7 @@ from proconsul.domain.kv import session as s
 from proconsul.domain.kv import types as kv
 from proconsul.domain.log.messages import MessageType
 from proconsul.rpc import methods
+from proconsul.runtime.scope import TaskScope
 from proconsul.server.reads import RequestError
 from proconsul.server.sessions import timers as session_timers
 from proconsul.server.sessions.timers import SessionTimers
@@ -47,7 +48,7 @@ async def test_sessions_expire_after_twice_their_time(monkeypatch: pytest.Monkey
     monkeypatch.setattr(session_timers, "RETRY_S", 0.01)
     log = _Log()
     log.raft.refusals = 2
-    timers = SessionTimers(log)
+    timers = SessionTimers(log, lambda: False)
     loop = asyncio.get_running_loop()
     found = log.add(s.Session(id="found", ttl="100ms"))
     for name, ttl in (("no", ""), ("zero", "0s"), ("odd", "x"), ("long", "1h")):
@@ -71,6 +72,21 @@ async def test_sessions_expire_after_twice_their_time(monkeypatch: pytest.Monkey
     leading.cancel()
     await asyncio.wait([leading])
     assert len(timers) == 0
+
+
+@pytest.mark.virtual_time
+async def test_no_session_expires_while_its_renewal_has_to_wait() -> None:
+    log = _Log()
+    clock = asyncio.get_running_loop().time
+    released_at = clock() + 15
+    timers = SessionTimers(log, lambda: clock() < released_at)
+    log.add(s.Session(id="short", ttl="2s"))
+    async with TaskScope("leader") as scope:
+        _ = scope.spawn("timers", timers.run())
+        await asyncio.sleep(15)
+        assert not log.ended
+        await asyncio.sleep(4)
+        assert log.ended == ["short"]
 
 
 async def test_a_session_and_its_lock_on_a_server() -> None:
