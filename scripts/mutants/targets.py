@@ -47,6 +47,7 @@ MODULES = (
     "peering: acceptor",
     # Enrolment and grants
     "enrolment: invitation_rules admission redemption issuer grants branch_grants edge_role roles tokens",
+    "enrolment: founding",
     "enrolment/token_recovery: claims",
     # Deletions by replication, removal and expiry
     "federation/sync: acl_plan config_plan",

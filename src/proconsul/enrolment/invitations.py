@@ -23,12 +23,12 @@ from proconsul.domain.enrolment.machines import (
 )
 from proconsul.domain.errors import DomainError, EnrolmentRefusedError
 from proconsul.domain.federation.membership_rows import Revocation, Revoked
-from proconsul.domain.federation.recovery import RECOVERY
+from proconsul.domain.federation.recovery import RecordGap
 from proconsul.domain.federation.roles import Roles
 from proconsul.domain.federation.topology import Topology
 from proconsul.domain.system_metadata import Record
+from proconsul.enrolment import founding, predecessors
 from proconsul.enrolment import invitation_rules as rules
-from proconsul.enrolment import predecessors
 from proconsul.enrolment.admission import check_trust, is_new, suggest_names
 from proconsul.enrolment.edge_role import check_edge
 from proconsul.enrolment.provisioning import trusted_roots
@@ -65,6 +65,11 @@ def is_invited(context: ServerContext, datacenter: str) -> bool:
     )
 
 
+async def record_gap(context: ServerContext) -> RecordGap:
+    """Returns whether the record may lack datacenters since a recovery. Raises Raft's errors."""
+    return await founding.note_gap(context, lambda: context.store.metadata.all(INVITATIONS).value)
+
+
 async def create(
     context: ServerContext, request: inv.InviteRequest, site: Site, admitting: Roles
 ) -> inv.InviteResponse:
@@ -82,6 +87,10 @@ async def create(
     if EDGE in roles and (refusal := check_edge(context, site.datacenter, is_branch=is_branch)):
         raise DomainError(refusal.reason)
     _check_usable(context, request, roles, site)
+    if SERVER in roles and not site.has_started:
+        gap = await record_gap(context)  # It must not count the new invitation as an earlier one.
+        if not request.servers:
+            founding.check_new_datacenter(context, gap, site.datacenter)
     record = context.membership.current
     check_trust(record, request, site)
     servers = (request.servers or 1) if SERVER in roles and not site.has_started else 0
@@ -261,15 +270,6 @@ def _check_usable(
         raise DomainError(
             f"there is no datacenter {name}: correct the name, or invite its servers first."
             + suggest_names(context.membership.current, name)
-        )
-    recovery = context.store.metadata.get(RECOVERY).value
-    is_founding = SERVER in roles and not (site.has_started or request.servers)
-    if is_founding and recovery and not recovery.is_confirmed:
-        # Neither of two founded clusters is a later generation, so both would serve.
-        raise DomainError(
-            f"{primary} was set up from a snapshot, and has not heard from {name} since. If {name} has"
-            " servers, first let them reach this datacenter, or the new one would begin a second cluster."
-            f" If {name} is new or has lost all its servers, add -servers 1"
         )
 
 

@@ -32,6 +32,7 @@ from proconsul.domain.enrolment.machines import (
 from proconsul.domain.errors import DomainError, EnrolmentRefusedError
 from proconsul.domain.federation.membership_rows import ListedMachine
 from proconsul.enrolment import (
+    founding,
     invitation_rules,
     invitations,
     issuer,
@@ -179,6 +180,8 @@ class Redemption:
         applicant = request.applicant
         datacenter = site.datacenter
         invitation, machine, roster, certificate, former = await self._approve(request, site)
+        if machine.bootstrap_expect and not site.has_started:
+            founding.check_founder(await invitations.record_gap(context), invitation)
         if former and not issuer.is_other_branch(context, datacenter):
             await roles.free_vote(context, former, machine.roles)
         await invitations.count_use(context, request, machine)

@@ -579,6 +579,6 @@ def test_a_sole_datacenter_stops_expecting_others_to_confirm_its_recovery(
     server.lose_state()
     federation.rebuild(server, snapshot)
     federation.sleep(10)
-    assert "add -servers 1" in server.try_run("federation invite dc2").output
+    server.run("federation remove -dry-run dc2")
     federation.sleep(30)
-    server.run("federation invite dc2")
+    assert "there is no datacenter" in server.try_run("federation remove -dry-run dc2").output

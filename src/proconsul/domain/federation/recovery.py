@@ -23,8 +23,24 @@ class Recovery(Struct, frozen=True):
 
     @property
     def is_confirmed(self) -> bool:
-        """True once the datacenters from before the recovery have shown which others exist."""
+        """True once the datacenters from before the recovery have responded, or are no longer expected."""
         return not self.started_ns
+
+
+class RecordGap(Struct, frozen=True):
+    """Whether the membership record may lack datacenters, because a primary was recovered."""
+
+    generation: int = 0
+    """That of the last recovery that a leader has noted."""
+    since_s: int = 0
+    """The Unix time of the earliest recovery that no full member has made up for, or 0 if there is none."""
+    invitations: tuple[str, ...] = ()
+    """The IDs of the founding invitations from before the recovery, whose uses may be missing."""
+
+    @property
+    def is_open(self) -> bool:
+        """True while an unknown datacenter may exist."""
+        return bool(self.since_s)
 
 
 class GossipKeys(GoStruct, frozen=True):
@@ -43,4 +59,5 @@ class GossipKeys(GoStruct, frozen=True):
 
 
 RECOVERY = Record("recovery", Recovery)
+RECORD_GAP = Record("record-gap", RecordGap)
 GOSSIP_KEYS = Record("gossip-keys", GossipKeys)

@@ -9,9 +9,9 @@ gateway or server that was revoked since the snapshot is served during that time
 agents at their addresses in the snapshot's catalog, until each has joined or is revoked.
 
 A datacenter may have joined after the snapshot. Until a recovered primary has heard from the earlier
-datacenters, it therefore founds one only if the invitation has `-servers`, and can remove one that it does
-not know. Two founded clusters would both have generation 0, so both would serve. If no datacenter responds,
-this ends once a leader has waited for 72 hours.
+datacenters, it therefore calls all of them, adopts their roots of the mesh, and can remove a datacenter that
+it does not know. If none responds, this ends once a leader has waited for 72 hours. The rule for founding
+datacenters in `enrolment.founding` has no time limit.
 
 See docs/design/consensus.md.
 """
@@ -23,6 +23,8 @@ from contextlib import suppress
 from msgspec import structs
 
 from proconsul.domain.federation.recovery import RECOVERY, Recovery
+from proconsul.enrolment import founding
+from proconsul.enrolment.invitations import record_gap
 from proconsul.federation.membership.exchange import MembershipExchange
 from proconsul.gossip.pool import GossipPool
 from proconsul.rpc.policy import RECOVERY_WAIT_S
@@ -35,6 +37,7 @@ log = logging.getLogger("proconsul.federation")
 
 RETRY_S = 1.0
 SEARCH_PAUSE_S_MAX = 15.0
+WITNESS_PAUSE_S = 2.0
 JOINS_MAX = 64
 UNCONFIRMED_S_MAX = 72 * 3600.0
 """As long as gossip looks for a failed member. A sole datacenter has nobody to confirm its recovery."""
@@ -54,7 +57,11 @@ class SnapshotRecovery:
         """Returns the loops. There are none without the managed CA."""
         if not self._context.config.agent_ca.enabled:
             return Subsystem([])
-        routines = {"recovery-copies": self._merge_copies, "recovery-agents": self._find_agents}
+        routines = {
+            "recovery-copies": self._merge_copies,
+            "recovery-agents": self._find_agents,
+            "recovery-witnesses": self._await_witnesses,
+        }
         return Subsystem([], leader_routines=routines)
 
     async def _merge_copies(self) -> None:
@@ -95,6 +102,21 @@ class SnapshotRecovery:
         unheard = earlier - self._exchange.exchanged_at.keys()
         roles = self._context.membership.roles
         return unheard != earlier and unheard <= roles.branches | roles.often_offline
+
+    async def _await_witnesses(self) -> None:
+        """A secondary does this too, because it may be promoted when its witnesses are gone."""
+        context = self._context
+        while not context.is_branch:
+            record = context.membership.refresh()
+            gap = await record_gap(context)
+            witnesses = founding.witnesses(context, gap)
+            unheard = witnesses - self._exchange.exchanged_at.keys()
+            # One witness may have been cut off, so all are needed, except those that are often offline.
+            if unheard != witnesses and unheard <= context.membership.roles.often_offline:
+                await founding.close_gap(context, gap)
+            elif context.membership.current is record:
+                # An exchange that brings no news changes nothing in the record.
+                await context.membership.changed.wait(WITNESS_PAUSE_S if witnesses else None)
 
     def _unheard(self) -> str:
         recovery = self._context.store.metadata.get(RECOVERY).value

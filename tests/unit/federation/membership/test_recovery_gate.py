@@ -17,8 +17,10 @@ from proconsul.domain.federation.membership import Membership, Row
 from proconsul.domain.federation.membership_rows import UNLISTED_KEYS, Generation
 from proconsul.domain.federation.pruning import tombstones_for
 from proconsul.domain.federation.recovery import RECOVERY, Recovery
+from proconsul.domain.federation.roles import Roles
 from proconsul.domain.log.messages import MessageType
 from proconsul.domain.operator.lineage import Lineage
+from proconsul.enrolment.invitations import record_gap
 from proconsul.federation.membership.condition import CONFIRM_S, ConditionObserver
 from proconsul.federation.membership.recovery import SnapshotRecovery
 from proconsul.net.stream import PeerInfo
@@ -185,6 +187,41 @@ async def test_only_a_datacenter_from_before_a_recovery_confirms_it(
     await server.put_record(RECOVERY, Recovery((), {}, 100 * 10**9))
     async with running_gate(server, *heard):
         assert (server.store.metadata.get(RECOVERY).value is None) is is_confirmed
+
+
+OLD = machine("s3", enrolled_s=99)
+OTHER = machine("s4", "dc4", enrolled_s=99)
+
+
+@pytest.mark.parametrize(
+    ("known", "heard", "is_open"),
+    [
+        ([], [], True),
+        ([OLD], [], True),
+        ([OLD], ["dc3"], False),
+        ([OLD, OTHER], ["dc3"], True),
+        ([OLD, OTHER, Roles(removals={"dc4": 1})], ["dc3"], False),
+        ([machine("s3", enrolled_s=100)], ["dc3"], True),
+        ([OLD, Roles(confined={"dc3": 0})], ["dc3"], True),
+        ([OLD, Generation("dc3", "s3", OLD.key_id, Lineage("", 101_000))], ["dc3"], True),
+    ],
+)
+async def test_only_full_members_from_before_a_recovery_close_the_gap_in_the_record(
+    known: list[Row], heard: list[str], is_open: bool
+) -> None:
+    server = await leader_with(OWN, *known)
+    server.raft.lineage = Lineage("cluster", 100_000)
+    async with running_gate(server, *heard):
+        assert (await record_gap(server)).is_open is is_open
+
+
+async def test_a_datacenter_from_between_two_recoveries_does_not_close_the_first_gap() -> None:
+    server = await leader_with(OWN, machine("s3", enrolled_s=150))
+    server.raft.lineage = Lineage("cluster", 100_000)
+    await record_gap(server)
+    server.raft.lineage = Lineage("cluster", 200_000)
+    async with running_gate(server, "dc3"):
+        assert (await record_gap(server)).is_open
 
 
 async def test_a_revoked_leader_that_prunes_itself_still_accepts_no_write() -> None:
