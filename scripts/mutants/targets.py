@@ -19,7 +19,7 @@ MODULES = (
     "acl: resolver token_rows remote_rows filtering",
     "agent: access",
     "server/catalog: write_permissions",
-    "server/kv: txn_permissions hidden_keys",
+    "server/kv: txn_permissions hidden_keys moved_locks",
     "diagnostics/sites: collector",
     # Tokens, logins and people
     "server/acl: tokens source bootstrap logins sign_ins people machine_tokens branch_view reaper",

@@ -142,6 +142,8 @@ class Capability(Flag):
     """Stores and enforces intentions that name the called datacenter, or a group."""
     PERSON_NAMES = 1 << 67
     """Knows the tokens and removals of people whose names contain any of `' ! # ^ ~`."""
+    MOVED_LOCKS = 1 << 68
+    """Delays the locks on shared keys after a promotion, and ends the sessions of their former holders."""
     PERSON_ROLES = 1 << 70
     """Stores the roles of a person's last token, for a renewal after its expiry."""
     CALLED_CUTOFFS = 1 << 72

@@ -194,8 +194,6 @@ class Contender:
                 if (yield from layout.claim(lease.id, entries)):
                     wait_s = 0
                     continue
-                if layout.limit > 1:  # somebody else wrote first, but a slot may still be free
-                    continue
                 wait_s = min(wait_s, RETRY_S)  # the end of a lock delay wakes no query
             if (left_s := deadline - self._now()) <= 0:
                 raise LockTimeoutError(f"{layout.key} is still locked after {self._timeout_s:g} s")

@@ -74,11 +74,17 @@ class SemaphoreLayout:
         return [session for session in state.get("Holders") or () if session in alive]
 
     def claim(self, session: str, entries: list[KVPair]) -> Routine[bool]:
-        """Tries to take a free slot. Returns False if the holders have changed since `entries`."""
+        """Tries to take a free slot. Returns False during a lock delay.
+
+        True only says that the holders have changed. If somebody else wrote first, a slot may still be free.
+        """
         if all(entry.session != session for entry in entries):
             contender = self._folder + session
-            yield calls.kv.put(contender, self._value, flags=SEMAPHORE_FLAG, acquire=session)
-        return (yield from self._write([*self.holders(entries), session], entries))
+            acquire = calls.kv.put(contender, self._value, flags=SEMAPHORE_FLAG, acquire=session)
+            if not (yield from result_of(acquire)):
+                return False
+        yield from self._write([*self.holders(entries), session], entries)
+        return True
 
     def release(self, session: str) -> Routine[bool]:
         """Frees the slot, and deletes the list with the last one. Returns False if the session had none."""

@@ -96,6 +96,18 @@ class SharedPrefix(GoStruct, frozen=True, gc=False):
         return [*within(self.prefix, self.ancestors or ()), *promoted]
 
 
+class MovedLocks(GoStruct, frozen=True, gc=False):
+    """What a promotion has left to do for the locks on shared keys."""
+
+    term: KeysVersion = KeysVersion()
+    """The last term as the primary for which this datacenter has begun a delay."""
+    prefixes: tuple[str, ...] = ()
+    """No key under them can be locked. It is empty once the delay is over."""
+    sessions: tuple[str, ...] = ()
+    """In a former primary: the sessions that have lost a lock, and are not destroyed yet."""
+
+
+MOVED_LOCKS = Record("moved-locks", MovedLocks)
 SHARED_PREFIXES = Record("shared-prefix", SharedPrefix)
 PAST_COPIES = Record("past-copies", list[Provenance], is_portable=True)
 """What this datacenter knew about prefixes whose records it has deleted, the newest last. It restricts no

@@ -19,7 +19,7 @@ count for a confined one or for `OverwriteLocalKeys`.
 - If the prefix of an entry changes, the keys that stay shared go on following, and never become writable.
 - If the primary is restored, the copies follow it back.
 - In a planned promotion, writes to shared prefixes wait. The former primary's keys become a copy, and lose
-  their locks.
+  their locks. `server.kv.moved_locks` keeps the next holders waiting.
 - After a forced promotion, a copy with keys or values that the new primary lacks stays as it is, also with
   `OverwriteLocalKeys`. A key whose deletion the new primary has missed returns, and the copy saves it as a
   conflict.

@@ -17,8 +17,9 @@ from proconsul.rpc.table import Cost, Endpoint
 from proconsul.runtime.backoff import remote_backoff
 from proconsul.runtime.scheduler import run_steps
 from proconsul.server.context import ServerContext
+from proconsul.server.kv.moved_locks import finish_moved_locks, note_moved_locks
 from proconsul.server.kv.shares import CopyCommand, present_term
-from proconsul.server.subsystem import Subsystem
+from proconsul.server.subsystem import Subsystem, Work
 from proconsul.state.errors import StateError
 from proconsul.state.sorted_rows import SortedRows
 from proconsul.util.errors import ProconsulError
@@ -34,6 +35,7 @@ async def settle_records(context: ServerContext) -> None:
     that no entry has. Raises Raft's errors and `StateError`.
     """
     store = context.store
+    await note_moved_locks(context)
     if not store.tables.shared_prefixes:
         return
     async with context.exclusively(SHARED_PREFIXES):
@@ -94,19 +96,23 @@ def shared_keys(
         except StateError as error:  # The routines repeat it. Raising would end the leadership.
             log.error("cannot take over the shared keys yet: %s", error)
 
-    async def serve() -> None:
+    async def repeat(action: str, work: Work) -> None:
         backoff = remote_backoff()
         while True:
             try:
                 await settle()
-                await originals.follow()
+                await work()
             except (ProconsulError, TimeoutError) as error:  # such as during a restore
-                log.warning("cannot serve the shared keys, will retry: %s", error)
+                log.warning("cannot %s the shared keys, will retry: %s", action, error)
                 await asyncio.sleep(backoff.fail())
+
+    serve = partial(repeat, "serve", originals.follow)
+    move_locks = partial(repeat, "move the locks on", partial(finish_moved_locks, context))
 
     return Subsystem(
         [Endpoint(methods.KVS_SHARED_CHANGES, Cost.ROWS, originals.changes)],
         prepare=prepare,
+        leader_routines={"shared-keys-locks": move_locks},
         primary_routines={"shared-keys": serve},
         secondary_routines={"shared-keys-replication": copies.run},
         replicators={SHARED_KEYS: copies.replicator},

@@ -14,6 +14,7 @@ from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.server.context import ServerContext
 from proconsul.server.kv.hidden_keys import HiddenKeys
 from proconsul.server.kv.leader import LockDelays, reap_forever
+from proconsul.server.kv.moved_locks import is_delayed
 from proconsul.server.kv.shares import needs_fence, refuse_copy
 from proconsul.server.kv.txn import Txn
 from proconsul.server.reads import RequestError, Scanner, read
@@ -55,7 +56,7 @@ class Kvs:
                 session = request.dir_ent.session
                 if session and (problem := id_problem(session)):
                     raise RequestError(problem.reason)
-                if self._lock_delays.holds(key):
+                if self._lock_delays.holds(key) or is_delayed(self._context, key, session):
                     log.warning("Rejecting lock of key due to lock-delay: key=%s", key)
                     return False
             result = await self._context.apply(MessageType.KVS, request)

@@ -40,6 +40,7 @@ from proconsul.server.catalog.registration import (
 from proconsul.server.context import ServerContext
 from proconsul.server.kv.hidden_keys import HiddenKeys
 from proconsul.server.kv.leader import LockDelays
+from proconsul.server.kv.moved_locks import is_delayed
 from proconsul.server.kv.shares import needs_fence, refuse_copy
 from proconsul.server.kv.txn_permissions import GET, TxnPermissions
 from proconsul.server.reads import RequestError, refuse, with_meta
@@ -172,7 +173,7 @@ class Txn:
         if op.kv is None or op.kv.verb != kv.KV_LOCK:
             return
         key = op.kv.dir_ent.key
-        if self._lock_delays.holds(key):
+        if self._lock_delays.holds(key) or is_delayed(self._context, key, op.kv.dir_ent.session):
             raise RequestError(f"failed to lock key {go_quote(key)} due to lock delay")
 
     async def read(self, request: TxnReadRequest, call: Call) -> TxnReadResponse:

@@ -32,6 +32,7 @@ from proconsul.rpc.dialer import Destination
 from proconsul.rpc.table import Call, Method
 from proconsul.runtime.scope import gather_in_order, run_concurrently
 from proconsul.server.context import ServerContext
+from proconsul.server.kv import moved_locks
 from proconsul.server.peers.gossip import ServerGossip
 from proconsul.server.replication.permissions import require_read_all
 from proconsul.server.replication.replicator import Replicator
@@ -132,6 +133,7 @@ class Planner:
         findings.update(_unverified_consul(self._gossip.unverified_servers()))
         findings.update(_declarations(roles, request))
         findings.update(self._suspensions(request.target, responses))
+        findings.update(self._moved_locks(request, members))
         findings.update(_lost_alerts(request.target, responses))
         return PromotionPlan(
             primary=primary,
@@ -296,6 +298,43 @@ class Planner:
                     f" them will be suspended. Add {target} to {entry.kind}/{entry.name} first",
                     False,
                 )
+
+    def _moved_locks(
+        self, request: PromoteRequest, members: list[Member]
+    ) -> Iterator[tuple[str, bool]]:
+        """Yields what becomes of the locks on shared keys. Only the primary knows whether any is held."""
+        entries = self._context.store.config_entries.all_of_type(SharedKeysConfigEntry).value
+        if not entries:
+            return
+        target = request.target
+        primary = self._identity.primary_datacenter
+        parties = {target} if request.force else {primary, target}
+        older = sorted(
+            f"{meta.node}.{meta.datacenter}"
+            for member in members
+            if member.status is not MemberStatus.LEFT
+            and (meta := server_of(member))
+            and meta.datacenter in parties
+            and not meta.has(Capability.MOVED_LOCKS)
+        )
+        if older:
+            yield (
+                f"a lock on a shared key can get a second holder in {target} before the first has stopped:"
+                f" stop the holders, or upgrade {', '.join(older[:NAMES_MAX])}",
+                not request.force and bool(moved_locks.holders(self._context)),
+            )
+        else:
+            yield (
+                f"the locks on shared keys are released, and {target} refuses new ones for"
+                f" {moved_locks.DELAY_S:g} s",
+                False,
+            )
+        if request.force and primary != target:
+            yield (
+                f"{primary} keeps its locks on shared keys until it learns of the promotion. Stop the"
+                " holders that can still reach its servers, or stop those servers",
+                False,
+            )
 
     def _lacks_first_copy(self) -> bool:
         config = self._context.config
