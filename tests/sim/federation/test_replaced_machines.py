@@ -144,7 +144,7 @@ def test_a_shop_behind_nat_returns_unattended_with_all_options(
         "report -upstream db.mesh.consul:5432",
         "web -port 3000 -check /health -protocol http -timeout 5s -tag v2 -meta team=a"
         " -check-interval 90s"
-        " -upstream db.mesh.consul:5432 -upstream api.acme.peer:7000",
+        " -upstream db.from.web:5432 -upstream api.acme.peer:7000",
         "web -id web-b -port 80 -address 127.0.0.2 -upstream-bind 172.18.0.1 -upstream db:6000",
         f"cache -external {box.address}:6380 -name-port 6379 -check none",
         "gone -port 9000",
