@@ -17,17 +17,13 @@ had that path. `-prune` asks before it deletes an entry from another origin.
 import os
 import re
 import uuid
-from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
 from proconsul.domain.mesh.config_entries.directories import CLAIM_CHARS_MAX
-from proconsul.gitops.git_files import git_directory, read_text
+from proconsul.gitops.git_directory import GitDirectory
 from proconsul.util.printable import printable
 
-_REMOTE = re.compile(
-    r'^\s*\[remote "origin"\][^\[]*?^\s*url\s*=\s*"?([^"\n]*?)"?\s*$', re.MULTILINE
-)
 _URL = re.compile(r"(?:\w[\w+]*://)?(?:[^/]*@)?(?P<host>[^/:]+)(?::\d*/|[:/])(?P<path>.+)")
 _ID_CHARS = 16
 
@@ -48,14 +44,12 @@ class Origin(NamedTuple):
 
 
 def origin_of(root: Path) -> Origin:
-    """Returns the origin of a directory."""
+    """Returns the origin of a directory. Raises `CommandError`."""
     path = Path(os.path.realpath(root))
     name = str(path)
     remote = ""
-    if git := git_directory(root):
-        with suppress(OSError):
-            if found := _REMOTE.search(read_text(git.shared / "config")):
-                remote = found[1]
+    if git := GitDirectory.around(root):
+        remote = git.origin_url()
         name = str(Path(_location(remote or str(git.shared), git.top), path.relative_to(git.top)))
     return Origin(printable(name)[-CLAIM_CHARS_MAX:], has_remote=bool(remote))
 

@@ -52,8 +52,7 @@ from proconsul.gitops.directory import (
     parse_entry,
 )
 from proconsul.gitops.documents import Versions
-from proconsul.gitops.git import FileChange, Repository
-from proconsul.gitops.git_files import Commit
+from proconsul.gitops.git import Commit, FileChange, Repository
 from proconsul.gitops.ownership import Ownership
 from proconsul.util.command_errors import file_errors
 
@@ -72,8 +71,8 @@ class WorkingCopy:
         self._repository = Repository.around(directory.root)
         self._worktree = _short_hash(f"{socket.gethostname()}:{os.path.realpath(directory.root)}")
         self._folder = _short_hash(self._repository.folder) if self._repository else ""
-        self._blobs: dict[str, Versions] = {}
-        """The entry in each blob that has been read, if it has a valid one."""
+        self._blobs: dict[str, Versions | None] = {"": {}}
+        """The entry in each blob that has been read, if it is valid. None if a partial clone lacks it."""
 
     @property
     def is_in_git(self) -> bool:
@@ -165,18 +164,23 @@ class WorkingCopy:
     def _made_by(self, repository: Repository, files: list[FileChange]) -> dict[EntryKey, str]:
         """Returns the digests of the entries that a commit has changed. A moved file is not a deletion."""
         files = [file for file in files if is_entry_file(file.path)]
-        made = {key: _GONE for file in files for key in self._read(repository, file.old)}
-        for file in files:
-            made |= {key: row.digest for key, row in self._read(repository, file.new).items()}
+        written = [self._read(repository, file.new) for file in files]
+        made = {}
+        if None not in written:  # A file that a partial clone lacks may have any entry.
+            made = {key: _GONE for file in files for key in self._read(repository, file.old) or ()}
+        for versions in filter(None, written):
+            made |= {key: row.digest for key, row in versions.items()}
         return made
 
-    def _read(self, repository: Repository, blob: str) -> Versions:
-        if blob and blob not in self._blobs:
-            self._blobs[blob] = {}
+    def _read(self, repository: Repository, blob: str) -> Versions | None:
+        if blob not in self._blobs:
+            data = repository.read(blob)
+            self._blobs[blob] = None if data is None else {}
             with suppress(*ENTRY_ERRORS):  # Nobody has applied an invalid file.
-                version = parse_entry(repository.read(blob))
-                self._blobs[blob] = {version.key: version}
-        return self._blobs.get(blob, {})
+                if data is not None:
+                    version = parse_entry(data)
+                    self._blobs[blob] = {version.key: version}
+        return self._blobs[blob]
 
     def _is_recorded(self, key: EntryKey, digests: Mapping[EntryKey, str]) -> bool:
         """Returns True if `digests` has the version that was last applied. Secret keys do not count."""
@@ -206,11 +210,12 @@ class WorkingCopy:
         elif checkout.commit:
             remedy += "; if that commit was amended or dropped, add -force"
         if repository and repository.is_cut_after(checkout.time):
-            fetch = "run `git fetch --unshallow`" if repository.has_history else "install git"
             return (
                 "this clone lacks the history that would show whether it has that change"
-                f" ({fetch}, or let CI fetch all commits)"
+                " (run `git fetch --unshallow`, or let CI fetch all commits)"
             )
+        if repository and repository.lacked_objects:
+            remedy += "; if it was squashed or rebased, clone without --filter"
         return f"this checkout lacks that change ({remedy})"
 
     def newly_committed(self) -> list[EntryKey]:
@@ -269,14 +274,15 @@ class WorkingCopy:
         A directory of which git has no entry counts as generated from the commit.
         """
         repository = self._repository
-        tracked = set(filter(is_entry_file, repository.committed_files() if repository else ()))
+        tracked = set(filter(is_entry_file, repository.committed_files if repository else ()))
         if repository is None or not tracked:
             return {}
-        edited = repository.uncommitted_files()
-        paths = {self._directory.root / path for path in edited}
-        digests = {key: _GONE for key, path in self._directory.paths.items() if path in paths}
+        directory = self._directory
+        keys = {str(path.relative_to(directory.root)): key for key, path in directory.paths.items()}
+        edited = repository.uncommitted_files(tracked | keys.keys())
+        digests = {keys[path]: _GONE for path in edited & keys.keys()}
         for path in edited & tracked:
-            versions = self._read(repository, f"HEAD:./{path}")
+            versions = self._read(repository, repository.committed_files[path]) or {}
             digests |= {key: version.whole_digest for key, version in versions.items()}
         return {key: digest for key, digest in digests.items() if digest != self._file_digest(key)}
 

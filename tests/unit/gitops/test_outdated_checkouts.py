@@ -1,100 +1,25 @@
 """A checkout that lacks an applied change cannot undo it, and one that has it needs no flag."""
 
-import json
 import os
 import shutil
-import subprocess
 import time
-from itertools import count
 from pathlib import Path
 
 import pytest
 
 from proconsul.domain.mesh.config_entries.directories import DirectoryRecord
-from proconsul.gitops.git_files import Commit, git_directory, read_head
 from proconsul.state import directories
+from tests.support.gitops.clones import Clone, founded
 from tests.support.gitops.desk import Desk, lose_response
 
-REMOTE = "https://git.example/acme/infra"
 CUT = "lacks the history that would show whether it has that change"
 STASHED = "may be in a stash"
-_SECONDS = count(1_700_000_000, 60)
-
-
-class Clone:
-    """A clone whose directory `policy` has one file for each destination. Its commits have rising times."""
-
-    def __init__(self, desk: Desk, top: Path) -> None:
-        self.desk = desk
-        self.top = top
-        self.root = top / "policy"
-
-    def git(self, *words: str) -> str:
-        date = f"{next(_SECONDS)} +0000"
-        identity = ("-c", "user.name=Ada", "-c", "user.email=ada@example.com")
-        environment = os.environ | {"GIT_COMMITTER_DATE": date, "GIT_AUTHOR_DATE": date}
-        command = ["git", "-C", str(self.top), *identity, *words]
-        return subprocess.check_output(command, env=environment, text=True).strip()
-
-    def clone(self, name: str, *flags: str) -> Clone:
-        self.git("clone", "-q", *flags, self.top.as_uri(), f"../{name}")
-        other = Clone(self.desk, self.top.with_name(name))
-        other.git("remote", "set-url", "origin", REMOTE)
-        return other
-
-    def allow(self, destination: str, *sources: str) -> Clone:
-        """Without sources, it deletes the file."""
-        path = self.root / f"{destination}.json"
-        rows = [{"Name": name, "Action": "allow"} for name in sources]
-        self.root.mkdir(parents=True, exist_ok=True)
-        path.write_text(
-            json.dumps({"Kind": "service-intentions", "Name": destination, "Sources": rows})
-        )
-        if not sources:
-            path.unlink()
-        return self
-
-    def commit(self) -> Clone:
-        self.git("add", "-A")
-        self.git("commit", "-qm", "Change the policy")
-        return self
-
-    def pull(self, other: Clone) -> Clone:
-        self.git("pull", "-q", "--no-rebase", "--no-edit", str(other.top))
-        return self
-
-    async def apply(self, flags: str = "") -> None:
-        self.desk.root = self.root
-        await self.desk.run(f"apply -prune {flags}")
-
-    async def refused(
-        self, flags: str = "-prune", cause: str = "lacks that change (pull it"
-    ) -> str:
-        self.desk.root = self.root
-        output = await self.desk.refused(f"apply {flags}")
-        assert cause in output
-        assert "Update this checkout" in output
-        return output
-
-    def allowed(self) -> dict[str, set[str]]:
-        entries = self.desk.primary.state().values()
-        return {entry["Name"]: {row["Name"] for row in entry["Sources"]} for entry in entries}
 
 
 @pytest.fixture
 def desk(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Desk:
     monkeypatch.setenv("GIT_CONFIG_GLOBAL", os.devnull)
     return Desk(tmp_path, monkeypatch)
-
-
-async def founded(desk: Desk) -> Clone:
-    """Returns Ada's clone, which has applied its only commit. Nobody commits `.directory`."""
-    ada = Clone(desk, desk.root.with_name("ada")).allow("db", "vendor", "web").allow("api", "web")
-    (ada.top / ".gitignore").write_text(".directory\n")
-    ada.git("init", "-q")
-    ada.git("remote", "add", "origin", REMOTE)
-    await ada.commit().apply()
-    return ada
 
 
 def record(desk: Desk) -> DirectoryRecord:
@@ -393,14 +318,3 @@ async def test_the_record_has_each_entry_once_and_only_the_last_deletions(
     await ada.allow("a").apply()
     names = [[entry.name for entry in checkout.entries] for checkout in record(desk).checkouts]
     assert names == [["c"], ["a"]]
-
-
-@pytest.mark.ci
-async def test_the_head_is_read_without_git_wherever_it_is_stored(desk: Desk) -> None:
-    ada = await founded(desk)
-    commit, seconds = ada.git("log", "-1", "--format=%H %ct").split()
-    for command in ("status", "gc -q", "checkout -q --detach", "worktree add -q ../other"):
-        ada.git(*command.split())
-        git = git_directory(ada.top.with_name("other") if "other" in command else ada.root)
-        assert git
-        assert read_head(git) == Commit(commit, int(seconds))

@@ -6,6 +6,7 @@ The docstring of `gitops` has the design.
 import json
 import os
 import shutil
+import subprocess
 import time
 from pathlib import Path
 
@@ -52,7 +53,8 @@ def names(desk: Desk) -> set[str]:
 
 
 def make_checkout(top: Path, remote: str) -> Path:
-    (top / ".git").mkdir(parents=True)
+    (top / ".git/objects").mkdir(parents=True)
+    (top / ".git/HEAD").write_text("ref: refs/heads/main\n")
     (top / ".git/config").write_text(
         f'[core]\n\tbare = false\n[remote "origin"]\n\turl = {remote}\n'
     )
@@ -417,7 +419,7 @@ async def test_repositories_without_a_remote_are_told_apart_at_one_path(
     top = tmp_path / "workspace"
     for team in ("a", "b"):
         shutil.rmtree(top, ignore_errors=True)
-        (top / ".git").mkdir(parents=True)
+        subprocess.run(["git", "init", "-q", top], check=True)
         desk.root = top / "policy"
         desk.root.mkdir()
         await desk.order(protocol(team))
