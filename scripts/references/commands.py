@@ -65,6 +65,10 @@ def render() -> Iterator[str]:
     for title, entries in TASKS.items():
         yield _index(entries, title)
     yield "## Common flags"
+    yield (
+        "A flag that takes one value refuses a second, different one. Only for the flags that Consul has,"
+        " such as `-token`, the last value wins."
+    )
     yield "These flags set up the connection to the agent:"
     yield _flags(CLIENT_FLAGS)
     yield "These choose the servers that answer:"

@@ -12,6 +12,7 @@ from contextvars import ContextVar
 from typing import NamedTuple, TextIO
 lazy import json
 
+from proconsul.config.consul_flags import consul_flags
 from proconsul.config.goflags import Flag, Parsed, bool_flag, parse, string_flag
 from proconsul.runtime import text_file
 from proconsul.util.command_errors import CommandError, UsageError, error_prefix, file_errors
@@ -80,11 +81,15 @@ class Command(NamedTuple):
     failed: int = 1
     """The exit status after an error."""
 
-    def execute(self, args: Sequence[str]) -> int:
-        """Parses the arguments, and returns the exit status. Raises `FlagError`, `CommandError`."""
+    def execute(self, args: Sequence[str], name: str = "") -> int:
+        """Parses the arguments, and returns the exit status. Raises `FlagError`, `CommandError`.
+
+        The command's `name` selects the flags that may be repeated as in Consul.
+        """
+        last_wins = consul_flags(name, calls_agent=CLIENT_FLAGS[0] in self.flags)
+        parsed = parse(self.flags, args, anywhere=JSON_FLAG in self.flags, last_wins=last_wins)
         if JSON_FLAG not in self.flags:
-            return self.run(parse(self.flags, args)) or 0
-        parsed = parse(self.flags, args, anywhere=True)
+            return self.run(parsed) or 0
         if parsed["format"] not in {"pretty", "json"}:
             raise UsageError(f'Unknown format "{parsed["format"]}": use pretty or json')
         previous = _gives_json.set(wants_json(parsed))

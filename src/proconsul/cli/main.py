@@ -322,7 +322,7 @@ def _run(name: str, args: list[str]) -> int:
         out(command.help(name))
         return 0
     try:
-        return command.execute(args)
+        return command.execute(args, name)
     except (FlagError, UsageError) as error:
         err(f"{command.usage_lines(name)}\n{error}")
     except CommandError as error:

@@ -1,11 +1,11 @@
 """Parses command-line flags like Go's `flag` package.
 
 It accepts `-flag`, `--flag`, `-flag=value` and `-flag value`. A boolean can only have a value after `=`.
-Parsing stops at the first argument that is not a flag, and after `--`. The module imports little, because
-commands must start quickly.
+Parsing stops at the first argument that is not a flag, and after `--`. Unlike in Go, a flag refuses a second,
+different value, unless the caller lists it. The module imports little, because commands must start quickly.
 """
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Container, Iterable, Sequence
 from typing import Any, NamedTuple
 lazy import difflib
 
@@ -102,8 +102,18 @@ class Parsed:
         return self.given[name] if name in self.given else self._defaults[name]
 
 
-def parse(flags: Sequence[Flag], argv: Sequence[str], *, anywhere: bool = False) -> Parsed:
-    """Parses `argv`. With `anywhere`, flags may also follow arguments. Raises FlagError with Go's text."""
+def parse(
+    flags: Sequence[Flag],
+    argv: Sequence[str],
+    *,
+    anywhere: bool = False,
+    last_wins: Container[str] = (),
+) -> Parsed:
+    """Parses `argv`. Raises FlagError with Go's text.
+
+    With `anywhere`, flags may also follow arguments. The flags in `last_wins` may be given again with
+    another value, which replaces the earlier one.
+    """
     by_name = {f.name: f for f in flags}
     parsed = Parsed(flags)
     parsed.argv = tuple(argv)
@@ -133,7 +143,7 @@ def parse(flags: Sequence[Flag], argv: Sequence[str], *, anywhere: bool = False)
                 text = rest.pop(0)
             else:
                 raise FlagError(f"flag needs an argument: -{name}")
-        _store(parsed, flag, text)
+        _store(parsed, flag, text, replaces=name in last_wins)
     parsed.args += rest
     return parsed
 
@@ -144,14 +154,17 @@ def _suggestion(name: str, known: Iterable[str]) -> str:
     return f" (did you mean -{near[0]}?)" if near else ""
 
 
-def _store(parsed: Parsed, flag: Flag, text: str) -> None:
+def _store(parsed: Parsed, flag: Flag, text: str, *, replaces: bool) -> None:
     try:
         value = flag.parse(text)
     except ValueError as error:
         if flag.is_bool:
             raise FlagError(f'invalid boolean value "{text}" for -{flag.name}: {error}') from None
         raise FlagError(f'invalid value "{text}" for flag -{flag.name}: {error}') from None
+    name = flag.dest or flag.name
     if flag.many:
-        parsed.given.setdefault(flag.dest or flag.name, []).append(value)
-    else:
-        parsed.given[flag.dest or flag.name] = value
+        parsed.given.setdefault(name, []).append(value)
+    elif replaces or parsed.given.get(name, value) == value:
+        parsed.given[name] = value
+    else:  # The values are not shown, because they may be secrets.
+        raise FlagError(f"-{flag.name} takes one value, but was given two: leave one out")

@@ -8,6 +8,7 @@ from typing import NamedTuple
 from proconsul.config import auto_config, goflags, sockaddr
 from proconsul.config.agent_flags import agent_flags, dev_source, flag_sources
 from proconsul.config.build import build
+from proconsul.config.consul_flags import consul_flags
 from proconsul.config.errors import SettingError
 from proconsul.config.merge import merge
 from proconsul.config.sources import ConfigSource, parse_text, read_paths
@@ -23,9 +24,13 @@ class Loaded(NamedTuple):
     warnings: list[str]
 
 
+def _parse_flags(argv: Sequence[str]) -> goflags.Parsed:
+    return goflags.parse(agent_flags(), argv, last_wins=consul_flags("agent"))
+
+
 def configuration_paths(argv: Sequence[str]) -> list[str]:
     """Returns the files and directories that flags name. Raises ConfigError."""
-    return list(goflags.parse(agent_flags(), argv)["config-file"])
+    return list(_parse_flags(argv)["config-file"])
 
 
 def load_config(
@@ -44,7 +49,7 @@ def load_config(
     Later sources override earlier ones, in this order: defaults, -dev, list flags, files in the given order,
     other flags, -hcl fragments.
     """
-    parsed = goflags.parse(agent_flags(), argv)
+    parsed = _parse_flags(argv)
     if parsed.args:
         raise goflags.FlagError(f"Unexpected extra arguments: [{' '.join(parsed.args)}]")
     format_ = parsed["config-format"]

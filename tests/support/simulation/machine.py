@@ -197,12 +197,20 @@ class Machine(Host):
         self.is_on = True
         self.stop("agent", "gateway")
         is_dialled = self.is_gateway and self.datacenter not in self.network.nats
-        wan = f"-wan-address {self.public_address}" if is_dialled else ""
-        replica = "-read-replica" if self.is_read_replica else ""
+        defaults = {
+            "-datacenter": self.datacenter,
+            "-node": self.name,
+            "-address": self.address,
+            "-wan-address": self.public_address if is_dialled else "",
+            "-snapshots": "false",
+            "-read-replica": "true" if self.is_read_replica else "",
+        }
+        given = {word.partition("=")[0] for word in options.split()}
+        own = " ".join(
+            f"{flag}={text}" for flag, text in defaults.items() if text and flag not in given
+        )
         result = self.try_run(
-            f"setup -dir {self.directory} -datacenter {self.datacenter} -node {self.name}"
-            f" -role {','.join(self.roles)} -address {self.address} {wan} -snapshots=false {options}"
-            f" {replica}"
+            f"setup -dir {self.directory} -role {','.join(self.roles)} {own} {options}"
         )
         self.start_printed(result)
         return result
