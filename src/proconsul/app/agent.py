@@ -40,6 +40,7 @@ from proconsul.app.restart_needs import RestartNeeds
 from proconsul.app.secure_ports import SecurePorts
 from proconsul.app.shutdown import Shutdown
 from proconsul.app.telemetry import declare_key_metrics, metric_names, pushes
+from proconsul.config.definitions import malformed_addresses
 from proconsul.config.reload import reloadable
 from proconsul.config.runtime import RuntimeConfig
 from proconsul.config.tls import tls_config
@@ -399,6 +400,10 @@ class _Process:
     async def _take_over(self, new: AgentConfig) -> None:
         # These may be wrong, so they are decoded before anything is taken over.
         (services, checks) = build.definitions(new)
+        loaded = malformed_addresses(self._agent.settings.service_definitions)
+        for problem in malformed_addresses(new.service_definitions):
+            if problem not in loaded:
+                raise ConfigError(problem)
         plans = watch_plans(new)
         for path in reloadable(self._config, new).needs_restart:
             log.warning("changed setting needs a restart of the agent to take effect: %s", path)

@@ -20,6 +20,7 @@ from proconsul.config.addresses import AddressBuilder, is_any
 from proconsul.config.definitions import (
     bootstrap_entries,
     check_body,
+    malformed_addresses,
     service_body,
     without_later_settings,
 )
@@ -71,6 +72,7 @@ def build(
         log=_logging(config.log),
     )
     config = tls.with_legacy_grpc(_with_definitions(config, merged), merged, warnings)
+    warnings += malformed_addresses(config.service_definitions)
     return _with_peering_port(config, merged, addresses)
 
 

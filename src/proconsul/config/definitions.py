@@ -5,13 +5,13 @@ without them. Others stop the agent from starting, because the service would not
 reached by clients that should not reach it.
 """
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
 from proconsul.config.errors import SettingError
 from proconsul.config.schema import CHECK, SERVICE, ListOf, MapOf, ValueKind
 from proconsul.domain.api.json_decode import decode_service_definition
-from proconsul.domain.api.registration import service_problem
+from proconsul.domain.api.registration import malformed_address, service_problem
 from proconsul.domain.catalog.definitions import CheckType, DefinitionError, validate_status
 from proconsul.domain.catalog.later_fields import without_later_fields
 from proconsul.domain.fields import declared_fields
@@ -76,6 +76,19 @@ def _refused_by_the_catalog(body: dict[str, Any]) -> Refusal | None:
     except GoDecodeError as error:
         return Refusal(str(error))
     return Refusal(" ".join(problem.reason.split())) if problem else None
+
+
+def malformed_addresses(bodies: Iterable[Mapping[str, Any]]) -> list[str]:
+    """Returns a message for each result of `service_body` that an agent would refuse as a new service.
+
+    They do not stop the start, because the file may be older than that rule. A reload refuses new ones.
+    """
+    definitions = (decode_service_definition(dict(body)) for body in bodies)
+    return [
+        f'service "{definition.service.id or definition.service.service}": {problem}'
+        for definition in definitions
+        if (problem := malformed_address(definition))
+    ]
 
 
 def check_body(tree: Mapping[str, Any], source: str) -> dict[str, Any]:

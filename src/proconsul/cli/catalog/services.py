@@ -1,11 +1,11 @@
 """`services register` and `services deregister`, from flags or from configuration files."""
 
-import re
 from collections.abc import Sequence
 
 from proconsul.cli.command import NAMESPACED_FLAGS, command, connect, err, out, pairs
 from proconsul.client.models import ServiceAddress, ServiceDefinition
 from proconsul.config.goflags import Parsed, int_flag, string_flag, strings_flag
+from proconsul.domain.catalog.addresses import address_problem
 from proconsul.util.address import is_ip
 from proconsul.util.command_errors import CommandError, error_prefix
 from proconsul.util.errors import ConfigError
@@ -50,22 +50,17 @@ def register(parsed: Parsed) -> None:
     if parsed.args and parsed["name"]:
         raise CommandError("Service registration requires arguments or -id, not both.")
     bodies = _from_files(parsed.args) if parsed.args else [_from_flags(parsed)]
-    for body in bodies:
-        _check_address(body.address)
-        for tagged in body.tagged_addresses.values():
-            _check_address(tagged.address)
+    for (
+        body
+    ) in bodies:  # An agent of Consul would accept them, and ours only refuses one at a time.
+        tagged = {tag: row.address for tag, row in body.tagged_addresses.items()}
+        if problem := address_problem(body.address, tagged):
+            raise CommandError(problem.reason)
     client = connect(parsed, as_root=False)
     for body in bodies:
         with error_prefix(f'Error registering service "{body.name}"'):
             client.agent.register_service(body=body)
         out(f"Registered service: {body.name}")
-
-
-def _check_address(address: str) -> None:
-    """Refuses a mistyped IP address, which the agent would take for a host name."""
-    host = address.removeprefix("[").partition("]")[0].partition("%")[0]
-    if re.fullmatch(r"\d*\.[\d.]*|[^:/]*:[^:/]*:[^/]*", host) and not is_ip(host):
-        raise CommandError(f"Invalid service address {address}: give an IP address or a host name")
 
 
 def _from_flags(parsed: Parsed) -> ServiceDefinition:

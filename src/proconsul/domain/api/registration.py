@@ -7,6 +7,7 @@ registration for ever.
 from collections.abc import Sequence
 
 from proconsul.domain.api.json_decode import decode_service_definition
+from proconsul.domain.catalog.addresses import service_address_problem
 from proconsul.domain.catalog.bounds import excess_in_service
 from proconsul.domain.catalog.definitions import (
     CheckType,
@@ -49,6 +50,14 @@ def service_problem(definition: ServiceDefinition) -> Refusal | None:
         return excess_in_service(given.service) or (_check_problem(given.checks))
     except (DefinitionError, GoDecodeError) as error:
         return Refusal(f"Bad request: Invalid check in sidecar_service: {error}")
+
+
+def malformed_address(definition: ServiceDefinition) -> Refusal | None:
+    """Returns what is wrong with an address of a new service or of its sidecar, after `service_problem`."""
+    sidecar = definition.service.connect.sidecar_service
+    if (problem := service_address_problem(definition.service)) or sidecar is None:
+        return problem
+    return service_address_problem(decode_service_definition(sidecar).service)
 
 
 def _check_problem(checks: Sequence[CheckType]) -> Refusal | None:

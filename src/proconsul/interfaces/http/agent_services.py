@@ -10,7 +10,7 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from proconsul.domain.api.json_decode import decode_service_definition
-from proconsul.domain.api.registration import service_problem
+from proconsul.domain.api.registration import malformed_address, service_problem
 from proconsul.domain.base import GoStruct
 from proconsul.domain.catalog.definitions import (
     CheckDefinition,
@@ -170,7 +170,7 @@ def _definition(body: bytes) -> ServiceDefinition:
     if isinstance(value, dict):
         value = without_later_fields(value).service
     definition = decode_service_definition(value)
-    if problem := service_problem(definition):
+    if problem := service_problem(definition) or malformed_address(definition):
         raise bad_request(problem.reason)
     return definition
 

@@ -7,6 +7,7 @@ from typing import Any
 import msgspec
 
 from proconsul.domain.api.json_decode import decode_json
+from proconsul.domain.catalog.addresses import service_address_problem
 from proconsul.domain.catalog.types import (
     DeregisterRequest,
     IndexedNodes,
@@ -27,7 +28,7 @@ from proconsul.domain.options import (
     ServiceSpecificRequest,
 )
 from proconsul.interfaces.http.api import HandlerResult, HttpApi
-from proconsul.interfaces.http.errors import decode_errors
+from proconsul.interfaces.http.errors import bad_request, decode_errors
 from proconsul.interfaces.http.json_body import Rows
 from proconsul.interfaces.http.options import meta_filters, query_options, query_peer, query_source
 from proconsul.interfaces.http.query import ApiRequest
@@ -51,6 +52,9 @@ def deregister(api: HttpApi, req: ApiRequest) -> HandlerResult:
 async def _write(api: HttpApi, req: ApiRequest, method: Method, type_: type[Any]) -> Response:
     count(api, method)
     request = await decode_body(api, req, type_)
+    service = request.service if type_ is RegisterRequest else None
+    if service and (problem := service_address_problem(service)):
+        raise bad_request(problem.reason)
     datacenter = request.datacenter or api.config.datacenter
     request = msgspec.structs.replace(request, datacenter=datacenter, token=api.token(req))
     try:

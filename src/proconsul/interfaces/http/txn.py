@@ -10,6 +10,7 @@ from msgspec.structs import replace
 
 from proconsul.domain.api.json_decode import decode_struct
 from proconsul.domain.base import GoStruct, Uint64, raw_bytes
+from proconsul.domain.catalog.addresses import service_address_problem
 from proconsul.domain.catalog.types import HealthCheck, Node, NodeService, Weights
 from proconsul.domain.codec.json_view import json_view
 from proconsul.domain.errors import OutcomeUnknownError
@@ -139,6 +140,8 @@ def _operation(api: HttpApi, given: ApiTxnOp) -> TxnOp | None:
         return TxnOp(node=TxnNodeOp(given.node.verb, node))
     if given.service is not None:
         service = _without_ignored(given.service.service)
+        if given.service.verb in ("set", "cas") and (problem := service_address_problem(service)):
+            raise HttpError(400, problem.reason)
         service = replace(service, weights=service.weights or Weights(0, 0))
         return TxnOp(service=TxnServiceOp(given.service.verb, given.service.node, service))
     if given.check is not None:

@@ -224,3 +224,52 @@ def test_members_and_self() -> None:
         "DelegateMin", "DelegateMax", "DelegateCur",
     ]  # fmt: skip
     assert json.loads(get(api, "/v1/agent/self").body)["Member"]["Name"] == "n1"
+
+
+@pytest.mark.parametrize(
+    "address",
+    [
+        "10.9.0.3:8080", "db.example.com:5432", "[fd00::1]:80", ":8080", "http://db", "10.9.0.0/24",
+        "10.9.0.256", "fd00::1::2", "10.9.0.3 ", "db1,db2", "[db]",
+    ],
+)  # fmt: skip
+def test_an_address_that_is_no_host_is_refused_by_each_route(address: str) -> None:
+    api, agent = make()
+    service = {"Service": "web", "Address": address}
+    for path, body in (
+        ("agent/service/register", {"Name": "web", "Address": address}),
+        (
+            "agent/service/register",
+            {"Name": "web", "TaggedAddresses": {"wan": {"Address": address}}},
+        ),
+        (
+            "agent/service/register",
+            {"Name": "web", "Connect": {"SidecarService": {"Address": address}}},
+        ),
+        ("catalog/register", {"Node": "n", "Address": "10.9.0.1", "Service": service}),
+        ("txn", json.dumps([{"Service": {"Verb": "set", "Node": "n", "Service": service}}])),
+    ):
+        refused = put(api, f"/v1/{path}", body)
+        assert refused.status == 400
+        assert refused.body.decode().startswith(f"Invalid service address {address}: ")
+    assert agent.calls == []
+
+
+@pytest.mark.parametrize(
+    "address",
+    [
+        "",
+        "fd00::1",
+        "[fd00::1]",
+        "fe80::1%eth0",
+        "my_db.example.com.",
+        "4f2a9c",
+        "unix:///run/db.sock",
+    ],
+)
+def test_the_addresses_of_working_clients_are_accepted(address: str) -> None:
+    api, agent = make()
+    agent.responses[methods.CATALOG_REGISTER] = None
+    tagged = {"grpc": {"Address": "grpc://10.9.0.3:9000"}}
+    service = {"Service": "web", "Address": address, "TaggedAddresses": tagged}
+    assert put(api, "/v1/catalog/register", {"Node": "n", "Service": service}).status == 200
