@@ -22,7 +22,7 @@ ENVOY_PID = "systemctl show -P MainPID proconsul-gateway"
 IMPORTS = (
     "import _cffi_backend, acme.client, botocore.session, charset_normalizer, cryptography.x509,"
     " google._upb._message, libcloud.compute.providers, lmdb.cpython, msgpack._cmsgpack, msgspec, re2,"
-    " pyrage, uvloop"
+    " pyrage, uvloop, dulwich.pack"
 )
 """The extension modules, some of which have silent fallbacks, and the libraries that load late."""
 SYSTEM_SPEC = """\

@@ -109,7 +109,11 @@ class History:
         desk.hold(files.values())
         before = desk.primary.state()
         copies = desk.primary.context.store.config_entries.replicated().entries
-        if not (result := await desk.run("apply -prune -yes", None)):
+        result = await desk.run("apply -prune -yes", None)
+        conflicts = re.findall(r"(?m)^  The .*", result.output)
+        if conflicts and all("going back may give access" in line for line in conflicts):
+            result = await desk.run("apply -prune -yes -force", None)  # Random versions recur.
+        if not result:
             assert desk.primary.state() == before, result.output
             # Single writes can reach a state that is invalid as a whole, since each checks only a part.
             assert not await can_rewrite(author, files) or "cannot introduce" in result.output, (
@@ -133,7 +137,7 @@ class History:
             write = self.some_write(self.files)
             if not await perform(await self.replayed(self.log), *write):
                 self.desk.hold(after(self.files, write).values())
-                await self.desk.refused("apply -prune -yes")
+                await self.desk.refused("apply -prune -yes -force")
                 return
 
 

@@ -148,6 +148,8 @@ class Capability(Flag):
     """Stores the roles of a person's last token, for a renewal after its expiry."""
     CALLED_CUTOFFS = 1 << 72
     """Counts the events that end the connections to a revoked machine (docs/design/envoy.md)."""
+    SUPERSEDED_VERSIONS = 1 << 75
+    """Remembers the earlier versions of the config entries that a directory has applied."""
 
     @property
     def names(self) -> list[str]:

@@ -22,6 +22,9 @@ For example, Ada removes `vendor` from `db.hcl`, commits and applies. Bob has no
 differs from the primary's entry. Ada's commit is no ancestor of his HEAD, and he gets a conflict. If he pulls
 and reverts her commit, he gets none.
 
+Outside of git, nothing tells old files that were unpacked again from a deliberate revert. So the record also
+lists earlier versions, and there a return to one of them is a conflict if it may give access.
+
 The record also lists the last 4,096 deleted entries. With one commit for the whole record, an outdated
 checkout could replace that commit by a harmless change, and then prune.
 """
@@ -30,7 +33,7 @@ import os
 import socket
 import time
 import uuid
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from copy import replace
 from functools import cached_property
@@ -43,6 +46,7 @@ from proconsul.domain.mesh.config_entries.directories import (
     EntryClaim,
 )
 from proconsul.domain.mesh.config_entries.keys import EntryKey, entry_key
+from proconsul.gitops.access import may_give_access
 from proconsul.gitops.changes import PlannedChange
 from proconsul.gitops.directory import (
     ENTRY_ERRORS,
@@ -60,6 +64,10 @@ _ID_CHARS = 16
 _SHOWN_CHARS = 10
 _GONE = ""
 """The digest of an entry that the directory does not have."""
+_GOES_BACK = (
+    "was changed after these files were applied, and going back may give access again"
+    " (use the newer files; if you mean to go back, add -force)"
+)
 
 
 class WorkingCopy:
@@ -89,7 +97,10 @@ class WorkingCopy:
             # Otherwise, an export has seen a later version than the recorded one.
             and _digest(ownership.seen.get(key)) == _digest(ownership.recorded.get(key))
         }
-        found = {}
+        found = {
+            key: replace(changes[key], conflict=_GOES_BACK, is_outdated=True)
+            for key in self._going_back(changes)
+        }
         for checkout in ownership.record.checkouts:
             entries = [entry for entry in checkout.entries if _key(entry) in suspects]
             for entry in self._lacking(checkout, entries) if entries else ():
@@ -98,6 +109,16 @@ class WorkingCopy:
                     changes[_key(entry)], conflict=conflict, is_outdated=True
                 )
         return found
+
+    def _going_back(self, changes: Mapping[EntryKey, PlannedChange]) -> Iterator[EntryKey]:
+        """Yields the entries that would give access by returning to an earlier version, outside of git."""
+        superseded = {(_key(row), row.digest) for row in self._ownership.record.superseded}
+        for key, change in () if self.is_in_git else changes.items():
+            is_earlier = (key, _digest(change.claim)) in superseded
+            if is_earlier and change.changes_entry and not change.conflict:
+                old, new = (side.public if side else {} for side in (change.stored, change.wanted))
+                if may_give_access(change.kind, old, new):
+                    yield key
 
     def _lacking(self, checkout: Checkout, entries: list[ChangedEntry]) -> list[ChangedEntry]:
         repository = self._repository
@@ -300,7 +321,7 @@ def _short_hash(path: str) -> str:
     return sha256(os.fsencode(path)).hexdigest()[:_ID_CHARS]
 
 
-def _key(entry: ChangedEntry) -> EntryKey:
+def _key(entry: ChangedEntry | EntryClaim) -> EntryKey:
     return entry_key(entry.kind, entry.name)
 
 

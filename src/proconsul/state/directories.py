@@ -15,6 +15,7 @@ from proconsul.domain.mesh.config_entries.directories import (
     DIRECTORIES_MAX,
     EXPORTS_MAX,
     RECORD_BYTES_MAX,
+    SUPERSEDED_MAX,
     ChangedEntry,
     Checkout,
     DirectoryRecord,
@@ -100,11 +101,14 @@ def _change_records(tx: Transaction, request: EntryTransaction) -> None:
                 taken_over=(),
                 exports=tuple(exports)[-EXPORTS_MAX:],
                 checkouts=_with_checkout(record.checkouts, request.checkout, claims),
+                superseded=_superseded_after(record, request),
             )
         else:
             lost = (claim for claim in record.claims if _key_of(claim) in changed)
             checkouts = record.checkouts if request.checkout else ()
             record = replace(record, taken_over=(*record.taken_over, *lost), checkouts=checkouts)
+        if not request.keeps_superseded:
+            record = replace(record, superseded=())
         put(tx, replace(record, claims=tuple(sorted(claims, key=_key_of))))
     tx.bump(DIRECTORY_RECORDS)
     tx.touch(DIRECTORY_RECORDS)
@@ -126,6 +130,20 @@ def _with_checkout(
         for at, row in enumerate(checkouts)
     )
     return tuple(row for row in trimmed if row.entries)
+
+
+def _superseded_after(record: DirectoryRecord, request: EntryTransaction) -> tuple[EntryClaim, ...]:
+    """Adds the versions that the request replaces, each once, and forgets the oldest ones."""
+    digests = {_key_of(claim): claim.digest for claim in record.claims}
+    replaced = dict.fromkeys(
+        EntryClaim(change.kind, change.name, digests.get(change.key, ""))
+        for change in request.changes
+        if digests.get(change.key, "") != (change.claim.digest if change.claim else "")
+        # Before its first apply, a directory had no version without the entry.
+        and record.revision
+    )
+    kept = (version for version in record.superseded if version not in replaced)
+    return (*kept, *replaced)[-SUPERSEDED_MAX:]
 
 
 def _drop_empty(tx: Transaction, stored: dict[str, DirectoryRecord]) -> None:

@@ -269,7 +269,7 @@ async def test_outside_of_git_the_file_with_the_id_has_the_revisions(desk: Desk)
     await bob.allow("db", "vendor").apply()
     await ada.refused("")
     await desk.run("export -force")
-    await ada.allow("db", "web").apply("-yes")
+    await ada.allow("db", "mail").apply("-yes")
 
 
 async def test_a_copy_of_an_export_outside_of_git_is_outdated_however_new_its_files_are(

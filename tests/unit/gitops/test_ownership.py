@@ -6,7 +6,6 @@ The docstring of `gitops` has the design.
 import json
 import os
 import shutil
-import subprocess
 import time
 from pathlib import Path
 
@@ -419,7 +418,7 @@ async def test_repositories_without_a_remote_are_told_apart_at_one_path(
     top = tmp_path / "workspace"
     for team in ("a", "b"):
         shutil.rmtree(top, ignore_errors=True)
-        subprocess.run(["git", "init", "-q", top], check=True)
+        (make_checkout(top, "") / ".git/config").write_text("")
         desk.root = top / "policy"
         desk.root.mkdir()
         await desk.order(protocol(team))

@@ -163,6 +163,16 @@ def test_an_outdated_server_is_credited_with_nothing_of_the_oldest_release(caps:
         leader.replicas.check_command(MessageType.ACL_TOKEN_SET, ACLToken(name="deploy"))
 
 
+def test_earlier_versions_of_entries_are_kept_only_if_all_full_members_can() -> None:
+    leader = Leader(CURRENT)
+    applied = MessageType.ENTRY_TRANSACTION, EntryTransaction(keeps_superseded=True)
+    assert Capability.SUPERSEDED_VERSIONS in leader.replicas.check_command(*applied)
+    caps = (THIS_BUILD.capabilities & ~Capability.SUPERSEDED_VERSIONS).to_tag()
+    leader.router.add_server(AREA_WAN, server("far", CURRENT | {"caps": caps}, "dc3"))
+    with pytest.raises(ProconsulError, match="cannot store KeepsSuperseded"):
+        leader.replicas.check_command(*applied)
+
+
 def test_a_checkout_is_refused_beside_an_outdated_full_member_that_would_drop_it() -> None:
     leader = Leader(CURRENT)
     applied = MessageType.ENTRY_TRANSACTION, EntryTransaction(checkout=Checkout(time=1))

@@ -12,8 +12,8 @@ from proconsul.cli.command import err
 from proconsul.cli.mesh.primary import changed_meanwhile, in_primary
 from proconsul.client import Client
 from proconsul.client.models import ServiceIntentionsConfigEntry
-from proconsul.domain.mesh.destination_names import Scope, scope_of, with_scope
-from proconsul.domain.mesh.source_names import with_datacenter
+from proconsul.domain.mesh.destination_names import Scope, with_scope
+from proconsul.gitops.access import losing_sources
 from proconsul.util.command_errors import CommandError
 from proconsul.util.printable import printable
 lazy from proconsul.domain.codec.json_view import json_view
@@ -99,24 +99,3 @@ def restricted_sources(client: Client, document: dict[str, Any]) -> list[str]:
     with suppress(CommandError):  # the write reports its own errors
         stored = client.config.get(entry.kind, entry.name)
     return losing_sources(stored or {}, document)
-
-
-def losing_sources(stored: dict[str, Any], wanted: dict[str, Any]) -> list[str]:
-    """Returns the sources that may lose access between two versions of a `service-intentions` entry."""
-    before = _rules(ServiceIntentionsConfigEntry.from_raw(stored))
-    after = _rules(ServiceIntentionsConfigEntry.from_raw(wanted))
-    changed = [key for key in before | after if before.get(key) != after.get(key)]
-    return [key[0] for key in changed if before.get(key) != "deny" and after.get(key) != "allow"]
-
-
-def _rules(entry: ServiceIntentionsConfigEntry) -> dict[tuple[str, Scope], object]:
-    """Returns "allow", "deny" or the conditions of each source, by its name in commands and its scope."""
-    rules: dict[tuple[str, Scope], object] = {}
-    for source in entry.sources:
-        name = (f"peer:{source.peer}/" if source.peer else "") + with_datacenter(
-            source.datacenter or "", source.name
-        )
-        conditions = source.permissions, entry.jwt.providers if entry.jwt else []
-        is_plain = source.action == "deny" or not any(conditions)
-        rules[name, scope_of(source)] = source.action if is_plain else conditions
-    return rules

@@ -88,7 +88,13 @@ class Directories:
                 entries = yield from filter_rows(checkout.entries, is_visible)
                 if entries:
                     checkouts.append(replace(checkout, entries=entries))
-            visible = replace(record, claims=claims, taken_over=lost, checkouts=tuple(checkouts))
+            visible = replace(
+                record,
+                claims=claims,
+                taken_over=lost,
+                checkouts=tuple(checkouts),
+                superseded=tuple((yield from filter_rows(record.superseded, is_visible))),
+            )
             records.append(replace(visible, is_filtered=claims != record.claims))
         return tuple(records)
 
@@ -116,12 +122,22 @@ class Directories:
             changes = await run_steps(
                 map_rows(changes, lambda change: self._rechecked(change, call.authorizer))
             )
-            command = replace(request, next_revision=uuid.uuid4().hex, changes=tuple(changes))
+            command = replace(
+                request,
+                next_revision=uuid.uuid4().hex,
+                changes=tuple(changes),
+                keeps_superseded=self._may_keep_superseded(),
+            )
             is_applied = await self._commit(command)
         for change in changes if is_applied else ():
             if (change.op, change.kind) == (c.DELETE, ACME_CERTIFICATE):
                 await delete_issued(context, change.name)
         return is_applied
+
+    def _may_keep_superseded(self) -> bool:
+        """An older server would drop the earlier versions. That is no reason to refuse the changes."""
+        needed = Capability.SUPERSEDED_VERSIONS
+        return self._context.replicas.refusal_anywhere(needed, "forgets earlier versions") is None
 
     async def _validated(
         self, change: TransactionChange, authorizer: Authorizer

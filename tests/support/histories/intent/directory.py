@@ -6,7 +6,17 @@
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
-from tests.support.histories.intent.policy import Content, Entries, Export, Policy, Record, Refused
+from tests.support.histories.intent.policy import (
+    DESTINATIONS,
+    MESH,
+    SHARES,
+    Content,
+    Entries,
+    Export,
+    Policy,
+    Record,
+    Refused,
+)
 from tests.support.histories.preconditions import precondition
 
 
@@ -99,7 +109,12 @@ class Directory:
         record = self._record(policy)
         changed = [name for name in changes if policy.entries.get(name) != seen.get(name)]
         lost = (record.taken_over & self.files.keys()) - policy.entries.keys()
-        if (taken or changed or lost) and "-force" not in flags:
+        goes_back = any(
+            (name, new) in record.superseded
+            and _gives_access(name, policy.entries.get(name, {}), new)
+            for name, new in changes.items()
+        )
+        if (taken or changed or lost or goes_back) and "-force" not in flags:
             raise Refused("would undo other changes")
         if changes and not self.files and "-yes" not in flags:
             raise Refused("would delete all")
@@ -112,4 +127,18 @@ class Directory:
         kept = {name: seen[name] for name in seen.keys() & policy.entries.keys()}
         if changes or not (kept | self.files == record.entries == seen):
             exports = (*record.exports, *filter(None, [self.exported]))
-            policy.records[self.name] = Record(step, kept | self.files, exports)
+            entries = kept | self.files
+            replaced = (
+                (name, record.entries.get(name, {}))
+                for name in sorted({*record.entries, *entries})
+                if self.name in policy.records and record.entries.get(name) != entries.get(name)
+            )
+            superseded = (*record.superseded, *replaced)
+            policy.records[self.name] = Record(step, entries, exports, superseded=superseded)
+
+
+def _gives_access(name: str, old: Content, new: Content) -> bool:
+    if name in DESTINATIONS:
+        changed = (source for source in {*old, *new} if old.get(source) != new.get(source))
+        return any(old.get(source) == "deny" or new.get(source) == "allow" for source in changed)
+    return name == MESH or (name in SHARES and bool(new))

@@ -78,6 +78,8 @@ class Record(NamedTuple):
     """The exports that it has applied."""
     taken_over: frozenset[str] = frozenset()
     """The entries that it has lost since then."""
+    superseded: tuple[tuple[str, Content], ...] = ()
+    """The names and contents that it had applied before. An empty content stands for no entry."""
 
 
 @dataclass

@@ -7,9 +7,10 @@ from proconsul.cli.command import (
 )
 from proconsul.cli.mesh.config_entries import warn_of_open_paths
 from proconsul.cli.mesh.directory.sides import Sides
-from proconsul.cli.mesh.disconnect import losing_sources, note_spared_pairs
+from proconsul.cli.mesh.disconnect import note_spared_pairs
 from proconsul.cli.mesh.intention_sites import note_groups_of
 from proconsul.client import Client
+from proconsul.gitops.access import losing_sources
 from proconsul.gitops.changes import Comparison, PlannedChange
 from proconsul.util.printable import printable
 

@@ -20,6 +20,8 @@ EXPORTS_MAX = 32
 """A record remembers this many exports that the directory has applied."""
 DELETIONS_MAX = 4096
 """A record remembers this many entries that the directory no longer has, and which checkout dropped them."""
+SUPERSEDED_MAX = 4096
+"""A record remembers this many earlier versions, of all its entries together."""
 BRANCHES_MAX = 8
 """A checkout names this many branches of git."""
 CLAIM_CHARS_MAX = 512
@@ -87,6 +89,9 @@ class DirectoryRecord(GoStruct, frozen=True, omit_defaults=True):
     """The origins of the last change of each entry, the newest last."""
     is_filtered: bool = False
     """Only in a response: True if the token may not read the entries of further claims."""
+    superseded: Annotated[tuple[EntryClaim, ...], Capability.SUPERSEDED_VERSIONS] = ()
+    """The versions that a later `config apply` has replaced, the newest last. They have only a kind, a name
+    and a digest. An empty digest means that the directory was applied without the entry."""
 
 
 DIRECTORIES = Record("directory", DirectoryRecord, is_portable=True)

@@ -97,6 +97,7 @@ class _EncodedTransaction(GoStruct, frozen=True, gc=False):
     export: str = ""
     changes: tuple[_EncodedChange, ...] = ()
     checkout: Checkout | UnsetType = UNSET
+    keeps_superseded: bool | UnsetType = UNSET
 
 
 class EntryTransaction(SelfMarshalled, frozen=True, gc=False):
@@ -114,6 +115,8 @@ class EntryTransaction(SelfMarshalled, frozen=True, gc=False):
     changes: tuple[TransactionChange, ...] = ()
     checkout: Annotated[Checkout | None, Capability.CHECKOUTS, Tag.DROPPABLE] = None
     """Where the changes come from. With None, the record loses its checkouts, so the leader sets it."""
+    keeps_superseded: Annotated[bool, Capability.SUPERSEDED_VERSIONS, Tag.DROPPABLE] = False
+    """The leader sets it if all servers can. Otherwise the records lose them, as on an older server."""
 
     def problems(self) -> Iterator[str]:
         """Yields what makes the request malformed. It does not validate the entries."""
@@ -166,6 +169,7 @@ class EntryTransaction(SelfMarshalled, frozen=True, gc=False):
             export=self.export,
             changes=tuple(changes),
             checkout=self.checkout or UNSET,
+            keeps_superseded=self.keeps_superseded or UNSET,
         )
         return encode(message)
 
@@ -194,6 +198,7 @@ class EntryTransaction(SelfMarshalled, frozen=True, gc=False):
             export=message.export,
             changes=tuple(changes),
             checkout=message.checkout or None,
+            keeps_superseded=message.keeps_superseded is True,
         )
 
 
