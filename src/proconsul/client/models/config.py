@@ -172,6 +172,7 @@ class DirectoryRecord(Model):
     exports: list[str] = json_field("Exports")
     checkouts: list[models.Checkout] = json_field("Checkouts")
     is_filtered: bool = json_field("IsFiltered")
+    superseded: list[models.EntryClaim] = json_field("Superseded")
 
 
 class DirectoryRecords(Model):
