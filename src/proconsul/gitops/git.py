@@ -42,8 +42,8 @@ class FileChange(NamedTuple):
 
 class _Node(NamedTuple):
     time: int
-    tree: ObjectID
-    parents: Sequence[ObjectID]
+    tree: "ObjectID"  # noqa: UP037 - the import stays lazy
+    parents: "Sequence[ObjectID]"  # noqa: UP037 - the import stays lazy
     """It is empty where a shallow clone ends."""
 
 
@@ -93,7 +93,7 @@ class Repository:
     def contains(self, commit: str) -> bool:
         """Returns True if the commit is known to be HEAD or an ancestor of it."""
         with reading(self._git.top):
-            return self._has(commit) and commit.encode() in self._walk([self._head])
+            return self._has(commit) and ObjectID(commit.encode()) in self._walk([self._head])
 
     @property
     def is_cut(self) -> bool:

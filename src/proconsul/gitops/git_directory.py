@@ -34,11 +34,11 @@ _KNOWN_EXTENSIONS = {
 class Refs(NamedTuple):
     """The commits that a working tree refers to."""
 
-    head: ObjectID | None
+    head: "ObjectID | None"  # noqa: UP037 - the import stays lazy
     """None if HEAD names a branch that does not exist."""
-    remote_branches: dict[str, ObjectID]
+    remote_branches: "dict[str, ObjectID]"  # noqa: UP037 - the import stays lazy
     """The branches of `origin`, by their full names."""
-    stashes: list[ObjectID]
+    stashes: "list[ObjectID]"  # noqa: UP037 - the import stays lazy
 
 
 class GitDirectory(NamedTuple):
@@ -50,7 +50,7 @@ class GitDirectory(NamedTuple):
     """It has HEAD and the index."""
     shared: Path
     """It has the configuration, branches and objects of all working trees."""
-    config: ConfigFile
+    config: "ConfigFile"  # noqa: UP037 - the import stays lazy
 
     @classmethod
     def around(cls, root: Path) -> GitDirectory | None:

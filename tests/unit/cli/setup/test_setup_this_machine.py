@@ -47,7 +47,9 @@ def _with_ports_of_its_own(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> N
 
 
 def set_up(*options: str) -> int:
-    return main(["setup", "-dir", "here", "-node", "new", "-address", ADDRESS, *options])
+    defaults = {"-dir": "here", "-node": "new", "-address": ADDRESS}
+    own = (f"{flag}={value}" for flag, value in defaults.items() if flag not in options)
+    return main(["setup", *own, *options])
 
 
 async def join(line: InvitationLine, *options: str) -> int:
