@@ -138,7 +138,7 @@ async def test_a_preview_of_a_join_or_of_other_roles_leaves_the_only_use_of_the_
             patch.setattr(asyncio, "run", Mock(side_effect=AssertionError("contacted a server")))
             system.dry_run(*HERE, "-join", line)
         assert key in await asyncio.to_thread(system.compare, *HERE, "-join", line)
-    other = ["setup", *HERE, "-node=other", f"-dir={system.root}/other", "-join", line]
+    other = ["setup", HERE[1], "-node=other", f"-dir={system.root}/other", "-join", line]
     assert await asyncio.to_thread(main, other) == 1  # The real run has used it up.
 
 
