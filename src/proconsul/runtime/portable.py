@@ -4,7 +4,7 @@ The commands, the client and the agent use them through this module, which `scri
 Code that cannot work without Linux calls `require_linux`. A fallback may lose a measurement or an
 optimization, but it never lets a security check pass.
 
-Every command loads this module, so slow imports are inside the functions.
+Every command loads this module, so slow imports are lazy.
 
     subject                        without Linux
     durable writes                 `F_FULLFSYNC` replaces `fsync`, if the file system supports it

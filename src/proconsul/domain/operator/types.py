@@ -150,8 +150,7 @@ class EventFireResponse(QueryMeta, frozen=True, gc=False):
 class SnapshotOp(IntEnum):
     """The requested operation.
 
-    The last two are ours. They are not fields, because Consul would ignore those, and
-    restore everything.
+    The last two are ours. They are not fields, because Consul would ignore those, and restore everything.
     """
 
     SAVE = 0

@@ -24,8 +24,8 @@ from proconsul.state.watch import Watch
 from proconsul.util.steps import Steps
 
 _OF_EVERY_SITE = Capability(THIS_BUILD.capabilities.value % (2 * Capability.SYNCHRONISATION.value))
-"""The capabilities up to `SYNCHRONISATION`, which any site that asks for changes has. `BASELINE` would not
-do: an outdated site still gets changes, and must not get a restriction that it would ignore."""
+"""The capabilities up to `SYNCHRONISATION`, which any site that asks for changes has. `BASELINE` is too
+high: an outdated site still gets changes, and must not get a restriction that it would ignore."""
 
 
 class EncodedRow(NamedTuple):

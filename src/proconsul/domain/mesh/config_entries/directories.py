@@ -103,4 +103,4 @@ class DirectoryRecords(GoStruct, frozen=True):
     datacenter: str = ""
     directories: tuple[DirectoryRecord, ...] = ()
     stores_checkouts: bool = False
-    """Servers always set it. It is a part of the API, and a client may send a checkout only if it is set."""
+    """Always true. It stays in the API, because clients of the baseline send a checkout only if it is set."""

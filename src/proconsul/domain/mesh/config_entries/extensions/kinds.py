@@ -1,4 +1,4 @@
-"""Decodes and validates the arguments of any extension. Import it only when there is one."""
+"""Decodes and validates the arguments of any extension. Import it lazily, since few agents need it."""
 
 from collections.abc import Iterator, Mapping, Sequence
 
