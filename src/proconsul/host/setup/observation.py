@@ -198,8 +198,10 @@ def _secrets_fault(spec: MachineSpec) -> Refusal | None:
 
 
 def _has_raft_state(spec: MachineSpec, *, is_dry_run: bool) -> bool:
+    # This imports the module, whose files the agent's user may be unable to read.
+    has_state = raft_log.has_state
     with host.as_owner(spec.directory):
-        return raft_log.has_state(spec.data / RAFT_DIRECTORY, is_read_only=is_dry_run)
+        return has_state(spec.data / RAFT_DIRECTORY, is_read_only=is_dry_run)
 
 
 def _trusts_invitation(spec: MachineSpec) -> bool:

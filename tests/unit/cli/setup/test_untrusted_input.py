@@ -6,10 +6,11 @@ import shlex
 import subprocess
 import sys
 from collections.abc import Iterator
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from copy import replace
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock, PropertyMock
 
 import pytest
 from hypothesis import given
@@ -32,6 +33,7 @@ from proconsul.gossip import keyring_file
 from proconsul.host import system as host
 from proconsul.host import texts
 from proconsul.host.privileges import as_user
+from proconsul.host.setup import observation
 from proconsul.host.setup.options import resolve_spec
 from proconsul.host.setup.server_identity import ServerIdentity
 from proconsul.host.setup.spec import HOST_DNS
@@ -277,3 +279,18 @@ def test_a_pipe_gets_the_control_characters_of_a_key(
         agent.responses["/v1/kv/"] = agent.responses["/v1/kv/a"] = (200, [{"Key": key}])
         assert main(command.split()) == 0
     assert key in capsys.readouterr().out
+
+
+def test_setup_loads_its_code_for_raft_before_it_drops_root(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    as_owner = Mock(return_value=nullcontext())
+    lazy_module = Mock()
+    # Its function reports whether the user had changed at the time of the import.
+    type(lazy_module).has_state = PropertyMock(
+        side_effect=lambda: Mock(return_value=as_owner.called)
+    )
+    monkeypatch.setattr(host, "as_owner", as_owner)
+    monkeypatch.setattr(observation, "raft_log", lazy_module)
+    was_dropped = observation._has_raft_state(Mock(data=tmp_path), is_dry_run=False)
+    assert (was_dropped, as_owner.called) == (False, True)
