@@ -22,6 +22,7 @@ from proconsul.domain.enrolment.declarations import DeclareRequest
 from proconsul.domain.enrolment.grants import GrantRequest
 from proconsul.domain.enrolment.initial_config import InitialRequest
 from proconsul.domain.enrolment.machines import Enrolment
+from proconsul.domain.enrolment.retirement import RetirementResult, RetireRequest
 from proconsul.domain.federation import deletions, machines
 from proconsul.domain.federation.confinement import ConfineRequest
 from proconsul.domain.federation.promotion import PromoteRequest, PromotionPlan
@@ -131,6 +132,8 @@ FIELDS: dict[type, str] = {
     agent_ca.SignedRequest: "",
     machines.RevokeRequest: "target node force keep_invitation keep_connections dry_run",
     machines.RevocationReport: "refusal machine.keys invitation=closed_invitation confirmed",
+    RetireRequest: "address force dry_run",
+    RetirementResult: "refusal is_retired",
     people.AddPersonRequest: "person=name roles as_service dry_run",
     people.PersonAddition: "ended_tokens token.accessor_id *token",
     people.RemovePersonRequest: "name keep_connections dry_run",

@@ -50,9 +50,8 @@ def register(parsed: Parsed) -> None:
     if parsed.args and parsed["name"]:
         raise CommandError("Service registration requires arguments or -id, not both.")
     bodies = _from_files(parsed.args) if parsed.args else [_from_flags(parsed)]
-    for (
-        body
-    ) in bodies:  # An agent of Consul would accept them, and ours only refuses one at a time.
+    # An agent of Consul would accept them, and ours only refuses one at a time.
+    for body in bodies:
         tagged = {tag: row.address for tag, row in body.tagged_addresses.items()}
         if problem := address_problem(body.address, tagged):
             raise CommandError(problem.reason)
