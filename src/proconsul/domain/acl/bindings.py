@@ -5,8 +5,9 @@ grants `admin`. A service or node identity with capitals is granted in both spel
 policies deny the lower-case one at that time. Later policies must therefore name both. Proxies that Consul
 configures compare names exactly, so their services need an intention that denies `*`.
 
-Also unlike in Consul, a claim never chooses the built-in policies or a role that has one. A user who can
-create a project named `global-management` at the issuer would otherwise get a management token.
+Also unlike in Consul, a claim never chooses a built-in policy, one with `acl = "write"`, or a role that has
+either. A user who can create a project named `global-management` or `proconsul-replication` at the issuer
+would otherwise get a management token.
 """
 
 import re

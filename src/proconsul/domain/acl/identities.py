@@ -95,12 +95,18 @@ def valid_policies(
     policies = list(linked)
     owners: list[ACLToken | ACLRole] = [token, *roles]
     for owner in owners:
-        policies += map(service_policy, owner.service_identities or ())
-        policies += map(node_policy, owner.node_identities or ())
-        for templated in owner.templated_policies or ():
-            with suppress(DomainError):  # a template of a later version grants nothing here
-                policies.append(render_template(templated))
+        policies += synthetic_policies(owner)
     return valid_in(policies, datacenter)
+
+
+def synthetic_policies(owner: ACLToken | ACLRole) -> list[ACLPolicy]:
+    """Returns the policies for the identities and templates of a token or role, in all datacenters."""
+    policies = list(map(service_policy, owner.service_identities or ()))
+    policies += map(node_policy, owner.node_identities or ())
+    for templated in owner.templated_policies or ():
+        with suppress(DomainError):  # a template of a later version grants nothing here
+            policies.append(render_template(templated))
+    return policies
 
 
 def valid_in(policies: Iterable[ACLPolicy], datacenter: str) -> list[ACLPolicy]:

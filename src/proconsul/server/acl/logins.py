@@ -15,7 +15,12 @@ from proconsul.domain.acl import bindings
 from proconsul.domain.acl import requests as r
 from proconsul.domain.acl import types as t
 from proconsul.domain.acl.authorizer import Authorizer
-from proconsul.domain.acl.identities import has_links, linked_policies, valid_policies
+from proconsul.domain.acl.identities import (
+    has_links,
+    linked_policies,
+    synthetic_policies,
+    valid_policies,
+)
 from proconsul.domain.errors import (
     AclNotFoundError,
     DomainError,
@@ -144,7 +149,7 @@ class Logins:
                     f"binding rule {rule.id}: {empty[0]} is missing or empty: "
                     "supply it, or require it in the rule's selector"
                 )
-        self._refuse_reserved(rules, identity)
+        await self._refuse_reserved(rules, identity)
         here = self._context.datacenter
         return t.ACLToken(
             policies=self._links(POLICIES, names[bindings.POLICY]),
@@ -154,7 +159,7 @@ class Logins:
             templated_policies=templates,
         )
 
-    def _refuse_reserved(
+    async def _refuse_reserved(
         self, rules: list[t.ACLBindingRule], identity: bindings.LoginIdentity
     ) -> None:
         """Raises `PermissionDeniedError` if a claim chooses a reserved name that no fixed rule grants.
@@ -171,18 +176,32 @@ class Logins:
             name = go_lower(bindings.interpolate(rule.bind_name, identity.variables))
             if (kind, name) in fixed:
                 continue
-            if bindings.is_reserved(kind, name, self._policy_ids(kind, name)):
+            if await self._is_reserved(kind, name):
                 raise PermissionDeniedError(
                     f"binding rule {rule.id}: a claim cannot choose the {kind} {name}, because that"
                     " gives access to everything: bind it by a rule with a selector and a fixed name"
                 )
 
-    def _policy_ids(self, bind_type: str, name: str) -> list[str]:
-        """Returns the stored policies that a bind name stands for."""
+    async def _is_reserved(self, bind_type: str, name: str) -> bool:
+        """Returns True if only a rule without variables may bind this name, which is in lower case."""
+        policies = self._policies_of(bind_type, name)
+        if bindings.is_reserved(bind_type, name, (policy.id for policy in policies)):
+            return True
+        for policy in policies:  # Each counts alone, since they may be for different datacenters.
+            if (await self._system.resolver.authorizer_of([policy])).acl_write():
+                return True
+        return False
+
+    def _policies_of(self, bind_type: str, name: str) -> list[t.ACLPolicy]:
+        """Returns the stored and the templated policies that a bind name stands for, in any datacenter."""
         if bind_type == bindings.POLICY:
-            return [link.id for link in self._links(POLICIES, [name])]
+            policy = self._rows.stored_by_name(POLICIES, name)
+            return [policy] if policy else []
         role = self._rows.stored_by_name(ROLES, name) if bind_type == bindings.ROLE else None
-        return [link.id for link in role.policies or ()] if role else []
+        if role is None:
+            return []
+        linked = (self._rows.stored(POLICIES, link.id) for link in role.policies or ())
+        return [*filter(None, linked), *synthetic_policies(role)]
 
     async def _with_capitals(
         self, token: t.ACLToken, rules: list[t.ACLBindingRule], identity: bindings.LoginIdentity

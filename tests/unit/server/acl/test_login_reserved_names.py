@@ -8,6 +8,7 @@ from proconsul.domain.acl import requests as r
 from proconsul.domain.acl import types as t
 from proconsul.domain.acl.bindings import LoginIdentity
 from proconsul.domain.base import GoStruct
+from proconsul.domain.enrolment.machines import POLICY_RULES, REPLICATION
 from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.log.messages import MessageType
 from proconsul.server.acl.logins import Logins
@@ -17,7 +18,11 @@ from tests.support.acl_in_memory import AclInMemory
 METHOD = t.ACLAuthMethod("ci", "jwt")
 CLAIM = "${value.project}"
 SHOP = t.ACLPolicy(str(uuid4()), "shop")
+REPLICATING = t.ACLPolicy(
+    str(uuid4()), "proconsul-replication", rules=POLICY_RULES[REPLICATION], datacenters=["dc2"]
+)
 ROLES = {
+    "replicators": REPLICATING.id,
     "people-admin": SHOP.id,  # It was edited.
     "ops": t.POLICY_MANAGEMENT_ID,
     "auditors": t.POLICY_READ_ONLY_ID,
@@ -34,10 +39,13 @@ async def log_in(
         t.ACLPolicy(t.POLICY_MANAGEMENT_ID, management, rules=t.MANAGEMENT_RULES),
         READ_ONLY,
         SHOP,
+        REPLICATING,
     ]
     roles = [
         t.ACLRole(str(uuid4()), name, policies=[t.ACLLink(row)]) for name, row in ROLES.items()
     ]
+    nomad = t.ACLTemplatedPolicy(template_name="builtin/nomad-server")
+    roles.append(t.ACLRole(str(uuid4()), "nomad", templated_policies=[nomad]))
     stored = [
         t.ACLBindingRule(str(uuid4()), auth_method="ci", bind_type=kind, bind_name=name)
         for kind, name in rules
@@ -62,6 +70,9 @@ async def log_in(
         ("role", f"People-{CLAIM}", "Admin"),
         ("role", CLAIM, "ops"),
         ("role", CLAIM, "auditors"),
+        ("policy", CLAIM, "proconsul-replication"),
+        ("role", CLAIM, "replicators"),
+        ("role", CLAIM, "nomad"),
         ("templated-policy", f"builtin/{CLAIM}", "nomad-server"),
     ],
 )
