@@ -53,6 +53,15 @@ def test_a_step_that_starts_while_the_job_is_being_ended_ends_too(
         assert job.communicate(timeout=30)[0] == b""  # A surviving step would keep the pipe open.
 
 
+def test_a_pipeline_ends_although_the_founder_of_its_group_has_exited(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    step = "read founder; while [ -e /proc/$founder ]; do sleep 0.01; done; echo started; sleep 2"
+    with started(f"set -m; sh -c 'echo $$' | sh -c '{step}; echo next'; :", monkeypatch) as job:
+        JobGroups(job.pid).send(signal.SIGTERM)
+        assert job.communicate(timeout=30)[0] == b""
+
+
 def test_a_step_in_its_own_group_can_clean_up(monkeypatch: pytest.MonkeyPatch) -> None:
     step = "trap 'echo cleaned; exit' TERM; echo started; while :; do sleep 0.01; done"
     with started(f'set -m; sh -c "{step}"; echo outer', monkeypatch) as job:

@@ -70,13 +70,21 @@ def _kill(group: int, number: int) -> bool:
 
 
 def _with_descendants(groups: list[int]) -> list[int]:
-    """Returns the groups, followed by those that their members' descendants have founded."""
+    """Returns the groups, followed by those that their members' descendants have founded.
+
+    The founder may have exited, as the first command of a pipeline often has.
+    """
     processes = list(_processes())
+    living = {pid for pid, _, _ in processes}
     found = list(groups)
     while True:
         members = {pid for pid, _, group in processes if group in found}
-        founded = {pid for pid, parent, group in processes if pid == group and parent in members}
-        if not (new := founded.difference(found)):
+        founded = {
+            group
+            for pid, parent, group in processes
+            if parent in members and (pid == group or group not in living)
+        }
+        if not (new := founded.difference(found, [os.getpgrp()])):
             return found
         found += new
 
