@@ -68,6 +68,10 @@ class EnvoyError(CommandError):
     """The admin interface cannot be used."""
 
 
+class AbsentProxyError(EnvoyError):
+    """Nothing listens at the address, or the Envoy there does not run this proxy."""
+
+
 class Envoy:
     """The admin interface of one proxy. All methods raise `EnvoyError`."""
 
@@ -94,7 +98,7 @@ class Envoy:
             listeners = self._request("GET", "/listeners")
             self._members = [key for key in proxy_ids if qualified("", key) + "::" in listeners]
         if not (self._members or self._proxy_id in proxy_ids):
-            raise EnvoyError(f"The Envoy at {self.address} is not that of {proxy_ids[0]}")
+            raise AbsentProxyError(f"The Envoy at {self.address} is not that of {proxy_ids[0]}")
 
     def load(self, members: Collection[str] = ()) -> Load:
         """Returns the present counts. For a shared Envoy, `members` limits them to those proxies."""
@@ -122,6 +126,7 @@ class Envoy:
             return admin.request(self.address, method, target, TIMEOUT_S).decode()
         except (OSError, ValueError) as error:
             reason = str(error) or "no response"
-            raise EnvoyError(
+            is_absent = isinstance(error, ConnectionRefusedError | FileNotFoundError)
+            raise (AbsentProxyError if is_absent else EnvoyError)(
                 f"Cannot use Envoy's admin interface at {self.address}: {reason}"
             ) from None

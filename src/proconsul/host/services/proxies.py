@@ -15,7 +15,7 @@ from proconsul.domain.mesh.shared_envoy import SHARED_ID
 from proconsul.host import sockets, texts
 from proconsul.host import system as host
 from proconsul.host.drain import hooks, maintenance, shared_hooks, waiting
-from proconsul.host.drain.envoy import Envoy, EnvoyError
+from proconsul.host.drain.envoy import AbsentProxyError, Envoy, EnvoyError
 from proconsul.host.drain.instance import ProxiedInstance, UnknownInstanceError
 from proconsul.host.installed import Installed
 from proconsul.host.progress import Progress
@@ -113,8 +113,10 @@ def drain_for_removal(
     try:
         envoy = Envoy(address)
         envoy.require_proxy(service_id + SIDECAR_SUFFIX)
-    except EnvoyError:  # A killed Envoy has left its socket, or the shared one lacks this service.
+    except AbsentProxyError:  # A killed Envoy has left its socket, or the shared one lacks this ID.
         return
+    except EnvoyError as error:
+        raise OpenCallsError(f"calls to {service_id} may be open ({error})") from None
     try:
         instance, _ = locate(machine, service_id)
         if is_outbound_only(instance.proxy.meta):

@@ -1,5 +1,6 @@
 """`services remove` cuts a call only if it is forced, whatever else has failed."""
 
+import socket
 from collections.abc import Iterator
 from itertools import repeat
 from pathlib import Path
@@ -8,7 +9,7 @@ from unittest.mock import Mock
 import pytest
 
 from proconsul.client import ApiError
-from proconsul.host.drain import maintenance, waiting
+from proconsul.host.drain import envoy, maintenance, waiting
 from proconsul.host.drain.envoy import EnvoyError, Load
 from proconsul.host.services import definition, lifecycle, proxies, service_tokens
 from proconsul.host.services.definition import Definition
@@ -78,6 +79,16 @@ def test_calls_that_cannot_be_counted_keep_the_service(machine: Mock) -> None:
         lifecycle.remove(machine, "api", print)
 
 
-def test_a_stopped_sidecar_has_no_calls(machine: Mock) -> None:
-    machine.envoy.require_proxy.side_effect = EnvoyError("refused")
-    assert is_removed(machine, repeat(1))
+@pytest.mark.parametrize("is_running", [False, True], ids=["killed", "too busy to respond"])
+def test_only_a_stopped_sidecar_is_known_to_have_no_calls(
+    machine: Mock, is_running: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(proxies, "admin_address", lambda *_: "unix://admin.sock")
+    monkeypatch.setattr(proxies, "Envoy", envoy.Envoy)
+    monkeypatch.setattr(envoy, "TIMEOUT_S", 0.01 if is_running else 10)
+    with socket.socket(socket.AF_UNIX) as admin:
+        admin.bind("admin.sock")
+        if is_running:
+            admin.listen()
+        assert is_removed(machine, repeat(1)) != is_running
