@@ -230,6 +230,18 @@ def test_an_expired_person_stays_listed_with_her_role_until_she_is_removed(
     assert roles_of(s1, add(s1, "dora")) == ["people-read"]
 
 
+@starts_from(two_datacenters)
+def test_no_promotion_returns_the_role_that_an_expired_person_has_lost(
+    federation: Federation,
+) -> None:
+    s1, t1 = federation.machines.values()
+    add(s1, "-role admin -expires 1m karl")
+    federation.sleep(EXPIRED_S)
+    delete_token(s1, add(s1, "-role read karl"))
+    federation.promote("dc2")
+    assert roles_of(t1, add(t1, "karl")) == ["people-read"]
+
+
 @pytest.mark.ci
 @starts_from(one_server)
 def test_a_token_from_after_a_fast_clock_expires_like_any_other(federation: Federation) -> None:

@@ -103,10 +103,17 @@ async def supersede(system: AclSystem, name: str, roles: Collection[str], secret
 
     The caller holds `people.exclusively` until it has stored her new token, which it has already validated.
     """
-    if tokens := await superseded(system, name, roles, secret):
+    tokens = await superseded(system, name, roles, secret)
+    if tokens or _expired_with_other_roles(system, name, roles):
         await people.end_tokens(system, name, lambda removal: [removal.expiry()])
         log.warning("a person got another role, which ends her earlier tokens: name=%s", name)
     return len(tokens)
+
+
+def _expired_with_other_roles(system: AclSystem, name: str, roles: Collection[str]) -> bool:
+    """A new primary that knows none of her later tokens would renew the roles of her last expiry."""
+    former = people.summarize(system.context, name, ()).roles
+    return bool(former) and set(map(go_lower, former)) != set(map(go_lower, roles))
 
 
 async def _unrevoked(system: AclSystem, name: str) -> list[ACLToken]:
