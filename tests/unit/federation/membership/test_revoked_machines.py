@@ -139,6 +139,17 @@ async def test_only_its_own_key_retires_a_machine_and_that_closes_no_connections
     assert AnchorView(leader).query().value.cutoffs == Cutoffs(tunnels={})
 
 
+async def test_a_thief_who_retires_a_machine_does_not_evade_its_revocation() -> None:
+    web, request = enrolled("web", "client")
+    leader = await leader_with(web, Grant(web.enrolment_id, "api", 1))
+    revoker = Revoker(leader)
+    await revoker.retire(request)
+    await revoker.revoke("web")
+    cutoffs = AnchorView(leader).query().value.cutoffs
+    assert cutoffs.services == {"api": 1}
+    assert cutoffs.called["dc1"].concerning("api") == 1
+
+
 @pytest.mark.parametrize(
     ("host", "options"),
     [
