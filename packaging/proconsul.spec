@@ -14,7 +14,7 @@ License: Apache-2.0
 AutoReqProv: no
 Requires: glibc >= $glibc, libgcc, libstdc++, coreutils, findutils, grep, sed, shadow-utils
 Requires(preun,postun): coreutils, grep, sed
-Recommends: ca-certificates, iproute, iptables
+Recommends: ca-certificates, iproute, iptables, nftables
 Suggests: proconsul-envoy, proconsul-consul
 
 %description

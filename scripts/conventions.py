@@ -27,6 +27,7 @@ LINUX_USERS = tuple(
         "cli/kv/job_groups.py",
         "dev/",
         "host/drain/hooks.py",
+        "host/firewall/watcher.py",
         "mesh/splicer/",
         "mesh/traffic_redirection.py",
     )

@@ -40,7 +40,7 @@
           # The package begins the agent's restart, and `start` waits for it. The catalog needs a leader.
           if ! {
             dpkg --configure --pending &&
-              apt-get install -y --reinstall ./*.deb &&
+              apt-get install -y --reinstall --no-install-recommends ./*.deb &&
               timeout 300 systemctl start proconsul &&
               timeout 120 sh -c 'until proconsul catalog services; do sleep 2; done'
           }; then

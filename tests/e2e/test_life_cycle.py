@@ -37,7 +37,7 @@ HEAL_S = 120.0
 ENVOYS = ("proconsul-gateway", "proconsul-sidecar@web")
 AGENT_SOCKETS = "/var/lib/proconsul-sockets/agent"
 AS_NOBODY = "setpriv --reuid nobody --regid nogroup --clear-groups"
-WITHOUT_FIREWALL = "iptables -F PROCONSUL_AGENT"
+WITHOUT_FIREWALL = "systemctl stop proconsul-firewall; nft flush table inet proconsul_agent"
 APPLICATION = """mkdir -p /srv/www && echo {text} > /srv/www/health
 cat > /etc/systemd/system/application.service <<END
 [Service]
@@ -213,7 +213,7 @@ def _check_no_local_user_takes_over_an_envoy(
     )
     assert machine.types("cat squatted") == seen
     assert "HTTP/2" not in seen
-    machine.types("kill $!; wait; proconsul services firewall")
+    machine.types("kill $!; wait; systemctl start proconsul-firewall")
 
 
 def _as_user_of(machine: Machine, unit: str) -> str:

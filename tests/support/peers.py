@@ -104,7 +104,7 @@ def debian_root() -> Path:
 
 
 def debian_packages() -> Path:
-    """Returns further packages for `debian_root`, in the directories `hub` and `shop`."""
+    """Returns further packages for `debian_root`, in the directories `hub`, `shop` and `ufw`."""
     found = next(filter(Path.exists, locations(Path(".peers/debian-packages"))), None)
     return found or missing("no debian-packages in .peers: run scripts/get-peers as root")
 
@@ -123,6 +123,11 @@ def nightly_directory(name: str) -> Path:
 def gunicorn() -> Path:
     """Returns the directory of gunicorn's package, which only `make test-all` installs."""
     return nightly_directory("applications") / "lib/python3.11/site-packages/gunicorn"
+
+
+def nft() -> str:
+    """Returns the path of the program of nftables."""
+    return shutil.which("nft") or missing("no nft: apt-get install nftables")
 
 
 def rpmbuild() -> str:

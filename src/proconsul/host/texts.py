@@ -15,7 +15,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from proconsul.domain.mesh.shared_envoy import SHARED_ID
-from proconsul.util import defaults, socket_paths
+from proconsul.util import closed_upstreams, defaults, socket_paths
 from proconsul.util.command_errors import CommandError
 
 CONFIG_DIRECTORY = Path(defaults.CONFIG_DIRECTORY)
@@ -36,6 +36,7 @@ GATEWAY_UNIT = "proconsul-gateway"
 EDGE_UNIT = "proconsul-edge"
 SIDECAR_UNIT = "proconsul-sidecar@"
 DNS_UNIT = "proconsul-dns"
+FIREWALL_UNIT = "proconsul-firewall"
 SERVICE_TOKEN_PREFIX = "tokens/service-"
 SOCKETS_FILE = "sockets.hcl"
 """It is separate, because a downgrade has to delete it."""
@@ -301,7 +302,7 @@ def agent_unit(program: str) -> str:
     return f"""\
 [Unit]
 Description=proconsul agent
-Wants=network-online.target
+Wants=network-online.target {FIREWALL_UNIT}.service
 After=network-online.target
 
 [Service]
@@ -386,7 +387,37 @@ def units(program: str) -> dict[str, str]:
         EDGE_UNIT: _edge_unit(program),
         SIDECAR_UNIT: _sidecar_unit(program),
         DNS_UNIT: _DNS_UNIT,
+        FIREWALL_UNIT: _firewall_unit(program),
     }
+
+
+def _firewall_unit(program: str) -> str:
+    return f"""\
+[Unit]
+Description=proconsul's rules in nftables
+StartLimitIntervalSec=0
+
+[Service]
+# It restores our tables after a flush. They stay in force when it stops. The units that need it start it.
+ExecStart={_unit_word(program)} services firewall -watch
+Restart=always
+RestartSec=3
+
+# It runs as root, listens at no port, and reads the agent's files.
+CapabilityBoundingSet=CAP_NET_ADMIN CAP_NET_RAW CAP_DAC_OVERRIDE
+NoNewPrivileges=yes
+ProtectSystem=strict
+ReadWritePaths=/run -{CONFIG_DIRECTORY}
+ProtectHome=yes
+PrivateTmp=yes
+PrivateDevices=yes
+ProtectControlGroups=yes
+RestrictAddressFamilies=AF_INET AF_INET6 AF_NETLINK AF_UNIX
+RestrictNamespaces=yes
+SystemCallArchitectures=native
+SystemCallFilter=@system-service
+SystemCallErrorNumber=EPERM
+"""
 
 
 def _firewall_hook(program: str) -> str:
@@ -464,12 +495,15 @@ def _sidecar_unit(program: str) -> str:
     return f"""\
 [Unit]
 Description=proconsul sidecar of %i
+Wants={FIREWALL_UNIT}.service
 {_ENVOY_ORDER}
 [Service]
 # This runs as root. If it moves an external service into the shared Envoy, this unit is skipped.
 ExecCondition=+/bin/sh -c '! (grep -qs external_host "$$1" && "$$0" services move %i)' \\
   {_unit_word(program)} {CONFIG_DIRECTORY}/service-%i.json
 {_firewall_hook(program)}
+# If that fails, Envoy still takes inbound calls, and the agent keeps its upstreams closed.
+Environment={closed_upstreams.VARIABLE}=%i
 # `proconsul services add` gives the agent's addresses in a drop-in.
 ExecStart={_unit_word(program)} connect envoy -sidecar-for %i \\
   -token-file - -admin-bind unix://${{RUNTIME_DIRECTORY}}/admin.sock

@@ -1,33 +1,47 @@
-"""`services firewall`: restores the rules for local users, and says who may call each service."""
+"""`services firewall`: installs the firewall's rules, and says who may call each service."""
 
-from proconsul.cli.command import JSON_FLAG, command, out_result
+from collections.abc import Callable
+from functools import partial
+from pathlib import Path
+
+from proconsul.cli.command import JSON_FLAG, command, err, out_result
 from proconsul.cli.machine.support import machine_errors
-from proconsul.config.goflags import Parsed
-from proconsul.host.firewall import agent_ports, chains
-from proconsul.host.installed import Installed, checked_folder
-from proconsul.host.services import callers, definition
-from proconsul.host.ssh_accounts.ports import reserve_ports
-from proconsul.util.command_errors import UsageError
+from proconsul.config.goflags import Parsed, bool_flag
+from proconsul.host import system as host
+from proconsul.host.firewall import tables, watcher
+from proconsul.util.command_errors import CommandError, UsageError
+from proconsul.util.errors import ProconsulError
+lazy from proconsul.host.firewall import agent_ports, gateway_limit
+lazy from proconsul.host.installed import Installed, checked_folder
+lazy from proconsul.host.services import callers, definition, enforcement
+lazy from proconsul.host.ssh_accounts.ports import reserve_ports
 
 
-@command(JSON_FLAG, usage="[options]")
+@command(
+    bool_flag("watch", "Keep running, and restore the rules whenever other software changes them."),
+    JSON_FLAG,
+    usage="[options]",
+)
 def restore(parsed: Parsed) -> None:
-    """Restores the rules of iptables that keep other local users from the ports of
-    added services, their upstreams and people's SSH accounts, and from posing as the
-    stopped agent. It lists who may call. The units of the agent and of each sidecar
-    run it when they start. Run it as root, after you have reloaded your own firewall.
+    """Installs our tables in nftables, and lists who may call each added service. They keep
+    other local users from the ports of services, devices, upstreams and people's SSH
+    accounts, and from posing as the stopped agent. They also let one address hold at most
+    half of a gateway's connections. Our units run this command by themselves. Run it as
+    root, for example after you have installed nftables.
 
     $ proconsul services firewall
+
+    Without systemd, run it at each boot before the sidecars, and keep this running:
+
+    $ proconsul services firewall -watch
     """
     if parsed.args:
         raise UsageError("This command takes no arguments")
-    with machine_errors("Error restoring the rules of the firewall"):
+    with machine_errors("Error installing the rules of the firewall"):
+        if parsed["watch"]:
+            watcher.watch(err)
         folder = checked_folder(None)
-        callers.enforce(folder)  # This comes first, because it needs no valid configuration.
-        machine = Installed.load(None)
-        if machine.has_units:
-            chains.install(agent_ports.CHAIN, agent_ports.rules_for(machine.config.addresses))
-        reserve_ports()
+        _install_all(folder)
         allowed = {row.id: callers.read(folder, row.id) for row in definition.read_all(folder)}
     rows = [
         {"ID": name, "Everybody": row.is_everybody, "Users": row.names}
@@ -35,3 +49,21 @@ def restore(parsed: Parsed) -> None:
     ]
     lines = [f"{name}: {row.describe()} may call it" for name, row in allowed.items()]
     out_result(parsed, rows, "\n".join(lines) or "No service was added to this machine")
+
+
+def _install_all(folder: Path) -> None:
+    """Tries every table before it raises. The first two need no valid configuration."""
+    steps: list[Callable[[], None]] = [partial(enforcement.enforce, folder), reserve_ports]
+    if host.runs_systemd():
+        steps += [
+            lambda: tables.install(agent_ports.table_for(Installed.load(None).config.addresses)),
+            lambda: gateway_limit.enforce(Installed.load(None)),
+        ]
+    reasons = []
+    for step in steps:
+        try:
+            step()
+        except (CommandError, ProconsulError, OSError) as error:
+            reasons.append(tables.reason_of(error))
+    if reasons:
+        raise CommandError("; ".join(dict.fromkeys(reasons)))

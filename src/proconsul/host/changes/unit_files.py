@@ -75,7 +75,7 @@ class UnitFiles:
         """Reads the files of these units. Raises `OSError`."""
         paths: set[Path] = set()
         links: set[Path] = set()
-        for unit in names:
+        for unit in (*names, texts.FIREWALL_UNIT):
             own = _own_file(unit)
             (links if own.is_symlink() else paths).add(own)
             paths |= {host.PACKAGED_UNIT_DIRECTORY / own.name, units.drop_in(unit)}
@@ -99,6 +99,9 @@ class UnitFiles:
         if not self.has_directory:
             return []
         plan: list[HostAction] = []
+        # The other units start this one, which needs no drop-in. An operator may have masked it.
+        if (watcher := _own_file(texts.FIREWALL_UNIT)) not in self.links:
+            plan += self._plan_unit_file(watcher)
         for unit, text in drop_ins.items():
             plan += self._plan_unit_file(_own_file(unit))
             if self.drop_in(unit) != text:

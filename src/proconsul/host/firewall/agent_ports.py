@@ -9,23 +9,17 @@ a port, which `status` reports. A SYN cookie has no user, so with `net.ipv4.tcp_
 cannot stop that listener.
 """
 
-from proconsul.host import system as host
-from proconsul.host.firewall import chains, users
-from proconsul.host.firewall.chains import FilterChain, FilterRule
+from proconsul.host.firewall import rules, tables, users
+from proconsul.host.firewall.guards import GuardedPort, Guards, ListenerGuard
+from proconsul.host.firewall.rules import FirewallTable
 from proconsul.settings.network import Addresses
 
-CHAIN = FilterChain("PROCONSUL_AGENT", (f"-p tcp -m tcp {chains.SYN_ACK}", "-p udp"))
 
-
-def rules_for(addresses: Addresses) -> list[FilterRule]:
+def table_for(addresses: Addresses) -> FirewallTable:
     """Returns the rules for the ports that have no TLS. System users, such as Consul's, may use them too."""
-    trusted = users.system_users(), users.only(host.agent_user().pw_uid)
-    datagram = "-p udp -m udp {port}"
-    of_dns = [f"{datagram} {chains.owner(ids)} -j RETURN" for ids in trusted]
-    rules: list[FilterRule] = []
-    for address in (*addresses.http, *addresses.grpc, *addresses.dns):
-        if not isinstance(address, str):
-            rules += chains.listener_rules(address, trusted)
-    for address in addresses.dns:
-        rules += chains.rules_at(address, "s", [*of_dns, f"{datagram} -j DROP"])
-    return rules
+    of_tcp = (*addresses.http, *addresses.grpc, *addresses.dns)
+    ports = [GuardedPort.at(address) for address in of_tcp if not isinstance(address, str)]
+    ports += [GuardedPort.at(address, "udp") for address in addresses.dns]
+    trusted = users.system_users()
+    guards = Guards(listeners=[ListenerGuard(port, trusted) for port in ports])
+    return rules.guarding_table(tables.AGENT, guards)

@@ -12,7 +12,7 @@ from proconsul.client import AgentAbsentError, ApiError
 from proconsul.host import system as host
 from proconsul.host import texts
 from proconsul.host.changes.executor import Executor, HostAction
-from proconsul.host.firewall import chains
+from proconsul.host.firewall import tables
 from proconsul.host.installed import Installed
 from proconsul.host.privileges import as_user
 from proconsul.host.reset.dependents import own_agent
@@ -73,17 +73,17 @@ class ReloadUnits(HostAction):
 
 
 @dataclass(frozen=True)
-class RemoveChains(HostAction):
-    removed: Sequence[chains.FilterChain]
+class RemoveTables(HostAction):
+    names: Sequence[str]
 
     @override
     def describe(self) -> str:
-        return f"Remove the chains {', '.join(chain.name for chain in self.removed)} from iptables"
+        return f"Remove the tables {', '.join(self.names)} from nftables"
 
     @override
     def apply(self, executor: Executor) -> None:
-        for chain in self.removed:
-            chains.remove(chain)
+        for name in self.names:
+            tables.remove(name)
 
 
 @dataclass(frozen=True)

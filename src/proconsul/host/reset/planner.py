@@ -14,12 +14,10 @@ from proconsul.host import texts, units
 from proconsul.host.changes.actions import Announce, CreateDirectory, WriteFile
 from proconsul.host.changes.executor import HostAction
 from proconsul.host.changes.unit_files import UnitFiles
-from proconsul.host.firewall import agent_ports
+from proconsul.host.firewall import tables
 from proconsul.host.installed import Installed
 from proconsul.host.reset import actions
 from proconsul.host.reset.retirement import RetireMachine, Retirement
-from proconsul.host.services import callers
-from proconsul.host.ssh_accounts import ports
 from proconsul.host.ssh_accounts.account import all_accounts
 from proconsul.util.command_errors import CommandError
 from proconsul.util.defaults import BACKUP_DIRECTORY
@@ -70,7 +68,7 @@ def _of_system(
 ) -> Iterator[HostAction]:
     draining = [*_sidecar_units(), texts.EDGE_UNIT]
     proxies = [*draining, texts.GATEWAY_UNIT]
-    others = [texts.AGENT_UNIT, texts.DNS_UNIT]
+    others = [texts.AGENT_UNIT, texts.DNS_UNIT, texts.FIREWALL_UNIT]
     files = UnitFiles.observe([*proxies, *others, texts.SIDECAR_UNIT])
     yield from files.plan_disabling(draining)
     if retirement:
@@ -91,8 +89,8 @@ def _of_system(
             yield WriteFile(aside / f"authorized_keys-{account.user}", keys, 0o600)
             yield actions.CloseSshAccount(account.person)
     # An SSH connection that is still open may reach its port, so nobody else may listen there.
-    yield actions.RemoveChains(
-        [agent_ports.CHAIN, callers.CHAIN, *([] if accounts else [ports.CHAIN])]
+    yield actions.RemoveTables(
+        [tables.AGENT, tables.SERVICES, tables.GATEWAY, *([] if accounts else [tables.PEOPLE])]
     )
     if texts.HTTP_PROXY_FILE.exists():
         yield actions.MoveFile(texts.HTTP_PROXY_FILE, aside / texts.HTTP_PROXY_FILE.name)

@@ -1,43 +1,43 @@
 """Decides which local users may call an added service: its upstreams, and the application's own port.
 
-The first would use the service's identity, and the second would bypass its intentions. The firewall refuses
-the login users and `nobody`, except for those in the instance's file of callers. Without that file, every
-user may call. System users, units with `DynamicUser` and containers are never refused: only root can start
-them, and a container's packets have no local user.
+The first would use the service's identity, and the second would bypass its intentions. The firewall admits
+the system's users and those in the instance's file of callers, and refuses all others. Without that file,
+every user may call. A container with its own network has no local user, and is never refused.
 """
 
 import os
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
-from ipaddress import ip_address
+from copy import replace
 from pathlib import Path
 
 import msgspec
 
-from proconsul.domain.mesh.local_listeners import NAMES_NETWORK
 from proconsul.host import system as host
-from proconsul.host.firewall import chains, users
-from proconsul.host.firewall.chains import FilterChain, FilterRule
+from proconsul.host.firewall import users
+from proconsul.host.firewall.guards import parse_ip
 from proconsul.host.services import definition
 from proconsul.host.services.definition import LOOPBACK, Definition
-from proconsul.host.services.hosts_file import locked
 from proconsul.net.local_addresses import can_bind
 from proconsul.runtime import atomic_file
 from proconsul.runtime.listeners import listeners, users_at
 from proconsul.util.address import Address
 from proconsul.util.command_errors import UsageError, error_prefix
 
-CHAIN = FilterChain("PROCONSUL_UPSTREAMS", ("-p tcp -m tcp --tcp-flags SYN SYN",))
 EVERYBODY = "*"
+_NOBODY = 65534
 
 
 class AllowedUsers(msgspec.Struct, frozen=True, omit_defaults=True):
     """The users who may call besides the system's own."""
 
     names: tuple[str, ...] = ()
+    """Names, or numbers for the users whom `useradd` has not created."""
     is_everybody: bool = False
     is_port_public: bool = False
-    """True if the application listened on all addresses, as `sshd` does. No rule protects it then."""
+    """True if the application listened on all addresses, as `sshd` does. All may call it while it does so."""
+    has_all_users: bool = False
+    """False in a file of release 0.5.0, which left out the users outside `UID_MIN` to `UID_MAX`."""
 
     @property
     def text(self) -> str:
@@ -48,25 +48,34 @@ class AllowedUsers(msgspec.Struct, frozen=True, omit_defaults=True):
         """Returns the subject of "may call"."""
         if self.is_everybody:
             return "every local user"
-        return "only " + ", ".join(["root", *self.names]) + " and system services"
-
-    def targets(self, service: Definition) -> str:
-        """Returns the object of "may call", or "" if an instance has nothing to guard."""
-        port = [f"its port {service.port}"] if self.application_addresses(service) else []
-        return " and ".join([*port, *(["its upstreams"] if service.upstream_addresses else [])])
-
-    def application_addresses(self, service: Definition) -> list[Address]:
-        """Returns the addresses at which only this machine reaches the application."""
-        if self.is_port_public or not (address := _local_address(service)):
-            return []
-        if address == LOOPBACK and can_bind("::1"):  # "localhost" means both.
-            return [(LOOPBACK, service.port), ("::1", service.port)]
-        return [(address, service.port)] if ip_address(address).is_loopback else []
+        names = (users.name_of(int(name)) if name.isdecimal() else name for name in self.names)
+        return "only " + ", ".join(["root", *names]) + " and system services"
 
     def refuses(self, user: int) -> bool:
-        is_login = user in users.login_users() and user not in users.DYNAMIC_USERS
-        is_named = self.is_everybody or user in map(users.id_of, self.names)
-        return (is_login or user == users.NOBODY) and not is_named
+        return not (self.is_everybody or user in users.system_users() | users.named(self.names))
+
+
+def targets(service: Definition, *, with_port: bool = True) -> str:
+    """Returns the object of "may call", or "" if an instance has nothing to guard."""
+    is_local = service.address in (LOOPBACK, "localhost")
+    port = f"its port {service.port}" if is_local else service.endpoint
+    parts = [port] if with_port and application_addresses(service) else []
+    return " and ".join([*parts, *(["its upstreams"] if service.upstream_addresses else [])])
+
+
+def application_addresses(service: Definition) -> list[Address]:
+    """Returns where the application or the device listens. For a host name, the list is empty."""
+    if not (service.port and (address := _ip_address(service))):
+        return []
+    hosts = (LOOPBACK, "::1") if address == LOOPBACK else (address,)  # "localhost" means both.
+    return [(name, service.port) for name in hosts]
+
+
+def is_open_to_all(service: Definition, allowed: AllowedUsers) -> bool:
+    """Returns True if the firewall now spares the application's port, since it listens on all addresses."""
+    if not (allowed.is_port_public and local_address(service)):
+        return False
+    return any(row.address.is_unspecified for row in listeners(service.port))
 
 
 def path_of(folder: Path, service_id: str) -> Path:
@@ -116,72 +125,41 @@ def choose(folder: Path, service: Definition, named: Sequence[str]) -> AllowedUs
     found = {users.id_of(name) for name in (*names, os.environ.get("SUDO_UID", ""))}
     ids = {user for user in found if user is not None} | application_users(service)
     return AllowedUsers(
-        tuple(sorted(map(users.name_of, filter(AllowedUsers().refuses, ids)))),
+        _stored_names(ids),
         is_port_public=any(sockets or (row.is_port_public for row in present)),
+        has_all_users=True,
     )
+
+
+def with_present_users(service: Definition, allowed: AllowedUsers) -> AllowedUsers:
+    """Adds the application's present users to a file of release 0.5.0, unless that release refused them."""
+    unrecorded = application_users(service) - {_NOBODY}
+    added = _stored_names(user for user in unrecorded if user not in users.login_users())
+    return replace(allowed, names=tuple(sorted({*allowed.names, *added})), has_all_users=True)
+
+
+def _stored_names(ids: Iterable[int]) -> tuple[str, ...]:
+    """`useradd` gives a deleted user's ID to the next one, so its users are stored by name.
+
+    The others are stored by number, because a directory such as LDAP may not respond at a boot.
+    """
+    system = users.system_users()
+    login = users.login_users()
+    kept = (user for user in ids if user not in system)
+    return tuple(sorted(users.name_of(user) if user in login else str(user) for user in kept))
 
 
 def application_users(service: Definition) -> set[int]:
     """Returns the users who listen at the application's port on this machine."""
-    address = _local_address(service)
+    address = local_address(service)
     return users_at((address, service.port)) if address else set()
 
 
-def _local_address(service: Definition) -> str:
+def local_address(service: Definition) -> str:
     """Returns the application's IP address, or "" unless it listens on this machine."""
-    address = LOOPBACK if service.address == "localhost" else service.address
-    return address if service.port and not service.external and can_bind(address) else ""
+    address = _ip_address(service)
+    return address if service.port and address and can_bind(address) else ""
 
 
-def rules_for(service: Definition, allowed: AllowedUsers) -> list[FilterRule]:
-    """Returns the rules for an instance's application, and for all addresses of its upstreams.
-
-    Under systemd, no login user can take the place of its stopped sidecar either.
-    """
-    if allowed.is_everybody:
-        return []
-    ids = sorted(user for name in allowed.names if (user := users.id_of(name)) is not None)
-    call = f"-p tcp -m tcp {{port}} {chains.SYN}"
-    matches = [
-        f"{call} {chains.owner(row)} -j RETURN"
-        for row in (users.DYNAMIC_USERS, *map(users.only, ids))
-    ]
-    matches += [
-        f"{call} {chains.owner(row)} -j REJECT --reject-with tcp-reset"
-        for row in (users.login_users(), users.only(users.NOBODY))
-    ]
-    rules: list[FilterRule] = []
-    for address in allowed.application_addresses(service):
-        rules += chains.rules_at(address, "d", matches)
-    for address in service.upstream_addresses:
-        rules += chains.rules_at(address, "d", matches)
-        if host.runs_systemd():
-            rules += chains.listener_rules(address, (users.system_users(), users.DYNAMIC_USERS))
-    return rules
-
-
-def name_rules(services: Iterable[Definition]) -> list[FilterRule]:
-    """Returns the rules that refuse all ports of the upstreams' host names at which no sidecar listens.
-
-    A name has a loopback address, so another port would lead to a program of this machine. For example,
-    `psql -h db.mesh.consul` would write to the local database if the name's port were 5433.
-    """
-    aliases = {alias for service in services for row in service.upstreams for alias in row.aliases}
-    named = sorted(alias for alias in aliases if ip_address(alias[0]) in NAMES_NETWORK)
-    served = [f"-d {ip}/32 -p tcp -m tcp --dport {port} -j RETURN" for ip, port in named]
-    refusal = f"-p tcp -m tcp {chains.SYN} -j REJECT --reject-with tcp-reset"
-    others = [f"-d {ip}/32 {refusal}" for ip, _ in named]
-    return [FilterRule(4, text) for text in (*served, *others)]
-
-
-def enforce(folder: Path, planned: Iterable[Definition] = ()) -> None:
-    """Installs the rules of all added instances, and of those that are about to listen.
-
-    Raises `CommandError` or `OSError` without a firewall.
-    """
-    with locked(folder / "tokens"):
-        services = [*definition.read_all(folder), *planned]
-        rules = (rule for row in services for rule in rules_for(row, read(folder, row.id)))
-        # Several services may share an application, and the users of each may call it.
-        ordered = sorted(rules, key=lambda rule: not rule.text.endswith("RETURN"))
-        chains.install(CHAIN, list(dict.fromkeys([*ordered, *name_rules(services)])))
+def _ip_address(service: Definition) -> str:
+    return LOOPBACK if service.address == "localhost" else str(parse_ip(service.address) or "")

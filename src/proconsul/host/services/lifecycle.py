@@ -23,12 +23,14 @@ from proconsul.host import texts, unit_access, units
 from proconsul.host.changes.executor import Executor
 from proconsul.host.changes.unit_files import UnitFiles
 from proconsul.host.drain import waiting
+from proconsul.host.firewall import tables
 from proconsul.host.installed import Installed, checked_folder
 from proconsul.host.progress import Progress
 from proconsul.host.services import (
     callers,
     definition,
     edits,
+    enforcement,
     external,
     hosts_file,
     missing,
@@ -117,11 +119,10 @@ def add(
         settings = service_options.requested(machine, service, request.protocol, request.choice)
         allowed = _allowed_users(machine, merged, users)
         try:
+            _guard_ports(machine, merged, allowed, report)
             digest = shared_envoy.ensure_secret(machine) if is_shared else ""
             service = replace(service, shared_envoy=digest)
             merged = replace(merged, shared_envoy=digest)
-            callers.store(machine.folder, service.id, allowed)
-            _guard_ports(machine, merged, allowed, report)
             external.write_copies(_tls_copies(machine, service, request), _file_mode(machine))
             _install(machine, service, settings, report, may_grant=request.may_grant)
         finally:
@@ -211,22 +212,23 @@ def _allowed_users(machine: Installed, service: Definition, named: Sequence[str]
 def _guard_ports(
     machine: Installed, service: Definition, allowed: AllowedUsers, report: Progress
 ) -> None:
-    """Installs the rules before the sidecar listens. Without a firewall, the service is still added."""
-    if allowed.is_everybody or not (targets := allowed.targets(service)):
-        return
-    try:
-        callers.enforce(machine.folder, [service])
-    except (CommandError, OSError) as error:
-        reason = os_reason(error) if isinstance(error, OSError) else str(error).splitlines()[0]
-        report(
-            f"==> Warning: {service.id}: every local user can call {targets}, because iptables"
-            f" does not work: {reason}. Install it, and run `proconsul services firewall`"
-        )
-    else:
-        report(
-            f"==> {service.id}: on this machine, {allowed.describe()} may call {targets}."
-            " -allow-user names others"
-        )
+    """Installs the rules before the sidecar listens, and stores the users. Raises without a firewall."""
+    if not allowed.is_everybody and (targets := callers.targets(service)):
+        try:
+            enforcement.enforce(machine.folder, [enforcement.GuardedInstance(service, allowed)])
+        except (CommandError, OSError) as error:
+            raise CommandError(
+                f"No firewall keeps other local users from {targets}: {tables.reason_of(error)}."
+                " Install nftables, or let every local user call with -allow-user '*'"
+            ) from None
+        if targets := callers.targets(
+            service, with_port=not callers.is_open_to_all(service, allowed)
+        ):
+            report(
+                f"==> {service.id}: on this machine, {allowed.describe()} may call {targets}."
+                " -allow-user names others"
+            )
+    callers.store(machine.folder, service.id, allowed)
 
 
 def _delete_unused_rules(machine: Installed, service_id: str) -> None:
@@ -234,7 +236,7 @@ def _delete_unused_rules(machine: Installed, service_id: str) -> None:
         if not definition.path_of(machine.folder, service_id).exists():
             callers.store(machine.folder, service_id, AllowedUsers(is_everybody=True))
         with suppress(CommandError, OSError):  # `status` reports it.
-            callers.enforce(machine.folder)
+            enforcement.enforce(machine.folder)
 
 
 def _file_mode(machine: Installed) -> int:

@@ -85,7 +85,7 @@ def prepared(wanted: SshAccount, keys: Sequence[str]) -> Iterator[PreparedAccoun
                 _close(former)
             _save(account)
         _create_user(account)
-        with error_prefix("iptables must reserve her port, so install it", CommandError, OSError):
+        with error_prefix("nftables must reserve her port, so install it", CommandError, OSError):
             ports.reserve_ports()
         yield PreparedAccount(account, keys, sshd.confine(account, system.program()))
 

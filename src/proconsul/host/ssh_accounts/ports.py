@@ -5,26 +5,19 @@ listen there and read what her tool sends, or a program of the machine could tak
 responses of such a listener. The agent's unit restores the rules at each start.
 """
 
-import pwd
-from contextlib import suppress
-
-from proconsul.host.firewall import chains
-from proconsul.host.firewall.chains import FilterChain, FilterRule
+from proconsul.host.firewall import rules, tables, users
+from proconsul.host.firewall.guards import GuardedPort, Guards, ListenerGuard
 from proconsul.host.ssh_accounts.account import LOOPBACK, all_accounts
-
-CHAIN = FilterChain("PROCONSUL_PEOPLE", (f"-p tcp -m tcp {chains.SYN_ACK}",))
 
 
 def reserve_ports() -> None:
     """Installs the rules of all accounts. Raises `CommandError` and `OSError`."""
-    rules: list[FilterRule] = []
-    for account in all_accounts():
-        owners = []
-        with suppress(KeyError):
-            user_id = pwd.getpwnam(account.user).pw_uid
-            owners.append(range(user_id, user_id + 1))
-        rules += chains.listener_rules((LOOPBACK, account.port), owners)
-        for port in account.former_ports:
-            rules += chains.listener_rules((LOOPBACK, port), ())
-    if rules:
-        chains.install(CHAIN, rules)
+    guards = [
+        ListenerGuard(GuardedPort.at((LOOPBACK, port)), users.named(owners))
+        for account in all_accounts()
+        for port, owners in (
+            (account.port, [account.user]),
+            *((former, []) for former in account.former_ports),
+        )
+    ]
+    tables.install(rules.guarding_table(tables.PEOPLE, Guards(listeners=guards)))

@@ -1,34 +1,48 @@
-"""Observes the rules that keep local users from the ports of the agent and of services, and shows them."""
+"""Observes the firewall's rules for the agent, the gateway and the services, and shows them."""
 
 from collections.abc import Iterator, Sequence
 
 from proconsul.domain.diagnosis.causes import machine as causes
-from proconsul.host.firewall import agent_ports, chains, users
-from proconsul.host.firewall.chains import FilterChain, FilterRule
+from proconsul.host import texts, units
+from proconsul.host.firewall import agent_ports, gateway_limit, old_chains, tables, users
+from proconsul.host.firewall.rules import FirewallTable
 from proconsul.host.installed import Installed
-from proconsul.host.services import callers
+from proconsul.host.services import callers, enforcement
 from proconsul.host.services.definition import Definition
 from proconsul.host.status.observations import (
     LocalMachine,
     ObservedCallers,
     ObservedFirewall,
-    Unobserved,
+    TableState,
 )
 from proconsul.host.status.rows import StatusRow
-from proconsul.util.command_errors import CommandError
+from proconsul.util import closed_upstreams
+
+_REASONS = {
+    TableState.MISSING: "the firewall's rules are missing or outdated",
+    TableState.UNAVAILABLE: "nftables does not work here",
+    TableState.OLD_CHAINS: "the firewall still has the rules from before the upgrade",
+}
 
 
 def observe_firewall(machine: Installed, services: Sequence[Definition]) -> ObservedFirewall:
-    """Returns the state of the rules. With `-dir` there are none, so iptables is not run."""
-    rules = agent_ports.rules_for(machine.config.addresses) if machine.has_units else []
-    observed = (
-        _callers(machine, row)
-        for row in services
-        if machine.directory is None or row.upstream_addresses
-    )
+    """Returns the state of the rules. With `-dir` there are none, so nft is not run."""
+    if machine.directory is not None:
+        calling = (row for row in services if row.upstream_addresses)
+        return ObservedFirewall(callers=[_callers(machine, row) for row in calling])
+    state = _state_of(enforcement.table_for(enforcement.read_all(machine.folder)))
+    observed = [_callers(machine, row) for row in services]
+    if not machine.has_units:
+        return ObservedFirewall(services=state, callers=observed)
+    agent = _state_of(agent_ports.table_for(machine.config.addresses))
+    if state is TableState.UNAVAILABLE and agent is TableState.OLD_CHAINS:
+        state = agent  # A machine with only devices had no chain for its services.
     return ObservedFirewall(
-        guards_agent=_are_in_force(agent_ports.CHAIN, rules),
-        callers=[row for row in observed if row.allowed.targets(row.service)],
+        agent=agent,
+        gateway=_state_of(gateway_limit.table_for(machine)),
+        services=state,
+        is_watched=units.state(texts.FIREWALL_UNIT) == "active",
+        callers=observed,
     )
 
 
@@ -36,48 +50,83 @@ def _callers(machine: Installed, service: Definition) -> ObservedCallers:
     allowed = callers.read(machine.folder, service.id)
     calling = callers.application_users(service) if service.upstream_addresses else set()
     refused = sorted(filter(allowed.refuses, calling))
+    can_close = machine.has_units and bool(service.upstream_addresses)
     return ObservedCallers(
         service,
         allowed,
-        is_enforced=_are_in_force(callers.CHAIN, callers.rules_for(service, allowed)),
+        is_port_open=callers.is_open_to_all(service, allowed),
+        are_upstreams_closed=can_close and closed_upstreams.are_closed(service.id),
         refused_application=users.name_of(refused[0]) if refused else "",
     )
 
 
-def _are_in_force(chain: FilterChain, rules: Sequence[FilterRule]) -> bool | Unobserved:
-    try:
-        return chains.are_in_force(chain, rules)
-    except CommandError, OSError:
-        return Unobserved("iptables does not work here")
+def _state_of(table: FirewallTable) -> TableState:
+    if tables.is_in_force(table):
+        return TableState.IN_FORCE
+    if (chain := tables.OLD_CHAINS.get(table.name)) and old_chains.is_in_force(chain):
+        return TableState.OLD_CHAINS
+    return TableState.MISSING if tables.is_available() else TableState.UNAVAILABLE
 
 
 def firewall_rows(machine: LocalMachine, firewall: ObservedFirewall) -> Iterator[StatusRow]:
-    """Yields who may call each service. A machine without a firewall stays green."""
-    if firewall.guards_agent is not True:
-        state = (
-            f"a local user could pose as the stopped agent, because {_why(firewall.guards_agent)}"
+    """Yields who may call each service. Without a firewall, only a guarded service is a problem."""
+    gaps = (
+        (firewall.agent, "a local user could pose as the stopped agent"),
+        (firewall.gateway, "one address could take all connections of the gateway"),
+    )
+    for state, gap in gaps:
+        if state is not TableState.IN_FORCE:
+            yield _gap_row(machine, "Firewall", gap, state)
+    if not firewall.is_watched and firewall.agent is not TableState.UNAVAILABLE:
+        reason = (
+            f"its rules would not return after a flush, because {texts.FIREWALL_UNIT} does not run"
         )
-        yield StatusRow("Firewall", state, machine.found(causes.RULE_MISSING, state), True)
+        finding = machine.found(causes.RULES_UNWATCHED, reason, unit=texts.FIREWALL_UNIT)
+        yield StatusRow.of("Firewall", finding)
     for row in firewall.callers:
-        service = row.service
-        subject = f"Users of {service.id}"
-        targets = row.allowed.targets(service)
-        state = f"{row.allowed.describe()} may call {targets}"
-        if row.is_enforced is not True:
-            state = f"every local user can call {targets}, because {_why(row.is_enforced)}"
-            finding = machine.found(causes.RULE_MISSING, state, service.name)
-            yield StatusRow(subject, state, finding, isinstance(row.is_enforced, Unobserved))
-        elif row.refused_application:
-            state += f", but it runs as {row.refused_application}"
-            finding = machine.found(causes.USER_REFUSED, state, service.name, instance=service.id)
-            yield StatusRow.of(subject, finding)
-        elif row.allowed.is_everybody and machine.directory is None:
+        subject = f"Users of {row.service.id}"
+        if row.service.port and not callers.application_addresses(row.service):
             yield StatusRow(
-                subject, f"{state}. To limit that, repeat services add with -allow-user"
+                subject,
+                f"{row.service.endpoint} is not guarded, because it is given by a host name."
+                " Every local user can call it",
             )
-        else:
-            yield StatusRow(subject, state)
+        if targets := callers.targets(row.service, with_port=not row.is_port_open):
+            yield _callers_row(machine, row, targets, firewall.services)
 
 
-def _why(gap: bool | Unobserved) -> str:
-    return gap.error if isinstance(gap, Unobserved) else "a rule of the firewall is missing"
+def _callers_row(
+    machine: LocalMachine, row: ObservedCallers, targets: str, rules: TableState
+) -> StatusRow:
+    service = row.service
+    subject = f"Users of {service.id}"
+    state = f"{row.allowed.describe()} may call {targets}"
+    if row.are_upstreams_closed:
+        reason = _REASONS.get(rules, _REASONS[TableState.MISSING])
+        state = f"its upstreams are closed when its sidecar starts, because {reason}"
+        if not (row.allowed.is_everybody or rules is TableState.IN_FORCE):
+            state += f". Nothing guards {targets}"
+        return StatusRow.of(subject, machine.found(causes.RULE_MISSING, state, service.name))
+    if row.allowed.is_everybody:
+        advice = ". To limit that, repeat services add with -allow-user"
+        return StatusRow(subject, state + (advice if machine.directory is None else ""))
+    if rules is not TableState.IN_FORCE:
+        gap = f"other local users may reach {targets}"
+        if rules is TableState.UNAVAILABLE and service.upstream_addresses and machine.has_units:
+            gap += ", and the next boot closes its upstreams"
+        return _gap_row(machine, subject, gap, rules, service.name)
+    if row.refused_application:
+        state += f", but it runs as {row.refused_application}"
+        finding = machine.found(causes.USER_REFUSED, state, service.name, instance=service.id)
+        return StatusRow.of(subject, finding)
+    return StatusRow(subject, state)
+
+
+def _gap_row(
+    machine: LocalMachine, subject: str, gap: str, rules: TableState, service: str = ""
+) -> StatusRow:
+    """The old chains are tolerated, because an upgrade must not fail for lack of a download."""
+    state = f"{gap}, because {_REASONS[rules]}"
+    is_old = rules is TableState.OLD_CHAINS
+    finding = machine.found(causes.OLD_RULES if is_old else causes.RULE_MISSING, state, service)
+    return StatusRow(subject, state, finding, is_tolerated=is_old or not service)

@@ -2,6 +2,7 @@
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
+from enum import Enum, auto
 from pathlib import Path
 
 from proconsul.client.models import AgentCheck, AgentMember, AgentService, ServiceEntry
@@ -59,20 +60,38 @@ class ObservedUnit:
     """False if its Envoy does not use Unix sockets, and None if its admin interface does not respond."""
 
 
+class TableState(Enum):
+    """The state of one of our tables in nftables."""
+
+    IN_FORCE = auto()
+    MISSING = auto()
+    """The kernel lacks it, or has other rules than the files require."""
+    UNAVAILABLE = auto()
+    """nft does not work."""
+    OLD_CHAINS = auto()
+    """It is not in force, but the chain of iptables from before the upgrade is."""
+
+
 @dataclass(frozen=True, slots=True)
 class ObservedCallers:
-    """Who may call the upstreams of an added service."""
+    """Who may call an added service and its upstreams."""
 
     service: Definition
     allowed: AllowedUsers
-    is_enforced: bool | Unobserved = True
+    is_port_open: bool = False
+    """True if the rules spare the application, because it listens on all addresses."""
+    are_upstreams_closed: bool = False
     refused_application: str = ""
     """The user who listens at the application's port, if the rules refuse that user."""
 
 
 @dataclass(frozen=True, slots=True)
 class ObservedFirewall:
-    guards_agent: bool | Unobserved = True
+    agent: TableState = TableState.IN_FORCE
+    gateway: TableState = TableState.IN_FORCE
+    services: TableState = TableState.IN_FORCE
+    is_watched: bool = True
+    """False if the unit that restores the tables does not run."""
     callers: Sequence[ObservedCallers] = ()
 
 

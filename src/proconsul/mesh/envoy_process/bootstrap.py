@@ -21,6 +21,7 @@ from typing import Any, NoReturn
 from proconsul.mesh.envoy_process.overload import limit_heap
 from proconsul.mesh.statistics_socket import SECRET_HEADER
 from proconsul.runtime.portable import memory_file
+from proconsul.util import closed_upstreams
 from proconsul.util.defaults import ADMIN_PORT_KEY, SPLICER_KEY
 from proconsul.util.errors import ProconsulError
 
@@ -92,6 +93,8 @@ class Bootstrap:
     is_recent_mesh_gateway: bool = False
     """True for a mesh gateway whose Envoy is known to be recent enough for tunnels."""
     splicer_directory: str = ""
+    guarded_instance: str = ""
+    """If set, the agent opens the upstreams only while the firewall guards those of this instance."""
     heap_bytes_max: int = 0
     """Envoy sheds load as its heap approaches this size. 0 is no limit."""
 
@@ -140,6 +143,8 @@ class Bootstrap:
             document["admin"]["ignore_global_conn_limit"] = True  # It is needed most in a flood.
         if self.splicer_directory:
             document["node"]["metadata"][SPLICER_KEY] = self.splicer_directory
+        if self.guarded_instance:
+            document["node"]["metadata"][closed_upstreams.NODE_KEY] = self.guarded_instance
         return document
 
     def as_json(self) -> bytes:

@@ -2,6 +2,7 @@
 
 import hashlib
 import json
+import os
 import secrets
 from collections.abc import Callable, Mapping, Sequence
 from copy import replace
@@ -46,6 +47,7 @@ from proconsul.mesh.proxy_lookup import (
 from proconsul.mesh.splicer.launch import start_splicer
 from proconsul.net import trust
 from proconsul.runtime import portable
+from proconsul.util import closed_upstreams
 from proconsul.util.address import Address, host_port
 from proconsul.util.command_errors import CommandError, error_prefix
 lazy from proconsul.mesh.envoy.access_logs import access_log_json
@@ -237,6 +239,7 @@ class EnvoyLauncher:
             client_certificate=certificate,
             envoy_version=version,
             is_recent_mesh_gateway=service.kind == _MESH and knows_tunnels,
+            guarded_instance=os.environ.get(closed_upstreams.VARIABLE, ""),
             heap_bytes_max=heap_limit_bytes() if service.kind == _API else 0,
         )
 

@@ -6,6 +6,7 @@ from google.protobuf.message import DecodeError
 
 from proconsul.mesh.xds.subscriptions import NAMES_MAX, DeltaRequest
 from proconsul.proto import xds_pb2
+from proconsul.util.closed_upstreams import NODE_KEY
 from proconsul.util.defaults import SPLICER_KEY
 from proconsul.util.errors import WireError
 
@@ -23,6 +24,8 @@ class EnvoyTraits(NamedTuple):
     """The agent never opens it, and only names it in the resources of this Envoy."""
     is_running: bool = False
     """True if it has resources from an earlier stream."""
+    guarded_instance: str = ""
+    """The instance whose upstreams must stay closed while the machine's firewall does not guard them."""
 
 
 class ProxyId(NamedTuple):
@@ -49,13 +52,16 @@ def decode_request(data: bytes) -> tuple[ProxyId, DeltaRequest]:
     metadata = message.node.metadata.entries[:METADATA_MAX]
     node = next((row.value.string_value for row in metadata if row.key == "node_name"), "")
     splicer = next((row.value.string_value for row in metadata if row.key == SPLICER_KEY), "")
+    guarded = next((row.value.string_value for row in metadata if row.key == NODE_KEY), "")
     if len(splicer) > NAME_CHARS_MAX:
         raise WireError(f"the directory of a splicer exceeds {NAME_CHARS_MAX} characters")
-    if max(len(node), len(message.node.id)) > NAME_CHARS_MAX:
+    if max(len(node), len(message.node.id), len(guarded)) > NAME_CHARS_MAX:
         raise WireError(f"the ID or the node name of a proxy exceeds {NAME_CHARS_MAX} characters")
     numbers = message.node.build.version
     version = (numbers.major, numbers.minor, numbers.patch) if numbers.major else ()
-    envoy = EnvoyTraits(version, splicer, is_running=bool(message.versions))
+    envoy = EnvoyTraits(
+        version, splicer, is_running=bool(message.versions), guarded_instance=guarded
+    )
     return ProxyId(message.node.id, node, envoy), DeltaRequest(
         message.type_url,
         subscribe=(*message.subscribe, *(locator.name for locator in added)),

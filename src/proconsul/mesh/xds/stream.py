@@ -31,6 +31,7 @@ from proconsul.mesh.xds.subscriptions import (
     Subscriptions,
     XdsNack,
 )
+from proconsul.mesh.xds.upstream_gate import UpstreamGate
 from proconsul.rpc.grpc.call import STALL_S, GrpcCall, GrpcError, Status
 from proconsul.runtime.clients import client
 from proconsul.runtime.scheduler import FairSemaphore, checkpoint
@@ -184,9 +185,11 @@ class XdsStream:
         try:
             async with TaskScope(f"xds/{self._proxy_id}") as scope:
                 _ = scope.spawn("requests", self._read(first))
-                _ = scope.spawn(
-                    "resources", self._follow(trust_domain_of(first.initial_versions), proxy)
-                )
+                gate = UpstreamGate(proxy.envoy.guarded_instance)
+                domain = trust_domain_of(first.initial_versions)
+                _ = scope.spawn("resources", self._follow(domain, proxy, gate))
+                if gate.is_closed:
+                    _ = scope.spawn("firewall", self._open_upstreams(gate))
                 del first  # it may have megabytes
                 await self._send()
         finally:
@@ -312,7 +315,12 @@ class XdsStream:
             ", ".join(refusal.names[:10])[:_LOGGED_CHARS_MAX],
         )
 
-    async def _follow(self, naming_domain: str, proxy: ProxyId) -> None:
+    async def _open_upstreams(self, gate: UpstreamGate) -> None:
+        if resources := await gate.open():
+            self._subscriptions.update(resources)
+            self._wake.set()
+
+    async def _follow(self, naming_domain: str, proxy: ProxyId, gate: UpstreamGate) -> None:
         """Keeps the target up to date. An error ends the stream, and Envoy reconnects later."""
         try:
             watching = self._shared.watch(
@@ -320,7 +328,7 @@ class XdsStream:
             )
             async with contextlib.aclosing(watching):
                 async for resources in watching:
-                    self._subscriptions.update(resources)
+                    self._subscriptions.update(gate.filter(resources))
                     if not self._admitted.is_set():
                         self._shared.on_decision(self._call, "")
                         took_ms = (time.monotonic() - self._began) * 1000

@@ -35,6 +35,7 @@ def _add_service(*options: str) -> Remedy:
 
 
 _SETUP = _run("proconsul", "setup")
+_RESTORE_RULES = _run("proconsul", "services", "firewall")
 _READ_LOG = _run("journalctl", "-u", "{unit}")
 _RESTART = _run("systemctl", "restart", "{unit}") + provided(NO_HELP, _READ_LOG)
 
@@ -72,8 +73,22 @@ RULE_MISSING = Cause(
     "firewall-rule-missing",
     Component.MACHINE,
     Severity.WARNING,
-    "The firewall does not keep other local users from the ports of services, upstreams or the agent.",
-    _run("proconsul", "services", "firewall") + provided(NO_HELP, investigate("install iptables")),
+    "The firewall lacks rules that keep other local users from our ports, or that limit a gateway's callers.",
+    _RESTORE_RULES + provided(NO_HELP, investigate("install nftables")),
+)
+OLD_RULES = Cause(
+    "firewall-outdated",
+    Component.MACHINE,
+    Severity.WARNING,
+    "The machine still has the rules of iptables from before its upgrade, which other software can override.",
+    investigate("install nftables") + _RESTORE_RULES,
+)
+RULES_UNWATCHED = Cause(
+    "firewall-unwatched",
+    Component.MACHINE,
+    Severity.WARNING,
+    "The unit that restores the firewall's rules after a flush does not run.",
+    _run("systemctl", "start", "{unit}") + provided(NO_HELP, _SETUP),
 )
 USER_REFUSED = Cause(
     "application-user-refused",

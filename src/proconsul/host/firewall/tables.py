@@ -1,0 +1,138 @@
+"""Installs, checks and restores our tables by running nft(8). No other table is changed.
+
+A table stays in the kernel without any process. A record in /run has its script and the listing that nft gave
+afterwards. So a table can be checked and restored without any configuration.
+
+The functions raise `CommandError` or `OSError` if nft is missing, or the kernel refuses it.
+"""
+
+from contextlib import suppress
+from pathlib import Path
+
+import msgspec
+
+from proconsul.host import system as host
+from proconsul.host.firewall import old_chains
+from proconsul.host.firewall.rules import FirewallTable
+from proconsul.runtime import atomic_file
+from proconsul.util import closed_upstreams
+from proconsul.util.command_errors import CommandError, os_reason
+
+PREFIX = "proconsul_"
+SERVICES = f"{PREFIX}services"
+AGENT = f"{PREFIX}agent"
+PEOPLE = f"{PREFIX}people"
+GATEWAY = f"{PREFIX}gateway"
+"""Each purpose has a table, so that a failure leaves the others in force. postrm has a copy of the names."""
+OLD_CHAINS = {SERVICES: "PROCONSUL_UPSTREAMS", AGENT: "PROCONSUL_AGENT", PEOPLE: "PROCONSUL_PEOPLE"}
+"""The chain of iptables that each table replaces."""
+
+
+class TableRecord(msgspec.Struct, frozen=True):
+    script: str
+    listing: str
+    """It is empty if the script only deletes the table."""
+
+
+def state_directory() -> Path:
+    """Creates and returns the directory for what lasts until the next boot. Only root can enter it."""
+    directory = closed_upstreams.FILE.parent / "private"
+    directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+    directory.parent.chmod(0o755)  # The units have a umask, and the agent reads a file here.
+    return directory
+
+
+def install(table: FirewallTable) -> None:
+    """Replaces a table unless it is in force, and then removes its old chain. After a failure, that stays."""
+    old_chain = OLD_CHAINS.get(table.name)
+    with host.locked(state_directory()):
+        if _is_unchanged(table):
+            return
+        try:
+            _load(table.name, table.script, is_empty=not table.body)
+        except CommandError, OSError:
+            if old_chain:
+                old_chains.keep(old_chain)
+            raise
+        if old_chain:
+            old_chains.remove(old_chain)
+
+
+def remove(name: str) -> None:
+    """Deletes a table, so that nothing restores it. This needs no working nft."""
+    install(FirewallTable(name, ""))
+
+
+def is_in_force(table: FirewallTable) -> bool:
+    """Returns True if the kernel has exactly these rules."""
+    if not table.body:
+        return True
+    with host.locked(state_directory()):
+        return _is_unchanged(table)
+
+
+def is_available() -> bool:
+    """Returns True if nft is installed, and the kernel responds to it."""
+    try:
+        host.run("nft", "list", "tables")
+    except CommandError, OSError:
+        return False
+    return True
+
+
+def restore() -> list[str]:
+    """Installs each table again that other software has deleted or changed, and returns their names."""
+    restored = []
+    with host.locked(state_directory()):
+        for path in sorted(state_directory().glob(f"{PREFIX}*")):
+            record = _record(path.name)
+            if record and record.listing and record.listing != _listing(path.name):
+                _load(path.name, record.script, is_empty=False)
+                restored.append(path.name)
+    return restored
+
+
+def reason_of(error: Exception) -> str:
+    """Returns one line for an error of these functions."""
+    if isinstance(error, FileNotFoundError) and error.filename == "nft":
+        return "nftables is not installed"
+    return os_reason(error) if isinstance(error, OSError) else str(error).splitlines()[0]
+
+
+def _is_unchanged(table: FirewallTable) -> bool:
+    record = _record(table.name)
+    if record is None or record.script != table.script:
+        return False
+    return not table.body or record.listing == _listing(table.name)
+
+
+def _load(name: str, script: str, *, is_empty: bool) -> None:
+    listing = ""
+    if is_empty:
+        with suppress(CommandError, OSError):  # Without a working nft, there is no table.
+            host.run("nft", "-f", "-", stdin=script)
+    else:
+        listing = _load_and_list(name, script)
+    record = msgspec.json.encode(TableRecord(script, listing)).decode()
+    atomic_file.replace(state_directory() / name, record)
+
+
+def _load_and_list(name: str, script: str) -> str:
+    for _ in range(3):  # A flush may come between the two commands.
+        host.run("nft", "-f", "-", stdin=script)
+        if listing := _listing(name):
+            return listing
+    raise CommandError(f"Other software keeps deleting the table {name} of nftables")
+
+
+def _listing(name: str) -> str:
+    """Returns "" for a missing table. The options leave out what changes with the traffic."""
+    with suppress(CommandError, OSError):
+        return host.run("nft", "--stateless", "--terse", "--numeric", "list", "table", "inet", name)
+    return ""
+
+
+def _record(name: str) -> TableRecord | None:
+    with suppress(FileNotFoundError, msgspec.DecodeError):
+        return msgspec.json.decode((state_directory() / name).read_bytes(), type=TableRecord)
+    return None

@@ -1,0 +1,79 @@
+"""The loop of the unit `proconsul-firewall`: it restores our tables as soon as other software changes them.
+
+The kernel reports each change of nftables by netlink(7). The flag `owner` would protect a table from a flush,
+but before Linux 6.9 such a table vanishes with its process.
+
+This process stays small, because it loads no configuration. From time to time it runs `services firewall`,
+which repeats a failed installation, and follows changes of users and of the gateways' addresses.
+"""
+
+import errno
+import socket
+import subprocess
+import threading
+import time
+from contextlib import suppress
+from typing import NoReturn
+
+from proconsul.host import system as host
+from proconsul.host import texts
+from proconsul.host.firewall import tables
+from proconsul.host.progress import Progress
+from proconsul.runtime import portable
+from proconsul.util.command_errors import CommandError
+
+PAUSE_S = 0.2
+"""The least time between two repairs, in case other software undoes each."""
+FIRST_REFRESH_S = 5.0
+REFRESH_S = 600.0
+REFRESH_TIMEOUT_S = 60.0
+_NETLINK_NETFILTER = 12
+_NFNLGRP_NFTABLES = 7
+_MESSAGE_BYTES_MAX = 1 << 16
+
+
+def watch(report: Progress) -> NoReturn:
+    """Runs until a signal ends the process. Raises `OSError` without the permission to watch."""
+    portable.require_linux("The firewall")
+    failed = threading.Event()
+    with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, _NETLINK_NETFILTER) as events:
+        events.bind((0, 1 << (_NFNLGRP_NFTABLES - 1)))
+        threading.Thread(target=_refresh, args=(failed,), name="refresh", daemon=True).start()
+        while True:
+            try:
+                for name in tables.restore():
+                    report(f"Restored the table {name}, which other software had changed")
+            except (CommandError, OSError) as error:
+                report(f"Cannot restore the rules: {tables.reason_of(error)}")
+                failed.set()
+            time.sleep(PAUSE_S)
+            _wait_for_change(events)
+
+
+def _wait_for_change(events: socket.socket) -> None:
+    """Returns when a message has named one of our tables or was lost, and no further one is queued."""
+    flags = 0
+    while True:
+        try:
+            if tables.PREFIX.encode() in events.recv(_MESSAGE_BYTES_MAX, flags):
+                flags = socket.MSG_DONTWAIT
+        except BlockingIOError:
+            return
+        except OSError as error:
+            if error.errno != errno.ENOBUFS:
+                raise
+            flags = socket.MSG_DONTWAIT
+
+
+def _refresh(failed: threading.Event) -> NoReturn:
+    """The pauses begin short, because the agent learns of other machines soon after a boot."""
+    pause_s = FIRST_REFRESH_S
+    while True:
+        pause_s = FIRST_REFRESH_S if failed.wait(pause_s) else min(4 * pause_s, REFRESH_S)
+        failed.clear()
+        # `services add` holds this lock while it has rules for an instance that has no file yet.
+        with suppress(OSError, subprocess.TimeoutExpired), host.locked(texts.CONFIG_DIRECTORY):
+            command = [host.program(), "services", "firewall"]
+            subprocess.run(
+                command, stdout=subprocess.DEVNULL, timeout=REFRESH_TIMEOUT_S, check=False
+            )
