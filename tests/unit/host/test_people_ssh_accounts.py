@@ -3,7 +3,6 @@
 import json
 import os
 import pwd
-import re
 from collections.abc import Iterator
 from pathlib import Path
 from unittest import mock
@@ -19,10 +18,12 @@ from proconsul.cli.main import main
 from proconsul.client.models import ACLToken
 from proconsul.domain.acl.ready_roles import dialling_role
 from proconsul.host import system
+from proconsul.host.firewall import tables
 from proconsul.host.ssh_accounts import account as accounts
 from proconsul.host.ssh_accounts import lifecycle, sshd
 from proconsul.host.ssh_accounts.account import SshRequest, parse_request, read_account
 from proconsul.util.command_errors import CommandError
+from tests.support.fake_firewall import FakeFirewall
 from tests.unit.cli.cli_support import Agent, fake_agent
 
 
@@ -39,12 +40,18 @@ OTHER_KEY = new_key()
 class Hub:
     """`overrides` has the lines that `sshd -T` prints before those of our file."""
 
-    def __init__(self, directory: Path, agent: Agent, capsys: pytest.CaptureFixture[str]) -> None:
+    def __init__(
+        self,
+        directory: Path,
+        agent: Agent,
+        capsys: pytest.CaptureFixture[str],
+        firewall: FakeFirewall,
+    ) -> None:
         self.directory = directory
         self.agent = agent
         self.homes = {"www": "/var/www"}
         self.overrides = ""
-        self.firewall = ""
+        self.firewall = firewall
         self._capsys = capsys
         role = dialling_role("people")
         for path, body in {
@@ -64,9 +71,8 @@ class Hub:
         return pwd.struct_passwd((name, "*", os.getuid(), os.getgid(), "", self.homes[name], ""))
 
     def run_program(self, program: str, *arguments: str, stdin: str = "") -> str:
-        if "tables" in program:
-            self.firewall = stdin or self.firewall
-            return ""
+        if program == "nft" or "tables" in program:
+            return self.firewall.run(program, *arguments, stdin=stdin)
         if program == "useradd":
             assert "--system" not in arguments, "she could call every upstream of this machine"
             self.homes[arguments[-1]] = arguments[-2].removeprefix("--home-dir=")
@@ -98,7 +104,7 @@ def hub(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> Iterator[Hub]:
     with fake_agent(monkeypatch) as agent:
-        found = Hub(tmp_path, agent, capsys)
+        found = Hub(tmp_path, agent, capsys, FakeFirewall(tmp_path, monkeypatch))
         monkeypatch.setenv("CONSUL_HTTP_TOKEN", "of-the-operator")
         monkeypatch.setenv("SSH_ORIGINAL_COMMAND", "plc.factory1")
         monkeypatch.setattr(accounts, "HOMES", tmp_path / "homes")
@@ -239,11 +245,11 @@ def test_a_connection_of_a_withdrawn_key_gets_neither_the_new_token_nor_the_new_
 def test_only_she_may_listen_at_her_port_and_nobody_at_her_former_one(hub: Hub) -> None:
     for key in KEY, OTHER_KEY:
         hub.add("carl", keys=key)
-    assert re.findall(r"--sport (\d+) .*SYN,ACK (-.*)", hub.firewall) == [
-        ("61002", f"-m owner --uid-owner {os.getuid()} -j RETURN"),
-        ("61002", "-j DROP"),
-        ("61001", "-j DROP"),
+    assert hub.firewall.rules_at(tables.PEOPLE, "127.0.0.1 . 61002") == [
+        f"meta skuid {{ {os.getuid()} }} return",
+        "drop",
     ]
+    assert hub.firewall.rules_at(tables.PEOPLE, "127.0.0.1 . 61001") == ["drop"]
 
 
 def test_a_removal_closes_the_account_and_its_port_is_never_given_out_again(hub: Hub) -> None:

@@ -35,9 +35,16 @@ def test_a_packaged_unit_replaces_ours_and_edits_are_saved(edit: str) -> None:
     own.write_text(text + edit)
     install(texts.AGENT_UNIT)
     left = {
-        path.suffix: path.read_text() for path in host.UNIT_DIRECTORY.iterdir() if path.is_file()
+        path.suffix: path.read_text()
+        for path in host.UNIT_DIRECTORY.glob(f"{own.name}*")
+        if path.is_file()
     }
     assert left == ({".previous": text + edit} if edit else {})
+
+
+def test_the_unit_that_restores_the_firewall_comes_with_any_other() -> None:
+    install(texts.SIDECAR_UNIT + "web")
+    assert "-watch" in (host.UNIT_DIRECTORY / "proconsul-firewall.service").read_text()
 
 
 def test_removing_a_unit_keeps_the_drop_ins_of_the_operator() -> None:

@@ -1,4 +1,4 @@
-"""Who may call an added service and its upstreams. No test here runs iptables."""
+"""Who may call an added service and its upstreams."""
 
 import json
 import os
@@ -9,33 +9,33 @@ from unittest.mock import Mock
 
 import pytest
 
-from proconsul.cli.machine import firewall
+from proconsul.cli.machine import firewall as command
 from proconsul.cli.main import main
 from proconsul.host import system as host
-from proconsul.host.firewall import agent_ports, chains, users
-from proconsul.host.installed import Installed
-from proconsul.host.services import callers, definition
+from proconsul.host.firewall import tables, users
+from proconsul.host.services import callers, definition, enforcement
 from proconsul.host.services.callers import AllowedUsers
 from proconsul.host.services.definition import DeclaredUpstream, Definition
 from proconsul.host.status.firewall import firewall_rows, observe_firewall
 from proconsul.host.status.observations import LocalMachine
 from proconsul.host.status.rows import StatusRow
-from proconsul.settings.network import Addresses
+from proconsul.mesh.envoy.external_target import ExternalTarget
 from proconsul.util.command_errors import UsageError
+from tests.support.fake_firewall import FakeFirewall
 
 DB = DeclaredUpstream("db", "", 20000, aliases=(("127.128.0.1", 5432), ("fd00::1", 5432)))
 WEB = Definition("web", "web", port=0, check_path="", upstreams=(DB,))
 ADA = "51001"
 BOB = "51002"
+DIRECTORY_USER = 1234401107
+REFUSAL = [
+    "tcp flags & (syn | ack) == syn reject with tcp reset",
+    "meta skuid >= 0 reject with tcp reset",
+]
 
 
-@pytest.fixture(autouse=True)
-def iptables(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Mock:
-    """It lists no rules."""
-    monkeypatch.setattr(host, "run", program := Mock(return_value=""))
-    monkeypatch.setattr(users, "LOGIN_DEFS", tmp_path / "login.defs")
-    monkeypatch.delenv("SUDO_UID", raising=False)
-    return program
+def admitting(*named: str) -> list[str]:
+    return [f"meta skuid {{ {', '.join(['0-999', *named, '61184-65519'])} }} return", *REFUSAL]
 
 
 def add(folder: Path, service: Definition, *named: str) -> AllowedUsers:
@@ -44,12 +44,39 @@ def add(folder: Path, service: Definition, *named: str) -> AllowedUsers:
     return callers.read(folder, service.id)
 
 
-def test_a_new_service_refuses_login_users_and_nobody_but_no_system_user(tmp_path: Path) -> None:
+def test_a_new_service_refuses_everybody_but_the_systems_users(tmp_path: Path) -> None:
     allowed = add(tmp_path, WEB)
-    refused = filter(allowed.refuses, (0, 999, 1000, 60000, 60001, 61184, 65534, 100000))
-    assert list(refused) == [1000, 60000, 65534]
+    ids = (0, 499, 500, 999, 1000, 60000, 60100, 61184, 65519, 65534, 100000, DIRECTORY_USER)
+
+    def admitted() -> list[int]:
+        return [user for user in ids if not allowed.refuses(user)]
+
+    assert admitted() == [0, 499, 500, 999, 61184, 65519]
     users.LOGIN_DEFS.write_text("# UID_MIN 1\nSYS_UID_MIN 100\nUID_MIN\t500\nUID_MAX 200000\n")
-    assert list(filter(allowed.refuses, (499, 500, 61184, 100000))) == [500, 100000]
+    assert admitted() == [0, 499, 61184, 65519]
+    users.LOGIN_DEFS.write_text("UID_MIN 200000\nSYS_UID_MAX 500\n")
+    assert admitted() == [0, 499, 500, 61184, 65519]
+    users.LOGIN_DEFS.write_text("UID_MIN 200000\n")
+    assert admitted() == [0, 499, 500, 999, 1000, 60000, 61184, 65519]
+
+
+def test_an_untrusted_system_user_is_refused_like_a_login_user(
+    tmp_path: Path, firewall: FakeFirewall, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(users, "UNTRUSTED_SYSTEM_USERS", ("700",))
+    add(tmp_path, WEB)
+    enforcement.enforce(tmp_path)
+    admitted, *_ = firewall.rules_at(tables.SERVICES, "127.0.0.1 . 20000")
+    assert admitted == "meta skuid { 0-699, 701-999, 61184-65519 } return"
+
+
+def test_a_user_of_a_directory_is_stored_by_number(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(users, "name_of", {int(ADA): "ada", DIRECTORY_USER: "dora"}.get)
+    allowed = add(tmp_path, WEB, ADA, str(DIRECTORY_USER))
+    assert allowed.names == (str(DIRECTORY_USER), "ada")
+    assert allowed.describe() == "only root, dora, ada and system services"
 
 
 def test_the_user_of_sudo_and_that_of_the_application_may_call(
@@ -68,7 +95,7 @@ def test_the_users_stay_until_others_are_named_and_pass_to_a_new_version(tmp_pat
     add(tmp_path, WEB, ADA)
     assert add(tmp_path, WEB).names == (ADA,)
     assert add(tmp_path, replace(WEB, id="web-v2")).names == (ADA,)
-    assert add(tmp_path, replace(WEB, name="shop", id="shop")) == AllowedUsers()
+    assert add(tmp_path, replace(WEB, name="shop", id="shop")) == AllowedUsers(has_all_users=True)
     assert add(tmp_path, WEB, BOB).names == (BOB,)
     assert add(tmp_path, WEB, "*").is_everybody
     for unknown in ("no such user", "", "1\n2", "4294967295"):
@@ -81,96 +108,100 @@ def test_a_service_that_was_added_without_the_rule_stays_open_until_users_are_na
 ) -> None:
     definition.path_of(tmp_path, "web").write_text(definition.encode(WEB.document()))
     assert add(tmp_path, WEB).is_everybody
-    assert add(tmp_path, WEB, "root") == AllowedUsers()
+    assert add(tmp_path, WEB, "root") == AllowedUsers(has_all_users=True)
 
 
-def test_every_address_of_an_upstream_gets_a_rule(tmp_path: Path, iptables: Mock) -> None:
-    add(tmp_path, WEB)
+def test_every_address_of_an_upstream_gets_a_rule(tmp_path: Path, firewall: FakeFirewall) -> None:
+    add(tmp_path, WEB, ADA)
     document = WEB.document()
     query = {"destination_type": "prepared_query", "destination_name": "q", "local_bind_port": 9}
     proxy = document["service"]["connect"]["sidecar_service"]["proxy"]
     proxy["upstreams"].append(query | {"local_bind_address": "0.0.0.0"})
     definition.path_of(tmp_path, "web").write_text(json.dumps(document))
-    callers.enforce(tmp_path)
-    scripts = {row.args[0]: row.kwargs["stdin"] for row in iptables.call_args_list if row.kwargs}
-    refusal = f"{chains.SYN} -m owner --uid-owner 1000-60000 -j REJECT"
-    for program, place, port in (
-        ("iptables", "-d 127.0.0.1/32", 20000),
-        ("iptables", "-d 127.128.0.1/32", 5432),
-        ("ip6tables", "-d fd00::1/128", 5432),
-        ("iptables", "-o lo", 9),
-        ("ip6tables", "-o lo", 9),
-    ):
-        assert f"{place} -p tcp -m tcp --dport {port} {refusal}" in scripts[f"{program}-restore"]
+    enforcement.enforce(tmp_path)
+    for key in ("127.0.0.1 . 20000", "127.128.0.1 . 5432", "fd00::1 . 5432", "9"):
+        assert firewall.rules_at(tables.SERVICES, key) == admitting(ADA)
+    assert "!= { 127.128.0.1 . 5432 } reject" in firewall.tables[tables.SERVICES]
 
 
-@pytest.mark.parametrize(("listening", "is_guarded"), [("127.0.0.1", True), ("0.0.0.0", False)])
-def test_the_applications_own_port_gets_a_rule_unless_the_whole_network_reaches_it(
-    tmp_path: Path, listening: str, is_guarded: bool
+def test_a_damaged_file_of_callers_admits_only_the_systems_users(
+    tmp_path: Path, firewall: FakeFirewall
+) -> None:
+    add(tmp_path, WEB, ADA)
+    callers.path_of(tmp_path, "web").write_text("{")
+    enforcement.enforce(tmp_path)
+    assert firewall.rules_at(tables.SERVICES, "127.0.0.1 . 20000") == admitting()
+
+
+@pytest.mark.parametrize(("listening", "is_spared"), [("127.0.0.1", False), ("0.0.0.0", True)])
+def test_the_applications_port_is_guarded_however_it_listened_when_it_was_added(
+    tmp_path: Path, listening: str, is_spared: bool
 ) -> None:
     with socket.create_server((listening, 0)) as application:
         api = replace(WEB, port=application.getsockname()[1], upstreams=())
-        add(tmp_path, api)
-    rules = callers.rules_for(api, add(tmp_path, api))  # The application is stopped meanwhile.
-    refusal = f"-d 127.0.0.1/32 -p tcp -m tcp --dport {api.port} {chains.SYN} -m owner --uid-owner 1000-60000"
-    assert any(rule.text.startswith(f"{refusal} -j REJECT") for rule in rules) == is_guarded
-    assert not callers.rules_for(replace(api, address="192.0.2.2"), AllowedUsers())
-
-
-def test_the_users_of_each_service_may_call_an_application_that_they_share(
-    tmp_path: Path, iptables: Mock
-) -> None:
-    add(tmp_path, replace(WEB, port=1, upstreams=()), ADA)
-    add(tmp_path, replace(WEB, port=1, upstreams=(), name="www", id="www"), BOB)
-    callers.enforce(tmp_path)
-    script = iptables.call_args.kwargs["stdin"]
-    assert max(script.index(ADA), script.index(BOB)) < script.index("REJECT")
-
-
-def test_the_other_ports_of_a_name_are_refused_after_the_users_are_checked(
-    tmp_path: Path, iptables: Mock
-) -> None:
-    add(tmp_path, WEB)
-    callers.enforce(tmp_path)
-    scripts = {row.args[0]: row.kwargs["stdin"] for row in iptables.call_args_list if row.kwargs}
-    rules = [row for row in scripts["iptables-restore"].splitlines() if "127.128.0.1" in row]
-    assert "--uid-owner" in rules[0]
-    assert [row.partition("-m tcp ")[2] for row in rules[-2:]] == [
-        "--dport 5432 -j RETURN",
-        f"{chains.SYN} -j REJECT --reject-with tcp-reset",
+        assert callers.is_open_to_all(api, add(tmp_path, api)) == is_spared
+    assert not callers.is_open_to_all(api, add(tmp_path, api))  # It is stopped meanwhile.
+    guards = enforcement.guards_for(enforcement.read_all(tmp_path)).callers
+    assert [(str(row.port.ip), row.spares_wildcard) for row in guards] == [
+        ("127.0.0.1", is_spared),
+        ("::1", is_spared),
     ]
 
 
-def test_only_system_users_may_respond_at_the_agents_ports(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(host, "agent_user", lambda: Mock(pw_uid=1500))
-    addresses = Addresses(http=(("127.0.0.1", 8500), "/run/socket"), dns=(("127.0.0.1", 8600),))
-    rules = [rule.text for rule in agent_ports.rules_for(addresses)]
-    for match in (
-        f"--sport 8500 {chains.SYN_ACK}",
-        f"--sport 8600 {chains.SYN_ACK}",
-        "udp --sport 8600",
-    ):
-        assert [rule.partition(f"{match} ")[2] for rule in rules if match in rule] == [
-            "-m owner --uid-owner 0-999 -j RETURN",
-            "-m owner --uid-owner 1500 -j RETURN",
-            "-j DROP",
-        ]
+def device(host_name: str, port: int) -> Definition:
+    target = ExternalTarget(host=host_name, port=port)
+    return replace(WEB, port=port, upstreams=(), address=host_name, external=target)
 
 
-def test_the_command_restores_the_rules_and_lists_the_users(
+def test_a_device_is_guarded_although_a_local_program_has_its_port(
+    tmp_path: Path, firewall: FakeFirewall
+) -> None:
+    with socket.create_server(("0.0.0.0", 0)) as unrelated:
+        port = unrelated.getsockname()[1]
+        add(tmp_path, device("192.0.2.7", port))
+    enforcement.enforce(tmp_path)
+    assert firewall.rules_at(tables.SERVICES, f"192.0.2.7 . {port}") == admitting()
+
+
+def test_the_status_says_that_a_host_name_is_not_guarded(tmp_path: Path) -> None:
+    add(tmp_path, device("plc.example", 502))
+    assert status_of(tmp_path).state.startswith("plc.example:502 is not guarded")
+
+
+def test_the_users_of_each_service_may_call_an_application_that_they_share(
+    tmp_path: Path, firewall: FakeFirewall
+) -> None:
+    add(tmp_path, replace(WEB, port=1, upstreams=()), ADA)
+    add(tmp_path, replace(WEB, port=1, upstreams=(), name="www", id="www"), BOB)
+    enforcement.enforce(tmp_path)
+    assert firewall.rules_at(tables.SERVICES, "127.0.0.1 . 1") == admitting(f"{ADA}-{BOB}")
+
+
+def test_only_system_users_may_take_the_place_of_a_stopped_sidecar(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(host, "runs_systemd", lambda: True)
+    add(tmp_path, WEB, ADA)
+    guards = enforcement.guards_for(enforcement.read_all(tmp_path)).listeners
+    assert [row.users for row in guards] == [users.system_users()] * 3
+
+
+def test_the_command_installs_the_rules_and_lists_the_users(
     tmp_path: Path,
-    iptables: Mock,
+    firewall: FakeFirewall,
     monkeypatch: pytest.MonkeyPatch,
     capsys: pytest.CaptureFixture[str],
 ) -> None:
     add(tmp_path, WEB, ADA)
-    monkeypatch.setattr(firewall, "checked_folder", lambda _: tmp_path)
-    monkeypatch.setattr(Installed, "load", lambda _: Mock(has_units=False))
+    monkeypatch.setattr(command, "checked_folder", lambda _: tmp_path)
     assert main(["services", "firewall", "-format=json"]) == 0
     assert json.loads(capsys.readouterr().out) == [
         {"ID": "web", "Everybody": False, "Users": [ADA]}
     ]
-    assert f"--uid-owner {ADA} -j RETURN" in iptables.call_args.kwargs["stdin"]
+    assert firewall.rules_at(tables.SERVICES, "127.0.0.1 . 20000") == admitting(ADA)
+    firewall.has_nft = False
+    assert main(["services", "firewall"]) == 1
+    assert "nftables is not installed" in capsys.readouterr().err
 
 
 def status_of(folder: Path) -> StatusRow:
@@ -183,16 +214,13 @@ def status_of(folder: Path) -> StatusRow:
 
 
 def test_the_status_names_the_callers_only_while_the_rules_are_there(
-    tmp_path: Path, iptables: Mock, monkeypatch: pytest.MonkeyPatch
+    tmp_path: Path, firewall: FakeFirewall, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    web = replace(WEB, port=1)
-    rules = callers.rules_for(web, add(tmp_path, web, ADA))
-    lines = [f"-A {callers.CHAIN.name} {rule.text}" for rule in rules]
-    iptables.return_value = "\n".join(lines)
+    add(tmp_path, replace(WEB, port=1), ADA)
     assert status_of(tmp_path).is_problem
-    assert "every local user can call" in status_of(tmp_path).state
+    assert "other local users may reach" in status_of(tmp_path).state
 
-    iptables.return_value += f"\n-A OUTPUT {callers.CHAIN.jumps[0]}"
+    enforcement.enforce(tmp_path)
     assert (
         status_of(tmp_path).state
         == f"only root, {ADA} and system services may call its port 1 and its upstreams"
@@ -201,6 +229,8 @@ def test_the_status_names_the_callers_only_while_the_rules_are_there(
     assert status_of(tmp_path).is_problem
     assert f"but it runs as {BOB}" in status_of(tmp_path).state
 
-    iptables.side_effect = FileNotFoundError
-    assert not status_of(tmp_path).is_problem
-    assert "every local user can call" in status_of(tmp_path).state
+    firewall.tables[tables.SERVICES] += "accept"
+    assert "missing or outdated" in status_of(tmp_path).state
+    firewall.has_nft = False
+    assert status_of(tmp_path).is_problem
+    assert "nftables does not work" in status_of(tmp_path).state

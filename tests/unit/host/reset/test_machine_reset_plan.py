@@ -1,4 +1,4 @@
-"""What `reset` refuses, and what it does to a system. No test here runs systemctl or iptables."""
+"""What `reset` refuses, and what it does to a system. No test here runs systemctl or nft."""
 
 from copy import replace
 from pathlib import Path
@@ -12,6 +12,8 @@ from proconsul.client import ApiError
 from proconsul.host import system as host
 from proconsul.host import texts, units
 from proconsul.host.changes.executor import Executor
+from proconsul.host.firewall import tables
+from proconsul.host.firewall.rules import FirewallTable
 from proconsul.host.installed import Installed
 from proconsul.host.reset import actions, planner
 from proconsul.host.reset.dependents import Dependents
@@ -21,6 +23,7 @@ from proconsul.host.ssh_accounts import account as accounts
 from proconsul.runtime import atomic_file
 from proconsul.util.command_errors import CommandError
 from proconsul.util.refusal import Refusal
+from tests.support.fake_firewall import FakeFirewall
 
 ONE = frozenset({"a"})
 TWO = frozenset({"a", "b"})
@@ -83,7 +86,7 @@ def test_a_data_directory_that_setup_has_not_chosen_is_not_moved(system: Install
 
 
 def test_all_units_and_rules_go_and_all_data_stays(
-    system: Installed, monkeypatch: pytest.MonkeyPatch
+    system: Installed, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     ada = accounts.SshAccount("ada", "ada", "people", 61001, "")
     wants = host.UNIT_DIRECTORY / "multi-user.target.wants"
@@ -112,10 +115,14 @@ def test_all_units_and_rules_go_and_all_data_stays(
     for path, text in (files | data).items():
         atomic_file.write(path, text)
     calls: list[str] = []
+    firewall = FakeFirewall(tmp_path, monkeypatch)
+    for name in (tables.AGENT, tables.SERVICES, tables.GATEWAY, tables.PEOPLE):
+        tables.install(FirewallTable(name, "rules"))
+    firewall.iptables = RULES.splitlines()
 
     def run(*command: str, stdin: str = "") -> str:
-        calls.append(stdin or " ".join(command))
-        return RULES if command[0] == "iptables" else ""
+        calls.append(" ".join(command))
+        return "" if command[0] == "systemctl" else firewall.run(*command, stdin=stdin)
 
     monkeypatch.setattr(host, "run", run)
     monkeypatch.setattr(actions.LeaveDatacenter, "apply", lambda *_: calls.append("disable leave"))
@@ -124,25 +131,15 @@ def test_all_units_and_rules_go_and_all_data_stays(
     Executor(print, print).run(planner.plan_reset(system, places, retirement))
 
     assert [call.split()[-1].removeprefix("proconsul-") for call in calls if "disable" in call] == [
-        *(
-            "sidecar@_external",
-            "sidecar@orphan",
-            "edge",
-            "retire",
-            "gateway",
-            "leave",
-            "proconsul",
-            "dns",
-        )
+        *("sidecar@_external", "sidecar@orphan", "edge", "retire", "gateway", "leave"),
+        *("proconsul", "dns", "firewall"),
     ]
     left = {
         path for path in host.UNIT_DIRECTORY.rglob("*") if path.is_file() and path.parent != wants
     }
     assert left == {override, edited.with_suffix(".service.previous")}
-    assert [call.splitlines()[1:-1] for call in calls if call.startswith("*filter")] == [
-        ["-D OUTPUT -p udp -j PROCONSUL_AGENT", "-F PROCONSUL_AGENT", "-X PROCONSUL_AGENT"],
-        ["-F PROCONSUL_UPSTREAMS", "-X PROCONSUL_UPSTREAMS"],
-    ]
+    assert (list(firewall.tables), tables.restore()) == ([tables.PEOPLE], [])
+    assert firewall.iptables == ["-N PROCONSUL_PEOPLE", "-A OUTPUT -p udp -j THEIRS"]
     assert hosts_file.SYSTEM_FILE.read_text() == "127.0.0.1 localhost\n"
     assert (ada.token_file.read_text(), any(map(Path.exists, data))) == ("", False)
     kept = (path.read_text() for place in places for path in place.rglob("*") if path.is_file())
