@@ -26,6 +26,7 @@ GATEWAY = f"{PREFIX}gateway"
 """Each purpose has a table, so that a failure leaves the others in force. postrm has a copy of the names."""
 OLD_CHAINS = {SERVICES: "PROCONSUL_UPSTREAMS", AGENT: "PROCONSUL_AGENT", PEOPLE: "PROCONSUL_PEOPLE"}
 """The chain of iptables that each table replaces."""
+LOADS_MAX = 6
 
 
 class TableRecord(msgspec.Struct, frozen=True):
@@ -48,12 +49,18 @@ def install(table: FirewallTable) -> None:
     with host.locked(state_directory()):
         if _is_unchanged(table):
             return
-        try:
-            _load(table.name, table.script, is_empty=not table.body)
-        except CommandError, OSError:
-            if old_chain:
-                old_chains.keep(old_chain)
-            raise
+        listing = ""
+        if table.body:
+            try:
+                listing = _load(table.name, table.script)
+            except CommandError, OSError:
+                if old_chain:
+                    old_chains.keep(old_chain)
+                raise
+        else:
+            with suppress(CommandError, OSError):  # Without a working nft, there is no table.
+                host.run("nft", "-f", "-", stdin=table.script)
+        _save(table.name, TableRecord(table.script, listing))
         if old_chain:
             old_chains.remove(old_chain)
 
@@ -87,7 +94,8 @@ def restore() -> list[str]:
         for path in sorted(state_directory().glob(f"{PREFIX}*")):
             record = _record(path.name)
             if record and record.listing and record.listing != _listing(path.name):
-                _load(path.name, record.script, is_empty=False)
+                listing = _load(path.name, record.script, record.listing)
+                _save(path.name, TableRecord(record.script, listing))
                 restored.append(path.name)
     return restored
 
@@ -106,23 +114,23 @@ def _is_unchanged(table: FirewallTable) -> bool:
     return not table.body or record.listing == _listing(table.name)
 
 
-def _load(name: str, script: str, *, is_empty: bool) -> None:
-    listing = ""
-    if is_empty:
-        with suppress(CommandError, OSError):  # Without a working nft, there is no table.
-            host.run("nft", "-f", "-", stdin=script)
-    else:
-        listing = _load_and_list(name, script)
-    record = msgspec.json.encode(TableRecord(script, listing)).decode()
-    atomic_file.replace(state_directory() / name, record)
+def _load(name: str, script: str, expected: str = "") -> str:
+    """Runs a script, and returns the table's listing.
 
-
-def _load_and_list(name: str, script: str) -> str:
-    for _ in range(3):  # A flush may come between the two commands.
+    Other software may delete the table between the two commands, or load an outdated copy of it. So a listing
+    counts only if it is the `expected` one, or if it repeats.
+    """
+    for _ in range(LOADS_MAX):
         host.run("nft", "-f", "-", stdin=script)
-        if listing := _listing(name):
+        listing = _listing(name)
+        if listing and listing == expected:
             return listing
-    raise CommandError(f"Other software keeps deleting the table {name} of nftables")
+        expected = listing
+    raise CommandError(f"Other software keeps changing the table {name} of nftables")
+
+
+def _save(name: str, record: TableRecord) -> None:
+    atomic_file.replace(state_directory() / name, msgspec.json.encode(record).decode())
 
 
 def _listing(name: str) -> str:

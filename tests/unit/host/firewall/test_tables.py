@@ -9,6 +9,7 @@ from unittest.mock import Mock
 import pytest
 
 from proconsul.client import AgentAbsentError
+from proconsul.host import system as host
 from proconsul.host import texts
 from proconsul.host.firewall import agent_ports, gateway_limit, rules, tables
 from proconsul.host.firewall.guards import GuardedPort
@@ -50,6 +51,26 @@ def test_a_deleted_or_changed_table_is_restored(tmp_path: Path, firewall: FakeFi
         firewall.tables = changed
         assert tables.restore() == [tables.SERVICES]
         assert firewall.tables == installed
+
+
+def test_an_outdated_copy_that_is_loaded_during_a_repair_is_not_taken_for_our_table(
+    tmp_path: Path, firewall: FakeFirewall, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    add(tmp_path, WEB)
+    enforcement.enforce(tmp_path)
+    installed = firewall.tables
+    firewall.tables = {}
+
+    def run_before_a_reload(*command: str, stdin: str = "") -> str:
+        output = firewall.run(*command, stdin=stdin)
+        if stdin:
+            firewall.tables = {tables.SERVICES: "outdated"}
+            monkeypatch.setattr(host, "run", firewall.run)
+        return output
+
+    monkeypatch.setattr(host, "run", run_before_a_reload)
+    tables.restore()
+    assert firewall.tables == installed
 
 
 def test_only_guarded_upstreams_stay_closed_while_there_is_no_firewall(

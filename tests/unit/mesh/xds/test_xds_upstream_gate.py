@@ -47,7 +47,9 @@ async def test_the_upstreams_lead_nowhere_until_the_file_allows_it() -> None:
         response = await call.read()
         await call.write(request(LISTENER, response_nonce=response.nonce))
         rows = {row.name: Listener.FromString(row.resource.value) for row in response.resources}
-        return {name: any(chain.filters for chain in row.filter_chains) for name, row in rows.items()}
+        return {
+            name: any(chain.filters for chain in row.filter_chains) for name, row in rows.items()
+        }
 
     async with serving(watch) as (_, dial):
         call = dial()
