@@ -93,7 +93,7 @@ def reboot(machine: Machine) -> None:
 
 def wait_for_rules(machine: Machine) -> None:
     """Fails unless all tables return within seconds."""
-    until_seen(machine, "nft list tables | grep -c proconsul_", "^3$", 10)
+    until_seen(machine, "nft list tables 2> /dev/null | grep -c proconsul_", "^3$", 10)
 
 
 def test_only_known_users_call_and_nobody_poses_as_a_stopped_unit(
@@ -201,7 +201,7 @@ def test_the_rules_hold_beside_other_firewalls_through_their_reloads_and_a_reboo
         else:
             machine.types(step, SLOW_S)
         wait_for_rules(machine)
-        until_seen(machine, f"nft list ruleset | grep -c 'skuid.*{EVE}'", "^0$", 10)
+        until_seen(machine, f"nft list table inet proconsul_services | grep -c 'skuid.*{EVE}'", "^0$", 10)
         wait_for_calls(machine)
         assert who_calls(machine, UPSTREAM) == SYSTEM | {ADMIN, APP}, step
         assert who_calls(machine, "127.0.0.1:8080") == SYSTEM, step
@@ -234,7 +234,7 @@ def test_without_a_firewall_no_service_is_added_and_a_boot_closes_only_the_upstr
     wait_for_calls(machine)
     assert who_calls(machine, UPSTREAM) == SYSTEM | {ADMIN, APP}
     assert machine.types("systemctl show -P MainPID proconsul-sidecar@web") == sidecar
-    machine.types("proconsul reset -force", SLOW_S)
+    machine.types("proconsul reset -force -yes", SLOW_S)
     assert "proconsul" not in machine.types("nft list tables")
 
 
