@@ -201,7 +201,9 @@ def test_the_rules_hold_beside_other_firewalls_through_their_reloads_and_a_reboo
         else:
             machine.types(step, SLOW_S)
         wait_for_rules(machine)
-        until_seen(machine, f"nft list table inet proconsul_services | grep -c 'skuid.*{EVE}'", "^0$", 10)
+        until_seen(
+            machine, f"nft list table inet proconsul_services | grep -c 'skuid.*{EVE}'", "^0$", 10
+        )
         wait_for_calls(machine)
         assert who_calls(machine, UPSTREAM) == SYSTEM | {ADMIN, APP}, step
         assert who_calls(machine, "127.0.0.1:8080") == SYSTEM, step

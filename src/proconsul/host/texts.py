@@ -400,8 +400,9 @@ StartLimitIntervalSec=0
 [Service]
 # It restores our tables after a flush. They stay in force when it stops. The units that need it start it.
 ExecStart={_unit_word(program)} services firewall -watch
-Restart=always
-RestartSec=3
+# It exits only if it cannot work at all, as when a failed upgrade has gone back to the previous release.
+Restart=on-abnormal
+RestartSec=1
 
 # It runs as root, listens at no port, and reads the agent's files.
 CapabilityBoundingSet=CAP_NET_ADMIN CAP_NET_RAW CAP_DAC_OVERRIDE
