@@ -191,9 +191,8 @@ def test_the_rules_hold_beside_other_firewalls_through_their_reloads_and_a_reboo
         "systemctl restart nftables",
         "reboot",
         # The operator saves all rules, ours too, and they are outdated at the next reload.
-        "(echo flush ruleset; nft list ruleset) > /etc/nftables.conf"
-        f" && {ADD_WEB} -allow-user user{ADA} && {ADD_WEB} -allow-user user{ADMIN}"
-        f" && sed -i s/{ADMIN}/{EVE}/ /etc/nftables.conf && systemctl reload nftables",
+        f"{ADD_WEB} -allow-user user{EVE} && (echo flush ruleset; nft list ruleset) > /etc/nftables.conf"
+        f" && {ADD_WEB} -allow-user user{ADMIN} && systemctl reload nftables",
         "systemctl stop nftables",
     ):
         if step == "reboot":
