@@ -98,7 +98,7 @@ def _boot_with_new_address(machine: Machine) -> None:
 
 def _upgrade(machine: Machine) -> None:
     """The agent runs and answers until all files are replaced, and Envoys keep running."""
-    pids = "systemctl show -P MainPID 'proconsul-*' | sort"
+    pids = "systemctl show -P MainPID proconsul-gateway 'proconsul-sidecar@*' | sort"
     envoys = machine.types(pids)
     agent = machine.types("systemctl show -P MainPID proconsul")
     machine.types("dpkg --unpack new/proconsul_*.deb", SLOW_S)
@@ -107,6 +107,7 @@ def _upgrade(machine: Machine) -> None:
     machine.types("dpkg --configure proconsul", SLOW_S)
     until_seen(machine, "proconsul status", f"proconsul {NEW}", HEAL_S)
     assert machine.types(pids) == envoys
+    machine.types("systemctl is-active proconsul-firewall")
 
 
 def test_the_call_of_the_readme_works_after_each_change(machines: list[Machine]) -> None:
