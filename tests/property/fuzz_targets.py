@@ -12,7 +12,7 @@ from base64 import b64encode
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from types import NoneType, UnionType
-from typing import Any, Union, get_args, get_origin, get_type_hints
+from typing import Annotated, Any, Union, get_args, get_origin, get_type_hints
 
 import msgspec
 
@@ -432,7 +432,7 @@ def structs_of_domain() -> list[type]:
 def _filled(type_: Any, depth: int = 0) -> Any:
     """A value of `type_` in which nothing is empty."""
     origin = get_origin(type_)
-    if origin in {UnionType, Union}:
+    if origin in {UnionType, Union, Annotated}:
         return _filled(next(a for a in get_args(type_) if a is not NoneType), depth)
     if type_ is Severity:
         return Severity.WARNING

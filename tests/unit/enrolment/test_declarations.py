@@ -80,7 +80,8 @@ def external(**options: Any) -> Definition:
 def test_a_declaration_and_its_command_ask_for_the_same_instance(service: Definition) -> None:
     [declaration] = decode_services(msgspec.json.encode(declared(service.document())).decode())
     parsed = parse(command.add.flags, shlex.split(declaration.command())[3:], anywhere=True)
-    typed = changed(command._request(parsed), upstreams=command._upstreams(parsed, "consul"))
+    request = command._request(parsed)
+    typed = changed(request, upstreams=command._upstreams(parsed, "consul", request))
     for request in request_for(declaration), typed:
         assert planning._requested(request, None) == changed(service, token="", sidecar_port=0)
 

@@ -63,7 +63,7 @@ def external_target(parsed: Parsed) -> ExternalTarget | None:
 
 def omitted_tls(parsed: Parsed) -> frozenset[str]:
     """Returns the fields of `ExternalTarget` for TLS about which the command line says nothing."""
-    if parsed.given.get("tls") is False:
+    if "external" not in parsed.given or parsed.given.get("tls") is False:
         return frozenset()
     fields = {
         "uses_tls": _TLS_FLAGS,

@@ -4,6 +4,7 @@ import json
 import os
 from collections.abc import Callable, Mapping
 from http.client import responses
+from importlib.util import find_spec
 from typing import Any
 from urllib.parse import urlsplit
 
@@ -104,15 +105,13 @@ class CloudProvider(Struct, frozen=True):
 
 
 def _load_libcloud(endpoint: ApiEndpoint | None) -> None:
-    try:
-        tls_settings = security  # The first use imports the library.
-    except ImportError:
+    if find_spec("libcloud") is None:
         raise DiscoveryError(
             "apache-libcloud is not installed: install the extra `cloud` (pip install apache-libcloud)"
-        ) from None
+        )
     _verify_certificates_like_go()
     if (endpoint is None or endpoint.is_secure) and (system := trust.system_authorities()):
-        tls_settings.CA_CERTS_PATH = trust.authorities_file(system)
+        security.CA_CERTS_PATH = trust.authorities_file(system)
 
 
 def _verify_certificates_like_go() -> None:

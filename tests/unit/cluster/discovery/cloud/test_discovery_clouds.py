@@ -1,8 +1,8 @@
 """Clouds' providers: botocore and libcloud's real drivers against stand-ins of the clouds' HTTP APIs."""
 
-import builtins
 import json
 import re
+import sys
 from pathlib import Path
 from typing import Any
 from urllib.parse import parse_qs
@@ -376,13 +376,6 @@ def test_every_cloud_is_documented() -> None:
 def test_without_libcloud_the_extra_is_named(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
-    real = builtins.__import__
-
-    def refuse(name: str, *args: Any, **kwargs: Any) -> Any:
-        if name.startswith("libcloud"):
-            raise ImportError(name)
-        return real(name, *args, **kwargs)
-
-    monkeypatch.setattr(builtins, "__import__", refuse)
+    monkeypatch.setitem(sys.modules, "libcloud", None)
     with pytest.raises(DiscoveryError, match=r"the extra `cloud`"):
         discover("provider=linode endpoint=http://127.0.0.1:1")
