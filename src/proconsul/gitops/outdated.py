@@ -223,7 +223,7 @@ class WorkingCopy:
         repository = self._repository
         remedy = "pull it"
         if repository is None:
-            remedy += f", or copy the files with their {MANIFEST}"
+            remedy = f"use the newer files, with their {MANIFEST}; to go back, add -force"
         elif checkout.worktree == self._worktree and _key(entry) in self._stashed(checkout):
             return "that change may be in a stash (`git stash pop` it, or drop the stash)"
         elif entry.is_uncommitted:

@@ -12,6 +12,7 @@ from proconsul.state import directories
 from tests.support.gitops.clones import Clone, founded
 from tests.support.gitops.desk import Desk, lose_response
 
+OLD_FILES = "lacks that change (use the newer files"
 CUT = "lacks the history that would show whether it has that change"
 STASHED = "may be in a stash"
 
@@ -264,10 +265,10 @@ async def test_outside_of_git_the_file_with_the_id_has_the_revisions(desk: Desk)
     await ada.allow("db", "vendor", "web").apply()
     bob = Clone(desk, shutil.copytree(ada.top, ada.top.with_name("bob")))
     await ada.allow("db", "web").apply()
-    await bob.allow("mail", "web").refused()
+    await bob.allow("mail", "web").refused(cause=OLD_FILES)
     await bob.allow("db", "web").apply()
     await bob.allow("db", "vendor").apply()
-    await ada.refused("")
+    await ada.refused("", cause=OLD_FILES)
     await desk.run("export -force")
     await ada.allow("db", "mail").apply("-yes")
 
@@ -283,14 +284,14 @@ async def test_a_copy_of_an_export_outside_of_git_is_outdated_however_new_its_fi
     shutil.copytree(desk.root, stale.root)
     await desk.order(flags="-yes")
     _set_times(stale, time.time() + 60)
-    await stale.refused()
+    await stale.refused(cause=OLD_FILES)
 
 
 async def test_artifacts_without_git_and_revisions_are_ordered_by_their_files(desk: Desk) -> None:
     first, second = (Clone(desk, desk.root.with_name(name)) for name in ("first", "second"))
     await first.allow("db", "web").apply("-owner=team")
     _set_times(second.allow("db", "vendor"), time.time() - 60)
-    await second.refused("-owner=team")
+    await second.refused("-owner=team", cause=OLD_FILES)
     _set_times(second, time.time() + 60)
     await second.apply("-owner=team")
 

@@ -142,6 +142,5 @@ def update_manifest(parsed: Parsed, sides: Sides, checkout: Checkout | None) -> 
             err(f"Warning: {error}. Changing these entries again will therefore be a conflict")
     else:
         if not directory.has_manifest:
-            err(
-                f"Note: {directory.root / MANIFEST} now has the ID of the directory. Commit that file"
-            )
+            keep = "Commit that file" if sides.files.is_in_git else "Keep that file with the others"
+            err(f"Note: {directory.root / MANIFEST} now has the ID of the directory. {keep}")
