@@ -31,7 +31,7 @@ def external_target(parsed: Parsed) -> ExternalTarget | None:
     tls_flags = [name for name in _TLS_FLAGS if name in parsed.given]
     if "external" not in parsed.given:
         if tls_flags:
-            raise UsageError(f"-{tls_flags[0]} needs -external HOST:PORT")
+            raise UsageError(f"-{tls_flags[0]} needs -external HOST:PORT, also to change a service")
         return None
     for name in _APPLICATION_FLAGS:
         if name in parsed.given:

@@ -204,6 +204,7 @@ def _print_result(report: RestoreReport | None, access: str) -> None:
         out("The present ACLs, intentions and config entries were kept.")
     elif not report.compared:
         out("Its ACLs and intentions are in force. They were not compared with the former ones.")
+        out("If it is of another cluster, your tokens no longer work: use those of that cluster.")
     elif _gives_access(report):
         out("\nThese changes have given back access:\n")
         _print_differences(report, only_access=True)

@@ -79,7 +79,9 @@ def plan(machine: Installed, request: InstanceRequest, report: Progress) -> Defi
         target = replace(target, **kept)
         wanted = replace(wanted, external=target, address=target.host, port=target.port)
         if kept:
-            report(f"==> {service_id} keeps its options for TLS. -tls=false removes them")
+            report(
+                f"==> {service_id} keeps the TLS options that you left out. -tls=false removes them"
+            )
         external.check_tls(replace(request.external, **kept))
     if wanted.id == EDGE_SERVICE and machine.stamp and EDGE in machine.stamp.roles:
         raise CommandError(
