@@ -10,7 +10,7 @@ from proconsul.host import system as host
 from proconsul.host.firewall import old_chains, rules, tables, users
 from proconsul.host.firewall.guards import CallerGuard, GuardedPort, Guards, ListenerGuard
 from proconsul.host.firewall.rules import FirewallTable
-from proconsul.host.services import callers, definition, ports
+from proconsul.host.services import callers, definition, edits, ports
 from proconsul.host.services.callers import AllowedUsers
 from proconsul.host.services.definition import Definition
 from proconsul.host.services.hosts_file import locked
@@ -27,12 +27,20 @@ class GuardedInstance(NamedTuple):
 def read_all(folder: Path) -> list[GuardedInstance]:
     """Returns the added instances. One whose file of callers is damaged admits only the system's users."""
     instances = []
-    for service in definition.read_all(folder):
+    for service in _definitions(folder):
         allowed = AllowedUsers(has_all_users=True)
         with suppress(CommandError):
             allowed = callers.read(folder, service.id)
         instances.append(GuardedInstance(service, allowed))
     return instances
+
+
+def _definitions(folder: Path) -> Iterator[Definition]:
+    """A sidecar keeps running after an edit has damaged its file. The unedited copy then gives its ports."""
+    for path in sorted(folder.glob(definition.path_of(folder, "*").name)):
+        copy = edits.base_path(folder, "*").with_name(path.name)
+        if service := definition.read(path) or definition.read(copy):
+            yield service
 
 
 def guards_for(instances: Sequence[GuardedInstance]) -> Guards:

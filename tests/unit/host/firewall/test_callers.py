@@ -13,7 +13,7 @@ from proconsul.cli.machine import firewall as command
 from proconsul.cli.main import main
 from proconsul.host import system as host
 from proconsul.host.firewall import tables, users
-from proconsul.host.services import callers, definition, enforcement
+from proconsul.host.services import callers, definition, edits, enforcement
 from proconsul.host.services.callers import AllowedUsers
 from proconsul.host.services.definition import DeclaredUpstream, Definition
 from proconsul.host.status.firewall import firewall_rows, observe_firewall
@@ -131,6 +131,20 @@ def test_a_damaged_file_of_callers_admits_only_the_systems_users(
     callers.path_of(tmp_path, "web").write_text("{")
     enforcement.enforce(tmp_path)
     assert firewall.rules_at(tables.SERVICES, "127.0.0.1 . 20000") == admitting()
+
+
+def test_a_typo_in_a_services_file_does_not_open_its_running_sidecar(
+    tmp_path: Path, firewall: FakeFirewall
+) -> None:
+    add(tmp_path, WEB, ADA)
+    edits.save_base(tmp_path, WEB)
+    path = definition.path_of(tmp_path, "web")
+    path.write_text(path.read_text() + ",")
+    enforcement.enforce(tmp_path)
+    assert firewall.rules_at(tables.SERVICES, "127.0.0.1 . 20000") == admitting(ADA)
+    path.unlink()
+    enforcement.enforce(tmp_path)
+    assert not firewall.tables
 
 
 @pytest.mark.parametrize(("listening", "is_spared"), [("127.0.0.1", False), ("0.0.0.0", True)])
