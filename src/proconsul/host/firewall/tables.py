@@ -93,10 +93,14 @@ def restore() -> list[str]:
     with host.locked(state_directory()):
         for path in sorted(state_directory().glob(f"{PREFIX}*")):
             record = _record(path.name)
-            if record and record.listing and record.listing != _listing(path.name):
+            if record is None or record.listing == _listing(path.name):
+                continue
+            if record.listing:
                 listing = _load(path.name, record.script, record.listing)
                 _save(path.name, TableRecord(record.script, listing))
-                restored.append(path.name)
+            else:  # A saved ruleset has brought back a table that we had deleted.
+                host.run("nft", "-f", "-", stdin=record.script)
+            restored.append(path.name)
     return restored
 
 
@@ -111,7 +115,7 @@ def _is_unchanged(table: FirewallTable) -> bool:
     record = _record(table.name)
     if record is None or record.script != table.script:
         return False
-    return not table.body or record.listing == _listing(table.name)
+    return record.listing == _listing(table.name)
 
 
 def _load(name: str, script: str, expected: str = "") -> str:

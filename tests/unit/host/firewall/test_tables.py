@@ -53,6 +53,18 @@ def test_a_deleted_or_changed_table_is_restored(tmp_path: Path, firewall: FakeFi
         assert firewall.tables == installed
 
 
+def test_a_saved_copy_of_a_table_that_we_no_longer_need_is_deleted_again(
+    tmp_path: Path, firewall: FakeFirewall
+) -> None:
+    enforcement.enforce(tmp_path)
+    firewall.tables = {tables.SERVICES: "outdated"}
+    assert tables.restore() == [tables.SERVICES]
+    assert not firewall.tables
+    firewall.tables = {tables.SERVICES: "outdated"}
+    enforcement.enforce(tmp_path)
+    assert not firewall.tables
+
+
 def test_an_outdated_copy_that_is_loaded_during_a_repair_is_not_taken_for_our_table(
     tmp_path: Path, firewall: FakeFirewall, monkeypatch: pytest.MonkeyPatch
 ) -> None:
