@@ -55,12 +55,14 @@ class AllowedUsers(msgspec.Struct, frozen=True, omit_defaults=True):
         return not (self.is_everybody or user in users.system_users() | users.named(self.names))
 
 
-def targets(service: Definition, *, with_port: bool = True) -> str:
+def targets(service: Definition, *, with_port: bool = True, with_upstreams: bool = True) -> str:
     """Returns the object of "may call", or "" if an instance has nothing to guard."""
     is_local = service.address in (LOOPBACK, "localhost")
     port = f"its port {service.port}" if is_local else service.endpoint
     parts = [port] if with_port and application_addresses(service) else []
-    return " and ".join([*parts, *(["its upstreams"] if service.upstream_addresses else [])])
+    if with_upstreams and service.upstream_addresses:
+        parts.append("its upstreams")
+    return " and ".join(parts)
 
 
 def application_addresses(service: Definition) -> list[Address]:
@@ -72,8 +74,8 @@ def application_addresses(service: Definition) -> list[Address]:
 
 
 def is_open_to_all(service: Definition, allowed: AllowedUsers) -> bool:
-    """Returns True if the firewall now spares the application's port, since it listens on all addresses."""
-    if not (allowed.is_port_public and local_address(service)):
+    """Returns True if a guarded application now listens on all addresses. The rules cover only its own."""
+    if allowed.is_everybody or not local_address(service):
         return False
     return any(row.address.is_unspecified for row in listeners(service.port))
 

@@ -8,7 +8,9 @@ from proconsul.host.firewall import agent_ports, gateway_limit, old_chains, tabl
 from proconsul.host.firewall.rules import FirewallTable
 from proconsul.host.installed import Installed
 from proconsul.host.services import callers, enforcement
+from proconsul.host.services.callers import AllowedUsers
 from proconsul.host.services.definition import Definition
+from proconsul.host.services.enforcement import GuardedInstance
 from proconsul.host.status.observations import (
     LocalMachine,
     ObservedCallers,
@@ -30,8 +32,9 @@ def observe_firewall(machine: Installed, services: Sequence[Definition]) -> Obse
     if machine.directory is not None:
         calling = (row for row in services if row.upstream_addresses)
         return ObservedFirewall(callers=[_callers(machine, row) for row in calling])
-    state = _state_of(enforcement.table_for(enforcement.read_all(machine.folder)))
-    observed = [_callers(machine, row) for row in services]
+    instances = enforcement.read_all(machine.folder)
+    state = _state_of(enforcement.table_for(instances))
+    observed = [_callers(machine, row, instances) for row in services]
     if not machine.has_units:
         return ObservedFirewall(services=state, callers=observed)
     agent = _state_of(agent_ports.table_for(machine.config.addresses))
@@ -46,15 +49,26 @@ def observe_firewall(machine: Installed, services: Sequence[Definition]) -> Obse
     )
 
 
-def _callers(machine: Installed, service: Definition) -> ObservedCallers:
+def _callers(
+    machine: Installed, service: Definition, instances: Sequence[GuardedInstance] = ()
+) -> ObservedCallers:
     allowed = callers.read(machine.folder, service.id)
     calling = callers.application_users(service) if service.upstream_addresses else set()
     refused = sorted(filter(allowed.refuses, calling))
     can_close = machine.has_units and bool(service.upstream_addresses)
+    addresses = set(callers.application_addresses(service))
+    sharing = [
+        (other.id, admitted)
+        for other, admitted in instances
+        if other.id != service.id
+        and not admitted.is_everybody
+        and addresses.intersection(callers.application_addresses(other))
+    ]
     return ObservedCallers(
         service,
         allowed,
         is_port_open=callers.is_open_to_all(service, allowed),
+        sharing=sharing,
         are_upstreams_closed=can_close and closed_upstreams.are_closed(service.id),
         refused_application=users.name_of(refused[0]) if refused else "",
     )
@@ -91,8 +105,26 @@ def firewall_rows(machine: LocalMachine, firewall: ObservedFirewall) -> Iterator
                 f"{row.service.endpoint} is not guarded, because it is given by a host name."
                 " Every local user can call it",
             )
-        if targets := callers.targets(row.service, with_port=not row.is_port_open):
+        if port_state := _port_state(row, firewall.services):
+            yield StatusRow(subject, port_state)
+        if targets := callers.targets(row.service, with_port=not port_state):
             yield _callers_row(machine, row, targets, firewall.services)
+
+
+def _port_state(row: ObservedCallers, rules: TableState) -> str:
+    """Returns who can call the application, or "" if those are the instance's own users."""
+    port = callers.targets(row.service, with_upstreams=False)
+    if row.is_port_open:
+        state = f"{port} listens on all addresses, so every local user can call it"
+        if row.allowed.is_port_public or rules is not TableState.IN_FORCE:
+            return state
+        return f"{state}, except at {row.service.address}"
+    if not (row.sharing and rules is TableState.IN_FORCE):
+        return ""
+    names = {*row.allowed.names, *(name for _, other in row.sharing for name in other.names)}
+    admitted = AllowedUsers(tuple(sorted(names)))
+    others = ", ".join(name for name, _ in row.sharing)
+    return f"{admitted.describe()} may call {port}, which it shares with {others}"
 
 
 def _callers_row(

@@ -79,7 +79,9 @@ class ObservedCallers:
     service: Definition
     allowed: AllowedUsers
     is_port_open: bool = False
-    """True if the rules spare the application, because it listens on all addresses."""
+    """True if every user can call the application, because it listens on all addresses."""
+    sharing: Sequence[tuple[str, AllowedUsers]] = ()
+    """The ID and the users of each other guarded instance that has the same application."""
     are_upstreams_closed: bool = False
     refused_application: str = ""
     """The user who listens at the application's port, if the rules refuse that user."""

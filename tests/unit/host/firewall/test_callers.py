@@ -219,12 +219,16 @@ def test_the_command_installs_the_rules_and_lists_the_users(
 
 
 def status_of(folder: Path) -> StatusRow:
+    [row] = rows_of(folder)
+    return row
+
+
+def rows_of(folder: Path) -> list[StatusRow]:
     observed = observe_firewall(
         Mock(folder=folder, directory=None, has_units=False), definition.read_all(folder)
     )
     machine = LocalMachine(datacenter="dc1", node="n", address="", roles=(), folder=folder)
-    [row] = firewall_rows(machine, observed)
-    return row
+    return list(firewall_rows(machine, observed))
 
 
 def test_the_status_names_the_callers_only_while_the_rules_are_there(
@@ -248,3 +252,29 @@ def test_the_status_names_the_callers_only_while_the_rules_are_there(
     firewall.has_nft = False
     assert status_of(tmp_path).is_problem
     assert "nftables does not work" in status_of(tmp_path).state
+
+
+def test_the_status_says_that_an_application_has_begun_to_listen_on_all_addresses(
+    tmp_path: Path,
+) -> None:
+    with socket.socket() as application:
+        application.bind(("0.0.0.0", 0))
+        port = application.getsockname()[1]
+        add(tmp_path, replace(WEB, port=port))
+        enforcement.enforce(tmp_path)
+        application.listen()
+        of_port, of_upstreams = rows_of(tmp_path)
+    assert of_port.state == (
+        f"its port {port} listens on all addresses, so every local user can call it, except at 127.0.0.1"
+    )
+    assert of_upstreams.state.startswith("only root and system services may call its upstreams")
+
+
+def test_the_status_names_all_callers_of_a_shared_port(tmp_path: Path) -> None:
+    for name, user in (("api", ADA), ("shop", "*"), ("www", BOB)):
+        add(tmp_path, replace(WEB, port=1, upstreams=(), name=name, id=name), user)
+    enforcement.enforce(tmp_path)
+    assert [row.state for row in rows_of(tmp_path)] == [
+        f"only root, {ADA}, {BOB} and system services may call its port 1, which it shares with {others}"
+        for others in ("www", "api, www", "api")
+    ]
