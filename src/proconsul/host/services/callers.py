@@ -6,8 +6,8 @@ every user may call. A container with its own network has no local user, and is 
 """
 
 import os
-from collections.abc import Iterable, Sequence
-from contextlib import suppress
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import contextmanager, suppress
 from copy import replace
 from pathlib import Path
 
@@ -16,6 +16,7 @@ import msgspec
 from proconsul.host import system as host
 from proconsul.host.firewall import users
 from proconsul.host.firewall.guards import parse_ip
+from proconsul.host.progress import Progress
 from proconsul.host.services import definition
 from proconsul.host.services.definition import LOOPBACK, Definition
 from proconsul.net.local_addresses import can_bind
@@ -106,6 +107,24 @@ def store(folder: Path, service_id: str, allowed: AllowedUsers) -> None:
     else:
         path.parent.mkdir(mode=0o700, exist_ok=True)
         atomic_file.write(path, allowed.text)
+
+
+@contextmanager
+def kept_on_failure(folder: Path, service_id: str, report: Progress) -> Iterator[None]:
+    """Restores the users of a guarded instance if the block fails and leaves its definition unchanged."""
+    path = path_of(folder, service_id)
+    definition_path = definition.path_of(folder, service_id)
+    earlier = host.read(path)
+    defined = host.read(definition_path)
+    try:
+        yield
+    except BaseException:
+        is_unchanged = defined and host.read(definition_path) == defined
+        if is_unchanged and earlier and host.read(path) != earlier:
+            path.parent.mkdir(mode=0o700, exist_ok=True)
+            atomic_file.write(path, earlier)
+            report(f"==> {service_id} keeps its earlier users")
+        raise
 
 
 def choose(folder: Path, service: Definition, named: Sequence[str]) -> AllowedUsers:

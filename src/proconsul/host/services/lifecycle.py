@@ -119,12 +119,13 @@ def add(
         settings = service_options.requested(machine, service, request.protocol, request.choice)
         allowed = _allowed_users(machine, merged, users)
         try:
-            _guard_ports(machine, merged, allowed, report)
-            digest = shared_envoy.ensure_secret(machine) if is_shared else ""
-            service = replace(service, shared_envoy=digest)
-            merged = replace(merged, shared_envoy=digest)
-            external.write_copies(_tls_copies(machine, service, request), _file_mode(machine))
-            _install(machine, service, settings, report, may_grant=request.may_grant)
+            with callers.kept_on_failure(machine.folder, service.id, report):
+                _guard_ports(machine, merged, allowed, report)
+                digest = shared_envoy.ensure_secret(machine) if is_shared else ""
+                service = replace(service, shared_envoy=digest)
+                merged = replace(merged, shared_envoy=digest)
+                external.write_copies(_tls_copies(machine, service, request), _file_mode(machine))
+                _install(machine, service, settings, report, may_grant=request.may_grant)
         finally:
             _delete_unused_tls_copies(machine, service.id)
             _delete_unused_rules(machine, service.id)

@@ -3,6 +3,7 @@
 import json
 import os
 import socket
+from contextlib import suppress
 from copy import replace
 from pathlib import Path
 from unittest.mock import Mock
@@ -20,7 +21,7 @@ from proconsul.host.status.firewall import firewall_rows, observe_firewall
 from proconsul.host.status.observations import LocalMachine
 from proconsul.host.status.rows import StatusRow
 from proconsul.mesh.envoy.external_target import ExternalTarget
-from proconsul.util.command_errors import UsageError
+from proconsul.util.command_errors import CommandError, UsageError
 from tests.support.fake_firewall import FakeFirewall
 
 DB = DeclaredUpstream("db", "", 20000, aliases=(("127.128.0.1", 5432), ("fd00::1", 5432)))
@@ -109,6 +110,25 @@ def test_a_service_that_was_added_without_the_rule_stays_open_until_users_are_na
     definition.path_of(tmp_path, "web").write_text(definition.encode(WEB.document()))
     assert add(tmp_path, WEB).is_everybody
     assert add(tmp_path, WEB, "root") == AllowedUsers(has_all_users=True)
+
+
+@pytest.mark.parametrize("named", [BOB, "*"])
+def test_a_failed_change_admits_nobody(tmp_path: Path, named: str) -> None:
+    before = add(tmp_path, WEB, ADA)
+    messages: list[str] = []
+    with suppress(CommandError), callers.kept_on_failure(tmp_path, "web", messages.append):
+        add(tmp_path, WEB, named)
+        raise CommandError("The agent rejects the file")
+    assert callers.read(tmp_path, "web") == before
+    assert messages == ["==> web keeps its earlier users"]
+
+
+def test_the_new_users_stay_with_a_new_definition_whose_sidecar_fails(tmp_path: Path) -> None:
+    add(tmp_path, WEB, ADA)
+    with suppress(CommandError), callers.kept_on_failure(tmp_path, "web", print):
+        add(tmp_path, replace(WEB, port=1), BOB)
+        raise CommandError("The unit does not start")
+    assert callers.read(tmp_path, "web").names == (BOB,)
 
 
 def test_every_address_of_an_upstream_gets_a_rule(tmp_path: Path, firewall: FakeFirewall) -> None:
