@@ -223,3 +223,19 @@ def test_one_address_holds_a_limited_number_of_connections_unless_it_is_exempt(
     assert held_by(gateway, gateway.address) == 5
     load(gateway, rules.limiting_table("test", [8443], 3, [ip_address("fd00::2")]))
     assert [held_by(stranger, gateway.address), held_by(stranger, "fd00::1")] == [0, 5]
+
+
+@pytest.mark.nightly
+def test_the_id_of_a_deleted_user_soon_loses_its_access(machines: list[Machine]) -> None:
+    machine, _ = machines
+    add(machine, WEB)
+    callers.store(machine.directory / "config", "web", AllowedUsers(("ada",)))
+    serve(machine, "127.0.0.1:20000")
+    machine.types(f"echo ada:x:{ADA}:{ADA}::/:/bin/sh >> /etc/passwd")
+    machine.types("proconsul services firewall -watch &> watcher.log &")
+    listing = "nft list table inet proconsul_services"
+    until_seen(machine, listing, str(ADA))  # The next regular refresh is 20 s away.
+    assert who_calls(machine, "127.0.0.1:20000") == ALLOWED
+    machine.types("sed -i s/^ada:/eve:/ /etc/passwd")
+    until_seen(machine, f"{listing} | grep -c {ADA}", "^0$", within_s=15)
+    assert who_calls(machine, "127.0.0.1:20000") == ALLOWED - {ADA}

@@ -13,6 +13,7 @@ import subprocess
 import threading
 import time
 from contextlib import suppress
+from pathlib import Path
 from typing import NoReturn
 
 from proconsul.host import system as host
@@ -27,6 +28,8 @@ PAUSE_S = 0.2
 FIRST_REFRESH_S = 5.0
 REFRESH_S = 600.0
 REFRESH_TIMEOUT_S = 60.0
+PASSWD = Path("/etc/passwd")
+USERS_POLL_S = 2.0
 _NETLINK_NETFILTER = 12
 _NFNLGRP_NFTABLES = 7
 _MESSAGE_BYTES_MAX = 1 << 16
@@ -35,17 +38,18 @@ _MESSAGE_BYTES_MAX = 1 << 16
 def watch(report: Progress) -> NoReturn:
     """Runs until a signal ends the process. Raises `OSError` without the permission to watch."""
     portable.require_linux("The firewall")
-    failed = threading.Event()
+    due = threading.Event()
     with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, _NETLINK_NETFILTER) as events:
         events.bind((0, 1 << (_NFNLGRP_NFTABLES - 1)))
-        threading.Thread(target=_refresh, args=(failed,), name="refresh", daemon=True).start()
+        threading.Thread(target=_refresh, args=(due,), name="refresh", daemon=True).start()
+        threading.Thread(target=_follow_users, args=(due,), name="users", daemon=True).start()
         while True:
             try:
                 for name in tables.restore():
                     report(f"Restored the table {name}, which other software had changed")
             except (CommandError, OSError) as error:
                 report(f"Cannot restore the rules: {tables.reason_of(error)}")
-                failed.set()
+                due.set()
             time.sleep(PAUSE_S)
             _wait_for_change(events)
 
@@ -65,12 +69,24 @@ def _wait_for_change(events: socket.socket) -> None:
             flags = socket.MSG_DONTWAIT
 
 
-def _refresh(failed: threading.Event) -> NoReturn:
+def _follow_users(due: threading.Event) -> NoReturn:
+    """`useradd` gives a deleted user's ID to the next one, so the rules must soon lose that ID."""
+    seen = None
+    while True:
+        with suppress(OSError):
+            changed_ns = PASSWD.stat().st_ctime_ns
+            if seen not in (None, changed_ns):
+                due.set()
+            seen = changed_ns
+        time.sleep(USERS_POLL_S)
+
+
+def _refresh(due: threading.Event) -> NoReturn:
     """The pauses begin short, because the agent learns of other machines soon after a boot."""
     pause_s = FIRST_REFRESH_S
     while True:
-        pause_s = FIRST_REFRESH_S if failed.wait(pause_s) else min(4 * pause_s, REFRESH_S)
-        failed.clear()
+        pause_s = FIRST_REFRESH_S if due.wait(pause_s) else min(4 * pause_s, REFRESH_S)
+        due.clear()
         # `services add` holds this lock while it has rules for an instance that has no file yet.
         with suppress(OSError, subprocess.TimeoutExpired), host.locked(texts.CONFIG_DIRECTORY):
             command = [host.program(), "services", "firewall"]
