@@ -78,8 +78,8 @@ _INSTANCE_FLAGS = {
     ),
     strings_flag(
         "allow-user",
-        "A login user who may call it and its upstreams, besides the users of sudo and of the application."
-        " * allows all. May be repeated. Default: the present ones.",
+        "The name or ID of a user who may call it and its upstreams, besides system users and the users of"
+        " sudo and of the application. * allows all. May be repeated, and replaces the present list.",
     ),
     uint_flag(
         "name-port",
@@ -117,7 +117,7 @@ def add(parsed: Parsed) -> None:
 
     $ proconsul services add -upstream db report
 
-    The firewall keeps other login users from its upstreams. To let one of them call:
+    The firewall keeps other login users from its port and upstreams. To let one of them call:
 
     $ proconsul services add -allow-user ada report
 
