@@ -22,6 +22,7 @@ OWN_LOOPS = {
     "rpc_capture.py": "it is a program",
     "rpc_capture_current.py": "it is a program",
     "test_blocking.py": "a query is cancelled while its loop does not run",
+    "test_durable_writers.py": "a power cut comes between the steps of synchronous writers",
     "test_fuzz_wake_ups.py": "the steps of Hypothesis's state machines are synchronous",
     "traffic.py": "the calls run in a thread",
 }

@@ -68,8 +68,6 @@ async def _ask_any_server(
 async def _give_up_vote(
     core: AgentCore, config: AgentConfig, request: RetireRequest
 ) -> RetirementResult:
-    if request.may_be_last or not config.server:
-        return RetirementResult()
     withdrawal = RevokeRequest(
         token=request.token,
         datacenter=config.datacenter,

@@ -186,12 +186,13 @@ def test_every_command_whose_help_names_a_file_is_in_the_table() -> None:
 
 _OWN_FORMATS = {
     "app/invitation.py", "cli/agent/debug.py", "cli/saved_tokens.py", "dev/socket_observer.py",
-    "gossip/keyring_file.py", "host/firewall/chains.py", "host/setup/enrolment.py",
-    "mesh/traffic_redirection.py", "raft/snapshots.py", "runtime/portable.py",
-    "server/health/integrity_alerts.py", "server/lifecycle/takeover.py", "server/standing/disk.py",
-    "telemetry/host_metrics.py", "testing/world_runner.py",
+    "gitops/reftable.py", "gossip/keyring_file.py", "host/firewall/gateway_limit.py",
+    "host/firewall/rules.py", "host/setup/enrolment.py", "mesh/traffic_redirection.py",
+    "raft/snapshots.py", "runtime/portable.py", "server/health/integrity_alerts.py",
+    "server/lifecycle/takeover.py", "server/standing/disk.py", "telemetry/host_metrics.py",
+    "testing/world_runner.py", "util/closed_upstreams.py",
 }  # fmt: skip
-"""These modules read text that only we or the kernel write."""
+"""These modules read text that only we, git or the kernel write."""
 
 
 @pytest.mark.ci

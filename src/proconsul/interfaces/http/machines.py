@@ -100,6 +100,9 @@ async def retire(api: HttpApi, req: ApiRequest) -> Response:
         request = msgspec.json.decode(req.request.body[:CLAIM_BYTES_MAX], type=RetireRequest)
     except msgspec.DecodeError, ValueError, RecursionError:
         raise bad_request("The body must be a request, as `proconsul reset` sends it") from None
+    has_spare_vote = api.config.server and not request.may_be_last
+    if not (api.config.agent_ca.enabled or has_spare_vote):
+        raise HttpError(404, "Without the managed CA, this machine has nothing to give up")
     try:
         result = await request_retirement(
             agent.core, api.config, msgspec.structs.replace(request, token=api.token(req))
