@@ -10,8 +10,10 @@ from pathlib import Path
 
 from proconsul.host import system as host
 from proconsul.host import texts
+from proconsul.net.local_addresses import can_bind
 from proconsul.runtime import file_format
 from proconsul.util.address import Address, host_port, parse_host_port
+from proconsul.util.defaults import GATEWAY_PORT
 
 FORMAT_VERSION = 1
 _PREFIX = "# Written by proconsul setup "
@@ -91,3 +93,14 @@ class Stamp:
         text = f"{_PREFIX}{self.options} ({self.origin})\n# {file_format.KEY} {FORMAT_VERSION}"
         listeners = " ".join(map(host_port, self.wan_listeners))
         return f"{text}\n{_LISTENS}{listeners}" if listeners else text
+
+
+def listeners_of(saved: Stamp | None) -> tuple[Address, ...]:
+    """Returns the further listeners of the installed gateway. By itself, it binds a local WAN address."""
+    if saved is None or not saved.wan_address:
+        return ()
+    if saved.wan_listeners:
+        return saved.wan_listeners
+    name, port = parse_host_port(saved.wan_address)
+    address = ("" if name == saved.address else name, port)
+    return (address,) if can_bind(name) and address != ("", GATEWAY_PORT) else ()

@@ -44,3 +44,4 @@ DNS_LOOKUP_KINDS = frozenset({"service", "connect", "ingress", "node", "query", 
 """The labels that say what a name in DNS looks up."""
 IS_A_GROUP = "is a group of datacenters"
 """By these words, `GroupNameError` is recognised in the message of an agent."""
+GATEWAY_PORT = 8443

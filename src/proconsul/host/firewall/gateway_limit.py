@@ -13,10 +13,10 @@ from proconsul.host.firewall import rules, tables
 from proconsul.host.firewall.guards import IpAddress, parse_ip
 from proconsul.host.firewall.rules import FirewallTable
 from proconsul.host.installed import Installed
+from proconsul.host.stamp import listeners_of
 from proconsul.runtime import atomic_file, portable
 from proconsul.util.command_errors import CommandError
-lazy from proconsul.host.setup.spec import GATEWAY_PORT
-lazy from proconsul.host.setup.wan_listeners import listeners_of
+from proconsul.util.defaults import GATEWAY_PORT
 lazy from proconsul.mesh.envoy_process.bootstrap import CONNECTIONS_MAX
 
 TRACKED_MAX = Path(portable.PROC, "sys/net/netfilter/nf_conntrack_max")

@@ -23,7 +23,6 @@ from proconsul.host import texts, units
 from proconsul.host.setup.agent_file import AgentFile
 from proconsul.host.setup.spec import (
     FIRST_SERVER,
-    GATEWAY_PORT,
     HOST_DNS,
     SNAPSHOTS,
     MachineSpec,
@@ -35,7 +34,7 @@ from proconsul.net.local_addresses import can_bind
 from proconsul.runtime.age import AgeIdentities
 from proconsul.util.address import Address, host_port
 from proconsul.util.command_errors import CommandError, error_prefix
-from proconsul.util.defaults import DATACENTER, DOMAIN
+from proconsul.util.defaults import DATACENTER, DOMAIN, GATEWAY_PORT
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -56,12 +56,13 @@ from proconsul.host.setup.file_actions import (
     WriteSettings,
 )
 from proconsul.host.setup.observation import RAFT_DIRECTORY, MachineState
-from proconsul.host.setup.spec import GATEWAY_PORT, SNAPSHOTS, MachineSpec
+from proconsul.host.setup.spec import SNAPSHOTS, MachineSpec
 from proconsul.host.stamp import without_stamp
 from proconsul.server.standing.disk import SET_ASIDE
 from proconsul.util import defaults
 from proconsul.util.address import host_port
 from proconsul.util.command_errors import CommandError
+from proconsul.util.defaults import GATEWAY_PORT
 
 
 def plan_changes(installed: MachineState, desired: MachineSpec) -> list[HostAction]:

@@ -16,7 +16,7 @@ from proconsul.host import system as host
 from proconsul.host import unit_access
 from proconsul.host.changes.executor import Executor, HostAction
 from proconsul.host.setup.observation import NODE_ID_FILE, RAFT_DIRECTORY, MachineState
-from proconsul.host.setup.spec import EDGE_READY_PORT, GATEWAY_PORT, WEB_PORTS, MachineSpec
+from proconsul.host.setup.spec import EDGE_READY_PORT, WEB_PORTS, MachineSpec
 from proconsul.host.stamp import Stamp
 from proconsul.host.texts import AGENT_FILE
 from proconsul.mesh.envoy_process.bootstrap import find_envoy
@@ -24,6 +24,7 @@ from proconsul.settings.agent import AgentConfig
 from proconsul.util import defaults
 from proconsul.util.address import Address, host_port
 from proconsul.util.command_errors import CommandError
+from proconsul.util.defaults import GATEWAY_PORT
 
 
 def is_enrolled(installed: MachineState, desired: MachineSpec, saved: Stamp) -> bool:

@@ -13,7 +13,6 @@ from proconsul.util.address import Address, host_port
 from proconsul.util.defaults import BACKUP_DIRECTORY, EDGE_HTTP_PORT, EDGE_HTTPS_PORT
 from proconsul.util.gourl import Url
 
-GATEWAY_PORT = 8443
 EDGE_READY_PORT = 8444
 """The edge answers `GET /ready` here, for its own check and for a load balancer."""
 WEB_PORTS = (EDGE_HTTP_PORT, EDGE_HTTPS_PORT)

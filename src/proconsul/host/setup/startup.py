@@ -19,11 +19,12 @@ from proconsul.host.changes.unit_files import StartUnits, StopUnit
 from proconsul.host.proxy_roles import PROXY_ROLES, proxies_of
 from proconsul.host.setup.observation import MachineState, SystemState
 from proconsul.host.setup.readiness import wait_until_ready
-from proconsul.host.setup.spec import EDGE_READY_PORT, GATEWAY_PORT, HOST_DNS, MachineSpec
+from proconsul.host.setup.spec import EDGE_READY_PORT, HOST_DNS, MachineSpec
 from proconsul.host.texts import AGENT_UNIT, DNS_UNIT, GATEWAY_UNIT
 from proconsul.settings.agent import AgentConfig
 from proconsul.util.address import host_port, reachable_host
 from proconsul.util.command_errors import CommandError
+from proconsul.util.defaults import GATEWAY_PORT
 
 
 def plan_startup(

@@ -11,12 +11,13 @@ from copy import replace
 
 from proconsul.domain.enrolment.machines import EDGE
 from proconsul.host import system as host
-from proconsul.host.setup.spec import EDGE_READY_PORT, GATEWAY_PORT, WEB_PORTS, MachineSpec
-from proconsul.host.stamp import Stamp
+from proconsul.host.setup.spec import EDGE_READY_PORT, WEB_PORTS, MachineSpec
+from proconsul.host.stamp import Stamp, listeners_of
 from proconsul.net.local_addresses import can_bind, is_routable
 from proconsul.settings.network import Ports
 from proconsul.util.address import Address, host_port, is_ip, parse_host_port
 from proconsul.util.command_errors import CommandError
+from proconsul.util.defaults import GATEWAY_PORT
 
 
 def with_listeners(
@@ -45,17 +46,6 @@ def with_listeners(
     of_edge = WEB_PORTS if EDGE in spec.roles else ()
     usable = {at for at in kept if at[1] not in of_edge and (not at[0] or can_bind(at[0]))}
     return replace(spec, wan_listeners=tuple(sorted(usable)), busy_wan_port=busy)
-
-
-def listeners_of(saved: Stamp | None) -> tuple[Address, ...]:
-    """Returns the further listeners of the installed gateway. By itself, it binds a local WAN address."""
-    if saved is None or not saved.wan_address:
-        return ()
-    if saved.wan_listeners:
-        return saved.wan_listeners
-    name, port = parse_host_port(saved.wan_address)
-    address = ("" if name == saved.address else name, port)
-    return (address,) if can_bind(name) and address != ("", GATEWAY_PORT) else ()
 
 
 def _wanted(spec: MachineSpec, *, has_others: bool) -> Iterator[Address]:

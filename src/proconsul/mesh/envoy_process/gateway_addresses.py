@@ -11,8 +11,7 @@ from typing import Any
 from proconsul.config import sockaddr_functions
 from proconsul.net.local_addresses import can_bind
 from proconsul.util.command_errors import CommandError, error_prefix
-
-GATEWAY_PORT = 8443
+from proconsul.util.defaults import GATEWAY_PORT
 
 
 @dataclass(frozen=True, slots=True)
