@@ -153,7 +153,9 @@ def test_repeating_the_command_replaces_a_deleted_token_and_keeps_the_ports(
     changed = s1.as_root("services add web -port 81 -upstream db,api").output
     assert "db at 127.0.0.1:20001" in changed
     assert "api at 127.0.0.1:20000" in changed
-    assert "db at 127.0.0.1:20002" in s1.as_root("services add shop -port 82 -upstream db").output
+    assert "identity of web" in s1.as_root("services add shop -port 82 -upstream db").output
+    second = s1.as_root("services add shop -port 82 -upstream db.from.shop").output
+    assert "db at 127.0.0.1:20002" in second
     assert "is in use" in s1.as_root("services add shop -port 82 -upstream db:20000").output
 
     before = json.loads(path.read_text())["service"]
