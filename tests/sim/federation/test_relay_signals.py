@@ -10,6 +10,7 @@ import pytest
 from proconsul.federation.transport import routes
 from proconsul.federation.transport.routes import RouteMonitor
 from proconsul.mesh.envoy.resources import CLUSTER
+from proconsul.rpc.routing.outages import PAUSE_S, PROBE_S
 from tests.sim.federation.layouts import starts_from
 from tests.support.simulation.federation import Federation
 from tests.support.simulation.services import AddedService, Service
@@ -55,6 +56,7 @@ def _leaves_the_first_relay(federation: Federation) -> str:
     began = federation.now
     assert web.calls(api)
     assert federation.now - began < 1
+    federation.sleep(PAUSE_S + PROBE_S)  # The server skips dc4 until its next probe.
     status = " ".join(federation["c1"].try_run("federation status").output.split())
     federation.broken_links.clear()
     federation.until(lambda: _clusters(federation, "c1") == before, 150)
