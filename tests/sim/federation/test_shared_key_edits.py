@@ -233,7 +233,7 @@ def test_a_copy_follows_a_split_and_a_merge_in_one_transaction_and_stays_read_on
             path.unlink()
         for name, prefix in zip(("share1", "share2"), prefixes, strict=False):
             (folder / f"{name}.json").write_text(json.dumps(entry(Name=name, Prefix=prefix)))
-        s1.run(f"config apply -prune -yes {folder}")
+        s1.run(f"config apply -prune -yes -force {folder}")  # The last step goes back.
         write(s1, {"prices/eu/milk": str(number), "prices/us/tea": str(number)})
         for _ in range(10 if number else 0):
             assert is_read_only(t1, EU)

@@ -17,6 +17,9 @@ READ_STORED_DATA = {
     "gitops/directory.py",
     "gitops/documents.py",
     "gitops/ownership.py",
+    "host/firewall/old_chains.py",
+    "host/services/callers.py",
+    "host/services/enforcement.py",
     "host/setup/preconditions.py",
     "host/status/upstreams.py",
 }
