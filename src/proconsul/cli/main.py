@@ -119,7 +119,7 @@ COMMANDS: dict[str, tuple[str, str]] = {
     "config list": (".mesh.config_entries:list_all", "Lists the config entries of a kind"),
     "config read": (".mesh.config_entries:read", "Shows a config entry"),
     "config write": (".mesh.config_entries:write", "Creates or updates a config entry"),
-    "intention check": (".mesh.intention:check", "Says whether a connection is allowed"),
+    "intention check": (".mesh.access_check:check", "Says whether a connection is allowed"),
     "intention create": (".mesh.intention:create", "Creates intentions for connections"),
     "intention delete": (".mesh.intention:delete", "Deletes an intention"),
     "intention disconnect": (".mesh.intention:disconnect", "Closes open connections"),

@@ -271,38 +271,6 @@ def match(parsed: Parsed) -> None:
         out(_describe(intention) + (f" in {sites_of(intention)}" if scope_of(intention) else ""))
 
 
-@command(*NAMESPACED_FLAGS, usage="[options] SRC DST")
-def check(parsed: Parsed) -> int:
-    """Says whether SRC may connect to DST. The exit status is 0 if it may, 1 if not, and
-    2 if the command failed. A service is in this datacenter unless it names another.
-    A branch can tell only for its own services.
-
-    $ proconsul intention check web db
-    $ proconsul intention check peer:acme/web db
-    $ proconsul intention check dc:shop7/till dc:dc1/orders
-    """
-    if len(parsed.args) != 2:
-        err("Error: command requires exactly two arguments: src and dst")
-        return 2
-    source, destination = parsed.args
-    try:
-        refuse_report_names(source, destination)
-    except CommandError as error:
-        err(str(error))
-        return 2
-    call = calls.intention.check(source=source, destination=destination, source_type="consul")
-    try:
-        client = connect(parsed)
-        if "." in source + destination:
-            refuse_mistakes_in_rule(client, parse_sides(source, destination), unless_stored=False)
-        allowed = client.execute(call).allowed
-    except CommandError as error:
-        err(f"Error checking the connection: {error}")
-        return 2
-    out("Allowed" if allowed else "Denied")
-    return 0 if allowed else 1
-
-
 @command(arrival.WAIT_FLAG, *NAMESPACED_FLAGS, usage="[options] SRC DST\n[options] ID")
 def delete(parsed: Parsed) -> int:
     """Deletes an intention.

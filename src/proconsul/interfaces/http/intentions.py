@@ -13,7 +13,6 @@ from proconsul.domain.errors import (
     IntentionNotFoundError,
     IntentionOperationError,
     InvalidUuidError,
-    PermissionDeniedError,
 )
 from proconsul.domain.golang.parse import GoDecodeError, parse_json, type_mismatch
 from proconsul.domain.mesh import requests as m
@@ -23,11 +22,9 @@ from proconsul.domain.mesh.config_entries.intention_permissions import (
     EVERY_REQUEST,
     SOURCE_DESTINATION,
 )
-from proconsul.domain.mesh.destination_names import SCOPE_PREFIXES, Scope, scope_of
+from proconsul.domain.mesh.destination_names import Scope, scope_of
 from proconsul.domain.mesh.intentions import types as ixn
 from proconsul.domain.mesh.intentions.rivals import as_ordinary
-from proconsul.domain.mesh.rules import by_cluster
-from proconsul.domain.mesh.source_names import DATACENTER_PREFIXES
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.interfaces.http.api import HandlerResult, HttpApi
 from proconsul.interfaces.http.errors import (
@@ -48,17 +45,13 @@ from proconsul.interfaces.http.json_body import Rows
 from proconsul.interfaces.http.options import query_options
 from proconsul.interfaces.http.query import ApiRequest
 from proconsul.interfaces.http.shapes.common import WrittenID
-from proconsul.interfaces.http.shapes.mesh import IntentionCheckResult
 from proconsul.net.http import Response
 from proconsul.reads.agent_cache.types import INTENTION_MATCH
 from proconsul.rpc import methods
-from proconsul.util.gocase import go_lower
-from proconsul.util.goquote import go_quote
 from proconsul.util.unsupported import explain_field, names_other_tenant
 
 _NOT_SET = {"hash": ".Hash", "createdat": ".CreatedAt", "updatedat": ".UpdatedAt"}
 """Fields that a request may contain as text, but that have no effect."""
-_SITE_PREFIXES = (*DATACENTER_PREFIXES, *SCOPE_PREFIXES)
 _NAMES = (
     "source_name", "source_datacenter", "destination_name", "destination_datacenter", "destination_group"
 )  # fmt: skip
@@ -239,7 +232,7 @@ def _options_before_write(api: HttpApi, req: ApiRequest) -> dict[str, Any]:
 async def _find(api: HttpApi, options: dict[str, Any], pair: ixn.Intention) -> ixn.Intention | None:
     """Returns the intention with exactly these names, or None."""
     to = m.IntentionMatchEntry(pair.destination_namespace, pair.destination_name)
-    rows, branches = await _for_destination(api, options, to)
+    rows, branches = await for_destination(api, options, to)
     require_known_there(scope_of(pair), options["datacenter"], branches)
     names = attrgetter("source_namespace", "source_peer", "destination_namespace", *_NAMES)
     wanted = [name or "" for name in names(pair)]
@@ -247,7 +240,7 @@ async def _find(api: HttpApi, options: dict[str, Any], pair: ixn.Intention) -> i
     return next((row for row in found if not row.names_partition), None)
 
 
-async def _for_destination(
+async def for_destination(
     api: HttpApi, options: dict[str, Any], to: m.IntentionMatchEntry
 ) -> tuple[list[ixn.Intention], tuple[str, ...]]:
     """Returns a service's intentions for all datacenters in the order of precedence, and the branches."""
@@ -309,66 +302,3 @@ def match(api: HttpApi, req: ApiRequest) -> HandlerResult:
         return api.json(req, dict(sorted(found.items())), api.meta(out))
 
     return api.query(methods.INTENTION_MATCH, request, render, cache=INTENTION_MATCH)
-
-
-async def check(api: HttpApi, req: ApiRequest) -> Response:
-    """Says whether intentions allow a connection."""
-    options = query_options(req, api.config)
-    kind = req.params.get("source-type", [ixn.SOURCE_CONSUL])[0]
-    sides = []
-    for side in ("source", "destination"):
-        values = req.params.get(side, [])
-        if len(values) != 1:
-            raise HttpError(500, f"required query parameter '{side}' not set")
-        sides.append(values[0])
-    if kind == ixn.SOURCE_CONSUL and any(side.startswith(_SITE_PREFIXES) for side in sides):
-        return api.json(req, IntentionCheckResult(await _allows_between(api, options, *sides)))
-    source = m.IntentionMatchEntry("", sides[0])
-    peer = ""
-    if kind == ixn.SOURCE_CONSUL:
-        peer, source = parse_source(sides[0])
-    to = parse_service("destination", sides[1])
-    if peer:  # the servers' check takes no peer
-        return api.json(req, IntentionCheckResult(await _allows_between(api, options, *sides)))
-    query = m.IntentionQueryCheck(source.namespace, source.name, to.namespace, to.name, kind)
-    request = m.IntentionQueryRequest(check=query, **options)
-    out = await api.agent.rpc(methods.INTENTION_CHECK, request)
-    is_allowed = out.allowed and not await _is_denied_here(api, options, source, to)
-    return api.json(req, IntentionCheckResult(is_allowed))
-
-
-async def _allows_between(
-    api: HttpApi, options: dict[str, Any], source: str, destination: str
-) -> bool:
-    """Checks a call from a peer, or between datacenters. A side without one is in the one that is asked."""
-    origin, rest = parse_datacenter("source", source)
-    peer, caller = parse_source(rest)
-    if peer and (not caller.name or caller.namespace != "default"):
-        raise refused(f"source {go_quote(source)} is invalid: write peer:PEER/SERVICE")
-    here = options["datacenter"]
-    target, destination = called_datacenter("destination", destination)
-    to = parse_service("destination", destination)
-    rows, branches = await _for_destination(api, options | {"min_query_index": 0}, to)
-    require_known_there(Scope(target), here, branches)
-    rows = enforced_in(rows, target or here)
-    is_default_allowed = api.config.acl.allows_calls_by_default
-    if peer:
-        row = ixn.BySource(by_cluster(rows).get(go_lower(peer), ())).deciding(caller.name)
-        return row.allows_everything if row else is_default_allowed
-    site = CallerSite.of(origin or here, target or here, branches)
-    row = site.deciding(rows, caller.name)
-    return row.allows_everything if row else site.allows_by_default(is_default_allowed)
-
-
-async def _is_denied_here(
-    api: HttpApi, options: dict[str, Any], source: m.IntentionMatchEntry, to: m.IntentionMatchEntry
-) -> bool:
-    """Returns True if our proxies deny the call. Servers of later Consul ignore JWT in their check."""
-    try:
-        rows, branches = await _for_destination(api, options | {"min_query_index": 0}, to)
-    except PermissionDeniedError:  # a check needs only `service:read`
-        return False
-    site = CallerSite.of(options["datacenter"], options["datacenter"], branches)
-    rows = enforced_in(rows, options["datacenter"])
-    row = ixn.deciding(site.select(rows), source.namespace, source.name)
-    return row is not None and not row.allows_everything

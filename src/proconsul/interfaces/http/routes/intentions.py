@@ -3,7 +3,7 @@
 from typing import Literal
 
 from proconsul.domain.mesh.intentions.types import Intention
-from proconsul.interfaces.http import intentions
+from proconsul.interfaces.http import intention_check, intentions
 from proconsul.interfaces.http.operation import (
     ABSENT,
     PRESENCE,
@@ -91,7 +91,7 @@ OPERATIONS = (
     ApiOperation(
         id="intention.check",
         route="GET /v1/connect/intentions/check",
-        handler=intentions.check,
+        handler=intention_check.check,
         cost=Cost.ROWS,
         description=(
             "Says whether intentions allow a connection. The response has `Allowed`. An intention "

@@ -4,35 +4,24 @@ import { path, send, unchangedIndex, update } from "../lib/api.js";
 import { count, someNames, title } from "../lib/format.js";
 import { html } from "../lib/html.js";
 import { parseJson } from "../lib/input.js";
-import { poll } from "../lib/live.js";
-import { choose, link, parameter } from "../lib/route.js";
-import {
-  button,
-  chosenDatacenter,
-  codeField,
-  searchBox,
-  searched,
-  selectField,
-  submitted,
-  textField,
-} from "../parts/controls.js";
+import { link } from "../lib/route.js";
+import { button, codeField, searchBox, searched, selectField, textField } from "../parts/controls.js";
 import { confirmDeletion, openDialog, openResult } from "../parts/dialog.js";
 import { status, toneOf } from "../parts/icons.js";
 import { destinationOf, refuseMistakes, sourceOf, splitSide } from "../parts/intention-names.js";
-import { anchor, heading, notice, shortcut } from "../parts/layout.js";
+import { anchor, heading } from "../parts/layout.js";
 import { may, mayAny, primary } from "../parts/permissions.js";
 import { intentionsFeed } from "../parts/reads.js";
-import { answered, empty, loading } from "../parts/states.js";
+import { answered, empty } from "../parts/states.js";
 import { table } from "../parts/table.js";
+import { trial } from "./intention-trial.js";
 
-/** @import {Feed} from "../lib/live.js" */
-/** @import {Intention, NameMistake} from "../../types/api.js" */
+/** @import {Intention} from "../../types/api.js" */
 
 const READ = "`intentions:read` for the destination";
 const WRITE = "`intentions:write` for the destination";
 const EXACT = "connect/intentions/exact";
 const EXISTS = "This intention exists already.";
-const SIDE_OF_CALL = { required: true, hint: "web, or dc:SITE/web" };
 const EXAMPLE_PERMISSIONS = [{ Action: "allow", HTTP: { PathPrefix: "/", Methods: ["GET"] } }];
 
 export function intentions() {
@@ -55,51 +44,6 @@ export function intentions() {
         </section>`;
     }),
   ];
-}
-
-function trial() {
-  const [source, destination] = [parameter("source"), parameter("destination")];
-  return html`
-    <form class="card inline" onsubmit=${(/** @type {SubmitEvent} */ event) => choose(submitted(event))}>
-      ${textField("May this service", "source", source, SIDE_OF_CALL)}
-      ${textField("call this one?", "destination", destination, SIDE_OF_CALL)}
-      <button>Try</button>
-    </form>
-    ${source && destination && verdict(source, destination)}`;
-}
-
-/** @param {string} source @param {string} destination */
-function verdict(source, destination) {
-  const [from, to] = [splitSide(source), splitSide(destination)];
-  if (`${from.name}${to.name}`.includes(".")) {
-    /** @type {Feed<NameMistake[]>} */
-    const mistakes = poll("internal/intentions/mistakes", { source: from.name, destination: to.name });
-    if (mistakes.value?.length) return notice("warn", "No such service", mistakes.value[0].Reason);
-    if (!(mistakes.value || mistakes.error)) return loading();
-  }
-  const feed = poll("connect/intentions/check", { source, destination });
-  const test = shortcut(link("path-test", { from: pathEnd(from), to: pathEnd(to) }), "Test the whole path");
-  const match = intentionsFeed()
-    .value?.filter((row) => !row.SourcePeer && [from.site, undefined].includes(row.SourceDatacenter))
-    .filter((row) => !isScoped(row) || row.CoveredDatacenters?.includes(to.site || chosenDatacenter()))
-    .find((row) => [from.name, "*"].includes(row.SourceName) && [to.name, "*"].includes(row.DestinationName));
-  return answered(feed, "`service:read` for the destination", ({ Allowed }) => {
-    if (Allowed) return notice("good", `${source} may call ${destination}`, test);
-    // The API answers for connections, and so it denies where rules for requests decide.
-    if (match?.Permissions) return notice("warn", "It depends on the HTTP request", test);
-    if (match?.JWT && match.Action === "allow") return notice("warn", "It depends on the request's JWT", test);
-    return notice("bad", `${source} may not call ${destination}`, test);
-  });
-}
-
-/** @param {{name: string, site: string}} side */
-function pathEnd({ name, site }) {
-  return site && !site.startsWith("@") ? `service:${name}@${site}` : `service:${name}`;
-}
-
-/** @param {Partial<Intention>} intention */
-function isScoped({ DestinationDatacenter, DestinationGroup }) {
-  return Boolean(DestinationDatacenter || DestinationGroup);
 }
 
 /** @param {Intention[]} rows */

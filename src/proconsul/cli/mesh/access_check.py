@@ -1,0 +1,49 @@
+"""The command `intention check`."""
+
+from proconsul.cli.command import (
+    NAMESPACED_FLAGS,
+    command,
+    connect,
+    err,
+    out,
+)
+from proconsul.cli.mesh.intention_mistakes import refuse_mistakes_in_rule
+from proconsul.cli.mesh.intention_names import (
+    parse_sides,
+    refuse_report_names,
+)
+from proconsul.client import calls
+from proconsul.config.goflags import Parsed
+from proconsul.util.command_errors import CommandError
+
+
+@command(*NAMESPACED_FLAGS, usage="[options] SRC DST")
+def check(parsed: Parsed) -> int:
+    """Says whether SRC may connect to DST. The exit status is 0 if it may, 1 if not, and
+    2 if the command failed. A service is in this datacenter unless it names another.
+    A branch can tell only for its own services.
+
+    $ proconsul intention check web db
+    $ proconsul intention check peer:acme/web db
+    $ proconsul intention check dc:shop7/till dc:dc1/orders
+    """
+    if len(parsed.args) != 2:
+        err("Error: command requires exactly two arguments: src and dst")
+        return 2
+    source, destination = parsed.args
+    try:
+        refuse_report_names(source, destination)
+    except CommandError as error:
+        err(str(error))
+        return 2
+    call = calls.intention.check(source=source, destination=destination, source_type="consul")
+    try:
+        client = connect(parsed)
+        if "." in source + destination:
+            refuse_mistakes_in_rule(client, parse_sides(source, destination), unless_stored=False)
+        allowed = client.execute(call).allowed
+    except CommandError as error:
+        err(f"Error checking the connection: {error}")
+        return 2
+    out("Allowed" if allowed else "Denied")
+    return 0 if allowed else 1
