@@ -39,18 +39,16 @@ from proconsul.domain.diagnosis.catalog import cause_named
 from proconsul.domain.diagnosis.causes import callers, calls, intentions
 from proconsul.domain.error_decoder import is_error
 from proconsul.domain.errors import QueryNotFoundError
-from proconsul.domain.mesh.config_entries.kinds import ServiceRouteHTTPMatch
-from proconsul.domain.mesh.discovery_chain import types as chains
-from proconsul.domain.mesh.requests import ConfigEntryQuery, DiscoveryChainRequest
-from proconsul.domain.mesh.rules import (
+from proconsul.domain.mesh.call.arrival import (
     failover_order,
-    first_gateways,
-    gateway_mode_entries,
-    gateway_mode_of,
     is_terminating,
     proxy_filter,
     without_ignored_checks,
 )
+from proconsul.domain.mesh.call.route import first_gateways, gateway_mode_entries, gateway_mode_of
+from proconsul.domain.mesh.config_entries.kinds import ServiceRouteHTTPMatch
+from proconsul.domain.mesh.discovery_chain import types as chains
+from proconsul.domain.mesh.requests import ConfigEntryQuery, DiscoveryChainRequest
 from proconsul.domain.peering.report_names import imported_name
 from proconsul.domain.queries.types import PreparedQueryExecuteRequest
 from proconsul.rpc import methods

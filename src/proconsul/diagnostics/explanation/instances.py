@@ -21,9 +21,10 @@ from proconsul.domain.federation.remedies import (
     remedy_text,
     restart_agent,
 )
+from proconsul.domain.mesh.call.arrival import health_of
+from proconsul.domain.mesh.call.route import first_gateways
 from proconsul.domain.mesh.discovery_chain.types import DiscoveryTarget
 from proconsul.domain.mesh.local_listeners import is_outbound_only
-from proconsul.domain.mesh.rules import first_gateways, health_of
 from proconsul.domain.mesh.shared_envoy import SECRET_DIGEST, SHARED_ID
 from proconsul.domain.options import DCSpecificRequest, ServiceDumpRequest
 from proconsul.domain.queries.gateways import UNSELECTED, gateway_choices, labels_of, reaches_only

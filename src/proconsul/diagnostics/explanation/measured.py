@@ -42,9 +42,9 @@ from proconsul.domain.federation.remedies import (
     restart_agent,
 )
 from proconsul.domain.federation.states import ServerReportRequest
+from proconsul.domain.mesh.call.route import first_gateways
 from proconsul.domain.mesh.discovery_chain.types import DiscoveryTarget
 from proconsul.domain.mesh.local_listeners import is_outbound_only
-from proconsul.domain.mesh.rules import first_gateways
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.federation.status.faults import clock_skew
 from proconsul.federation.status.reports import ProbeReport

@@ -16,6 +16,8 @@ from proconsul.diagnostics.inventory.facts import (
 from proconsul.domain.catalog import types as catalog
 from proconsul.domain.diagnosis.causes import requests
 from proconsul.domain.diagnosis.findings import FindingRow
+from proconsul.domain.mesh.call.arrival import failover_order
+from proconsul.domain.mesh.call.route import gateway_mode_entries, gateway_mode_of
 from proconsul.domain.mesh.caller_sites import CallerSite
 from proconsul.domain.mesh.config_entries.kinds import SERVICE_DEFAULTS, WILDCARD
 from proconsul.domain.mesh.config_entries.resolve import central_upstreams
@@ -28,12 +30,7 @@ from proconsul.domain.mesh.discovery_chain.types import (
 )
 from proconsul.domain.mesh.gateways import services_behind
 from proconsul.domain.mesh.intentions.types import folded, rank
-from proconsul.domain.mesh.rules import (
-    allowed_destinations,
-    failover_order,
-    gateway_mode_entries,
-    gateway_mode_of,
-)
+from proconsul.domain.mesh.rules import allowed_destinations
 from proconsul.domain.peering.report_names import imported_name
 from proconsul.domain.queries.template import CompiledTemplate, compile_template
 from proconsul.domain.queries.types import PreparedQuery, QueryFailoverTarget, ServiceQuery

@@ -15,9 +15,10 @@ from proconsul.domain.base import GoStruct
 from proconsul.domain.catalog import types as catalog
 from proconsul.domain.federation.states import exposed
 from proconsul.domain.filters.cache import compile_filter
+from proconsul.domain.mesh.call.arrival import health_of, is_terminating, proxy_filter
+from proconsul.domain.mesh.call.route import first_gateways
 from proconsul.domain.mesh.discovery_chain.types import DiscoveryTarget
 from proconsul.domain.mesh.local_listeners import is_outbound_only
-from proconsul.domain.mesh.rules import first_gateways, health_of, is_terminating, proxy_filter
 from proconsul.domain.peering.report_names import imported_name, peer_label
 from proconsul.domain.queries.selector import Selector
 from proconsul.util.errors import ProconsulError

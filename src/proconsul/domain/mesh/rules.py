@@ -6,19 +6,12 @@ They are kept apart from `mesh.envoy`, so that explaining a call does not load E
 from collections.abc import Container, Iterable
 from copy import replace
 
-from proconsul.domain.catalog.types import CRITICAL, TERMINATING_GATEWAY, WARNING, CheckServiceNode
 from proconsul.domain.mesh.config_entries import kinds
 from proconsul.domain.mesh.config_entries.intention_permissions import (
     IntentionJWTRequirement,
     IntentionPermission,
 )
-from proconsul.domain.mesh.discovery_chain.types import (
-    DiscoveryFailover,
-    DiscoveryResolver,
-    DiscoveryTarget,
-)
 from proconsul.domain.mesh.intentions.types import ALLOW, DENY, Intention
-from proconsul.domain.mesh.local_listeners import is_outbound_only
 from proconsul.util.gocase import go_lower
 
 type Grant = bool | tuple[IntentionPermission, ...]
@@ -111,62 +104,3 @@ def allowed_destinations(
         if verdicts.get(name, others):
             names.setdefault(go_lower(name), name)
     return sorted(names.values())
-
-
-def health_of(node: CheckServiceNode, *, only_passing: bool = False) -> tuple[bool, int]:
-    """Returns whether an instance gets calls, and its weight, which is at least 1."""
-    states = {check.status for check in node.checks or ()}
-    weight = 1
-    if (weights := node.service.weights) is not None:
-        weight = weights.warning if WARNING in states else weights.passing
-    is_failing = CRITICAL in states or (only_passing and WARNING in states)
-    # A weight of 0 asks for no traffic at all, and so does the sidecar of a program that only calls.
-    wants_calls = weight > 0 and not (node.service.kind and is_outbound_only(node.service.meta))
-    return wants_calls and not is_failing, max(weight, 1)
-
-
-def is_terminating(node: CheckServiceNode) -> bool:
-    """Returns True for a terminating gateway, whose checks say nothing about the services behind it."""
-    return node.service.kind == TERMINATING_GATEWAY
-
-
-def proxy_filter(subset: kinds.ServiceResolverSubset) -> str:
-    """Returns the filter for the proxies that accept calls for a subset.
-
-    Every terminating gateway passes, because it applies the subset to the instances behind it. `or` has the
-    lowest precedence, so the subset's filter needs no parentheses.
-    """
-    return subset.filter and f'Service.Kind == "{TERMINATING_GATEWAY}" or {subset.filter}'
-
-
-def without_ignored_checks(selected: Iterable[CheckServiceNode]) -> list[CheckServiceNode]:
-    """Removes the critical checks from the result of a prepared query. They are its `IgnoreCheckIDs`."""
-    return [
-        replace(node, checks=[check for check in node.checks or () if check.status != CRITICAL])
-        for node in selected
-    ]
-
-
-def gateway_mode_entries(service: str) -> tuple[tuple[str, str], ...]:
-    """Returns kind and name of the entries that may set the gateway mode for a service. The first wins."""
-    return (kinds.SERVICE_DEFAULTS, service), (kinds.PROXY_DEFAULTS, kinds.PROXY_CONFIG_GLOBAL)
-
-
-def gateway_mode_of(entry: kinds.ConfigEntry | None) -> str:
-    """Returns the mesh gateway mode that a config entry sets, or ""."""
-    if isinstance(entry, kinds.ServiceConfigEntry | kinds.ProxyConfigEntry):
-        return entry.mesh_gateway.mode
-    return ""
-
-
-def first_gateways(target: DiscoveryTarget, datacenter: str) -> str:
-    """Returns the datacenter whose mesh gateways a caller in `datacenter` dials, or "" if it uses none."""
-    if target.datacenter == datacenter:
-        return ""
-    return {"local": datacenter, "remote": target.datacenter}.get(target.mesh_gateway.mode, "")
-
-
-def failover_order(resolver: DiscoveryResolver) -> tuple[str, ...]:
-    """Returns the IDs of a resolver's targets, in the order in which they are tried."""
-    failover = resolver.failover or DiscoveryFailover()
-    return (resolver.target, *(failover.targets or ()), *(failover.unreachable or ()))

@@ -17,7 +17,7 @@ from typing import NamedTuple
 from msgspec import msgpack
 
 from proconsul.domain.catalog.types import CheckServiceNode
-from proconsul.domain.mesh.rules import health_of, is_terminating
+from proconsul.domain.mesh.call.arrival import health_of, is_terminating
 from proconsul.domain.queries.types import ServiceQuery
 from proconsul.util.gocase import go_lower
 

@@ -2,8 +2,8 @@
 
 from proconsul.domain.catalog.matching import has_meta
 from proconsul.domain.catalog.types import CheckServiceNode
+from proconsul.domain.mesh.call.arrival import is_terminating
 from proconsul.domain.mesh.local_listeners import is_outbound_only
-from proconsul.domain.mesh.rules import is_terminating
 from proconsul.domain.queries.types import ServiceQuery
 from proconsul.util.gocase import go_lower
 

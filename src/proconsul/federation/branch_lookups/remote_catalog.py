@@ -19,7 +19,7 @@ from proconsul.domain.catalog import types as c
 from proconsul.domain.catalog.branch_view import BranchLookupRequest
 from proconsul.domain.catalog.matching import has_meta, has_tags
 from proconsul.domain.errors import PermissionDeniedError
-from proconsul.domain.mesh.rules import is_terminating
+from proconsul.domain.mesh.call.arrival import is_terminating
 from proconsul.domain.options import QueryMeta
 from proconsul.domain.queries import types as q
 from proconsul.domain.queries.selector import Selector

@@ -14,9 +14,9 @@ from proconsul.domain.catalog.types import (
     WARNING,
 )
 from proconsul.domain.federation.remedies import command_word
+from proconsul.domain.mesh.call.arrival import proxy_filter
 from proconsul.domain.mesh.config_entries.service_resolver import ServiceResolverSubset
 from proconsul.domain.mesh.local_listeners import is_outbound_only
-from proconsul.domain.mesh.rules import proxy_filter
 from proconsul.util.address import reachable_host
 from proconsul.util.command_errors import CommandError
 from proconsul.util.goduration import parse_duration

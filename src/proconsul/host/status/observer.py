@@ -14,8 +14,8 @@ from proconsul.diagnostics.edge.report import EdgeReport
 from proconsul.diagnostics.overview.server_rows import Overview
 from proconsul.domain.catalog.types import API_GATEWAY
 from proconsul.domain.diagnosis.site_report import FindingsReport
+from proconsul.domain.mesh.call.arrival import proxy_filter
 from proconsul.domain.mesh.config_entries.service_resolver import ServiceResolverSubset
-from proconsul.domain.mesh.rules import proxy_filter
 from proconsul.domain.mesh.source_names import with_datacenter
 from proconsul.domain.operator.scheduled_snapshots import parse_name
 from proconsul.federation.status.reports import ProbeReport

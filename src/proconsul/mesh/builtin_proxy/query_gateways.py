@@ -5,7 +5,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from proconsul.client import ApiCall, calls
 from proconsul.client.models import ServiceEntry
 from proconsul.domain.catalog import types as catalog
-from proconsul.domain.mesh.rules import is_terminating
+from proconsul.domain.mesh.call.arrival import is_terminating
 from proconsul.domain.queries.gateways import UNSELECTED, gateway_choices, labels_of, reaches_only
 from proconsul.util.command_errors import CommandError
 

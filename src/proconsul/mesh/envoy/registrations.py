@@ -11,8 +11,8 @@ from proconsul.domain.catalog.types import (
     CheckServiceNode,
     NodeService,
 )
+from proconsul.domain.mesh.call.arrival import health_of
 from proconsul.domain.mesh.local_listeners import is_outbound_only
-from proconsul.domain.mesh.rules import health_of
 from proconsul.mesh.envoy.endpoints import ClusterEndpoint
 from proconsul.mesh.envoy.listeners import Bind
 from proconsul.mesh.envoy.settings import Settings

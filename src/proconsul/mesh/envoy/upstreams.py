@@ -17,6 +17,7 @@ from envoy.config.cluster.v3.cluster_pb2 import Cluster
 from msgspec import Struct
 
 from proconsul.domain.mesh.ca.called import Callee
+from proconsul.domain.mesh.call.arrival import failover_order
 from proconsul.domain.mesh.config_entries.load_balancer import LoadBalancer
 from proconsul.domain.mesh.discovery_chain.compile import CONNECT_TIMEOUT_NS
 from proconsul.domain.mesh.discovery_chain.graph import HTTP_PROTOCOLS
@@ -25,7 +26,6 @@ from proconsul.domain.mesh.discovery_chain.types import (
     DiscoveryGraphNode,
     DiscoveryResolver,
 )
-from proconsul.domain.mesh.rules import failover_order
 from proconsul.mesh.envoy import clusters, pools, timeouts, tls
 from proconsul.mesh.envoy.assembly import Assembly, Part
 from proconsul.mesh.envoy.balancing import balance_cluster

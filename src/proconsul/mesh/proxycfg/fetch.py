@@ -21,6 +21,8 @@ from proconsul.domain.errors import UnknownKindError, UnknownMethodError
 from proconsul.domain.federation.states import SOURCES_TAG
 from proconsul.domain.mesh import requests as mesh_requests
 from proconsul.domain.mesh.ca.anchors import MeshAnchors
+from proconsul.domain.mesh.call.arrival import is_terminating, proxy_filter
+from proconsul.domain.mesh.call.route import gateway_mode_of
 from proconsul.domain.mesh.config_entries import kinds
 from proconsul.domain.mesh.config_entries.destination import DestinationConfig
 from proconsul.domain.mesh.config_entries.extensions.scope import inbound_guards
@@ -31,11 +33,6 @@ from proconsul.domain.mesh.discovery_chain.compile import with_stable_hash
 from proconsul.domain.mesh.discovery_chain.types import CompiledDiscoveryChain
 from proconsul.domain.mesh.gateways import GatewayService
 from proconsul.domain.mesh.intentions.types import MATCH_DESTINATION, ClaimForwarding
-from proconsul.domain.mesh.rules import (
-    gateway_mode_of,
-    is_terminating,
-    proxy_filter,
-)
 from proconsul.domain.options import DCSpecificRequest, ServiceDumpRequest, ServiceSpecificRequest
 from proconsul.mesh.ca.leaf_request import LeafRequest
 from proconsul.mesh.envoy.access import ServiceAccess, access_of, with_datacenters

@@ -15,13 +15,13 @@ from proconsul.domain.federation.link_report import LinkReport
 from proconsul.domain.federation.round_trips import slowest_route_ms
 from proconsul.domain.filters.cache import compile_filter
 from proconsul.domain.filters.filter import FilterError
+from proconsul.domain.mesh.call.arrival import proxy_filter, without_ignored_checks
 from proconsul.domain.mesh.config_entries.kinds import (
     ServiceResolverConfigEntry,
     ServiceResolverSubset,
 )
 from proconsul.domain.mesh.discovery_chain.graph import NO_RESOLVER
 from proconsul.domain.mesh.gateways import GatewayService
-from proconsul.domain.mesh.rules import proxy_filter, without_ignored_checks
 from proconsul.domain.queries.selector import Selector
 from proconsul.domain.queries.types import ServiceQuery
 from proconsul.mesh.envoy.endpoints import ClusterEndpoint

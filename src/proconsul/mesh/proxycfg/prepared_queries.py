@@ -7,7 +7,7 @@ from msgspec import Struct
 
 from proconsul.domain.catalog.types import NodeService
 from proconsul.domain.errors import QueryNotFoundError, UnknownMethodError
-from proconsul.domain.mesh.rules import is_terminating, without_ignored_checks
+from proconsul.domain.mesh.call.arrival import is_terminating, without_ignored_checks
 from proconsul.domain.options import ServiceSpecificRequest
 from proconsul.domain.queries.gateways import (
     InstanceLabels,

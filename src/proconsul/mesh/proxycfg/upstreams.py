@@ -5,12 +5,12 @@ from functools import lru_cache, partial
 
 from proconsul.domain.catalog import types as catalog
 from proconsul.domain.mesh.ca.spiffe import DEFAULT_NAMESPACE, SpiffeServiceId
+from proconsul.domain.mesh.call.route import first_gateways, gateway_mode_entries
 from proconsul.domain.mesh.config_entries.destination import destination_subset
 from proconsul.domain.mesh.config_entries.kinds import ServiceResolverSubset
 from proconsul.domain.mesh.discovery_chain import types as chains
 from proconsul.domain.mesh.discovery_chain.compile import CONNECT_TIMEOUT_NS, customization_hash
 from proconsul.domain.mesh.requests import DiscoveryChainRequest
-from proconsul.domain.mesh.rules import first_gateways, gateway_mode_entries
 from proconsul.domain.queries.gateways import NO_SUBSET, UNSELECTED
 from proconsul.mesh.envoy.endpoints import ClusterEndpoint
 from proconsul.mesh.envoy.names import is_valid_sni, peer_cluster, service_sni, trust_domain_of

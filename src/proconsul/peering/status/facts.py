@@ -9,13 +9,14 @@ from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.base import ReportRecord
 from proconsul.domain.catalog.types import CONNECT_PROXY, CheckServiceNode, connect_target
 from proconsul.domain.diagnosis.findings import Finding
+from proconsul.domain.mesh.call.arrival import health_of
 from proconsul.domain.mesh.called_sites import enforced_in, with_coverage
 from proconsul.domain.mesh.config_entries import kinds
 from proconsul.domain.mesh.destination_names import Scope
 from proconsul.domain.mesh.discovery_chain.types import ChainEntries
 from proconsul.domain.mesh.intentions.types import DEFAULT_NAMESPACE, MATCH_DESTINATION, Intention
 from proconsul.domain.mesh.requests import IntentionMatchEntry
-from proconsul.domain.mesh.rules import by_cluster, grant_of, health_of
+from proconsul.domain.mesh.rules import by_cluster, grant_of
 from proconsul.domain.peering.imported_names import ImportedNames, imported_names
 from proconsul.domain.peering.trust import bundle_problem
 from proconsul.domain.peering.types import Peering, TrustBundle

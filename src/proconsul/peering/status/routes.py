@@ -7,8 +7,8 @@ from dataclasses import dataclass
 from proconsul.domain.catalog import types as catalog
 from proconsul.domain.diagnosis.causes import peering as causes
 from proconsul.domain.diagnosis.findings import Finding
+from proconsul.domain.mesh.call.route import gateway_mode_of
 from proconsul.domain.mesh.config_entries import kinds
-from proconsul.domain.mesh.rules import gateway_mode_of
 from proconsul.domain.peering.types import Peering
 from proconsul.mesh.proxycfg import address_rules as rules
 from proconsul.peering.addresses import through_gateways

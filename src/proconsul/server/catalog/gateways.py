@@ -10,13 +10,13 @@ from proconsul.domain.catalog.types import (
     CheckServiceNode,
     IndexedCheckServiceNodes,
 )
+from proconsul.domain.mesh.call.arrival import is_terminating
 from proconsul.domain.mesh.gateways import (
     GatewayService,
     IndexedGatewayServices,
     IndexedServiceDump,
     ServiceInfo,
 )
-from proconsul.domain.mesh.rules import is_terminating
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.server.context import ServerContext

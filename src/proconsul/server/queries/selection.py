@@ -3,7 +3,7 @@
 from collections.abc import Callable
 
 from proconsul.domain.catalog.types import CheckServiceNode
-from proconsul.domain.mesh.rules import is_terminating
+from proconsul.domain.mesh.call.arrival import is_terminating
 from proconsul.domain.queries.selector import Selector
 from proconsul.domain.queries.types import PreparedQuery
 from proconsul.state.store import Store

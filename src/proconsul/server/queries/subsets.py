@@ -16,10 +16,10 @@ from zlib import crc32
 from proconsul.domain.catalog.bounds import size_of
 from proconsul.domain.catalog.types import CheckServiceNode
 from proconsul.domain.errors import PermissionDeniedError, UnknownMethodError
+from proconsul.domain.mesh.call.arrival import is_terminating
 from proconsul.domain.mesh.caller_sites import admits_branch
 from proconsul.domain.mesh.intentions.types import DEFAULT_NAMESPACE, MATCH_DESTINATION
 from proconsul.domain.mesh.requests import IntentionMatchEntry
-from proconsul.domain.mesh.rules import is_terminating
 from proconsul.domain.queries import types as q
 from proconsul.domain.queries.gateways import conditions_of, subset_name
 from proconsul.rpc import methods

@@ -6,11 +6,11 @@ from typing import Any
 import pytest
 
 from proconsul.domain.catalog.nearest import WINDOW, Neighbor, rank
+from proconsul.domain.mesh.call.arrival import failover_order
 from proconsul.domain.mesh.config_entries.forms import from_map
 from proconsul.domain.mesh.discovery_chain.compile import compile_chain
 from proconsul.domain.mesh.discovery_chain.nearest import dns_failover
 from proconsul.domain.mesh.discovery_chain.types import ChainEntries, CompileRequest
-from proconsul.domain.mesh.rules import failover_order
 from proconsul.mesh.envoy.names import entry_cluster
 
 RANKED = [Neighbor("dead", 5, False), Neighbor("near", 10, True, "local"), Neighbor("far", 90)]

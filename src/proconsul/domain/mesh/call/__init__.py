@@ -1,0 +1,1 @@
+"""The one model of a call: its route, its access and its arrival."""
