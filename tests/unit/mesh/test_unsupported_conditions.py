@@ -17,9 +17,9 @@ from proconsul.domain.mesh.intentions import types as ixn
 from proconsul.domain.mesh.intentions.entries import as_rows
 from proconsul.mesh.builtin_proxy.inbound import InboundListener
 from proconsul.mesh.connect import AgentConnect
-from proconsul.mesh.envoy.access import access_of
 from proconsul.rpc import methods
 from proconsul.telemetry.metrics import Metrics
+from tests.support.access import envoy_access
 from tests.support.blocking import run_blocking
 from tests.support.http_requests import get, make, send_request
 from tests.support.server_support import identity
@@ -61,7 +61,7 @@ def _authorize(rows: list[ixn.Intention], namespace: str = "default") -> bool:
 def _decisions(*rows: ixn.Intention) -> dict[str, bool]:
     """Returns whether web may call api if the servers send these intentions, by who evaluates them."""
     matches = ixn.IndexedIntentionMatches(matches=[list(rows)])
-    access = access_of(rows, default_allows=False)
+    access = envoy_access(rows, default_allows=False)
     grant = access.sources.get("web", access.others)
     mesh = TwoDatacenters()
     mesh.dc1.configure("service-defaults", "api", Protocol="http")

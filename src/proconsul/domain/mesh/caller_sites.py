@@ -24,7 +24,6 @@ from msgspec import Struct
 
 from proconsul.domain.mesh.intentions import types as ixn
 from proconsul.domain.mesh.intentions.types import Intention
-from proconsul.domain.mesh.rules import allows_something, grant_of
 from proconsul.domain.mesh.source_names import ALL_BRANCHES
 
 
@@ -47,7 +46,7 @@ class CallerSite(Struct, frozen=True):
 
     def select(self, intentions: Iterable[Intention]) -> list[Intention]:
         """Returns the intentions that apply to these callers, in the given order."""
-        return [row for row in intentions if not row.is_foreign and self._is_matched_by(row)]
+        return [row for row in intentions if not row.is_foreign and self.is_matched_by(row)]
 
     def deciding(self, intentions: Iterable[Intention], service: str) -> Intention | None:
         """Returns the intention that decides for a calling service, or None if none matches.
@@ -62,19 +61,10 @@ class CallerSite(Struct, frozen=True):
         """Returns True if calls and requests pass when no intention or permission matches them."""
         return policy_allows and not self.is_confined
 
-    def _is_matched_by(self, intention: Intention) -> bool:
+    def is_matched_by(self, intention: Intention) -> bool:
+        """Returns True if the table of this module lets an intention apply to these callers."""
         if not intention.source_datacenter:
             return not self.is_confined or intention.denies_everything
         if intention.source_datacenter == ALL_BRANCHES:
             return self.is_branch
         return intention.source_datacenter == self.datacenter
-
-
-def admits_branch(intentions: Iterable[Intention], branch: str) -> bool:
-    """Returns True if some service of a branch may make some request to a destination in another datacenter.
-
-    `intentions` are those of the destination, in the order of precedence. The default policy plays no part.
-    """
-    site = CallerSite(branch, is_branch=True, is_confined=True)
-    deciding = ixn.BySource(ixn.of_local_sources(site.select(intentions))).named.values()
-    return any(allows_something(grant_of(row, default_allows=False)) for row in deciding)

@@ -9,7 +9,7 @@ from proconsul.acl.filtering import AclFilter
 from proconsul.domain.catalog import types as c
 from proconsul.domain.catalog.branch_view import BranchLookupRequest, instance_for_branch
 from proconsul.domain.errors import PermissionDeniedError
-from proconsul.domain.mesh.caller_sites import admits_branch
+from proconsul.domain.mesh.call.access import admits_branch
 from proconsul.domain.mesh.intentions.types import DEFAULT_NAMESPACE, MATCH_DESTINATION
 from proconsul.domain.mesh.requests import IntentionMatchEntry
 from proconsul.rpc import methods

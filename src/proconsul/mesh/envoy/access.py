@@ -1,20 +1,16 @@
-"""Reduces the intentions for one service to what each caller may do. `rbac` turns that into rules."""
+"""Collects the model's grants for all callers of one service. `rbac` turns that into rules."""
 
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from copy import replace
 
 from msgspec import Struct
 
-from proconsul.domain.mesh.caller_sites import CallerSite
+from proconsul.domain.mesh.call.access import Grant, Policy, allows_something, grants
 from proconsul.domain.mesh.config_entries.kinds import JWTProviderConfigEntry
 from proconsul.domain.mesh.intentions.types import (
-    WILDCARD,
-    BySource,
     ClaimForwarding,
-    Intention,
     folded,
 )
-from proconsul.domain.mesh.rules import Grant, allows_something, by_cluster, grant_of
 from proconsul.domain.mesh.source_names import ALL_BRANCHES
 from proconsul.mesh.envoy.tls import PeerTrust
 
@@ -54,14 +50,14 @@ class ServiceAccess(Struct, frozen=True):
         """True if the rules allow some request."""
         forwarded = self.peers.values() if self.gateway_datacenter else ()
         parts = (*forwarded, *self.datacenters.values())
-        grants = (self.others, *self.sources.values())
-        return any(map(allows_something, grants)) or any(part.admits_anybody for part in parts)
+        granted = (self.others, *self.sources.values())
+        return any(map(allows_something, granted)) or any(part.admits_anybody for part in parts)
 
     @property
     def depends_on_paths(self) -> bool:
         """True if a permission of some caller applies to only a part of all paths."""
-        grants = (self.others, *self.sources.values())
-        rules = (rule.http for grant in grants if grant is not True for rule in grant or ())
+        granted = (self.others, *self.sources.values())
+        rules = (rule.http for grant in granted if grant is not True for rule in grant or ())
         parts = (*self.peers.values(), *self.datacenters.values())
         return any(http and http.named_path for http in rules) or any(
             part.depends_on_paths for part in parts
@@ -95,9 +91,9 @@ class ServiceAccess(Struct, frozen=True):
     def without_permissions(self) -> ServiceAccess:
         """Returns the access for connections whose requests are not seen. Permissions then deny."""
         others = self.others is True
-        grants = {name: grant is True for name, grant in self.sources.items()}
+        granted = {name: grant is True for name, grant in self.sources.items()}
         return ServiceAccess(
-            _exceptions(grants, others),
+            _exceptions(granted, others),
             others,
             self.removed_datacenters,
             origin=self.origin,
@@ -107,73 +103,45 @@ class ServiceAccess(Struct, frozen=True):
 
 
 def access_of(
-    intentions: Iterable[Intention],
-    *,
-    default_allows: bool,
-    providers: Iterable[JWTProviderConfigEntry] = (),
+    policy: Policy, here: str, providers: Iterable[JWTProviderConfigEntry], claims: ClaimForwarding
 ) -> ServiceAccess:
-    """Returns what a service's sorted intentions amount to, except for those that name a datacenter."""
-    usable = {entry.name: entry for entry in providers if entry.json_web_key_set}
-    by_peer = by_cluster(row for row in intentions if not row.source_datacenter)
-    peers = {peer: _of_cluster(rows, default_allows, usable) for peer, rows in by_peer.items()}
-    local = peers.pop("")
-    return replace(local, peers=peers, other_peers=default_allows)
+    """Returns who may call a service in the datacenter `here`. The policy has only its intentions."""
+    usable = tuple(entry for entry in providers if entry.json_web_key_set)
+    policy = replace(policy, jwt_providers={entry.name for entry in usable})
 
+    def access_from(datacenter: str = "", peer: str = "") -> ServiceAccess:
+        found = grants(policy, peer=peer, origin=datacenter, called=here)
+        sources = _exceptions(found.sources, found.others)
+        return ServiceAccess(sources, found.others, providers=usable, claims=claims)
 
-def with_datacenters(
-    access: ServiceAccess,
-    intentions: Iterable[Intention],
-    here: str,
-    branches: Collection[str],
-    *,
-    default_allows: bool,
-) -> ServiceAccess:
-    """Adds the branches, and the datacenters that intentions name, to the result of `access_of`."""
-    ours = by_cluster(intentions)[""]
-    named = {row.source_datacenter for row in ours if row.source_datacenter}
-    if not (named or branches):
-        return access
-    usable = {entry.name: entry for entry in access.providers}
-
-    def access_from(datacenter: str) -> ServiceAccess:
-        site = CallerSite.of(datacenter, here, branches)
-        own = _of_cluster(site.select(ours), site.allows_by_default(default_allows), usable)
-        return replace(own, claims=access.claims)
-
-    confined = set(branches) - {here}
-    members = {*named, here} - {*confined, *access.removed_datacenters, ALL_BRANCHES}
-    general = access_from("")
-    group = access_from(ALL_BRANCHES)
+    named = {row.source_datacenter for row in policy.by_peer[""] if row.source_datacenter}
+    confined = set(policy.branches) - {here}
+    # Only these can differ from a full member that no intention names.
+    members = (
+        {*named, here} - {*confined, *policy.removed_datacenters, ALL_BRANCHES} if named else ()
+    )
+    general = access_from()
+    any_branch = access_from(ALL_BRANCHES) if confined else general
     return replace(
-        access,
+        general,
+        removed_datacenters=tuple(policy.removed_datacenters),
+        peers={peer: access_from(peer=peer) for peer in policy.by_peer if peer},
+        other_peers=policy.default_allows,
         datacenters={
             name: replace(own, datacenter=name)
             for name in sorted(members)
             if (own := access_from(name)) != general
         },
-        branches={name: access_from(name) if name in named else group for name in confined},
-        is_in_branch=here in branches,
+        branches={name: access_from(name) if name in named else any_branch for name in confined},
+        is_in_branch=here in policy.branches,
     )
 
 
-def _of_cluster(
-    intentions: Sequence[Intention],
-    default_allows: bool,
-    usable: Mapping[str, JWTProviderConfigEntry],
-) -> ServiceAccess:
-    grants = {
-        name: grant_of(intention, default_allows=default_allows, providers=usable)
-        for name, intention in BySource(intentions).named.items()
-    }
-    others = grants.pop(WILDCARD, default_allows)
-    return ServiceAccess(_exceptions(grants, others), others, providers=tuple(usable.values()))
-
-
-def _exceptions(grants: Mapping[str, Grant], others: Grant) -> dict[str, Grant]:
+def _exceptions(granted: Mapping[str, Grant], others: Grant) -> dict[str, Grant]:
     """Returns the grants that make a difference, for their own name or for another spelling."""
-    restricted = {folded(name) for name, grant in grants.items() if others and grant is not True}
+    restricted = {folded(name) for name, grant in granted.items() if others and grant is not True}
     return {
         name: grant
-        for name, grant in grants.items()
+        for name, grant in granted.items()
         if grant != others or folded(name) in restricted
     }

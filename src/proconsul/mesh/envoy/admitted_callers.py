@@ -15,8 +15,8 @@ from typing import Annotated
 
 from msgspec import Meta, Struct
 
+from proconsul.domain.mesh.call.access import allows_something
 from proconsul.domain.mesh.intentions.types import folded
-from proconsul.domain.mesh.rules import allows_something
 from proconsul.mesh.envoy.access import ServiceAccess
 
 _DATACENTERS_MAX = 4096

@@ -14,9 +14,9 @@ from urllib.parse import unquote
 from msgspec import Struct
 
 from proconsul.domain.mesh.ca.anchors import GATEWAY_NAME, Cutoffs
+from proconsul.domain.mesh.call.access import allows_something
 from proconsul.domain.mesh.config_entries.disconnects import Disconnect
 from proconsul.domain.mesh.intentions.types import WILDCARD, folded
-from proconsul.domain.mesh.rules import allows_something
 from proconsul.domain.mesh.source_names import with_datacenter
 from proconsul.mesh.envoy.access import ServiceAccess
 from proconsul.mesh.envoy.admitted_callers import AdmittedCallers

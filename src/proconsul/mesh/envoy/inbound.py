@@ -35,10 +35,10 @@ from envoy.type.matcher.v3.string_pb2 import StringMatcher
 from msgspec import Struct
 
 from proconsul.domain.mesh.ca.anchors import Cutoffs
+from proconsul.domain.mesh.call.access import allows_something
 from proconsul.domain.mesh.config_entries.disconnects import Disconnect
 from proconsul.domain.mesh.config_entries.load_balancer import LoadBalancer
 from proconsul.domain.mesh.discovery_chain.graph import HTTP_PROTOCOLS
-from proconsul.domain.mesh.rules import allows_something
 from proconsul.mesh.envoy import forwarding, profile, tls
 from proconsul.mesh.envoy.access import ServiceAccess
 from proconsul.mesh.envoy.assembly import Assembly

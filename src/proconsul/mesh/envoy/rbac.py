@@ -15,12 +15,12 @@ from envoy.config.rbac.v3.rbac_pb2 import RBAC, Permission, Policy, Principal
 from envoy.type.matcher.v3.string_pb2 import StringMatcher
 
 from proconsul.domain.mesh.ca.spiffe import DEFAULT_NAMESPACE, SpiffeServiceId
+from proconsul.domain.mesh.call.access import REQUIRE_JWT, Grant
 from proconsul.domain.mesh.config_entries.intention_permissions import (
     IntentionHTTPPermission,
     IntentionPermission,
 )
 from proconsul.domain.mesh.intentions.types import ALLOW
-from proconsul.domain.mesh.rules import REQUIRE_JWT, Grant
 from proconsul.mesh.envoy import forwarding
 from proconsul.mesh.envoy.access import ServiceAccess
 from proconsul.mesh.envoy.conditions import any_of, request_conditions

@@ -21,6 +21,7 @@ from proconsul.domain.errors import UnknownKindError, UnknownMethodError
 from proconsul.domain.federation.states import SOURCES_TAG
 from proconsul.domain.mesh import requests as mesh_requests
 from proconsul.domain.mesh.ca.anchors import MeshAnchors
+from proconsul.domain.mesh.call.access import Policy
 from proconsul.domain.mesh.call.arrival import is_terminating, proxy_filter
 from proconsul.domain.mesh.call.route import gateway_mode_of
 from proconsul.domain.mesh.config_entries import kinds
@@ -35,7 +36,7 @@ from proconsul.domain.mesh.gateways import GatewayService
 from proconsul.domain.mesh.intentions.types import MATCH_DESTINATION, ClaimForwarding
 from proconsul.domain.options import DCSpecificRequest, ServiceDumpRequest, ServiceSpecificRequest
 from proconsul.mesh.ca.leaf_request import LeafRequest
-from proconsul.mesh.envoy.access import ServiceAccess, access_of, with_datacenters
+from proconsul.mesh.envoy.access import ServiceAccess, access_of
 from proconsul.mesh.envoy.endpoints import ClusterEndpoint
 from proconsul.mesh.envoy.mesh_gateway import LocalServer, RemoteDatacenter
 from proconsul.mesh.envoy.names import is_valid_sni
@@ -162,16 +163,10 @@ async def access(query: ProxyQuery, service: str, default_allows: bool) -> Servi
             for row in (await query.call(methods.CONFIG_ENTRY_LIST, listing)).entries
             if isinstance(row, kinds.JWTProviderConfigEntry) and row.name in named
         ]
-    allowed = access_of(intentions, default_allows=default_allows, providers=providers)
-    removed = response.removed_datacenters or ()
-    may_have_peers = response.has_peers is not False
-    allowed = replace(allowed, removed_datacenters=removed, may_have_peers=may_have_peers)
+    policy = Policy.of_match(response, default_allows=default_allows)
     claims = response.claims or ClaimForwarding(tuple(sorted(claim_headers(providers))))
-    allowed = replace(allowed, claims=claims)
-    branches = frozenset(response.branches or ())
-    return with_datacenters(
-        allowed, intentions, query.datacenter, branches, default_allows=default_allows
-    )
+    allowed = access_of(policy, query.datacenter, providers, claims)
+    return replace(allowed, may_have_peers=response.has_peers is not False)
 
 
 async def central(query: ProxyQuery, service: str) -> CentralSettings:

@@ -16,8 +16,8 @@ from zlib import crc32
 from proconsul.domain.catalog.bounds import size_of
 from proconsul.domain.catalog.types import CheckServiceNode
 from proconsul.domain.errors import PermissionDeniedError, UnknownMethodError
+from proconsul.domain.mesh.call.access import admits_branch
 from proconsul.domain.mesh.call.arrival import is_terminating
-from proconsul.domain.mesh.caller_sites import admits_branch
 from proconsul.domain.mesh.intentions.types import DEFAULT_NAMESPACE, MATCH_DESTINATION
 from proconsul.domain.mesh.requests import IntentionMatchEntry
 from proconsul.domain.queries import types as q

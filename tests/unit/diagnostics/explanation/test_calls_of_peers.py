@@ -16,10 +16,10 @@ from proconsul.domain.log.messages import MessageType
 from proconsul.domain.peering.requests import IndexedPeering
 from proconsul.domain.peering.types import TerminateRequest
 from proconsul.host.services.definition import DeclaredUpstream
-from proconsul.mesh.envoy.access import access_of
 from proconsul.peering.tracker import StreamFault
 from proconsul.rpc import methods
 from proconsul.util.steps import run_to_completion
+from tests.support.access import envoy_access
 from tests.support.blocking import run_blocking
 from tests.support.endpoint_support import authorizer_for
 from tests.support.peer_status_support import PEER_ROOT, Peered
@@ -198,7 +198,7 @@ def test_the_intentions_for_a_peer_are_evaluated_as_by_its_proxies(mesh: Mesh) -
         mesh.intend("api", ("web", "other", "allow"), *rows)
         mesh.intend("*", ("web", "acme" if for_all else "other", for_all or "allow"))
         intentions = run_to_completion(mesh.server.store.intentions.all()).value.all
-        access = access_of(intentions, default_allows=False).peers.get("acme")
+        access = envoy_access(intentions, default_allows=False).peers.get("acme")
         is_allowed = access is not None and access.sources.get("web", access.others)
         assert (mesh.outcome(source_peer="acme") == "works") == is_allowed, (rows, for_all)
 

@@ -16,9 +16,9 @@ from proconsul.domain.mesh.intentions import types as ixn
 from proconsul.domain.mesh.intentions.entries import as_rows
 from proconsul.domain.requirements import requirements
 from proconsul.interfaces.http.intentions import view
-from proconsul.mesh.envoy.access import access_of
 from proconsul.rpc import methods
 from proconsul.util.errors import ProconsulError
+from tests.support.access import envoy_access
 from tests.support.endpoint_support import authorizer_for
 from tests.support.why_support import TwoDatacenters, to_api
 
@@ -159,7 +159,7 @@ def test_without_the_keys_a_source_is_denied(
     found = mesh.dc1.handle(
         methods.INTENTION_MATCH, MATCH, authorizer_for(f'service "api" {{ policy = "{policy}" }}')
     )
-    access = access_of(found.matches[0], default_allows=True, providers=found.jwt_providers)
+    access = envoy_access(found.matches[0], default_allows=True, providers=found.jwt_providers)
     assert bool(access.sources["web"]) is allows
     assert access.without_permissions().sources["web"] is False
 

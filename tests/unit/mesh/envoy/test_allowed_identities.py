@@ -12,8 +12,9 @@ from proconsul.domain.mesh.config_entries.intention_permissions import (
 )
 from proconsul.domain.mesh.intentions.types import Intention, completed
 from proconsul.mesh.envoy import rbac
-from proconsul.mesh.envoy.access import ServiceAccess, access_of, with_datacenters
+from proconsul.mesh.envoy.access import ServiceAccess
 from proconsul.mesh.envoy.rbac import allowed_identities
+from tests.support.access import envoy_access
 
 NAMES = strategies.text("ab-.+]é", min_size=1, max_size=4)
 
@@ -83,21 +84,14 @@ def test_an_intention_that_repeats_the_default_is_no_exception(
     action: str, default_allows: bool
 ) -> None:
     intention = completed(Intention(source_name="web", destination_name="db", action=action))
-    assert access_of([intention], default_allows=default_allows).sources == {}
+    assert envoy_access([intention], default_allows=default_allows).sources == {}
 
 
 def test_branches_and_named_datacenters_each_get_their_own_access() -> None:
     denial = completed(
         Intention(source_name="web", source_datacenter="dc2", destination_name="db", action="deny")
     )
-    access = access_of([denial], default_allows=True)
+    assert not envoy_access([denial], default_allows=True).datacenters["dc2"].admits("web")
     assert (
-        not with_datacenters(access, [denial], "dc1", (), default_allows=True)
-        .datacenters["dc2"]
-        .admits("web")
-    )
-    assert (
-        not with_datacenters(access, [], "dc1", ["shop"], default_allows=True)
-        .branches["shop"]
-        .admits_anybody
+        not envoy_access([], branches=["shop"], default_allows=True).branches["shop"].admits_anybody
     )

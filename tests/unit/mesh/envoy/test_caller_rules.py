@@ -15,8 +15,9 @@ from proconsul.domain.mesh.config_entries.intention_permissions import (
     IntentionJWTRequirement,
     IntentionPermission,
 )
+from proconsul.domain.mesh.intentions.types import Intention, completed
 from proconsul.mesh.envoy import rbac
-from proconsul.mesh.envoy.access import ServiceAccess, with_datacenters
+from proconsul.mesh.envoy.access import ServiceAccess
 from proconsul.mesh.envoy.assembly import Assembly
 from proconsul.mesh.envoy.branch_callers import add_branches, fit_branches, without_branches
 from proconsul.mesh.envoy.caller_leases import CallerLeases
@@ -25,6 +26,7 @@ from proconsul.mesh.envoy.leases import are_renewed
 from proconsul.mesh.envoy.peer_callers import add_local
 from proconsul.mesh.envoy.resources import RESOURCE_BYTES_MAX
 from proconsul.mesh.envoy.tls import PeerTrust, ProxyTrust
+from tests.support.access import envoy_access
 from tests.support.simulation import envoy_rules
 
 NOBODY = ServiceAccess({}, False)
@@ -202,6 +204,11 @@ def test_the_chain_of_a_caller_keeps_the_datacenters_that_differ_for_it() -> Non
 def test_a_disconnect_of_all_branches_reaches_the_local_callers_only_in_a_branch(
     here: str, is_kept: bool
 ) -> None:
-    access = with_datacenters(WEB, [], here, {"shop"}, default_allows=False)
+    access = envoy_access(
+        [completed(Intention(source_name="web", destination_name="db", action="allow"))],
+        here=here,
+        branches={"shop"},
+        default_allows=False,
+    )
     calls = inbound(access, disconnects=(Disconnect(7, "branches:", "web", "db"),))
     assert bool(without_branches(calls).disconnects) == is_kept

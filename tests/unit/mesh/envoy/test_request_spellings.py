@@ -11,10 +11,10 @@ import pytest
 
 from proconsul.domain.mesh.config_entries.forms import from_map
 from proconsul.domain.mesh.intentions.entries import intentions_of
-from proconsul.mesh.envoy.access import access_of
 from proconsul.mesh.envoy.assembly import Assembly
 from proconsul.mesh.envoy.edge.routes import virtual_hosts
 from proconsul.mesh.envoy.rbac import rules
+from tests.support.access import envoy_access
 from tests.support.edge_routes import Json, bind, route, rule, token_of, with_value
 from tests.support.envoy_requests import has_headers, meets_rules, request, select_route
 from tests.support.spellings import host_spellings_of, query_spellings_of, spellings_of
@@ -63,7 +63,7 @@ def intention(*permissions: tuple[str, Json]) -> Any:
     listed = [{"Action": action, "HTTP": http} for action, http in permissions]
     sources = [{"Name": "web", "Permissions": listed}]
     entry: Any = from_map({"Kind": "service-intentions", "Name": "db", "Sources": sources})
-    return rules(access_of(intentions_of(entry.normalize()), default_allows=False))
+    return rules(envoy_access(intentions_of(entry.normalize()), default_allows=False))
 
 
 def denial(http: Json) -> Any:

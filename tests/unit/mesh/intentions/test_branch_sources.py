@@ -13,17 +13,17 @@ from proconsul.compat.releases import CONSUL_1_16, THIS_BUILD, Release
 from proconsul.domain.acl.authorizer import AllowAll
 from proconsul.domain.codec.json_view import json_view
 from proconsul.domain.errors import DomainError
-from proconsul.domain.mesh.caller_sites import admits_branch
+from proconsul.domain.mesh.call.access import admits_branch
 from proconsul.domain.mesh.intentions import types as ixn
 from proconsul.domain.mesh.intentions.entries import as_rows, for_consul, without_datacenters
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.mesh.connect import AgentConnect
 from proconsul.mesh.envoy import rbac
-from proconsul.mesh.envoy.access import access_of, with_datacenters
 from proconsul.rpc import methods
 from proconsul.server.grpc.messages import encode_update
 from proconsul.server.streaming.topics import Subject, Topic
 from tests.support import intention_model as model
+from tests.support.access import deciding, envoy_access
 from tests.support.http_requests import make, send_request
 from tests.support.server_support import identity
 from tests.support.simulation import envoy_rules
@@ -55,8 +55,7 @@ def uri_of(datacenter: str, service: str) -> str:
 def test_the_rules_and_the_handshake_admit_what_the_model_does(here: str, default: bool) -> None:
     for rules in CASES:
         rows = model.ranked(model.entries_of(rules))
-        access = access_of(rows, default_allows=default)
-        access = with_datacenters(access, rows, here, model.BRANCHES, default_allows=default)
+        access = envoy_access(rows, here=here, branches=model.BRANCHES, default_allows=default)
         for datacenter in model.DATACENTERS:
             own = access.branches.get(datacenter, access).without_permissions()
             policies = rbac.rules(own)
@@ -89,7 +88,7 @@ def test_no_view_for_an_older_reader_allows_a_further_call() -> None:
             for datacenter, service, default in product(
                 ("dc1", "dc2", "dc22"), model.SERVICES, (True, False)
             ):
-                row = ixn.deciding(view, "default", service)
+                row = deciding(view, service)
                 if row.allows_everything if row else default:
                     assert model.allows(rules, datacenter, service, default=default), rules
 

@@ -22,11 +22,12 @@ from proconsul.domain.mesh.intentions.entries import as_rows, for_consul
 from proconsul.domain.mesh.requests import IntentionMatchEntry
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.mesh.envoy import rbac
-from proconsul.mesh.envoy.access import ServiceAccess, access_of, with_datacenters
+from proconsul.mesh.envoy.access import ServiceAccess
 from proconsul.rpc import methods
 from proconsul.server.streaming.topics import Subject, Topic
 from proconsul.util.steps import run_to_completion
 from tests.support import intention_model as model
+from tests.support.access import deciding, envoy_access
 from tests.support.destination_model import Policy
 from tests.support.simulation import envoy_rules
 from tests.unit.mesh.intentions.test_branch_sources import primary_beside, uri_of
@@ -66,8 +67,7 @@ def enforced(server: Server, site: str = "dc1") -> list[ixn.Intention]:
 
 
 def access_in(site: str, rows: list[ixn.Intention], *, default: bool) -> ServiceAccess:
-    access = access_of(rows, default_allows=default)
-    return with_datacenters(access, rows, site, model.BRANCHES, default_allows=default)
+    return envoy_access(rows, here=site, branches=model.BRANCHES, default_allows=default)
 
 
 def listed(server: Server) -> dict[str, Any]:
@@ -114,7 +114,7 @@ def test_no_view_for_a_reader_in_an_unknown_site_allows_a_further_call_anywhere(
         for view in (server.listed(), model.ranked(list(map(for_consul, stored))), rows):
             assert not any(row.names_site for row in view)
             for site, service, default in product(("dc1", "dc2"), model.SERVICES, (True, False)):
-                row = ixn.deciding(view, "default", service)
+                row = deciding(view, service)
                 if row.allows_everything if row else default:
                     assert policy.allows(site, service, site, default=default), policy
 

@@ -21,6 +21,7 @@ from proconsul.rpc import methods
 from proconsul.state import restore
 from proconsul.state.fsm import Fsm
 from proconsul.util.steps import run_to_completion
+from tests.support.access import deciding
 from tests.support.replication_support import Datacenter, federated
 from tests.support.replication_support import both_ways as both_ways  # noqa: PLC0414 - a fixture
 
@@ -33,7 +34,7 @@ WEB = {"Name": "web", "Permissions": [{"Action": "allow", "HTTP": {"PathPrefix":
 
 def decision(ranked: ixn.Ranked, source: str, to: str) -> bool | None:
     rows = ranked.matching(ixn.MATCH_DESTINATION, IntentionMatchEntry("default", to))
-    row = ixn.deciding(rows, "default", source)
+    row = deciding(rows, source)
     return row.allows_everything if row else None
 
 
@@ -181,7 +182,7 @@ async def test_permissions_with_an_inherited_protocol_survive() -> None:
 def test_an_empty_namespace_in_a_query_is_the_default_one() -> None:
     row = ixn.completed(ixn.Intention(source_name="web", destination_name="db", action="deny"))
     assert ixn.Ranked([row]).matching(ixn.MATCH_DESTINATION, IntentionMatchEntry("", "db")) == [row]
-    assert ixn.deciding([row], "", "web") is row
+    assert deciding([row], "web") is row
     assert not row.allows_everything
 
 

@@ -30,6 +30,7 @@ from proconsul.rpc import methods
 from proconsul.server.acl import batches
 from proconsul.server.reads import RequestError
 from proconsul.util.steps import run_to_completion
+from tests.support.access import deciding
 from tests.support.blocking import run_blocking
 from tests.support.endpoint_support import authorizer_for
 from tests.support.replication_support import both_ways as both_ways  # noqa: PLC0414 - a fixture
@@ -116,7 +117,7 @@ def allowed(server: Any) -> set[tuple[str, str, bool]]:
         )
         rows = run_to_completion(matching).value
         for source, default in product(("old", "new", "other"), (False, True)):
-            found = ixn.deciding(rows, "default", source)
+            found = deciding(rows, source)
             if found.allows_everything if found else default:
                 calls.add((source, to, default))
     return calls

@@ -6,11 +6,11 @@ from itertools import product
 import pytest
 
 from proconsul.domain.mesh.ca.spiffe import SpiffeServiceId
+from proconsul.domain.mesh.call._grants import grant_of
 from proconsul.domain.mesh.intentions import types as ixn
 from proconsul.domain.mesh.intentions.entries import EVERY_REQUEST
-from proconsul.domain.mesh.rules import grant_of
-from proconsul.mesh.envoy.access import access_of
 from proconsul.mesh.envoy.rbac import allowed_identities, rules
+from tests.support.access import deciding, envoy_access
 from tests.support.simulation.envoy_rules import allows, matches
 
 NAMES = ("ab", "Ab", "AB", "a", "Abc", "aé", "Aé", "aÉ")
@@ -37,7 +37,7 @@ def intention(source: str, to: str, action: str) -> ixn.Intention:
 )
 def test_precedence_holds_across_spellings(written: str, expected: str | None) -> None:
     rows = sorted((intention(*text.split()) for text in written.split(",")), key=ixn.rank)
-    found = ixn.deciding(rows, "", "Web")
+    found = deciding(rows, "Web")
     assert (found and found.action) == expected
 
 
@@ -50,13 +50,13 @@ def test_envoy_agrees_with_the_check_and_no_spelling_gains_access(default: bool)
             intention(*pair, rng.choice(("allow", "deny", "http"))) for pair in rng.sample(sides, 5)
         )
         rows = sorted(drawn, key=ixn.rank)
-        access = access_of(rows, default_allows=default)
+        access = envoy_access(rows, default_allows=default)
         requests = rules(access)
         connections = rules(access.without_permissions())
         identities = allowed_identities(access)
         for name in NAMES:
-            found = ixn.deciding(rows, "", name)
-            grant = grant_of(found, default_allows=default) if found else default
+            found = deciding(rows, name)
+            grant = grant_of(found, default_allows=default, providers=None) if found else default
             exact = next((row for row in rows if row.source_name in (name, "*")), None)
             assert found is exact or (found and grant is False)
             uri = SpiffeServiceId("x.consul", "default", "dc1", name).uri

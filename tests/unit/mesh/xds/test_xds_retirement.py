@@ -26,9 +26,9 @@ from proconsul.domain.mesh.config_entries.intention_permissions import (
     IntentionPermission,
 )
 from proconsul.domain.mesh.config_entries.mesh import MeshConfigEntry
-from proconsul.domain.mesh.intentions.types import Intention, completed, deciding, rank
+from proconsul.domain.mesh.intentions.types import Intention, completed, rank
 from proconsul.domain.requirements import guarded_needs, guarded_requirements
-from proconsul.mesh.envoy.access import ServiceAccess, access_of
+from proconsul.mesh.envoy.access import ServiceAccess
 from proconsul.mesh.envoy.assembly import Assembly
 from proconsul.mesh.envoy.endpoints import ClusterEndpoint
 from proconsul.mesh.envoy.listeners import Bind
@@ -40,6 +40,7 @@ from proconsul.mesh.envoy.transparent import Interception
 from proconsul.mesh.xds import listener_history, retirement
 from proconsul.mesh.xds.listener_history import ListenerHistory, inbound_listeners
 from proconsul.mesh.xds.subscriptions import DeltaRequest, Subscriptions
+from tests.support.access import deciding, envoy_access
 from tests.support.simulation.envoy_rules import select_chain
 
 CALLERS = ("web", "Web", "api", "a/b", "unnamed")
@@ -112,7 +113,7 @@ def allowed_callers(intentions: list[Intention], protocol: str, default_allows: 
         return protocol != "tcp" if intention.permissions else intention.action == "allow"
 
     names = (*CALLERS, *SPELLINGS)
-    return {name for name in names if is_allowed(deciding(intentions, "default", name))}
+    return {name for name in names if is_allowed(deciding(intentions, name))}
 
 
 @pytest.mark.parametrize("seed", range(12))
@@ -149,7 +150,7 @@ def test_a_connection_ends_exactly_when_a_caller_of_its_chain_is_forbidden(seed:
             "interception": rng.choice((None, Interception(80, False, rng.random() < 0.5))),
         }
         proxy.now += 1
-        access = access_of(intentions, default_allows=default_allows)
+        access = envoy_access(intentions, default_allows=default_allows)
         proxy.update(sidecar(access, protocol, **settings))
         allowed = allowed_callers(intentions, protocol, default_allows)
         unconditional = allowed_callers(intentions, "tcp", default_allows)

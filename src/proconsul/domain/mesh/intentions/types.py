@@ -256,6 +256,9 @@ class IndexedIntentionMatches(QueryMeta, frozen=True, gc=False):
     read have only their name. Consul does not have this field."""
     claims: ClaimForwarding | UnsetType = UNSET
     """With `with_peers`, if any provider forwards claims. Consul does not have this field."""
+    personal_identities: tuple[str, ...] | UnsetType = UNSET
+    """The identities of people that only an intention with their name admits. Consul does not have this
+    field."""
 
 
 class IntentionMutation(GoStruct, frozen=True, gc=False):

@@ -1,0 +1,350 @@
+"""Decides whether a caller may call a service, and says why.
+
+Of the intentions that the called datacenter enforces (`called_sites`) and that apply to the caller's cluster
+and datacenter (`caller_sites`), the first for the caller's name or for `*` decides. Its permissions may make
+the result depend on the request. If no intention or permission matches, the default policy decides. This is
+the meaning that intentions have in Consul since 1.9.
+
+A *personal identity* is one that was created for people. Only an intention that names it admits it. An
+allowance from `*` and the default policy do not, while the restrictions from `*` still bind it.
+
+`decide` answers for one caller. `grants` answers for all callers of a service, for a proxy to enforce.
+"""
+
+from collections.abc import Collection, Container, Iterable, Mapping, Sequence
+from copy import replace
+from dataclasses import dataclass
+from enum import Enum, StrEnum, auto
+from functools import cached_property
+
+from msgspec import Struct
+
+from proconsul.domain.mesh.call._grants import REQUIRE_JWT, Grant, effective_rules, grant_of
+from proconsul.domain.mesh.call._requests import remaining_rules
+from proconsul.domain.mesh.call._sources import BySource, by_cluster
+from proconsul.domain.mesh.called_sites import enforced_in
+from proconsul.domain.mesh.caller_sites import CallerSite
+from proconsul.domain.mesh.config_entries.intention_permissions import IntentionPermission
+from proconsul.domain.mesh.intentions.types import (
+    ALLOW,
+    DEFAULT_NAMESPACE,
+    WILDCARD,
+    IndexedIntentionMatches,
+    Intention,
+    folded,
+)
+from proconsul.util.gocase import go_lower
+
+__all__ = [
+    "REQUIRE_JWT", "Access", "Callee", "Caller", "Decision", "Enforcer", "Grant", "Grants", "Policy",
+    "Reason", "admits_branch", "allowed_destinations", "allows_something", "decide", "grants",
+]  # fmt: skip
+
+
+class Access(StrEnum):
+    """The result of a decision."""
+
+    ALLOWED = "allow"
+    DENIED = "deny"
+    DEPENDS = "depends"
+    """Some HTTP requests are allowed, and others are denied."""
+
+
+class Reason(StrEnum):
+    """The rule that has decided. All after the first three deny."""
+
+    INTENTION = "intention"
+    """The intention allows or denies the whole connection."""
+    PERMISSIONS = "permissions"
+    """The intention's permissions or JWT decide each request."""
+    DEFAULT = "default"
+    """No intention matches, so the default policy decides."""
+    OTHER_SPELLING = "other-spelling"
+    """The intention restricts the caller's name with other capitals."""
+    UNSUPPORTED_CONDITION = "unsupported-condition"
+    MISSING_JWT_PROVIDER = "missing-jwt-provider"
+    REMOVED_DATACENTER = "removed-datacenter"
+    UNNAMED_BRANCH = "unnamed-branch"
+    """The call leaves a branch, and no intention names that branch or all branches."""
+    UNNAMED_PERSON = "unnamed-person"
+    """Only `*` or the default policy would admit the caller, which is a personal identity."""
+    NEEDS_HTTP = "needs-http"
+    """The intention has permissions or a JWT, but the callee's proxy does not see requests."""
+    NEEDS_ENVOY = "needs-envoy"
+    """The call leaves a branch, and only Envoy can tell which CA has signed the caller's certificate."""
+
+
+class Enforcer(Enum):
+    """What enforces the intentions in front of a service."""
+
+    ENVOY_HTTP = auto()
+    ENVOY_TCP = auto()
+    OTHER = auto()
+    """The built-in proxy, or an application that asks its agent. Neither sees requests."""
+
+
+class Caller(Struct, frozen=True):
+    """The source of a call. The service `*` stands for one that no intention names."""
+
+    service: str
+    datacenter: str
+    """`ALL_BRANCHES` is a branch, and "" a full member, that no intention names. A peer's is ignored."""
+    peer: str
+    """The cluster peer that runs it, or "" for our own cluster."""
+
+
+class Callee(Struct, frozen=True):
+    """The destination of a call. The service `*` stands for one that no intention names."""
+
+    service: str
+    datacenter: str
+    enforcer: Enforcer
+
+
+@dataclass(frozen=True, kw_only=True)
+class Policy:
+    """All that access depends on. It indexes its intentions, so keep it for many decisions."""
+
+    intentions: Sequence[Intention]
+    """In the order of precedence. Those with a scope have their `covered_datacenters`."""
+    default_allows: bool
+    branches: Collection[str]
+    removed_datacenters: Collection[str]
+    personal_identities: Collection[str]
+    jwt_providers: Container[str] | None
+    """The names of the `jwt-provider` entries, or None to assume that all exist."""
+
+    @classmethod
+    def of_match(cls, found: IndexedIntentionMatches, *, default_allows: bool) -> Policy:
+        """Reads the response of `Intention.Match` for one name. Ask with `with_datacenters`."""
+        return cls(
+            intentions=(found.matches or [None])[0] or (),
+            default_allows=default_allows,
+            branches=frozenset(found.branches or ()),
+            removed_datacenters=found.removed_datacenters or (),
+            personal_identities=found.personal_identities or (),
+            jwt_providers={provider.name for provider in found.jwt_providers or ()},
+        )
+
+    @cached_property
+    def by_peer(self) -> Mapping[str, Sequence[Intention]]:
+        """The intentions by the peer of their source, in lower case. Our own cluster is ""."""
+        return by_cluster(self.intentions)
+
+    def between(self, caller: Caller, service: str) -> list[Intention]:
+        """Returns the intentions whose names match a call. A denial matches all spellings of a service."""
+        peer = go_lower(caller.peer)
+        found = (
+            placed
+            for source in {folded(caller.service), WILDCARD}
+            for destination in {go_lower(service), WILDCARD}
+            for placed in self._by_names.get((peer, source, destination), ())
+        )
+        return [
+            row
+            for _, row in sorted(found)
+            if row.destination_name in (service, WILDCARD) or row.denies_everything
+        ]
+
+    @cached_property
+    def _by_names(self) -> Mapping[tuple[str, str, str], list[tuple[int, Intention]]]:
+        index: dict[tuple[str, str, str], list[tuple[int, Intention]]] = {}
+        for peer, rows in self.by_peer.items():
+            for place, row in enumerate(rows):
+                if row.destination_namespace in (DEFAULT_NAMESPACE, WILDCARD):
+                    key = peer, folded(row.source_name), go_lower(row.destination_name)
+                    index.setdefault(key, []).append((place, row))
+        return index
+
+
+class Decision(Struct, frozen=True):
+    """Whether a call is allowed, and why."""
+
+    reason: Reason
+    intention: Intention | None
+    """The intention that decides. With `UNNAMED_PERSON`, the one from `*` that admits other callers."""
+    grant: Grant
+
+    @property
+    def access(self) -> Access:
+        """The result. Permissions that together allow every request count as `ALLOWED`."""
+        if isinstance(self.grant, bool):
+            return Access.ALLOWED if self.grant else Access.DENIED
+        allows = {rule.action == ALLOW for rule in self.rules}
+        if len(allows) > 1:
+            return Access.DEPENDS
+        return Access.ALLOWED if True in allows else Access.DENIED
+
+    @property
+    def is_allowed(self) -> bool:
+        """True if every request is allowed."""
+        return self.access is Access.ALLOWED
+
+    @property
+    def rules(self) -> list[IntentionPermission]:
+        """The permissions that a request can reach, in order. The last one matches every request."""
+        return effective_rules(self.grant)
+
+    def for_request(self, path: str, method: str) -> Decision:
+        """Returns the decision for one HTTP request. Pass "" for a part that is unknown.
+
+        It still depends on the request if a rule about headers or a JWT may decide.
+        """
+        if isinstance(self.grant, bool):
+            return self
+        return replace(self, grant=tuple(remaining_rules(self.grant, path, method)))
+
+
+class Grants(Struct, frozen=True):
+    """What the callers of one peer or datacenter may do at one service."""
+
+    sources: Mapping[str, Grant]
+    """By exact name. A grant other than True also denies the spellings that are not listed."""
+    others: Grant
+
+    @property
+    def admit_anybody(self) -> bool:
+        """True if some caller may make some request."""
+        return any(map(allows_something, (self.others, *self.sources.values())))
+
+
+def allows_something(grant: Grant) -> bool:
+    """Returns False if a grant has no rule that allows."""
+    return grant is True or any(permission.action == ALLOW for permission in grant or ())
+
+
+def decide(caller: Caller, callee: Callee, policy: Policy) -> Decision:
+    """Decides one call. The policy must have the intentions that match it, and may have any others."""
+    if not caller.peer and caller.datacenter in policy.removed_datacenters:
+        return Decision(Reason.REMOVED_DATACENTER, None, False)
+    intentions = policy.between(caller, callee.service)
+    callers = _Callers(caller.peer, caller.datacenter, callee.datacenter, intentions, policy)
+    decision = callers.decide(caller.service)
+    if decision.access is Access.DENIED or callee.enforcer is Enforcer.ENVOY_HTTP:
+        return decision
+    if callee.enforcer is Enforcer.OTHER and callers.site.is_confined:
+        return Decision(Reason.NEEDS_ENVOY, decision.intention, False)
+    if decision.grant is not True:
+        return Decision(Reason.NEEDS_HTTP, decision.intention, False)
+    return decision
+
+
+def grants(policy: Policy, *, peer: str, origin: str, called: str) -> Grants:
+    """Decides the calls from a peer or the datacenter `origin` to a service in the datacenter `called`.
+
+    The policy must have only the intentions that match that service. The proxy has to refuse removed
+    datacenters itself, and to deny all grants but True if it does not see requests.
+    """
+    callers = _Callers(peer, origin, called, policy.by_peer.get(go_lower(peer), ()), policy)
+    names = (*callers.by_source.named, *callers.personal_identities)
+    sources = {name: callers.decide(name).grant for name in names if name != WILDCARD}
+    return Grants(sources, callers.decide(WILDCARD).grant)
+
+
+def admits_branch(intentions: Sequence[Intention], branch: str) -> bool:
+    """Returns True if some service of a branch may make some request to a destination in another datacenter.
+
+    `intentions` are those that the destination enforces, in the order of precedence. Nothing else can admit
+    a branch.
+    """
+    policy = Policy(
+        intentions=intentions,
+        default_allows=False,
+        branches=(branch,),
+        removed_datacenters=(),
+        personal_identities=(),
+        jwt_providers=None,
+    )
+    return grants(policy, peer="", origin=branch, called="").admit_anybody
+
+
+def allowed_destinations(caller: Caller, services: Iterable[str], policy: Policy) -> list[str]:
+    """Returns the names to which a caller may send some request: of its intentions, and of `services`.
+
+    The policy must have only the intentions that match the caller's name. Their scopes are ignored.
+    `services` is read only if the caller may call services that no intention names.
+    """
+    site = CallerSite.of(caller.datacenter, caller.datacenter, policy.branches)
+    intentions = site.select(policy.intentions)
+    default_allows = policy.default_allows
+    if caller.service in policy.personal_identities:
+        intentions = _without_open_wildcards(intentions)
+        default_allows = False
+    verdicts: dict[str, bool] = {}
+    for row in intentions:
+        if row.destination_namespace in (DEFAULT_NAMESPACE, WILDCARD):
+            grant = grant_of(row, default_allows=default_allows, providers=policy.jwt_providers)
+            verdicts.setdefault(row.destination_name, allows_something(grant))
+    others = verdicts.pop(WILDCARD, default_allows)
+    names: dict[str, str] = {}
+    for name in (*verdicts, *services) if others else verdicts:
+        if verdicts.get(name, others):
+            names.setdefault(go_lower(name), name)
+    return sorted(names.values())
+
+
+class _Callers:
+    """The callers of one service that share a peer or a datacenter."""
+
+    def __init__(
+        self, peer: str, origin: str, called: str, intentions: Iterable[Intention], policy: Policy
+    ) -> None:
+        """`intentions` are those of the callers' cluster for that service."""
+        self.site = CallerSite() if peer else CallerSite.of(origin, called, policy.branches)
+        self._intentions = list(filter(self.site.is_matched_by, enforced_in(intentions, called)))
+        self.by_source = BySource(self._intentions)
+        self.personal_identities = () if peer else policy.personal_identities
+        self._default_allows = policy.default_allows and not self.site.is_confined
+        self._providers = policy.jwt_providers
+
+    def decide(self, name: str) -> Decision:
+        """Decides for one of the callers, if its requests are seen."""
+        row = self.by_source.deciding(name)
+        if row and row.source_name not in (name, WILDCARD):
+            return Decision(Reason.OTHER_SPELLING, row, False)
+        if row and row.source_name != WILDCARD:
+            return self._by(row, self._default_allows and name not in self.personal_identities)
+        if row:
+            ordinary = self._by(row, self._default_allows)
+        elif self.site.is_confined:
+            ordinary = Decision(Reason.UNNAMED_BRANCH, None, False)
+        else:
+            ordinary = Decision(Reason.DEFAULT, None, self._default_allows)
+        if folded(name) in self.personal_identities and allows_something(ordinary.grant):
+            return self._for_person(name, ordinary)
+        return ordinary
+
+    def _for_person(self, name: str, ordinary: Decision) -> Decision:
+        """Keeps what `*` or the default policy allows only if an intention also allows the identity."""
+        if name != folded(name):  # As with an intention, a restriction covers all spellings.
+            is_open = self.decide(folded(name)).grant is True
+            return (
+                ordinary if is_open else Decision(Reason.UNNAMED_PERSON, ordinary.intention, False)
+            )
+        # `* => db` outranks `contractor => *`, which still says that the contractor may call db.
+        own = self._named_only.deciding(name)
+        if own is None or own.source_name == WILDCARD:
+            return Decision(Reason.UNNAMED_PERSON, ordinary.intention, False)
+        if ordinary.grant is True:
+            return self._by(own, default_allows=False)
+        if own.allows_everything:
+            return ordinary
+        return Decision(Reason.UNNAMED_PERSON, ordinary.intention, False)
+
+    @cached_property
+    def _named_only(self) -> BySource:
+        return BySource(_without_open_wildcards(self._intentions))
+
+    def _by(self, row: Intention, default_allows: bool) -> Decision:
+        grant = grant_of(row, default_allows=default_allows, providers=self._providers)
+        if not isinstance(grant, bool):
+            return Decision(Reason.PERMISSIONS, row, grant)
+        if row.unsupported_condition:
+            return Decision(Reason.UNSUPPORTED_CONDITION, row, grant)
+        if not grant and (row.permissions or row.action == ALLOW):
+            return Decision(Reason.MISSING_JWT_PROVIDER, row, grant)
+        return Decision(Reason.INTENTION, row, grant)
+
+
+def _without_open_wildcards(intentions: Iterable[Intention]) -> list[Intention]:
+    return [row for row in intentions if row.source_name != WILDCARD or row.denies_everything]
