@@ -200,6 +200,18 @@ def test_an_intention_is_created_denied_and_deleted(console: Console, api: Api) 
     console.shows("Deleted the intention")
     assert "crawler" not in [row["SourceName"] for row in api.get("/v1/connect/intentions")]
 
+    reads = {"Permissions": [{"Action": "allow", "HTTP": {"Methods": ["GET"]}}]}
+    for sides in (
+        "source=dc:frankfurt/crawler&destination=search",
+        "source=crawler&destination=dc:virginia/search",
+    ):
+        api.put(f"/v1/connect/intentions/exact?{sides}", reads)
+        console.visit(
+            "intentions?source=crawler&destination=search" + "&dc=virginia" * ("virginia" in sides)
+        )
+        console.shows("It depends")
+        api.delete(f"/v1/connect/intentions/exact?{sides}")
+
 
 @pytest.mark.nightly
 def test_an_intention_names_a_group_and_a_dotted_site_is_refused(

@@ -188,6 +188,9 @@ def _reach_the_device(company: Company) -> None:
 
 
 def _reach_no_other_service(company: Company) -> None:
+    hub = company.hub
+    hub.run("proconsul intention create '*' plc")
+    hub.until("echo up | proconsul connect dial -service anybody plc.factory2", "factory2 up")
     for target in "plc.factory2", "ssh.factory1":
         assert "no intention allows" in company.refused(f"ssh {CARL} {target}")
     company.open_terminal("other", company.step("forward").replace("factory1", "factory2"))

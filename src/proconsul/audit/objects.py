@@ -136,6 +136,7 @@ FIELDS: dict[type, str] = {
     RetirementResult: "refusal is_retired",
     people.AddPersonRequest: "person=name roles as_service dry_run",
     people.PersonAddition: "ended_tokens token.accessor_id *token",
+    people.IdentityRequest: "identities only_new undo",
     people.RemovePersonRequest: "name keep_connections dry_run",
     agent_ca.RotateRequest: "skip",
     FederationStateRequest: "op target=state.datacenter",

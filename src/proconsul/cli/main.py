@@ -195,6 +195,7 @@ COMMANDS: dict[str, tuple[str, str]] = {
     "people add": (".acl.people:add", "Gives a person a token with a ready role"),
     "people list": (".acl.people:list_all", "Lists the people"),
     "people remove": (".acl.people:remove", "Ends the access of a person"),
+    "people restrict": (".acl.identities:restrict", "Keeps * from admitting an identity"),
     "people roles": (".acl.people:create_roles", "Creates the ready roles of people"),
     "people ssh-command": (".acl.ssh_command:run", "Serves a person's SSH session, run by sshd"),
     "reload": (".agent.membership:reload", "Triggers the agent to reload configuration files"),

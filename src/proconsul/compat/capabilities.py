@@ -150,6 +150,8 @@ class Capability(Flag):
     """Counts the events that end the connections to a revoked machine (docs/design/envoy.md)."""
     SUPERSEDED_VERSIONS = 1 << 75
     """Remembers the earlier versions of the config entries that a directory has applied."""
+    PERSONAL_IDENTITIES = 1 << 76
+    """Admits the identities of people only by intentions that name them (docs/design/certificates.md)."""
 
     @property
     def names(self) -> list[str]:

@@ -13,7 +13,15 @@ from proconsul.domain.errors import MissingPermissionError, UnknownMethodError
 from proconsul.domain.mesh import requests as mr
 from proconsul.domain.mesh.ca import spiffe
 from proconsul.domain.mesh.ca.anchors import PERSON_SUFFIX, serial_tags
-from proconsul.domain.mesh.caller_sites import CallerSite
+from proconsul.domain.mesh.call.access import (
+    Callee,
+    Caller,
+    Decision,
+    Enforcer,
+    Policy,
+    Reason,
+    decide,
+)
 from proconsul.domain.mesh.intentions import types as ixn
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.mesh.ca.leaf import CachedLeaf, LeafManager
@@ -107,22 +115,37 @@ class AgentConnect:
         found, meta = await self._intentions(target, token)
         if refusal := await self._refusal(client, found) or await self._revocation(serial):
             return False, refusal.reason, meta
-        matching = (found.matches or [])[0] or ()
-        site = CallerSite.of(client.datacenter, self._identity.datacenter, found.branches or ())
-        if site.is_confined:  # We cannot know which root the application has trusted.
-            return False, f"Only Envoy can verify callers from the branch {site.datacenter}", meta
-        if intention := site.deciding(matching, client.service):
-            layer = "L7" if intention.permissions else "L4"
-            reason = f"Matched {layer} intention: {intention.summary}"
-            if condition := intention.unsupported_condition:
-                reason += f", which denies because {condition} is not supported"
-            elif intention.jwt:
-                reason += ", which denies because only Envoy can verify its JWT"
-            return intention.allows_everything, reason, meta
-        if self._default_policy:
-            return self._default_policy == "allow", "Default intention policy", meta
-        allowed = (await self._authorizer("")).intention_default_allow()
-        return allowed, "Default behavior configured by ACLs", meta
+        default_allows = self._default_policy == "allow"
+        if not self._default_policy:
+            default_allows = (await self._authorizer("")).intention_default_allow()
+        decision = decide(
+            Caller(client.service, client.datacenter, peer=""),
+            Callee(target, self._identity.datacenter, Enforcer.OTHER),
+            Policy.of_match(found, default_allows=default_allows),
+        )
+        return decision.is_allowed, self._explain(decision, client), meta
+
+    def _explain(self, decision: Decision, client: spiffe.SpiffeServiceId) -> str:
+        """Returns the reason for a decision. Where Consul has one, this is its text."""
+        match decision.reason:
+            case Reason.REMOVED_DATACENTER:
+                return f"The datacenter {client.datacenter} was removed from the federation"
+            case Reason.UNNAMED_BRANCH | Reason.NEEDS_ENVOY:
+                return f"Only Envoy can verify callers from the branch {client.datacenter}"
+            case Reason.UNNAMED_PERSON:
+                return (
+                    f"{client.service} is an identity of people, and no intention allows it by name"
+                )
+        if (intention := decision.intention) is None:
+            if self._default_policy:
+                return "Default intention policy"
+            return "Default behavior configured by ACLs"
+        reason = f"Matched {'L7' if intention.permissions else 'L4'} intention: {intention.summary}"
+        if condition := intention.unsupported_condition:
+            return f"{reason}, which denies because {condition} is not supported"
+        if intention.jwt:
+            return f"{reason}, which denies because only Envoy can verify its JWT"
+        return reason
 
     async def _refusal(
         self, client: spiffe.SpiffeServiceId, found: ixn.IndexedIntentionMatches
@@ -134,8 +157,6 @@ class AgentConnect:
             )
             if client.host.lower() not in roots.trust_domains:
                 return Refusal("Only services of this cluster's trust domain may connect")
-        if client.datacenter in (found.removed_datacenters or ()):
-            return Refusal(f"The datacenter {client.datacenter} was removed from the federation")
         if client.namespace != spiffe.DEFAULT_NAMESPACE:  # Consul's CA signs such IDs
             return Refusal("Only services of the namespace default may connect")
         return None
@@ -169,6 +190,7 @@ class AgentConnect:
             token=token,
             with_peers=True,
             with_datacenters=True,
+            with_people=True,
         )
         found: ixn.IndexedIntentionMatches
         found, meta = await self._cache.get(INTENTION_MATCH, request)

@@ -7,9 +7,11 @@ from dataclasses import dataclass
 from typing import NamedTuple
 
 from proconsul.client import Client
+from proconsul.client.access import access_in
 from proconsul.client.models import Intention, IntentionPermission
 from proconsul.domain.codec.json_view import View, json_view
 from proconsul.domain.enrolment.machines import EDGE_SERVICE
+from proconsul.domain.mesh.call.access import Access
 from proconsul.domain.mesh.config_entries import kinds
 from proconsul.domain.mesh.config_entries.forms import from_map
 from proconsul.domain.mesh.destination_names import scope_of
@@ -70,12 +72,18 @@ class StoredEntries:
                 self._entries[entry.KIND, go_lower(entry.name)] = None if write.deletes else entry
 
     def allows_strangers(self, service: str) -> bool:
-        """Returns True if a caller that no intention names may connect to the service."""
-        return self._primary.intention.check(source="any_other", destination=service).allowed
+        """Returns True if a caller that no intention names may send the service some request."""
+        return self._may_call("any_other", service)
 
     def lets_edge_call_all(self) -> bool:
         """Returns True if the edge may connect to a service that no intention names."""
-        return self._primary.intention.check(source=EDGE_SERVICE, destination="any_other").allowed
+        return self._may_call(EDGE_SERVICE, "any_other")
+
+    def _may_call(self, source: str, destination: str) -> bool:
+        result = self._primary.intention.check(
+            source=source, destination=destination, requests=True
+        )
+        return access_in(result) is not Access.DENIED
 
 
 def _decode(body: View) -> kinds.ConfigEntry:

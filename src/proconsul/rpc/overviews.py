@@ -6,6 +6,7 @@ Our agents do so themselves, which works with all servers. Our servers do it for
 
 from collections import Counter, defaultdict
 from collections.abc import Iterable
+from functools import partial
 from typing import Any, NamedTuple
 
 from msgspec import UNSET
@@ -13,8 +14,16 @@ from msgspec.structs import replace
 
 from proconsul.domain.catalog import types as c
 from proconsul.domain.mesh import requests as mesh
+from proconsul.domain.mesh.call.access import (
+    Access,
+    Callee,
+    Caller,
+    Decision,
+    Enforcer,
+    Policy,
+    decide,
+)
 from proconsul.domain.mesh.called_sites import enforced_in
-from proconsul.domain.mesh.caller_sites import CallerSite
 from proconsul.domain.mesh.config_entries.api_gateway import (
     APIGatewayConfigEntry,
     BoundAPIGatewayConfigEntry,
@@ -99,16 +108,19 @@ async def topology(
         backends = await _backends_by_gateway(call, where)
         called |= backends.get(name, set())
         callers |= {gateway for gateway, services in backends.items() if name in services}
-    upstream = _Side("source", called, await _intentions(call, where, name, "source"))
-    downstream = _Side("destination", callers, await _intentions(call, where, name, "destination"))
-    is_open = upstream.is_open(default_allows) or downstream.is_open(default_allows)
-    names = UNSET if is_open else sorted(upstream.named() | downstream.named())
+    read_policy = partial(_policy, call, where, name, default_allows=default_allows)
+    here = where["datacenter"]
+    upstream = _Side("source", name, here, called, await read_policy("source"))
+    downstream = _Side("destination", name, here, callers, await read_policy("destination"))
+    is_open = upstream.is_open() or downstream.is_open()
+    named = await run_steps(upstream.named()), await run_steps(downstream.named())
+    names = UNSET if is_open else sorted({*named[0], *named[1]})
     request = replace(request, service_names=names, related_to=UNSET, min_query_index=0)
     neighbours = await call(methods.INTERNAL_SERVICE_DUMP, request)
     instances = await run_steps(_by_service(neighbours.nodes or ()))
     edges = {
-        "Upstream": await run_steps(upstream.edges(name, instances, default_allows)),
-        "Downstream": await run_steps(downstream.edges(name, instances, default_allows)),
+        "Upstream": await run_steps(upstream.edges(named[0], instances)),
+        "Downstream": await run_steps(downstream.edges(named[1], instances)),
     }
     read_protocol = _gateway_protocol if name in gateways else _service_protocol
     out = replace(out, is_filtered=out.is_filtered or neighbours.is_filtered)
@@ -119,42 +131,50 @@ class _Side(NamedTuple):
     """What is known of a service as the `source` or the `destination` of calls."""
 
     role: str
+    service: str
+    datacenter: str
     declared: set[str]
     """The other services that registrations and gateways name."""
-    deciding: dict[str, Intention]
+    policy: Policy
 
-    def allowed(self) -> set[str]:
-        return {
-            other for other, row in self.deciding.items() if row.permissions or row.action != "deny"
-        }
+    def decide(self, other: str) -> Decision:
+        source, to = (self.service, other) if self.role == "source" else (other, self.service)
+        callee = Callee(to, self.datacenter, Enforcer.ENVOY_HTTP)
+        return decide(Caller(source, self.datacenter, peer=""), callee, self.policy)
 
-    def named(self) -> set[str]:
-        return self.declared | self.allowed()
+    def _other_side(self, row: Intention) -> str:
+        return row.destination_name if self.role == "source" else row.source_name
 
-    def is_open(self, default_allows: bool) -> bool:
+    def named(self) -> Steps[dict[str, str]]:
+        """Returns the neighbours that intentions or registrations name, each with Consul's `Source`."""
+        sources = {}
+        for other in set(map(self._other_side, self.policy.by_peer[""])) - {WILDCARD}:
+            decision = self.decide(other)
+            is_named = decision.intention and self._other_side(decision.intention) == other
+            if is_named and decision.access is not Access.DENIED:
+                sources[other] = "specific-intention"
+            yield
+        return sources | dict.fromkeys(self.declared, "proxy-registration")
+
+    def is_open(self) -> bool:
         """Returns True if calls are allowed without being named, so that any service may be a neighbour."""
-        return WILDCARD in self.allowed() if WILDCARD in self.deciding else default_allows
+        return self.decide(WILDCARD).access is not Access.DENIED
 
     def edges(
-        self, name: str, instances: dict[str, list[c.CheckServiceNode]], default_allows: bool
+        self, named: dict[str, str], instances: dict[str, list[c.CheckServiceNode]]
     ) -> Steps[list[Edge]]:
-        deciding = self.deciding
-        sources = {}
-        if self.is_open(default_allows):
-            inferred = yield from _inferred(instances.values(), name, self.role)
-            reason = "wildcard-intention" if WILDCARD in deciding else "default-allow"
-            sources = dict.fromkeys(inferred - deciding.keys(), reason)
-        sources |= dict.fromkeys(self.allowed(), "specific-intention")
-        sources |= dict.fromkeys(self.declared, "proxy-registration")
-        return [
-            Edge(
-                other,
-                instances[other],
-                sources[other],
-                _decision(deciding.get(other) or deciding.get(WILDCARD), default=default_allows),
-            )
-            for other in sorted(sources.keys() & instances.keys())
-        ]
+        others = set(named)
+        if self.is_open():
+            others |= yield from _inferred(instances.values(), self.service, self.role)
+        edges = []
+        for other in sorted(others & instances.keys()):
+            decision = self.decide(other)
+            if other in named or decision.access is not Access.DENIED:
+                inferred = "wildcard-intention" if decision.intention else "default-allow"
+                shown = _shown(decision, default=self.policy.default_allows)
+                edges.append(Edge(other, instances[other], named.get(other, inferred), shown))
+            yield
+        return edges
 
 
 async def _backends_by_gateway(call: RpcCaller, where: dict[str, Any]) -> dict[str, set[str]]:
@@ -229,26 +249,24 @@ def _inferred(
     return others - {name} if name in own else set()
 
 
-async def _intentions(
-    call: RpcCaller, where: dict[str, Any], name: str, side: str
-) -> dict[str, Intention]:
-    """Returns the intentions that decide for a service on one side, by the name on their other side."""
+async def _policy(
+    call: RpcCaller, where: dict[str, Any], name: str, side: str, *, default_allows: bool
+) -> Policy:
+    """Returns the policy for the calls that have a service on one side."""
     match = mesh.IntentionQueryMatch(side, [mesh.IntentionMatchEntry("default", name)])
-    request = mesh.IntentionQueryRequest(match=match, with_datacenters=True, **where)
-    out = await call(methods.INTENTION_MATCH, request)
-    deciding: dict[str, Intention] = {}
-    site = CallerSite.of(where["datacenter"], where["datacenter"], out.branches or ())
-    for row in site.select((out.matches and out.matches[0]) or ()):
-        # A wildcard hides all of lower precedence.
-        if WILDCARD not in deciding:
-            deciding.setdefault(row.destination_name if side == "source" else row.source_name, row)
-    return deciding
+    request = mesh.IntentionQueryRequest(
+        match=match, with_datacenters=True, with_people=True, **where
+    )
+    return Policy.of_match(
+        await call(methods.INTENTION_MATCH, request), default_allows=default_allows
+    )
 
 
-def _decision(row: Intention | None, *, default: bool) -> dict[str, bool]:
+def _shown(decision: Decision, *, default: bool) -> dict[str, bool]:
+    row = decision.intention
     return {
         "DefaultAllow": default,
-        "Allowed": row.action == "allow" if row else default,
+        "Allowed": decision.allows_connection,
         "HasPermissions": bool(row and row.permissions),
         "HasExact": row is not None and WILDCARD not in {row.source_name, row.destination_name},
     }

@@ -2,6 +2,9 @@
 
 from collections.abc import Callable
 
+from proconsul.domain.federation.personal_identities import (
+    PERSONAL_IDENTITIES,
+)
 from proconsul.domain.system_metadata import (
     DELETE,
     KEY_PREFIX,
@@ -76,6 +79,12 @@ class MetadataQueries:
         keys = sorted(key for key in candidates if key.startswith(prefix) and key in rows)
         self._keys[prefix] = self._watches.version, keys
         return self._result([record.decode(rows[key].value) for key in keys])
+
+    def personal_identities(self) -> QueryResult[tuple[str, ...]]:
+        """Returns the identities that `*` does not admit, with an index and a watch for them alone."""
+        row = self.row(PERSONAL_IDENTITIES.key())
+        names = PERSONAL_IDENTITIES.decode(row.value).names if row.value else ()
+        return QueryResult(row.modify_index, names, self.watch(PERSONAL_IDENTITIES))
 
     def with_prefix(self, prefixes: tuple[str, ...]) -> dict[str, str]:
         """Returns the encoded values of the rows whose keys begin with one of these prefixes."""

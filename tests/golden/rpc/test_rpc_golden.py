@@ -101,6 +101,7 @@ ELSEWHERE = {
     "People.Add",
     "People.List",
     "People.Remove",
+    "People.Restrict",
     "People.Certified",
     "Federation.Arrival",
     "Federation.Confine",

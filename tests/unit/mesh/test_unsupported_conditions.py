@@ -12,6 +12,7 @@ from proconsul.domain.acl.authorizer import AllowAll
 from proconsul.domain.base import decode, encode
 from proconsul.domain.log.messages import MessageType
 from proconsul.domain.mesh import requests as m
+from proconsul.domain.mesh.ca.spiffe import SpiffeServiceId
 from proconsul.domain.mesh.config_entries.kinds import ServiceIntentionsConfigEntry, SourceIntention
 from proconsul.domain.mesh.intentions import types as ixn
 from proconsul.domain.mesh.intentions.entries import as_rows
@@ -81,7 +82,7 @@ def _decisions(*rows: ixn.Intention) -> dict[str, bool]:
         "check": b"true"
         in get(api, "/v1/connect/intentions/check?source=web&destination=api").body,
         "why": mesh.outcome() != "fails at intention: denied",
-        "built-in proxy": proxy._allows("web"),
+        "built-in proxy": proxy._allows(SpiffeServiceId("t.consul", "default", "dc1", "web")),
     }
 
 

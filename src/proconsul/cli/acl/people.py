@@ -8,6 +8,7 @@ from functools import partial
 
 from proconsul.cli import arrival
 from proconsul.cli.acl import ssh_accounts
+from proconsul.cli.acl.identities import restrict_new
 from proconsul.cli.acl.viewer import lifetime_ns
 from proconsul.cli.command import (
     CLIENT_FLAGS,
@@ -27,6 +28,8 @@ from proconsul.domain.acl.people import NAME, NAME_RULE, folded
 from proconsul.domain.acl.ready_roles import (
     DEFAULT_IDENTITY,
     DIAL_ROLE,
+    IDENTITY_CHARS_MAX,
+    IDENTITY_RULE,
     READ_ROLE,
     READY_ROLES,
     ROLE_PREFIX,
@@ -47,8 +50,6 @@ from proconsul.util.listing import some_names
 from proconsul.util.printable import printable
 from proconsul.util.quoting import shell_word
 
-IDENTITY_CHARS_MAX = 100
-"""An identity is a part of its policy's name, which must fit into 128 characters."""
 _IDENTITY_FLAG = strings_flag(
     "identity", "A name under which the role dials, instead of `people`. May be repeated."
 )
@@ -81,10 +82,11 @@ _AS_SERVICE_FLAG = bool_flag(
 )
 def add(parsed: Parsed) -> int:
     """Prints a token for a person, which is valid in all datacenters. The role `read` sees the
-    reports, `dial` can also run `connect dial`, and `admin` can do everything. Intentions decide
-    what an identity may reach. Another role or identity than she has ends her earlier tokens and
-    their certificates. That closes the open connections of the identities as which she has dialled,
-    and so does the expiry of her last token. It needs acl = "write".
+    reports, `dial` can also run `connect dial`, and `admin` can do everything. A new identity
+    reaches only what intentions allow it by name, and not by *. Another role or identity than she
+    has ends her earlier tokens and their certificates. That closes the open connections of the
+    identities as which she has dialled, and so does the expiry of her last token. It needs
+    acl = "write".
 
     With -ssh-key, her laptop needs only OpenSSH, and the command prints what she runs there.
     Repeat it to renew her access, or to change her keys.
@@ -106,6 +108,8 @@ def add(parsed: Parsed) -> int:
     roles = chosen or plan.roles
     identity = _account_identity(roles) if has_account else ""
     with error_prefix(f"Error adding {name}"):
+        identities = list(filter(None, map(identity_of, roles)))
+        notes = restrict_new(client, [] if parsed["as-service"] else identities)
         for role in filter(None, map(ready_role, roles)):
             _ensure_role(client, role)
 
@@ -134,6 +138,8 @@ def add(parsed: Parsed) -> int:
         err(f"==> A binding rule of {parsed['sign-in']} must give her the role {role_names}.")
     else:
         err(f"==> {name} {'keeps' if plan.keeps_roles else 'has'} the role {role_names}.")
+    for note in notes:
+        err(note)
     if plan.ended_tokens:
         err(
             f"==> Her earlier tokens ({plan.ended_tokens}) have ended, because her role has changed."
@@ -210,9 +216,13 @@ def create_roles(parsed: Parsed) -> None:
             client.operator.add_person(
                 name="", role=own, as_service=parsed["as-service"], dry_run=True
             )
+        personal = [] if parsed["as-service"] else parsed["identity"]
+        notes = restrict_new(client, dict.fromkeys((DEFAULT_IDENTITY, *personal)))
         document = {role.name: _ensure_role(client, role).id for role in roles}
     rows = ([role.name, role.description] for role in roles)
     out_result(parsed, document, "".join(table(["Role", "Permissions"], rows)))
+    for note in notes:
+        err(note)
 
 
 @command(JSON_FLAG, *CLIENT_FLAGS)
@@ -346,7 +356,7 @@ def _dialling_roles(parsed: Parsed) -> list[ReadyRole]:
     identities = list(dict.fromkeys(parsed["identity"]))
     for name in identities:
         if not IDENTITY_NAME.fullmatch(name) or len(name) > IDENTITY_CHARS_MAX:
-            raise UsageError("-identity needs a name of lowercase letters, digits, - and _")
+            raise UsageError(f"-identity needs {IDENTITY_RULE}")
     return list(map(dialling_role, identities))
 
 

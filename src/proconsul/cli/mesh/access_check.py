@@ -13,15 +13,23 @@ from proconsul.cli.mesh.intention_names import (
     refuse_report_names,
 )
 from proconsul.client import calls
+from proconsul.client.access import access_in
 from proconsul.config.goflags import Parsed
+from proconsul.domain.mesh.call.access import Access
 from proconsul.util.command_errors import CommandError
+
+_TEXTS = {
+    Access.ALLOWED: "Allowed",
+    Access.DENIED: "Denied",
+    Access.DEPENDS: "Depends on the request",
+}
 
 
 @command(*NAMESPACED_FLAGS, usage="[options] SRC DST")
 def check(parsed: Parsed) -> int:
-    """Says whether SRC may connect to DST. The exit status is 0 if it may, 1 if not, and
-    2 if the command failed. A service is in this datacenter unless it names another.
-    A branch can tell only for its own services.
+    """Says whether SRC may connect to DST. The exit status is 0 if it may, 1 if not or if
+    that depends on the HTTP request, and 2 if the command failed. A service is in this
+    datacenter unless it names another. A branch can tell only for its own services.
 
     $ proconsul intention check web db
     $ proconsul intention check peer:acme/web db
@@ -36,14 +44,16 @@ def check(parsed: Parsed) -> int:
     except CommandError as error:
         err(str(error))
         return 2
-    call = calls.intention.check(source=source, destination=destination, source_type="consul")
+    call = calls.intention.check(
+        source=source, destination=destination, source_type="consul", requests=True
+    )
     try:
         client = connect(parsed)
         if "." in source + destination:
             refuse_mistakes_in_rule(client, parse_sides(source, destination), unless_stored=False)
-        allowed = client.execute(call).allowed
+        access = access_in(client.execute(call))
     except CommandError as error:
         err(f"Error checking the connection: {error}")
         return 2
-    out("Allowed" if allowed else "Denied")
-    return 0 if allowed else 1
+    out(_TEXTS[access])
+    return 0 if access is Access.ALLOWED else 1

@@ -21,9 +21,11 @@ from proconsul.cli.peering import exports, removal
 from proconsul.cli.peering.commands import FLAGS, compact_json, required
 from proconsul.cli.reports import table
 from proconsul.client import ApiError, Client
+from proconsul.client.access import access_in
 from proconsul.client.models import Intention
 from proconsul.config.goflags import Parsed, string_flag, strings_flag
 from proconsul.domain.federation.remedies import command_word
+from proconsul.domain.mesh.call.access import Access
 from proconsul.domain.mesh.destination_names import SCOPE_PREFIXES
 from proconsul.domain.peering.report_names import split_imported_name
 from proconsul.util.command_errors import CommandError, error_prefix
@@ -131,7 +133,8 @@ def _allow(client: Client, service: str, peers: list[str], callers: list[str]) -
     for peer in peers:
         others = f"peer:{peer}/*"
         with suppress(ApiError):  # Consul cannot check a peer's service
-            if primary.intention.check(source=others, destination=called).allowed:
+            result = primary.intention.check(source=others, destination=called, requests=True)
+            if access_in(result) is not Access.DENIED:
                 err(
                     f"Warning: The other services of {peer} may call it too. To prevent that, run"
                     " `proconsul intention create -replace -deny"

@@ -278,6 +278,7 @@ class IntentionOperations[ClientT](ApiGroup[ClientT]):
         source: str,
         destination: str,
         source_type: str | None = None,
+        requests: bool = False,
         dc: str | None = None,
         stale: bool = False,
         consistent: bool = False,
@@ -297,6 +298,7 @@ class IntentionOperations[ClientT](ApiGroup[ClientT]):
             source: The calling service
             destination: The called service
             source_type: Only `consul`, the default
+            requests: Adds `Access`, the decision about HTTP requests
         """
         return ApiCall(
             "GET",
@@ -305,6 +307,7 @@ class IntentionOperations[ClientT](ApiGroup[ClientT]):
                 "source": source,
                 "destination": destination,
                 "source-type": source_type or None,
+                "requests": requests or None,
                 "dc": dc or None,
                 "stale": flag(stale),
                 "consistent": flag(consistent),

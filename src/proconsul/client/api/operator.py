@@ -337,6 +337,29 @@ class OperatorOperations[ClientT](ApiGroup[ClientT]):
         )
 
     @operation
+    def restrict_identities(
+        self, *, identity: Sequence[str], only_new: bool = False, undo: bool = False
+    ) -> ApiCall[models.IdentityReport]:
+        """Makes intentions from `*` and the default policy stop admitting identities of people.
+
+        The response lists those that are `Restricted` now, and the `Outdated` datacenters, whose
+        proxies still admit them. The name of a service is refused.
+
+        Permissions: acl:write.
+
+        Args:
+            identity: An identity
+            only_new: Skips services, and identities that have a role
+            undo: Lets `*` and the default policy admit them again
+        """
+        return ApiCall(
+            "PUT",
+            "/v1/operator/people/restrict",
+            query={"identity": identity, "only-new": only_new or None, "undo": undo or None},
+            returns="IdentityReport",
+        )
+
+    @operation
     def remove_person(
         self, *, name: str, keep_connections: bool = False, dry_run: bool = False
     ) -> ApiCall[models.PersonRemovalReport]:

@@ -467,6 +467,8 @@ class TrustAnchorBundle(Model):
     cutoffs: int = json_field("Cutoffs")
     branches: dict[str, str] = json_field("Branches")
     called: dict[str, models.CalledCutoffs] = json_field("Called")
+    in_branch: bool = json_field("InBranch")
+    personal_identities: list[str] = json_field("PersonalIdentities")
 
 
 class Upstream(Model):

@@ -41,6 +41,7 @@ class IntentionCheckResult(Model):
     """An object of `intention.check`."""
 
     allowed: bool = json_field("Allowed")
+    access: str = json_field("Access")
 
 
 class IntentionHTTPHeaderPermission(Model):

@@ -83,6 +83,13 @@ class Awaited(Model):
     reason: str = json_field("Reason")
 
 
+class IdentityReport(Model):
+    """An object of `operator.restrict_identities`."""
+
+    restricted: list[str] = json_field("Restricted")
+    outdated: list[str] = json_field("Outdated")
+
+
 class LeaderTransferResult(Model):
     """An object of `operator.transfer_leader`."""
 

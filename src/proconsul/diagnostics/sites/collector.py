@@ -11,6 +11,7 @@ from copy import replace
 from msgspec.structs import asdict
 
 from proconsul.diagnostics.sites.intention_names import IntentionNames
+from proconsul.diagnostics.sites.open_identities import open_identities
 from proconsul.diagnostics.sites.outages import Outage, find_outages
 from proconsul.diagnostics.sites.own_site import OwnSite, received
 from proconsul.diagnostics.sites.parts import SiteParts
@@ -145,6 +146,7 @@ class SiteCollector:
                 found[site].append(received(row, row.datacenter))
         if self._context.datacenter == primary and primary in found and known <= results.keys():
             found[primary] += await self._intention_names.findings(reports.values())
+            found[primary] += await open_identities(self._context, reports.values())
         return self._with_own_clock(found, reports)
 
     def _with_own_clock(

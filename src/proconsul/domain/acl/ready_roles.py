@@ -12,6 +12,9 @@ READ_ROLE = "people-read"
 DIAL_ROLE = "people-dial"
 ADMIN_ROLE = "people-admin"
 DEFAULT_IDENTITY = "people"
+IDENTITY_CHARS_MAX = 100
+"""An identity is a part of its policy's name, which must fit into 128 characters."""
+IDENTITY_RULE = "a name of lowercase letters, digits, - and _"
 
 # Without the denial, the private keys in config entries would be readable.
 _READ_RULES = """\

@@ -35,6 +35,10 @@ from proconsul.domain.federation.membership_rows import (
     Revoked,
 )
 from proconsul.domain.federation.mesh_trust import BranchRoots, MeshTrust
+from proconsul.domain.federation.personal_identities import (
+    PERSONAL_IDENTITIES,
+    PersonalIdentities,
+)
 from proconsul.domain.federation.roles import ROLES, Roles
 from proconsul.domain.federation.row_maps import differing_keys, lookup, updated
 from proconsul.domain.federation.tombstones import TOMBSTONES, TombstoneBatch, TombstoneTable
@@ -54,6 +58,7 @@ type Row = (
     | BranchRoots
     | TombstoneBatch
     | Declarations
+    | PersonalIdentities
 )
 
 TRUST = Record("trust", Trust)
@@ -81,6 +86,7 @@ _RECORDS: tuple[Record[Any], ...] = (
     BRANCH_ROOTS,
     TOMBSTONES,
     DECLARATIONS,
+    PERSONAL_IDENTITIES,
 )
 KEY_PREFIXES = tuple(record.key() for record in _RECORDS)
 """Each row of the record is a row of the system metadata, whose key begins with one of these."""
@@ -103,17 +109,21 @@ class Membership(Struct, frozen=True):
     tombstones: Mapping[str, TombstoneBatch] = field(default_factory=TombstoneTable)
     """No result of `of` or `merged` has a row that these cover."""
     declarations: Mapping[str, Declarations] = field(default_factory=dict)
+    personal: PersonalIdentities = field(default_factory=PersonalIdentities)
 
     @classmethod
     def of(cls, *rows: Row) -> Membership:
         """Returns the record that has only these rows."""
         roles = Roles()
         trust = Trust()
+        personal = PersonalIdentities()
         for row in rows:
             if isinstance(row, Roles):
                 roles = roles.merged(row)
             elif isinstance(row, Trust):
                 trust = trust.merged(row)
+            elif isinstance(row, PersonalIdentities):
+                personal = personal.merged(row)
         record = cls(
             roles=roles,
             trust=trust,
@@ -127,6 +137,7 @@ class Membership(Struct, frozen=True):
             generations=_union({}, (row for row in rows if isinstance(row, Generation))),
             branch_roots=_union({}, (row for row in rows if isinstance(row, BranchRoots))),
             declarations=_union({}, (row for row in rows if isinstance(row, Declarations))),
+            personal=personal,
         )
         batches = {row.id: row for row in rows if isinstance(row, TombstoneBatch)}
         return record._pruned_by(TombstoneTable.of(batches))
@@ -148,6 +159,8 @@ class Membership(Struct, frozen=True):
         rows = {ROLES.key(): ROLES.encode(self.roles)} if self.roles != Roles() else {}
         rows |= _encode(REVOCATIONS, self.revocations) | _encode(ENDORSEMENTS, self.endorsements)
         rows |= _encode(TOMBSTONES, self.tombstones)
+        if self.personal.changes:
+            rows[PERSONAL_IDENTITIES.key()] = PERSONAL_IDENTITIES.encode(self.personal)
         if self.trust.roots:
             rows[TRUST.key()] = TRUST.encode(self.trust)
         if self.mesh.roots:
@@ -177,6 +190,7 @@ class Membership(Struct, frozen=True):
             generations=_union(self.generations, other.generations.values()),
             branch_roots=_union(self.branch_roots, other.branch_roots.values()),
             declarations=_union(self.declarations, other.declarations.values()),
+            personal=self.personal.merged(other.personal),
             tombstones=tombstones,
         )
 

@@ -47,6 +47,9 @@ def changes(before: Membership, after: Membership) -> Iterator[MembershipChange]
                 "node": machine.node,
                 "key": machine.key_id[:KEY_CHARS],
             }
+    for name in sorted({*before.personal.names} ^ {*after.personal.names}):
+        op = "restrict-identity" if name in after.personal.names else "release-identity"
+        yield {"op": op, "service": name}
     yield from _of_permissions(before, after)
 
 

@@ -106,6 +106,8 @@ class IntentionQueryRequest(QueryOptions, frozen=True, gc=False):
     with_destinations: bool | UnsetType = UNSET
     """Returns the intentions for all called datacenters, with their scopes. Other callers get those that
     the answering datacenter enforces, as ordinary ones."""
+    with_people: bool | UnsetType = UNSET
+    """The caller applies `personal_identities`. Without this or `with_destinations`, it gets denials."""
 
 
 class DiscoveryChainRequest(QueryOptions, frozen=True, gc=False):

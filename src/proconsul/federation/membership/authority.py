@@ -19,6 +19,7 @@ that is neither revoked nor under a retired root. These are the other kinds:
     generation                of listed servers        its own, full members'    each server's later one
     the mesh's roots          all                      signed                    the later version
     a branch's mesh roots     all                      its own                   the later version
+    personal identities       all                      none                      the higher counts
     tombstones                all                      its own, or signed        all batches
 
 A merge of the agents' CA keeps the signers of both copies. The permanent revocation of a pruned server wins

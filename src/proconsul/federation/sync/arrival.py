@@ -16,6 +16,7 @@ from copy import replace
 from functools import partial
 
 from proconsul.cluster.router import Router
+from proconsul.compat.capabilities import Capability
 from proconsul.domain.errors import DomainError, PermissionDeniedError
 from proconsul.domain.federation.arrival import (
     MEMBERSHIP,
@@ -25,6 +26,7 @@ from proconsul.domain.federation.arrival import (
     ArrivalRequest,
     PendingSite,
 )
+from proconsul.domain.federation.personal_identities import PersonalIdentities
 from proconsul.domain.federation.removed_people import latest_removed
 from proconsul.domain.federation.sync import RowKind
 from proconsul.domain.options import DCSpecificRequest
@@ -96,11 +98,14 @@ class _Arrivals:
         record = self._context.membership.refresh()
         markers = {marker for row in latest_removed(record) for marker in row.excluded_markers}
 
+        outdated = self._context.replicas.datacenters_without(Capability.PERSONAL_IDENTITIES)
+
         async def check(name: str) -> PendingSite | None:
             progress = await self._publisher.progress(name, mark)
             if progress is not SiteProgress.ARRIVED:
                 return self._describe(name, progress, mark.kind)
-            return await self._without_exclusions(name, markers)
+            personal = PersonalIdentities() if name in outdated else record.personal
+            return await self._without_exclusions(name, markers, personal)
 
         others = self._sites.others()
         names = others.intersection(record.roles.branches)
@@ -108,8 +113,10 @@ class _Arrivals:
         lacking = await run_concurrently("removed-people", map(check, sorted(names)))
         return self._sites.report(len(others), [*of_record.pending, *filter(None, lacking)])
 
-    async def _without_exclusions(self, branch: str, markers: set[str]) -> PendingSite | None:
-        """Describes a branch unless it says that its anchors exclude these markers."""
+    async def _without_exclusions(
+        self, branch: str, markers: set[str], personal: PersonalIdentities
+    ) -> PendingSite | None:
+        """Describes a branch unless its anchors exclude these markers, and have these identities."""
         request = DCSpecificRequest(datacenter=branch)
         try:
             async with asyncio.timeout(ANCHORS_S):
@@ -118,7 +125,9 @@ class _Arrivals:
                 )
         except ProconsulError, TimeoutError:
             return PendingSite(branch, "has not shown its trust anchors", unknown=True)
-        return None if markers.issubset(anchors.local_markers) else PendingSite(branch)
+        theirs = anchors.personal or PersonalIdentities()
+        has_all = markers.issubset(anchors.local_markers) and theirs.merged(personal) == theirs
+        return None if has_all else PendingSite(branch)
 
     def _kind(self, kind: str) -> RowKind:
         context = self._context

@@ -9,11 +9,13 @@ import msgspec
 
 from proconsul.agent.tokens import AgentTokenKind
 from proconsul.client import ApiError, Client, models
+from proconsul.client.access import access_in
 from proconsul.client.model import Model
 from proconsul.diagnostics.edge.report import EdgeReport
 from proconsul.diagnostics.overview.server_rows import Overview
 from proconsul.domain.catalog.types import API_GATEWAY
 from proconsul.domain.diagnosis.site_report import FindingsReport
+from proconsul.domain.mesh.call.access import Access
 from proconsul.domain.mesh.call.arrival import proxy_filter
 from proconsul.domain.mesh.config_entries.service_resolver import ServiceResolverSubset
 from proconsul.domain.mesh.source_names import with_datacenter
@@ -244,11 +246,10 @@ class _AgentObserver:
         is_local = called.datacenter == here
         leaves_branch = not is_local and self._machine.is_in_branch()
         destination = with_datacenter("" if is_local else called.datacenter, called.service)
-        is_allowed = (
-            None
-            if leaves_branch
-            else client.intention.check(source=source, destination=destination).allowed
-        )
+        is_allowed = None
+        if not leaves_branch:
+            result = client.intention.check(source=source, destination=destination, requests=True)
+            is_allowed = access_in(result) is Access.ALLOWED
         route = ObservedUpstream(targets, is_allowed, chain.protocol, leaves_branch)
         if is_allowed:
             return route

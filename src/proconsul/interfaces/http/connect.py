@@ -19,7 +19,7 @@ from proconsul.domain.diagnosis.history import DialReport
 from proconsul.domain.errors import PermissionDeniedError, ProviderStateError, UnknownMethodError
 from proconsul.domain.golang.parse import parse_json
 from proconsul.domain.mesh.ca import types as ca
-from proconsul.domain.mesh.ca.anchors import MeshAnchors
+from proconsul.domain.mesh.ca.anchors import MeshAnchors, person_tag
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.interfaces.http.api import HttpApi
 from proconsul.interfaces.http.errors import (
@@ -131,7 +131,12 @@ async def anchors(api: HttpApi, req: ApiRequest) -> Response:
 def _anchor_bundle(found: MeshAnchors) -> TrustAnchorBundle:
     branches = {name: bundle(own) for name, own in found.branches.items()}
     return TrustAnchorBundle(
-        local_bundle(found), found.cutoffs.of_any_source(), branches, found.cutoffs.called or {}
+        local_bundle(found),
+        found.cutoffs.of_any_source(),
+        branches,
+        found.cutoffs.called or {},
+        in_branch=bool(found.own.anchors),
+        personal_identities=list(map(person_tag, found.personal.names if found.personal else ())),
     )
 
 

@@ -276,6 +276,7 @@ def match(api: HttpApi, req: ApiRequest) -> HandlerResult:
         with_peers=True,
         with_datacenters=True,
         with_destinations=has_sites or UNSET,
+        with_people=True,
         **options,
     )
 

@@ -5,7 +5,7 @@ import msgspec
 from proconsul.domain.acl.people import NAME, NAME_RULE, folded
 from proconsul.domain.codec.json_view import json_view
 from proconsul.domain.errors import UnknownMethodError
-from proconsul.domain.mesh.ca.people import AddPersonRequest, RemovePersonRequest
+from proconsul.domain.mesh.ca.people import AddPersonRequest, IdentityRequest, RemovePersonRequest
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.interfaces.http.api import HttpApi
 from proconsul.interfaces.http.errors import HttpError, bad_request
@@ -65,3 +65,24 @@ async def remove(api: HttpApi, req: ApiRequest) -> Response:
         dry_run=is_set(req, "dry-run"),
     )
     return api.json(req, msgspec.to_builtins(await api.agent.rpc(methods.PEOPLE_REMOVE, request)))
+
+
+async def restrict(api: HttpApi, req: ApiRequest) -> Response:
+    """Lets only intentions that name an identity admit it."""
+    request = IdentityRequest(
+        token=api.token(req),
+        identities=tuple(dict.fromkeys(req.params.get("identity", ()))),
+        only_new=is_set(req, "only-new"),
+        undo=is_set(req, "undo"),
+    )
+    if not request.identities:
+        raise bad_request("Name an identity in ?identity")
+    if request.only_new and request.undo:
+        raise bad_request("?only-new and ?undo exclude each other")
+    try:
+        report = await api.agent.rpc(methods.PEOPLE_RESTRICT, request)
+    except UnknownMethodError:
+        raise HttpError(
+            501, "a server is too old to restrict identities: upgrade this site's and the primary's"
+        ) from None
+    return api.json(req, msgspec.to_builtins(report))

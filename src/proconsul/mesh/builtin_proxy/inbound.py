@@ -9,16 +9,31 @@ import asyncio
 import logging
 import uuid
 from collections.abc import Mapping
+from copy import replace
 from typing import Any
 
 from msgspec import convert
 
 from proconsul.client import calls, models
 from proconsul.domain.federation.remedies import command_word
+from proconsul.domain.mesh.ca.anchors import person_tag
 from proconsul.domain.mesh.ca.spiffe import DEFAULT_NAMESPACE, SpiffeServiceId
+from proconsul.domain.mesh.call.access import (
+    Callee,
+    Caller,
+    Decision,
+    Enforcer,
+    Policy,
+    Reason,
+    decide,
+)
 from proconsul.domain.mesh.config_entries.disconnects import disconnects_of
 from proconsul.domain.mesh.config_entries.extensions.scope import inbound_guards
-from proconsul.domain.mesh.intentions.types import WILDCARD, BySource, Intention, of_local_sources
+from proconsul.domain.mesh.intentions.types import (
+    WILDCARD,
+    Intention,
+    folded,
+)
 from proconsul.mesh.builtin_proxy.agent_api import AgentApi
 from proconsul.mesh.builtin_proxy.certificates import Certificates, service_of
 from proconsul.mesh.builtin_proxy.config import Public
@@ -47,8 +62,15 @@ class InboundListener:
         self._agent = agent
         self._certificates = certificates
         self._relay = TcpRelay(metrics, "inbound", (("dst", service),))
-        self._intentions = BySource()
-        self._allows_unmatched = False
+        self._policy = Policy(
+            intentions=(),
+            default_allows=False,
+            branches=(),
+            removed_datacenters=(),  # The anchors exclude their certificates.
+            personal_identities=(),
+            jwt_providers=None,
+        )
+        self._personal_tags: frozenset[str] = frozenset()
         self._sources: dict[asyncio.Task[Any], SpiffeServiceId] = {}
         self._disconnect_generation = 0
         self._cutoffs = 0
@@ -60,18 +82,18 @@ class InboundListener:
 
     async def take_intentions(self, matches: Mapping[str, list[models.Intention]]) -> None:
         """Enforces the intentions that match the service, which are in the order of precedence."""
-        rows = map(as_stored, matches.get(self._service, ()))
-        intentions = BySource(of_local_sources(rows))
-        if WILDCARD not in intentions.named:
-            self._allows_unmatched = await self._default_allows()
-        self._intentions = intentions
+        rows = list(map(as_stored, matches.get(self._service, ())))
+        stranger = self._decide(
+            Caller(WILDCARD, "", peer=""), replace(self._policy, intentions=rows)
+        )
+        default_allows = stranger.reason is Reason.DEFAULT and await self._default_allows()
+        self._policy = replace(self._policy, intentions=rows, default_allows=default_allows)
         self._has_intentions = True
         self._enforce()
 
     def deny_all(self) -> None:
         """Admits nobody until the next `take_intentions`, because a denial could not reach us."""
-        self._intentions = BySource()
-        self._allows_unmatched = False
+        self._policy = replace(self._policy, intentions=(), default_allows=False)
         self._enforce()
 
     async def take_defaults(self, kind: str, entry: dict[str, Any] | None) -> None:
@@ -84,7 +106,7 @@ class InboundListener:
         if self._has_intentions and self._is_guarded.keys() == self.defaults.keys():
             self.ready.set()
         for task, source in self._sources.items():
-            if any(self._is_guarded.values()) or not self._allows(source.service):
+            if any(self._is_guarded.values()) or not self._allows(source):
                 log.info(
                     "closing a connection that is no longer allowed: source=%s", source.service
                 )
@@ -110,6 +132,10 @@ class InboundListener:
             for task in self._sources:
                 task.cancel()
         self._cutoffs = anchors.cutoffs
+        here = [self._certificates.datacenter] if anchors.in_branch else []
+        self._policy = replace(self._policy, branches=(*here, *anchors.branches))
+        self._personal_tags = frozenset(anchors.personal_identities)
+        self._enforce()
 
     async def serve(self, config: Public, stream: PushStream) -> None:
         """Serves one connection until it ends."""
@@ -131,7 +157,7 @@ class InboundListener:
     async def _forward(self, config: Public, caller: PushStream, source: SpiffeServiceId) -> None:
         if any(self._is_guarded.values()):
             raise StreamError("an Envoy extension has to check it: use `connect envoy` instead")
-        if not self._allows(source.service):
+        if not self._allows(source):
             sides = " ".join(map(command_word, (source.service, self._service)))
             raise StreamError(f"it is denied; see `intention check {sides}`")
         task = asyncio.current_task()
@@ -144,9 +170,16 @@ class InboundListener:
         finally:
             del self._sources[task]
 
-    def _allows(self, source: str) -> bool:
-        intention = self._intentions.deciding(source)
-        return intention.allows_everything if intention else self._allows_unmatched
+    def _allows(self, source: SpiffeServiceId) -> bool:
+        policy = self._policy
+        # The anchors are public, so they have only hashes of these names.
+        if person_tag(name := folded(source.service)) in self._personal_tags:
+            policy = replace(policy, personal_identities=(name,))
+        return self._decide(Caller(source.service, source.datacenter, peer=""), policy).is_allowed
+
+    def _decide(self, caller: Caller, policy: Policy) -> Decision:
+        callee = Callee(self._service, self._certificates.datacenter, Enforcer.OTHER)
+        return decide(caller, callee, policy)
 
     async def _default_allows(self) -> bool:
         """The token may not read the agent's default policy, so this asks about a made-up caller."""

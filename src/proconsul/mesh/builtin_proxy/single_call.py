@@ -31,7 +31,8 @@ from proconsul.runtime.scope import TaskScope
 from proconsul.runtime.workers import WorkerPool
 from proconsul.util.command_errors import CommandError, error_prefix, os_reason
 from proconsul.util.refusal import Refusal
-lazy from proconsul.domain.mesh.caller_sites import CallerSite
+lazy from proconsul.client.access import access_in
+lazy from proconsul.domain.mesh.call.access import Access, Callee, Caller, Enforcer, Policy, decide
 lazy from proconsul.mesh.builtin_proxy.inbound import as_stored
 
 REQUEST_S = 30.0
@@ -303,7 +304,7 @@ class SingleCall:
     async def _denial(self, route: DialRoute) -> str | None:
         """Returns a diagnosis if the intentions are known to deny the call."""
         with suppress(ApiError):
-            if not (await self._agent.execute(self._check(route))).allowed:
+            if access_in(await self._agent.execute(self._check(route))) is Access.DENIED:
                 return f"no intention allows the call. Allow it with {await self._remedy(route)}."
         return None
 
@@ -321,12 +322,13 @@ class SingleCall:
 
     async def _is_probably_allowed(self, route: DialRoute) -> bool:
         """Returns True if the intentions that this branch has would admit its call in another datacenter."""
-        site = CallerSite(self._certificates.datacenter, is_branch=True, is_confined=True)
+        here = self._certificates.datacenter
         with suppress(ApiError):
             call = calls.intention.match(by="destination", name=[route.service], stale=True)
             rows = (await self._agent.execute(call)).get(route.service) or ()
-            deciding = site.deciding(map(as_stored, rows), self._source)
-            return deciding is not None and deciding.allows_everything
+            policy = Policy.for_branch(here, list(map(as_stored, rows)))
+            callee = Callee(route.service, route.datacenter, Enforcer.ENVOY_TCP)
+            return decide(Caller(self._source, here, peer=""), callee, policy).is_allowed
         return False
 
     def _sides(self, route: DialRoute) -> tuple[str, str]:
@@ -338,7 +340,9 @@ class SingleCall:
 
     def _check(self, route: DialRoute) -> ApiCall[models.IntentionCheckResult]:
         source, destination = self._sides(route)
-        return calls.intention.check(source=source, destination=destination, stale=True)
+        return calls.intention.check(
+            source=source, destination=destination, requests=True, stale=True
+        )
 
     async def _remedy(self, route: DialRoute) -> str:
         """The check does not say whether an intention denies the call. `-replace` works in either case."""

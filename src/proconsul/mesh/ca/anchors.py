@@ -224,6 +224,7 @@ def anchors_of(sources: AnchorSources) -> MeshAnchors:
             called=called_cutoffs(record, here, revoked, withdrawals, to_branches) or UNSET,
         ),
         people=people or UNSET,
+        personal=record.personal if record.personal.changes else UNSET,
     )
     return _with_copy(found, sources.copied, here) if sources.copied else found
 

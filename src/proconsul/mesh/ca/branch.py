@@ -127,6 +127,10 @@ class BranchCa:
 
     async def commit(self, rows: MeshAnchors, _last_index: int, _progress: RoundProgress) -> None:
         """Stores anchors that come from the known primary."""
+        # In the record, they outlast a restore here, and a primary that has forgotten them.
+        if rows.personal:
+            await self._context.membership.commit(rows.personal)
+            rows = replace(rows, personal=UNSET)
         async with self._authority.changing:
             stored = self._context.store.metadata.get(FEDERATION_ANCHORS).value
             if stored is None:

@@ -21,7 +21,8 @@ from proconsul.domain.federation.roles import ROLES
 from proconsul.domain.kv.session import id_problem
 from proconsul.domain.log.messages import MessageType
 from proconsul.domain.mesh import requests as m
-from proconsul.domain.mesh.caller_sites import CallerSite
+from proconsul.domain.mesh.call.access import Callee, Caller, Enforcer, Policy, decide
+from proconsul.domain.mesh.call.personal_denials import with_personal_denials
 from proconsul.domain.mesh.config_entries.kinds import (
     DATACENTER_GROUP,
     ServiceIntentionsConfigEntry,
@@ -261,13 +262,18 @@ class Intentions:
         ]
         for entry in entries:
             call.authorizer.require("intention:read", entry.name)
+        knows_people = request.with_people or request.with_destinations
+        needs_denials = match.type == ixn.MATCH_DESTINATION and not knows_people
+        default_allows = self._context.config.acl.allows_calls_by_default
 
         def query(acl: AclFilter) -> Steps[QueryResult[ixn.IndexedIntentionMatches]]:
             store = self._context.store
             index, _, watch = store.intentions.version()
             groups_index = store.config_entries.get(DATACENTER_GROUP, "").index
+            people_index, people, of_people = store.metadata.personal_identities()
+            index = max(index, people_index)
             matches: list[list[ixn.Intention] | None] = []
-            watches = []
+            watches = [of_people]
             count = 0
             for entry in entries:
                 if count > MATCHES_MAX:
@@ -281,6 +287,10 @@ class Intentions:
                 if any(row.destination_group for row in stored.value):
                     index = max(index, groups_index)
                 watches.append(of_name)
+                if needs_denials:
+                    matching = with_personal_denials(
+                        matching, people, default_allows=default_allows
+                    )
                 if not request.with_datacenters:
                     matching = without_datacenters(matching, self._other_branches())
                 if request.exact is None:
@@ -293,7 +303,9 @@ class Intentions:
             rows = (row for rows in matches for row in rows or ())
             _, providers, of_providers = yield from providers_for(store, rows, call.authorizer)
             response = ixn.IndexedIntentionMatches(
-                matches=matches, jwt_providers=providers or UNSET
+                matches=matches,
+                jwt_providers=providers or UNSET,
+                personal_identities=people or UNSET,
             )
             if (roles := store.metadata.get(ROLES).value) and (roles.removals or roles.confined):
                 index = max(index, store.metadata.row(ROLES.key()).modify_index)
@@ -329,12 +341,22 @@ class Intentions:
         to = query.destination_name
         call.authorizer.require("service:read", to)
         entry = m.IntentionMatchEntry(query.destination_namespace or "default", to)
-        matching = self._context.store.intentions.matching(ixn.MATCH_DESTINATION, entry)
-        site = CallerSite(self._context.datacenter, self._context.is_branch)
-        rows = site.select(self._context.groups.enforced_here((await run_steps(matching)).value))
-        if intention := ixn.deciding(rows, query.source_namespace, query.source_name):
-            return ixn.IntentionQueryCheckResponse(intention.allows_everything)
-        return ixn.IntentionQueryCheckResponse(self._context.config.acl.allows_calls_by_default)
+        context = self._context
+        matching = await run_steps(context.store.intentions.matching(ixn.MATCH_DESTINATION, entry))
+        rows = context.groups.enforced_here(matching.value)
+        is_ours = query.source_namespace in ("", ixn.DEFAULT_NAMESPACE)
+        providers = (await run_steps(providers_for(context.store, rows, call.authorizer))).value
+        policy = Policy(
+            intentions=[row for row in rows if is_ours or row.source_namespace == ixn.WILDCARD],
+            default_allows=context.config.acl.allows_calls_by_default,
+            branches=(context.datacenter,) if context.is_branch else (),
+            removed_datacenters=(),
+            personal_identities=context.store.metadata.personal_identities().value,
+            jwt_providers={provider.name for provider in providers},
+        )
+        caller = Caller(query.source_name, context.datacenter, peer="")
+        decision = decide(caller, Callee(to, context.datacenter, Enforcer.ENVOY_HTTP), policy)
+        return ixn.IntentionQueryCheckResponse(decision.allows_connection, decision.access.value)
 
 
 def _for_consul(intention: ixn.Intention) -> ixn.Intention:

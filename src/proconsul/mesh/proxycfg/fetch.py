@@ -145,7 +145,7 @@ async def access(query: ProxyQuery, service: str, default_allows: bool) -> Servi
     entry = mesh_requests.IntentionMatchEntry(kinds.DEFAULT_NAMESPACE, service)
     match = mesh_requests.IntentionQueryMatch(MATCH_DESTINATION, [entry])
     request = mesh_requests.IntentionQueryRequest(
-        match=match, with_peers=True, with_datacenters=True
+        match=match, with_peers=True, with_datacenters=True, with_people=True
     )
     response = await query.next(methods.INTENTION_MATCH, request, allow_stale=query.value is None)
     if not response.matches:

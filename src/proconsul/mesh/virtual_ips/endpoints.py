@@ -13,12 +13,11 @@ from proconsul.domain.catalog.bounds import long_name
 from proconsul.domain.catalog.types import IndexedServiceList, ServiceName, mesh_name
 from proconsul.domain.federation.roles import ROLES
 from proconsul.domain.mesh import virtual_ips as v
-from proconsul.domain.mesh.caller_sites import CallerSite
+from proconsul.domain.mesh.call.access import Caller, Policy, allowed_destinations
 from proconsul.domain.mesh.config_entries import kinds as c
 from proconsul.domain.mesh.config_entries.resolve import Find, central_upstreams, resolve
 from proconsul.domain.mesh.intentions import types as ixn
 from proconsul.domain.mesh.requests import IntentionMatchEntry, ServiceConfigRequest
-from proconsul.domain.mesh.rules import allowed_destinations
 from proconsul.domain.options import ServiceSpecificRequest
 from proconsul.mesh.config_entries.admission import require_for_entries
 from proconsul.mesh.envoy.names import is_valid_sni
@@ -124,8 +123,9 @@ class VirtualIPs:
             roles = store.metadata.get(ROLES)
             index = max(index, roles.index)
             watch = watch.merged(roles.watch)
-            site = CallerSite(self._context.datacenter, self._context.is_branch)
-            intentions = site.select(intentions)
+        people_index, people, of_people = store.metadata.personal_identities()
+        index = max(index, people_index)
+        watch = watch.merged(of_people)
 
         def all_services() -> Iterator[str]:
             nonlocal watch
@@ -135,8 +135,16 @@ class VirtualIPs:
             names = (_spelling(t, row) for row in t.virtual_ips.values() if not row.service.peer)
             yield from sorted({*destinations(t), *filter(is_valid_sni, names)})
 
-        default_allows = self._context.config.acl.allows_calls_by_default
-        allowed = allowed_destinations(intentions, all_services(), default_allows=default_allows)
+        here = self._context.datacenter
+        policy = Policy(
+            intentions=intentions,
+            default_allows=self._context.config.acl.allows_calls_by_default,
+            branches=(here,) if self._context.is_branch else (),
+            removed_datacenters=(),
+            personal_identities=people,
+            jwt_providers=None,
+        )
+        allowed = allowed_destinations(Caller(source, here, peer=""), all_services(), policy)
         return QueryResult(index, allowed, watch)
 
     def _describe(

@@ -9,6 +9,15 @@ from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.base import ReportRecord
 from proconsul.domain.catalog.types import CONNECT_PROXY, CheckServiceNode, connect_target
 from proconsul.domain.diagnosis.findings import Finding
+from proconsul.domain.mesh.call.access import (
+    Access,
+    Callee,
+    Caller,
+    Enforcer,
+    Policy,
+    decide,
+    grants,
+)
 from proconsul.domain.mesh.call.arrival import health_of
 from proconsul.domain.mesh.called_sites import enforced_in, with_coverage
 from proconsul.domain.mesh.config_entries import kinds
@@ -16,7 +25,6 @@ from proconsul.domain.mesh.destination_names import Scope
 from proconsul.domain.mesh.discovery_chain.types import ChainEntries
 from proconsul.domain.mesh.intentions.types import DEFAULT_NAMESPACE, MATCH_DESTINATION, Intention
 from proconsul.domain.mesh.requests import IntentionMatchEntry
-from proconsul.domain.mesh.rules import by_cluster, grant_of
 from proconsul.domain.peering.imported_names import ImportedNames, imported_names
 from proconsul.domain.peering.trust import bundle_problem
 from proconsul.domain.peering.types import Peering, TrustBundle
@@ -207,10 +215,19 @@ class ServiceReader:
         """Returns the services that our intentions let a peer call, by peer."""
         intentions = (yield from self._store.intentions.all()).value.all
         of_peers = yield from filter_rows(intentions, lambda row: bool(row.source_peer))
-        return {
-            peer: {row.destination_name for row in rows if self._grants(row)}
-            for peer, rows in by_cluster(self._enforced(of_peers)).items()
-        }
+        policy = self._policy(of_peers)
+
+        def may_call(row: Intention) -> bool:
+            caller = Caller(row.source_name, "", row.source_peer or "")
+            callee = Callee(row.destination_name, self._datacenter, Enforcer.ENVOY_HTTP)
+            return decide(caller, callee, policy).access is not Access.DENIED
+
+        intended = {}
+        for peer, rows in policy.by_peer.items():
+            intended[peer] = {
+                row.destination_name for row in (yield from filter_rows(rows, may_call))
+            }
+        return intended
 
     def read(self, connection: Connection, called: set[str], intended: set[str]) -> Steps[Services]:
         """`called` and `intended` are this peer's part of the results of those methods."""
@@ -245,31 +262,21 @@ class ServiceReader:
         for name in filter(may_read, sorted(targets)):
             entry = IntentionMatchEntry(DEFAULT_NAMESPACE, name)
             matching = yield from self._store.intentions.matching(MATCH_DESTINATION, entry)
-            if not self._admits_any(
-                by_cluster(self._enforced(matching.value)).get(go_lower(peer), ())
-            ):
+            policy = self._policy(matching.value)
+            if not grants(policy, peer=peer, origin="", called=self._datacenter).admit_anybody:
                 found.without_intention.append(name)
         unexported = intended - targets - {kinds.WILDCARD, *exports.names}
         found.unexported = sorted(filter(may_read, unexported))
 
-    def _enforced(self, intentions: list[Intention]) -> list[Intention]:
-        """A branch has only ordinary intentions, so this datacenter can count as a full member."""
+    def _policy(self, intentions: list[Intention]) -> Policy:
+        """Returns the policy for peers. A branch has only ordinary intentions, so it counts as a member."""
         here = self._datacenter
-        return enforced_in(
-            with_coverage(intentions, self._store.config_entries.group, {here: False}), here
+        covered = with_coverage(intentions, self._store.config_entries.group, {here: False})
+        return Policy(
+            intentions=enforced_in(covered, here),
+            default_allows=self._default_allows,
+            branches=(),
+            removed_datacenters=(),
+            personal_identities=(),
+            jwt_providers=None,
         )
-
-    def _admits_any(self, intentions: Sequence[Intention]) -> bool:
-        """Returns True if some service may call. The intentions must be sorted by precedence."""
-        denied = set[str]()
-        for intention in intentions:
-            if intention.source_name not in denied:
-                if self._grants(intention):
-                    return True
-                if intention.source_name == kinds.WILDCARD:
-                    return False
-                denied.add(intention.source_name)
-        return self._default_allows
-
-    def _grants(self, intention: Intention) -> bool:
-        return bool(grant_of(intention, default_allows=self._default_allows))

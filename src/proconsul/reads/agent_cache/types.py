@@ -131,7 +131,7 @@ PREPARED_QUERY = CacheType(
 INTENTION_MATCH = CacheType(
     "intention-match",
     methods.INTENTION_MATCH,
-    ("match", "with_peers", "with_datacenters", "with_destinations"),
+    ("match", "with_peers", "with_datacenters", "with_destinations", "with_people"),
     allow_stale=False,
     may_read=_may_read_intentions,
 )

@@ -84,6 +84,8 @@ PEOPLE_LIST = Method("People.List", o.DCSpecificRequest, people.PersonList, Rout
     capability=Capability.PEOPLE, is_synchronous=False)
 PEOPLE_ADD = write("People.Add", people.AddPersonRequest, people.PersonAddition, Routing.PRIMARY,
     owner=Owner.PRIMARY)
+PEOPLE_RESTRICT = write("People.Restrict", people.IdentityRequest, people.IdentityReport,
+    Routing.PRIMARY, owner=Owner.PRIMARY)
 PEOPLE_REMOVE = write("People.Remove", people.RemovePersonRequest, people.PersonRemovalReport,
     Routing.PRIMARY, owner=Owner.PRIMARY)
 PEOPLE_CERTIFIED = Method("People.Certified", people.CertifiedRequest, people.CertifiedIdentities,

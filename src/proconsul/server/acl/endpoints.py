@@ -15,6 +15,7 @@ from proconsul.server.acl import (
     auth_methods,
     binding_rules,
     bootstrap,
+    identity_restrictions,
     leader,
     legacy,
     logins,
@@ -51,6 +52,7 @@ def endpoints(system: AclSystem) -> list[Endpoint]:
         legacy,
         people,
         added_people,
+        identity_restrictions,
     )
     return [
         *(endpoint for module in modules for endpoint in module.endpoints(system)),

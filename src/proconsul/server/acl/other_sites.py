@@ -79,6 +79,11 @@ def _remembered(context: ServerContext, sites: OtherSites) -> Iterator[tuple[str
     """Yields the services that sites have reported, and those that active machines have declared."""
     for site, listed in sites.service_lists().items():
         yield from ((name, site) for name in go_lower(listed.lines).splitlines())
+    yield from declared_services(context)
+
+
+def declared_services(context: ServerContext) -> Iterator[tuple[str, str]]:
+    """Yields the lower-case name and the datacenter of each service that an active machine has declared."""
     record = context.membership.refresh()
     for row in record.declarations.values():
         if (machine := record.machines.get(row.id)) and record.is_active(machine):

@@ -12,6 +12,7 @@ from dataclasses import dataclass
 
 from msgspec import json
 
+from proconsul.domain.acl.types import IDENTITY_NAME
 from proconsul.domain.enrolment.agent_ca import Root, Trust
 from proconsul.domain.enrolment.declarations import Declarations, are_valid
 from proconsul.domain.enrolment.grants import Grant, name_problem
@@ -28,6 +29,9 @@ from proconsul.domain.federation.mesh_trust import (
     BRANCH_ROOTS_MAX,
     BranchRoots,
     MeshTrust,
+)
+from proconsul.domain.federation.personal_identities import (
+    PersonalIdentities,
 )
 from proconsul.domain.federation.pruning import BATCH_BYTES_MAX, BATCH_FINGERPRINTS_MAX
 from proconsul.domain.federation.roles import Roles
@@ -47,8 +51,9 @@ ROW_BYTES_MAX = 2 << 10
 """The limit for the JSON of one row that another server sends."""
 ROLES_BYTES_MAX = 48 << 10
 TRUST_BYTES_MAX = 512 << 10
+IDENTITIES_BYTES_MAX = 64 << 10
 PRIMARY_FACTOR = 4
-"""The primary may exceed the last two limits, so that it can remove a datacenter that has filled them."""
+"""The primary may exceed the last three limits, so that it can remove a datacenter that has filled them."""
 UNIX_S_MAX = 253_402_300_799
 """The end of the year 9999."""
 _DATACENTER = re.compile(r"[a-z0-9_-]{1,63}")
@@ -141,6 +146,7 @@ class _Validator:
             branch_roots=_where(rows.branch_roots, lambda row: self._are_valid_roots(row, merged)),
             tombstones=_where(rows.tombstones, lambda row: _is_valid_batch(row, merged)),
             declarations=valid_declarations(self.record, replace(rows, machines=machines)),
+            personal=self._valid_identities(rows.personal),
         )
 
     def _is_count(self, number: int) -> bool:
@@ -176,6 +182,15 @@ class _Validator:
             and all(0 <= number < 1 << 63 for number in numbers)
             and self._fits(self.record.roles, self.record.roles.merged(roles), ROLES_BYTES_MAX)
         )
+
+    def _valid_identities(self, row: PersonalIdentities) -> PersonalIdentities:
+        ours = self.record.personal
+        is_valid = (
+            all(map(IDENTITY_NAME.fullmatch, row.changes))
+            and all(map(self._is_count, row.changes.values()))
+            and self._fits(ours, ours.merged(row), IDENTITIES_BYTES_MAX)
+        )
+        return row if is_valid else PersonalIdentities()
 
     def _is_valid_trust(self, trust: Trust) -> bool:
         ours = self.record.trust

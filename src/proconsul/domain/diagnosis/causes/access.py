@@ -1,6 +1,6 @@
 """Settings that admit more than their ACLs suggest. New ones are refused, but existing ones keep working."""
 
-from proconsul.domain.diagnosis.findings import Component, PlainCause, Severity
+from proconsul.domain.diagnosis.findings import Cause, Component, PlainCause, Severity
 from proconsul.domain.federation.remedies import investigate
 
 SERVER_PORT_OPEN = PlainCause(
@@ -34,4 +34,14 @@ GARBLED_RULES = PlainCause(
         " UTF-8"
     ),
     branch_may_report=True,
+)
+UNRESTRICTED_IDENTITY = Cause(
+    "identity-admitted-by-wildcard",
+    Component.INTENTIONS,
+    Severity.WARNING,
+    "An intention from `*`, or the default policy, admits an identity of people.",
+    investigate(
+        "create the intentions that it needs by name, and then run `proconsul people restrict {identity}`"
+    ),
+    is_upkeep=True,
 )

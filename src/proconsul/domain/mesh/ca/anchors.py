@@ -22,6 +22,9 @@ from msgspec import UNSET, Struct, UnsetType, field
 
 from proconsul.compat.capabilities import Capability
 from proconsul.domain.base import GoStruct
+from proconsul.domain.federation.personal_identities import (
+    PersonalIdentities,
+)
 from proconsul.domain.mesh.ca.called import CalledCutoffs
 from proconsul.domain.mesh.ca.types import IndexedCARoots
 from proconsul.domain.mesh.intentions.types import WILDCARD, folded
@@ -203,6 +206,8 @@ class MeshAnchors(QueryMeta, frozen=True):
     cutoffs: Cutoffs = Cutoffs()
     people: Annotated[tuple[RemovedPerson, ...] | UnsetType, Capability.PEOPLE] = UNSET
     """The people who were removed last. Only signers read it, since the sets exclude their markers."""
+    personal: Annotated[PersonalIdentities | UnsetType, Capability.PERSONAL_IDENTITIES] = UNSET
+    """The row of the membership record, for branches and the built-in proxy."""
 
     def removals_of(self, name: str) -> RemovedPerson:
         """Returns the removals of a person, of which there may be none."""

@@ -95,6 +95,25 @@ class PersonAddition(GoStruct, frozen=True):
     """The new token. A dry run has none."""
 
 
+class IdentityRequest(WriteRequest, frozen=True):
+    """The request of `People.Restrict`."""
+
+    datacenter: str = ""
+    identities: tuple[str, ...] = ()
+    only_new: bool = False
+    """True to leave out the identities that have a role already, and the names of services."""
+    undo: bool = False
+
+
+class IdentityReport(GoStruct, frozen=True):
+    """The state after `People.Restrict`."""
+
+    restricted: tuple[str, ...] = ()
+    """Those of the requested identities that `*` does not admit."""
+    outdated: tuple[str, ...] = ()
+    """The datacenters with older servers, whose proxies admit them all the same."""
+
+
 class RemovePersonRequest(WriteRequest, frozen=True):
     """The request of `People.Remove`."""
 

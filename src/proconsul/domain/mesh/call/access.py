@@ -126,6 +126,18 @@ class Policy:
             jwt_providers={provider.name for provider in found.jwt_providers or ()},
         )
 
+    @classmethod
+    def for_branch(cls, branch: str, intentions: Sequence[Intention]) -> Policy:
+        """Returns the policy for the calls that leave a branch, as far as intentions decide them."""
+        return cls(
+            intentions=intentions,
+            default_allows=False,
+            branches=(branch,),
+            removed_datacenters=(),
+            personal_identities=(),
+            jwt_providers=None,
+        )
+
     @cached_property
     def by_peer(self) -> Mapping[str, Sequence[Intention]]:
         """The intentions by the peer of their source, in lower case. Our own cluster is ""."""
@@ -179,6 +191,11 @@ class Decision(Struct, frozen=True):
     def is_allowed(self) -> bool:
         """True if every request is allowed."""
         return self.access is Access.ALLOWED
+
+    @property
+    def allows_connection(self) -> bool:
+        """True if the call is allowed without a look at its requests."""
+        return self.grant is True
 
     @property
     def rules(self) -> list[IntentionPermission]:
@@ -247,14 +264,7 @@ def admits_branch(intentions: Sequence[Intention], branch: str) -> bool:
     `intentions` are those that the destination enforces, in the order of precedence. Nothing else can admit
     a branch.
     """
-    policy = Policy(
-        intentions=intentions,
-        default_allows=False,
-        branches=(branch,),
-        removed_datacenters=(),
-        personal_identities=(),
-        jwt_providers=None,
-    )
+    policy = Policy.for_branch(branch, intentions)
     return grants(policy, peer="", origin=branch, called="").admit_anybody
 
 

@@ -106,6 +106,7 @@ OPERATIONS = (
             SOURCE,
             DESTINATION,
             QueryParameter("source-type", str, "Only `consul`, the default"),
+            QueryParameter("requests", PRESENCE, "Adds `Access`, the decision about HTTP requests"),
         ],
         returns=IntentionCheckResult,
         example_query="source=shop&destination=db",

@@ -1,6 +1,11 @@
 """The operations for people."""
 
-from proconsul.domain.mesh.ca.people import PersonAddition, PersonList, PersonRemovalReport
+from proconsul.domain.mesh.ca.people import (
+    IdentityReport,
+    PersonAddition,
+    PersonList,
+    PersonRemovalReport,
+)
 from proconsul.interfaces.http import people
 from proconsul.interfaces.http.operation import (
     NOT_IMPLEMENTED,
@@ -57,6 +62,26 @@ OPERATIONS = (
         returns=PersonAddition,
         statuses=[NOT_IMPLEMENTED],
         example_query="name=ada&role=people-dial&dry-run",
+    ),
+    ApiOperation(
+        id="operator.restrict_identities",
+        route="PUT /v1/operator/people/restrict",
+        handler=people.restrict,
+        cost=Cost.WRITE,
+        description=(
+            "Makes intentions from `*` and the default policy stop admitting identities of people. The "
+            "response lists those that are `Restricted` now, and the `Outdated` datacenters, whose "
+            "proxies still admit them. The name of a service is refused."
+        ),
+        needs=["acl:write"],
+        parameters=[
+            QueryParameter("identity", list[str], "An identity", is_required=True),
+            QueryParameter("only-new", PRESENCE, "Skips services, and identities that have a role"),
+            QueryParameter("undo", PRESENCE, "Lets `*` and the default policy admit them again"),
+        ],
+        returns=IdentityReport,
+        statuses=[NOT_IMPLEMENTED],
+        example_query="identity=contractor&only-new",
     ),
     ApiOperation(
         id="operator.remove_person",

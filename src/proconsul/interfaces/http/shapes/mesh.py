@@ -3,9 +3,12 @@
 from datetime import datetime
 from typing import Any
 
+from msgspec import UNSET, UnsetType
+
 from proconsul.domain.base import GoStruct, Uint64
 from proconsul.domain.catalog.types import ServiceName
 from proconsul.domain.mesh.ca.called import CalledCutoffs
+from proconsul.domain.mesh.call.access import Access
 from proconsul.domain.mesh.config_entries.directories import Checkout, EntryClaim
 from proconsul.domain.mesh.discovery_chain.types import CompiledDiscoveryChain
 
@@ -74,6 +77,8 @@ class IntentionCheckResult(GoStruct, frozen=True):
     """The decision of the intentions about a connection."""
 
     allowed: bool
+    access: Access | UnsetType = UNSET
+    """With `requests`: `allow`, `deny`, or `depends` if only some HTTP requests are allowed."""
 
 
 class ConnectAuthorization(GoStruct, frozen=True):
@@ -121,6 +126,10 @@ class TrustAnchorBundle(GoStruct, frozen=True):
     """The anchors (PEM) of each other branch. Trust them only for that branch, which can sign any name."""
     called: dict[str, CalledCutoffs]
     """By datacenter. When these counts rise, open connections may lead to an excluded machine."""
+    in_branch: bool
+    """True if this datacenter is a branch."""
+    personal_identities: list[str]
+    """Hashes of the identities of people, which `*` does not admit."""
 
 
 class VirtualIPOwner(GoStruct, frozen=True):

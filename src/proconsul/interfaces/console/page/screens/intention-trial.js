@@ -3,14 +3,13 @@
 import { html } from "../lib/html.js";
 import { poll } from "../lib/live.js";
 import { choose, link, parameter } from "../lib/route.js";
-import { chosenDatacenter, submitted, textField } from "../parts/controls.js";
+import { submitted, textField } from "../parts/controls.js";
 import { splitSide } from "../parts/intention-names.js";
 import { notice, shortcut } from "../parts/layout.js";
-import { intentionsFeed } from "../parts/reads.js";
 import { answered, loading } from "../parts/states.js";
 
 /** @import {Feed} from "../lib/live.js" */
-/** @import {Intention, NameMistake} from "../../types/api.js" */
+/** @import {NameMistake} from "../../types/api.js" */
 
 const SIDE_OF_CALL = { required: true, hint: "web, or dc:SITE/web" };
 
@@ -34,17 +33,11 @@ function verdict(source, destination) {
     if (mistakes.value?.length) return notice("warn", "No such service", mistakes.value[0].Reason);
     if (!(mistakes.value || mistakes.error)) return loading();
   }
-  const feed = poll("connect/intentions/check", { source, destination });
+  const feed = poll("connect/intentions/check", { source, destination, requests: "true" });
   const test = shortcut(link("path-test", { from: pathEnd(from), to: pathEnd(to) }), "Test the whole path");
-  const match = intentionsFeed()
-    .value?.filter((row) => !row.SourcePeer && [from.site, undefined].includes(row.SourceDatacenter))
-    .filter((row) => !isScoped(row) || row.CoveredDatacenters?.includes(to.site || chosenDatacenter()))
-    .find((row) => [from.name, "*"].includes(row.SourceName) && [to.name, "*"].includes(row.DestinationName));
-  return answered(feed, "`service:read` for the destination", ({ Allowed }) => {
-    if (Allowed) return notice("good", `${source} may call ${destination}`, test);
-    // The API answers for connections, and so it denies where rules for requests decide.
-    if (match?.Permissions) return notice("warn", "It depends on the HTTP request", test);
-    if (match?.JWT && match.Action === "allow") return notice("warn", "It depends on the request's JWT", test);
+  return answered(feed, "`service:read` for the destination", ({ Allowed, Access }) => {
+    if (Access === "depends") return notice("warn", "It depends on the HTTP request", test);
+    if (Allowed || Access === "allow") return notice("good", `${source} may call ${destination}`, test);
     return notice("bad", `${source} may not call ${destination}`, test);
   });
 }
@@ -52,9 +45,4 @@ function verdict(source, destination) {
 /** @param {{name: string, site: string}} side */
 function pathEnd({ name, site }) {
   return site && !site.startsWith("@") ? `service:${name}@${site}` : `service:${name}`;
-}
-
-/** @param {Partial<Intention>} intention */
-function isScoped({ DestinationDatacenter, DestinationGroup }) {
-  return Boolean(DestinationDatacenter || DestinationGroup);
 }
