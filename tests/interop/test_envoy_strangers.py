@@ -16,7 +16,7 @@ import pytest
 
 from proconsul.dev.ports import free_port
 from proconsul.dev.waiting import equals
-from proconsul.diagnostics.explanation.handshake import Handshake, Reach, shake_hands
+from proconsul.diagnostics.calls.handshake import Handshake, Reach, shake_hands
 from proconsul.domain.catalog import types as c
 from proconsul.domain.federation.gateway_banner import BANNER_NODE, GatewayAdmission, banner_node_at
 from proconsul.domain.mesh.config_entries.messages import ConfigEntryResponse

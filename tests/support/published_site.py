@@ -5,11 +5,11 @@ from copy import replace
 from pathlib import Path
 from typing import Any
 
+from proconsul.diagnostics.calls.facts import Facts, MeshCall
+from proconsul.diagnostics.calls.report import Report
 from proconsul.diagnostics.edge.collector import report_edge
 from proconsul.diagnostics.edge.report import EdgeReport
 from proconsul.diagnostics.edge.url import UrlExplainer, parse_request
-from proconsul.diagnostics.explanation.facts import Facts, MeshCall
-from proconsul.diagnostics.explanation.report import Report
 from proconsul.domain.federation.history import LastKnown
 from proconsul.domain.log.messages import MessageType
 from proconsul.domain.mesh.config_entries.forms import from_map

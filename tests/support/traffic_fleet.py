@@ -10,9 +10,9 @@ from proconsul.agent.local_state import LocalState
 from proconsul.agent.traffic_reporter import TrafficReporter
 from proconsul.cluster.identity import Identity
 from proconsul.compat import capabilities
-from proconsul.diagnostics.explanation.facts import MeshCall
-from proconsul.diagnostics.explanation.observed import with_observed_calls
-from proconsul.diagnostics.explanation.report import Hop, Path, Report, Verdict
+from proconsul.diagnostics.calls.facts import MeshCall
+from proconsul.diagnostics.calls.observed import with_observed_calls
+from proconsul.diagnostics.calls.report import Hop, Path, Report, Verdict
 from proconsul.domain.catalog import types as c
 from proconsul.domain.mesh.traffic import Callee, TrafficRequest
 from proconsul.gossip.core.serf import MemberStatus

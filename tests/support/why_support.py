@@ -5,8 +5,8 @@ from typing import Any
 
 from cryptography.hazmat.primitives.asymmetric import ec
 
-from proconsul.diagnostics.explanation import collector, facts
-from proconsul.diagnostics.explanation.report import Report
+from proconsul.diagnostics.calls import collector, facts
+from proconsul.diagnostics.calls.report import Report
 from proconsul.domain.acl import enforce
 from proconsul.domain.acl.authorizer import AllowAll, Authorizer
 from proconsul.domain.catalog import types as catalog

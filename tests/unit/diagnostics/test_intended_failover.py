@@ -5,8 +5,8 @@ from itertools import product
 import pytest
 
 from proconsul.cli.mesh.why import render
+from proconsul.diagnostics.calls.site_facts import DatacenterFacts, Inventory
 from proconsul.diagnostics.inventory.calls import CallTarget, calls
-from proconsul.diagnostics.inventory.facts import DatacenterFacts, Inventory
 from proconsul.diagnostics.inventory.service_rows import as_unknown, merge, summarise
 from proconsul.domain.acl.authorizer import EVERYTHING, Authorizer
 from proconsul.domain.catalog import types as catalog

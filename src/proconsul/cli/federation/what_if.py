@@ -5,9 +5,9 @@ from collections.abc import Iterator
 from proconsul.cli.command import CLIENT_FLAGS, JSON_FLAG, command, connect, out_result
 from proconsul.cli.reports import decode_report, findings, table
 from proconsul.config.goflags import Parsed, strings_flag
+from proconsul.diagnostics.calls.situation import Place
 from proconsul.diagnostics.inventory.consequences import Quorum
 from proconsul.diagnostics.inventory.links import LinkRoute
-from proconsul.diagnostics.inventory.situation import Place
 from proconsul.diagnostics.inventory.what_if import ChangedRoute, ChangedService, Prediction
 from proconsul.util.command_errors import UsageError, error_prefix
 

@@ -15,7 +15,7 @@ from proconsul.cli.reports import decode_report
 from proconsul.client import Client
 from proconsul.client.model import Model
 from proconsul.config.goflags import Parsed, bool_flag, string_flag, strings_flag
-from proconsul.diagnostics.explanation.report import Report
+from proconsul.diagnostics.calls.report import Report
 from proconsul.util.command_errors import UsageError, error_prefix
 from proconsul.util.printable import printable
 

@@ -4,13 +4,13 @@ from collections.abc import Iterator, Mapping, Sequence
 from copy import replace
 from functools import partial
 
+from proconsul.diagnostics.calls.collector import collect
+from proconsul.diagnostics.calls.diagnosis import diagnose
+from proconsul.diagnostics.calls.facts import Facts, MeshCall
+from proconsul.diagnostics.calls.report import Hop
+from proconsul.diagnostics.calls.source import gateway_entrance
 from proconsul.diagnostics.edge.report import BACKEND, EdgeReport
 from proconsul.diagnostics.edge.sites import fetch_summaries
-from proconsul.diagnostics.explanation.collector import collect
-from proconsul.diagnostics.explanation.diagnosis import diagnose
-from proconsul.diagnostics.explanation.facts import Facts, MeshCall
-from proconsul.diagnostics.explanation.report import Hop
-from proconsul.diagnostics.explanation.source import gateway_entrance
 from proconsul.diagnostics.inventory.client import InventoryClient
 from proconsul.domain.catalog.types import API_GATEWAY
 from proconsul.domain.diagnosis.causes import edge as causes

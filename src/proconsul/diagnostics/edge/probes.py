@@ -7,10 +7,10 @@ import asyncio
 import ssl
 from copy import replace
 
-from proconsul.diagnostics.explanation.handshake import HANDSHAKE_S
-from proconsul.diagnostics.explanation.instances import InstanceRows
-from proconsul.diagnostics.explanation.measured import DIALS_MAX
-from proconsul.diagnostics.explanation.report import Hop, mixed
+from proconsul.diagnostics.calls.handshake import HANDSHAKE_S
+from proconsul.diagnostics.calls.instances import InstanceRows
+from proconsul.diagnostics.calls.measured import DIALS_MAX
+from proconsul.diagnostics.calls.report import Hop, mixed
 from proconsul.domain.diagnosis.causes import edge as causes
 from proconsul.domain.diagnosis.edge_summary import UrlRequest
 from proconsul.net import trust

@@ -5,14 +5,10 @@ from copy import replace
 from typing import NamedTuple
 from urllib.parse import urlsplit
 
-from proconsul.diagnostics.client import FAILURES
-from proconsul.diagnostics.edge.collector import absence_of
-from proconsul.diagnostics.edge.probes import probe_dns, probe_listener
-from proconsul.diagnostics.edge.sites import fetch_summaries
-from proconsul.diagnostics.explanation.collector import collect, diagnose_and_measure
-from proconsul.diagnostics.explanation.facts import Fact, Facts, MeshCall
-from proconsul.diagnostics.explanation.instances import InstanceRows, count_healthy
-from proconsul.diagnostics.explanation.report import (
+from proconsul.diagnostics.calls.collector import collect, diagnose_and_measure
+from proconsul.diagnostics.calls.facts import Fact, Facts, MeshCall
+from proconsul.diagnostics.calls.instances import InstanceRows, count_healthy
+from proconsul.diagnostics.calls.report import (
     Hop,
     Path,
     Report,
@@ -21,6 +17,10 @@ from proconsul.diagnostics.explanation.report import (
     mixed,
     worst,
 )
+from proconsul.diagnostics.client import FAILURES
+from proconsul.diagnostics.edge.collector import absence_of
+from proconsul.diagnostics.edge.probes import probe_dns, probe_listener
+from proconsul.diagnostics.edge.sites import fetch_summaries
 from proconsul.diagnostics.inventory.client import InventoryClient
 from proconsul.domain.catalog.types import API_GATEWAY, CheckServiceNode
 from proconsul.domain.diagnosis.catalog import received_finding

@@ -1,9 +1,9 @@
 """Lists who calls whom in all datacenters, and the intention that decides. There is no I/O here."""
 
+from proconsul.diagnostics.calls.routes import CallRoute, Routes, source_of
+from proconsul.diagnostics.calls.site_facts import Inventory
+from proconsul.diagnostics.calls.situation import Loss, Place, Situation
 from proconsul.diagnostics.failover import intended_vacancies
-from proconsul.diagnostics.inventory.facts import Inventory
-from proconsul.diagnostics.inventory.routes import CallRoute, Routes, source_of
-from proconsul.diagnostics.inventory.situation import Loss, Place, Situation
 from proconsul.domain.base import GoStruct
 from proconsul.domain.diagnosis.findings import FindingRow
 from proconsul.domain.mesh.destination_names import scope_of, with_scope

@@ -9,6 +9,7 @@ from typing import NamedTuple
 
 import msgspec
 
+from proconsul.diagnostics.calls.site_facts import DatacenterFacts
 from proconsul.diagnostics.client import FAILURES
 from proconsul.diagnostics.inventory.branches import require_small
 from proconsul.diagnostics.inventory.client import (
@@ -16,7 +17,6 @@ from proconsul.diagnostics.inventory.client import (
     RESPONSE_TIMEOUT_S,
     InventoryClient,
 )
-from proconsul.diagnostics.inventory.facts import DatacenterFacts
 from proconsul.diagnostics.overview.matrix_rows import round_trip_ms
 from proconsul.domain.catalog.coordinate import DatacenterMap
 from proconsul.domain.catalog.types import API_GATEWAY

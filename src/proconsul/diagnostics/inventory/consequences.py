@@ -2,9 +2,9 @@
 
 from collections.abc import Iterator, Sequence
 
-from proconsul.diagnostics.inventory.facts import DatacenterFacts, Inventory
+from proconsul.diagnostics.calls.site_facts import DatacenterFacts, Inventory
+from proconsul.diagnostics.calls.situation import Situation
 from proconsul.diagnostics.inventory.links import ChangedLink
-from proconsul.diagnostics.inventory.situation import Situation
 from proconsul.domain.base import GoStruct
 from proconsul.domain.diagnosis.causes import losses
 from proconsul.domain.diagnosis.findings import Cause, Finding, FindingRow

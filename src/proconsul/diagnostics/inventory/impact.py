@@ -5,9 +5,9 @@ Unlike `what_if`, it describes a failure that has happened, so some datacenters 
 
 from collections.abc import Collection, Iterator, Mapping, Sequence
 
-from proconsul.diagnostics.inventory.facts import DatacenterFacts, Inventory
-from proconsul.diagnostics.inventory.routes import CallRoute, Routes, source_of
-from proconsul.diagnostics.inventory.situation import Loss, Situation
+from proconsul.diagnostics.calls.routes import CallRoute, Routes, source_of
+from proconsul.diagnostics.calls.site_facts import DatacenterFacts, Inventory
+from proconsul.diagnostics.calls.situation import Loss, Situation
 from proconsul.domain.base import GoStruct
 from proconsul.domain.catalog.types import CONSUL_SERVICE
 from proconsul.domain.diagnosis.findings import FindingRow

@@ -5,8 +5,8 @@ from itertools import pairwise
 
 from msgspec import field
 
-from proconsul.diagnostics.inventory.facts import Inventory
-from proconsul.diagnostics.inventory.situation import Situation
+from proconsul.diagnostics.calls.site_facts import Inventory
+from proconsul.diagnostics.calls.situation import Situation
 from proconsul.domain.base import ReportRecord
 
 

@@ -20,12 +20,12 @@ from itertools import permutations
 
 from msgspec import UNSET, UnsetType
 
+from proconsul.diagnostics.calls.routes import CallRoute, Routes, Wanted, dns_route, source_of
+from proconsul.diagnostics.calls.site_facts import DatacenterFacts, InstanceList, Inventory
+from proconsul.diagnostics.calls.situation import Loss, Place, Situation, gateway_names
 from proconsul.diagnostics.inventory.consequences import Quorum, changed_quorum, consequences
-from proconsul.diagnostics.inventory.facts import DatacenterFacts, InstanceList, Inventory
 from proconsul.diagnostics.inventory.links import ChangedLink, changed_links
-from proconsul.diagnostics.inventory.routes import CallRoute, Routes, Wanted, dns_route, source_of
 from proconsul.diagnostics.inventory.rows import is_absence
-from proconsul.diagnostics.inventory.situation import Loss, Place, Situation, gateway_names
 from proconsul.domain.base import GoStruct
 from proconsul.domain.catalog import types as catalog
 from proconsul.domain.diagnosis.causes import losses, requests

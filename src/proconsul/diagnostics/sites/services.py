@@ -19,16 +19,16 @@ from collections.abc import Iterable, Iterator, Set
 from copy import replace
 from typing import NamedTuple
 
-from proconsul.diagnostics.failover import is_drained
-from proconsul.diagnostics.inventory.facts import (
+from proconsul.diagnostics.calls.routes import CallRoute, Routes, Wanted, source_of
+from proconsul.diagnostics.calls.site_facts import (
     DatacenterFacts,
     FactTopic,
     InstanceList,
     Inventory,
     Lookup,
 )
-from proconsul.diagnostics.inventory.routes import CallRoute, Routes, Wanted, source_of
-from proconsul.diagnostics.inventory.situation import Loss, Situation
+from proconsul.diagnostics.calls.situation import Loss, Situation
+from proconsul.diagnostics.failover import is_drained
 from proconsul.domain.acl.authorizer import EVERYTHING
 from proconsul.domain.catalog import types as catalog
 from proconsul.domain.diagnosis.site_report import CallPath, DownService, FailedPart, SiteReport

@@ -5,7 +5,7 @@ It tells `SummaryBuilder` which names have changed, and reads only the rows that
 
 from collections.abc import Iterator, Set
 
-from proconsul.diagnostics.inventory.facts import DatacenterFacts, FactTopic, InstanceList, Lookup
+from proconsul.diagnostics.calls.site_facts import DatacenterFacts, FactTopic, InstanceList, Lookup
 from proconsul.diagnostics.sites.services import EVERYTHING_READ, SummaryBuilder
 from proconsul.domain.catalog import types as catalog
 from proconsul.domain.catalog.nearest import RANKING

@@ -3,7 +3,7 @@
 import pytest
 
 from proconsul.cli.main import main
-from proconsul.diagnostics.explanation.report import Hop, Path, Report, Verdict
+from proconsul.diagnostics.calls.report import Hop, Path, Report, Verdict
 from proconsul.domain.golang.json import to_json
 from tests.unit.cli.cli_support import fake_agent
 

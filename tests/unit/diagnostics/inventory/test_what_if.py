@@ -4,10 +4,10 @@ from typing import Any
 
 import pytest
 
+from proconsul.diagnostics.calls.site_facts import DatacenterFacts, Inventory
+from proconsul.diagnostics.calls.situation import Loss
 from proconsul.diagnostics.inventory.calls import calls
-from proconsul.diagnostics.inventory.facts import DatacenterFacts, Inventory
 from proconsul.diagnostics.inventory.impact import impact
-from proconsul.diagnostics.inventory.situation import Loss
 from proconsul.diagnostics.inventory.what_if import Prediction, UnknownPartError, what_if
 from proconsul.domain.acl.authorizer import AllowAll
 from proconsul.domain.catalog import types as catalog

@@ -6,9 +6,9 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from proconsul.diagnostics.inventory.facts import DatacenterFacts
-from proconsul.diagnostics.inventory.routes import Routes
-from proconsul.diagnostics.inventory.situation import Loss, Situation
+from proconsul.diagnostics.calls.routes import Routes
+from proconsul.diagnostics.calls.site_facts import DatacenterFacts
+from proconsul.diagnostics.calls.situation import Loss, Situation
 from proconsul.diagnostics.sites.outages import find_outages
 from proconsul.diagnostics.sites.services import SummaryBuilder
 from proconsul.domain.base import decode, encode

@@ -9,8 +9,8 @@ from typing import Any
 
 import pytest
 
-from proconsul.diagnostics.explanation.facts import Fact, Facts, MeshCall
-from proconsul.diagnostics.explanation.trust import certificates_hop
+from proconsul.diagnostics.calls.facts import Fact, Facts, MeshCall
+from proconsul.diagnostics.calls.trust import certificates_hop
 from proconsul.domain.log.messages import MessageType
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.mesh.ca.handover import awaited_datacenters

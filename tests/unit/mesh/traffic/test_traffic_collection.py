@@ -7,7 +7,7 @@ import pytest
 
 from proconsul.agent.traffic_reporter import within_limits
 from proconsul.cli.mesh.why import render
-from proconsul.diagnostics.explanation.report import Hop
+from proconsul.diagnostics.calls.report import Hop
 from proconsul.diagnostics.traffic.exposition import expose_samples
 from proconsul.domain.diagnosis.causes.calls import EMPTY_SUBSET
 from proconsul.domain.errors import PermissionDeniedError

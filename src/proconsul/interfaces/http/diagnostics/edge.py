@@ -1,8 +1,8 @@
 """The reports on API gateways, which Consul lacks."""
 
+from proconsul.diagnostics.calls.facts import MeshCall
 from proconsul.diagnostics.edge.collector import report_edge
 from proconsul.diagnostics.edge.url import UrlExplainer, parse_request
-from proconsul.diagnostics.explanation.facts import MeshCall
 from proconsul.interfaces.http.api import HttpApi
 from proconsul.interfaces.http.diagnostics.mesh_why import facts_of
 from proconsul.interfaces.http.errors import refusing

@@ -6,14 +6,14 @@
 from datetime import UTC, datetime
 from functools import partial
 
+from proconsul.diagnostics.calls.site_facts import Inventory
+from proconsul.diagnostics.calls.situation import Loss
 from proconsul.diagnostics.inventory import certificates as expiring
 from proconsul.diagnostics.inventory.calls import calls as list_calls
 from proconsul.diagnostics.inventory.client import InventoryClient
 from proconsul.diagnostics.inventory.collector import collect
-from proconsul.diagnostics.inventory.facts import Inventory
 from proconsul.diagnostics.inventory.impact import impact as find_impact
 from proconsul.diagnostics.inventory.protocols import inheriting_services
-from proconsul.diagnostics.inventory.situation import Loss
 from proconsul.diagnostics.inventory.what_if import UnknownPartError
 from proconsul.diagnostics.inventory.what_if import what_if as predict
 from proconsul.domain.acl.authorizer import Authorizer

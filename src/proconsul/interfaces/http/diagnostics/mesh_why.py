@@ -8,9 +8,9 @@ from proconsul.interfaces.http.errors import refused
 from proconsul.interfaces.http.query import ApiRequest
 from proconsul.net.http import Response
 from proconsul.runtime.workers import load
-lazy from proconsul.diagnostics.explanation.collector import explain
-lazy from proconsul.diagnostics.explanation.facts import Dial, Facts, MeshCall
-lazy from proconsul.diagnostics.explanation.names import split_name
+lazy from proconsul.diagnostics.calls.collector import explain
+lazy from proconsul.diagnostics.calls.facts import Dial, Facts, MeshCall
+lazy from proconsul.diagnostics.calls.names import split_name
 
 NAME_CHARS_MAX = 256
 """The report repeats the names in every path."""
@@ -18,7 +18,7 @@ NAME_CHARS_MAX = 256
 
 async def why(api: HttpApi, req: ApiRequest) -> Response:
     """Explains how a call travels, or why it fails."""
-    await load("proconsul.diagnostics.explanation.collector")
+    await load("proconsul.diagnostics.calls.collector")
     datacenter = api.datacenter(req)
     places = req.first("upstream-dc"), req.first("peer"), req.first("source-peer")
     call = MeshCall(req.first("source"), req.first("destination"), datacenter, *places)

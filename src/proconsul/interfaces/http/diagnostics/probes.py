@@ -18,11 +18,11 @@ from proconsul.interfaces.http.query import ApiRequest
 from proconsul.net.http import Response
 from proconsul.rpc import methods
 from proconsul.runtime.workers import load
+lazy from proconsul.diagnostics.calls.facts import MeshCall
+lazy from proconsul.diagnostics.calls.path_ends import End
+lazy from proconsul.diagnostics.calls.path_test import PathTest
 lazy from proconsul.diagnostics.client import SiteClient
-lazy from proconsul.diagnostics.explanation.facts import MeshCall
 lazy from proconsul.diagnostics.overview.matrix import MatrixReport
-lazy from proconsul.diagnostics.paths.ends import End
-lazy from proconsul.diagnostics.paths.runner import PathTest
 lazy from proconsul.federation.status.reports import ProbeReport
 lazy from proconsul.peering.status.report import PeeringReport
 
@@ -95,7 +95,7 @@ async def peering_status(api: HttpApi, req: ApiRequest) -> Response:
 
 async def path(api: HttpApi, req: ApiRequest) -> Response:
     """Tests one path, hop by hop."""
-    await load("proconsul.diagnostics.paths.runner")
+    await load("proconsul.diagnostics.calls.path_test")
     try:
         source = End.parse(_name(req, "from"))
         to = End.parse(_name(req, "to"))

@@ -97,7 +97,7 @@ OPERATIONS = (
             QueryParameter("from", str, "The start of the path", is_required=True),
             QueryParameter("to", str, "Its end", is_required=True),
         ],
-        returns=Deferred("proconsul.diagnostics.explanation.report", "Report"),
+        returns=Deferred("proconsul.diagnostics.calls.report", "Report"),
         example_query="from=dc1&to=dc2",
     ),
     ApiOperation(
@@ -309,7 +309,7 @@ OPERATIONS = (
                 "dial", PRESENCE, "The caller uses `connect dial`, even if it has a sidecar"
             ),
         ],
-        returns=Deferred("proconsul.diagnostics.explanation.report", "Report"),
+        returns=Deferred("proconsul.diagnostics.calls.report", "Report"),
         example_query="source=web&destination=db",
     ),
     ApiOperation(
@@ -346,7 +346,7 @@ OPERATIONS = (
             QueryParameter("header", list[str], "One of its headers, as `Name: value`"),
             QueryParameter("gateway", str, "The only gateway to consider"),
         ],
-        returns=Deferred("proconsul.diagnostics.explanation.report", "Report"),
+        returns=Deferred("proconsul.diagnostics.calls.report", "Report"),
         example_query="url=https://shop.example.com/cart",
     ),
     ApiOperation(

@@ -6,7 +6,7 @@ from unittest.mock import AsyncMock
 
 import pytest
 
-from proconsul.diagnostics.inventory.facts import Inventory
+from proconsul.diagnostics.calls.site_facts import Inventory
 from proconsul.domain.acl import requests as r
 from proconsul.domain.acl import types as t
 from proconsul.domain.acl.authorizer import authorizer

@@ -11,28 +11,28 @@ from typing import NamedTuple
 
 from msgspec import UNSET
 
-from proconsul.diagnostics.explanation.branches import (
+from proconsul.diagnostics.calls.branches import (
     hidden_hop,
     needs_intention_to_see,
     with_grant_hint,
     withheld_entries,
 )
-from proconsul.diagnostics.explanation.conditions import conditions
-from proconsul.diagnostics.explanation.dial import dialled_targets
-from proconsul.diagnostics.explanation.facts import Fact, Facts
-from proconsul.diagnostics.explanation.instances import (
+from proconsul.diagnostics.calls.conditions import conditions
+from proconsul.diagnostics.calls.dial import dialled_targets
+from proconsul.diagnostics.calls.facts import Fact, Facts
+from proconsul.diagnostics.calls.instances import (
     destination_hop,
     external_hop,
     gateway_hops,
     selection_hop,
 )
-from proconsul.diagnostics.explanation.intentions import intention_hop
-from proconsul.diagnostics.explanation.measured import explain_denial, explain_silence, measure
-from proconsul.diagnostics.explanation.peers import hops_to_peer, peer_intention_hop
-from proconsul.diagnostics.explanation.protocols import protocol_hops
-from proconsul.diagnostics.explanation.report import Hop, Path, Report, Verdict, mixed, worst
-from proconsul.diagnostics.explanation.source import Entrance, entrances
-from proconsul.diagnostics.explanation.trust import certificates_hop, datacenter_hop
+from proconsul.diagnostics.calls.intentions import intention_hop
+from proconsul.diagnostics.calls.measured import explain_denial, explain_silence, measure
+from proconsul.diagnostics.calls.peers import hops_to_peer, peer_intention_hop
+from proconsul.diagnostics.calls.protocols import protocol_hops
+from proconsul.diagnostics.calls.report import Hop, Path, Report, Verdict, mixed, worst
+from proconsul.diagnostics.calls.source import Entrance, entrances
+from proconsul.diagnostics.calls.trust import certificates_hop, datacenter_hop
 from proconsul.diagnostics.failover import DRAINS, Vacancy, intended_vacancies
 from proconsul.domain.catalog.types import MeshGatewayConfig
 from proconsul.domain.diagnosis.catalog import cause_named

@@ -7,14 +7,14 @@ from collections.abc import Callable
 from copy import replace
 from typing import Any
 
+from proconsul.diagnostics.calls.diagnosis import diagnose, place_of
+from proconsul.diagnostics.calls.dial import dial_assumption, dial_caveat, dial_of
+from proconsul.diagnostics.calls.facts import Fact, Facts
+from proconsul.diagnostics.calls.handshake import shake_hands
+from proconsul.diagnostics.calls.names import resolve_names
+from proconsul.diagnostics.calls.observed import with_observed_calls
+from proconsul.diagnostics.calls.report import Hop, Report, Verdict
 from proconsul.diagnostics.client import FAILURES, PROBE_REPORT_TIMEOUT_S, SiteClient
-from proconsul.diagnostics.explanation.diagnosis import diagnose, place_of
-from proconsul.diagnostics.explanation.dial import dial_assumption, dial_caveat, dial_of
-from proconsul.diagnostics.explanation.facts import Fact, Facts
-from proconsul.diagnostics.explanation.handshake import shake_hands
-from proconsul.diagnostics.explanation.names import resolve_names
-from proconsul.diagnostics.explanation.observed import with_observed_calls
-from proconsul.diagnostics.explanation.report import Hop, Report, Verdict
 from proconsul.domain.diagnosis.causes import callers
 from proconsul.rpc import methods
 from proconsul.rpc.caller import RpcCaller

@@ -6,9 +6,9 @@ from unittest.mock import AsyncMock
 
 import pytest
 
-from proconsul.diagnostics.explanation import collector, facts
-from proconsul.diagnostics.explanation.handshake import Handshake, HandshakeResult, Reach
-from proconsul.diagnostics.explanation.report import Report
+from proconsul.diagnostics.calls import collector, facts
+from proconsul.diagnostics.calls.handshake import Handshake, HandshakeResult, Reach
+from proconsul.diagnostics.calls.report import Report
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.catalog import types as catalog
 from proconsul.domain.errors import UnknownMethodError

@@ -7,8 +7,8 @@ from contextlib import suppress
 from datetime import datetime
 from typing import NamedTuple
 
-from proconsul.diagnostics.explanation.facts import Fact, Facts
-from proconsul.diagnostics.explanation.report import Hop, shortened
+from proconsul.diagnostics.calls.facts import Fact, Facts
+from proconsul.diagnostics.calls.report import Hop, shortened
 from proconsul.domain.diagnosis.causes import calls
 from proconsul.domain.error_decoder import is_error
 from proconsul.domain.errors import NoPathToDatacenterError

@@ -6,7 +6,7 @@ A connection passes its hops in a fixed order, so the hop that fails proves that
 from collections.abc import Iterator
 from copy import replace
 
-from proconsul.diagnostics.explanation.report import Hop
+from proconsul.diagnostics.calls.report import Hop
 from proconsul.diagnostics.overview.findings import problem_of
 from proconsul.domain.diagnosis.catalog import received_finding
 from proconsul.domain.diagnosis.causes import routes

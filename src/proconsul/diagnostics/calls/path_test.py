@@ -1,21 +1,21 @@
-"""The path test. It selects from the probe report of the source's server, and asks `diagnostics/explanation`
+"""The path test. It selects from the probe report of the source's server, and asks `diagnostics/calls`
 about services."""
 
 from collections.abc import Callable, Sequence
 from copy import replace
 
+from proconsul.diagnostics.calls.collector import collect, explain
+from proconsul.diagnostics.calls.connections import connection_hops, failed
+from proconsul.diagnostics.calls.facts import Facts, MeshCall
+from proconsul.diagnostics.calls.instances import instances_hop
+from proconsul.diagnostics.calls.names import resolve_name
+from proconsul.diagnostics.calls.path_ends import End
+from proconsul.diagnostics.calls.peers import imported_instances_hop
+from proconsul.diagnostics.calls.relays import relay_hop
+from proconsul.diagnostics.calls.report import Hop, Path, Report, Verdict, mixed, worst
 from proconsul.diagnostics.client import SiteClient
-from proconsul.diagnostics.explanation.collector import collect, explain
-from proconsul.diagnostics.explanation.facts import Facts, MeshCall
-from proconsul.diagnostics.explanation.instances import instances_hop
-from proconsul.diagnostics.explanation.names import resolve_name
-from proconsul.diagnostics.explanation.peers import imported_instances_hop
-from proconsul.diagnostics.explanation.relays import relay_hop
-from proconsul.diagnostics.explanation.report import Hop, Path, Report, Verdict, mixed, worst
 from proconsul.diagnostics.overview.findings import problem_of
 from proconsul.diagnostics.overview.matrix import not_known
-from proconsul.diagnostics.paths.ends import End
-from proconsul.diagnostics.paths.hops import connection_hops, failed
 from proconsul.domain.diagnosis.catalog import received_finding
 from proconsul.domain.diagnosis.causes import callers, requests, routes
 from proconsul.domain.diagnosis.findings import FindingRow

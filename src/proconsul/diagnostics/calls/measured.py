@@ -13,18 +13,18 @@ from itertools import combinations
 
 import msgspec
 
-from proconsul.diagnostics.explanation.dead_tokens import dead_token_hops
-from proconsul.diagnostics.explanation.facts import Fact, Facts
-from proconsul.diagnostics.explanation.handshake import Handshake, Reach
-from proconsul.diagnostics.explanation.instances import (
+from proconsul.diagnostics.calls.dead_tokens import dead_token_hops
+from proconsul.diagnostics.calls.facts import Fact, Facts
+from proconsul.diagnostics.calls.handshake import Handshake, Reach
+from proconsul.diagnostics.calls.instances import (
     InstanceRows,
     catalog_gateways,
     restart_sidecars,
 )
-from proconsul.diagnostics.explanation.intentions import intention_hop
-from proconsul.diagnostics.explanation.relays import next_hops, no_relay, with_route
-from proconsul.diagnostics.explanation.report import Hop, Verdict, as_sentence, shortened, worst
-from proconsul.diagnostics.explanation.trust import trusted_roots
+from proconsul.diagnostics.calls.intentions import intention_hop
+from proconsul.diagnostics.calls.relays import next_hops, no_relay, with_route
+from proconsul.diagnostics.calls.report import Hop, Verdict, as_sentence, shortened, worst
+from proconsul.diagnostics.calls.trust import trusted_roots
 from proconsul.diagnostics.overview.findings import problem_of
 from proconsul.domain.catalog.kubernetes import namespace_of
 from proconsul.domain.catalog.types import CONNECT_PROXY, CheckServiceNode

@@ -6,8 +6,8 @@ service, or if the source has such an upstream.
 
 import re
 
-from proconsul.diagnostics.explanation.facts import Facts, MeshCall
-from proconsul.diagnostics.explanation.instances import InstanceRows
+from proconsul.diagnostics.calls.facts import Facts, MeshCall
+from proconsul.diagnostics.calls.instances import InstanceRows
 from proconsul.domain.mesh.upstream_names import UpstreamName
 from proconsul.domain.peering.report_names import split_imported_name
 from proconsul.util.gocase import go_lower

@@ -5,11 +5,11 @@ from copy import replace
 
 from msgspec import UNSET
 
-from proconsul.diagnostics.explanation.conditions import conditions
-from proconsul.diagnostics.explanation.facts import Fact, Facts
-from proconsul.diagnostics.explanation.instances import InstanceRows
-from proconsul.diagnostics.explanation.protocols import served_protocols
-from proconsul.diagnostics.explanation.report import DETAILS_MAX, Hop, Verdict, mixed
+from proconsul.diagnostics.calls.conditions import conditions
+from proconsul.diagnostics.calls.facts import Fact, Facts
+from proconsul.diagnostics.calls.instances import InstanceRows
+from proconsul.diagnostics.calls.protocols import served_protocols
+from proconsul.diagnostics.calls.report import DETAILS_MAX, Hop, Verdict, mixed
 from proconsul.diagnostics.intention_advice import matches_request
 from proconsul.domain.branch_config.entries import WITHHELD
 from proconsul.domain.diagnosis.causes import intentions

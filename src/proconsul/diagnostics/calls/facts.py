@@ -12,8 +12,8 @@ from typing import Any, NamedTuple
 
 from msgspec import UNSET
 
-from proconsul.diagnostics.explanation.handshake import Handshake
-from proconsul.diagnostics.explanation.report import Hop, shortened
+from proconsul.diagnostics.calls.handshake import Handshake
+from proconsul.diagnostics.calls.report import Hop, shortened
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.acl.enforce import ACLAuthorizationRequest, RemoteACLAuthorizationRequest
 from proconsul.domain.diagnosis.causes import calls

@@ -9,8 +9,8 @@ from unittest.mock import AsyncMock
 
 import pytest
 
-from proconsul.diagnostics.explanation import collector, diagnosis
-from proconsul.diagnostics.explanation.handshake import Handshake, HandshakeResult, Reach
+from proconsul.diagnostics.calls import collector, diagnosis
+from proconsul.diagnostics.calls.handshake import Handshake, HandshakeResult, Reach
 from proconsul.domain import errors
 from proconsul.domain.catalog import types as catalog
 from proconsul.domain.mesh.config_entries.intention_permissions import (
@@ -306,7 +306,7 @@ def test_permissions_may_end_at_the_own_datacenter(mesh: TwoDatacenters) -> None
 
 @pytest.mark.ci
 def test_envoys_types_are_not_loaded() -> None:
-    module = "proconsul.diagnostics.explanation.collector"
+    module = "proconsul.diagnostics.calls.collector"
     code = f"import sys, {module}; assert 'google.protobuf' not in sys.modules"
     subprocess.run([sys.executable, "-c", code], check=True)
 

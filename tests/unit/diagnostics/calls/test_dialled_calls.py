@@ -3,9 +3,9 @@
 import pytest
 
 from proconsul.cli.mesh.why import render
-from proconsul.diagnostics.explanation import collector
-from proconsul.diagnostics.explanation.facts import Dial, Facts, MeshCall
-from proconsul.diagnostics.explanation.report import Report
+from proconsul.diagnostics.calls import collector
+from proconsul.diagnostics.calls.facts import Dial, Facts, MeshCall
+from proconsul.diagnostics.calls.report import Report
 from proconsul.domain.catalog import types as catalog
 from proconsul.mesh.builtin_proxy.process import own_definition
 from proconsul.rpc import methods

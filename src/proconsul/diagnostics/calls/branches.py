@@ -5,9 +5,9 @@ See docs/design/branches.md.
 
 from collections.abc import Iterator
 
-from proconsul.diagnostics.explanation.facts import Facts
-from proconsul.diagnostics.explanation.intentions import known_branches, narrowest_rule
-from proconsul.diagnostics.explanation.report import Hop
+from proconsul.diagnostics.calls.facts import Facts
+from proconsul.diagnostics.calls.intentions import known_branches, narrowest_rule
+from proconsul.diagnostics.calls.report import Hop
 from proconsul.domain.branch_config.entries import WITHHELD
 from proconsul.domain.diagnosis.causes import calls, intentions
 from proconsul.domain.federation.remedies import at_centre, investigate, provided

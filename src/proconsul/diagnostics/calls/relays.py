@@ -5,8 +5,8 @@ See docs/design/tunnels.md.
 
 from copy import replace
 
-from proconsul.diagnostics.explanation.facts import Facts
-from proconsul.diagnostics.explanation.report import Hop
+from proconsul.diagnostics.calls.facts import Facts
+from proconsul.diagnostics.calls.report import Hop
 from proconsul.diagnostics.overview.findings import problem_of
 from proconsul.diagnostics.overview.matrix_rows import round_trip_ms
 from proconsul.domain.diagnosis.causes import calls

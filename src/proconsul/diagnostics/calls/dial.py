@@ -12,9 +12,9 @@ See docs/design/calls.md.
 from collections.abc import Sequence
 from copy import replace
 
-from proconsul.diagnostics.explanation.facts import Dial, Facts, MeshCall
-from proconsul.diagnostics.explanation.instances import are_pods, catalog_gateways
-from proconsul.diagnostics.explanation.report import Hop, Verdict
+from proconsul.diagnostics.calls.facts import Dial, Facts, MeshCall
+from proconsul.diagnostics.calls.instances import are_pods, catalog_gateways
+from proconsul.diagnostics.calls.report import Hop, Verdict
 from proconsul.domain.catalog.types import (
     CONNECT_PROXY,
     CRITICAL,

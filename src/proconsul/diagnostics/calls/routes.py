@@ -7,7 +7,7 @@ from collections.abc import Iterable
 from functools import cache, partial
 from typing import NamedTuple
 
-from proconsul.diagnostics.inventory.facts import (
+from proconsul.diagnostics.calls.site_facts import (
     DatacenterFacts,
     FactTopic,
     InstanceList,

@@ -4,18 +4,18 @@ from collections.abc import Callable
 from copy import replace
 from typing import NamedTuple
 
-from proconsul.diagnostics.explanation.dial import dial_hop, has_upstreams_in_flags
-from proconsul.diagnostics.explanation.facts import Facts, MeshCall
-from proconsul.diagnostics.explanation.instances import (
+from proconsul.diagnostics.calls.dial import dial_hop, has_upstreams_in_flags
+from proconsul.diagnostics.calls.facts import Facts, MeshCall
+from proconsul.diagnostics.calls.instances import (
     InstanceRows,
     are_pods,
     first_lines,
     restart_sidecars,
 )
-from proconsul.diagnostics.explanation.intentions import allowing_remedy, intention_hop
-from proconsul.diagnostics.explanation.measured import DIALS_MAX, answers_now
-from proconsul.diagnostics.explanation.peers import hops_from_peer
-from proconsul.diagnostics.explanation.report import DETAILS_MAX, Hop, Verdict, shortened
+from proconsul.diagnostics.calls.intentions import allowing_remedy, intention_hop
+from proconsul.diagnostics.calls.measured import DIALS_MAX, answers_now
+from proconsul.diagnostics.calls.peers import hops_from_peer
+from proconsul.diagnostics.calls.report import DETAILS_MAX, Hop, Verdict, shortened
 from proconsul.domain.catalog import types as catalog
 from proconsul.domain.catalog.kubernetes import namespace_of
 from proconsul.domain.diagnosis.causes import callers, calls, edge, intentions

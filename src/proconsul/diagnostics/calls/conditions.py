@@ -4,7 +4,7 @@ from typing import Any
 
 from msgspec import Struct
 
-from proconsul.diagnostics.explanation.report import DETAILS_MAX, shortened
+from proconsul.diagnostics.calls.report import DETAILS_MAX, shortened
 
 
 def conditions(match: Struct | None) -> str:

@@ -6,9 +6,9 @@ knows what the application sends. So a call `depends` wherever something suggest
 
 from collections.abc import Iterator
 
-from proconsul.diagnostics.explanation.facts import Fact, Facts
-from proconsul.diagnostics.explanation.instances import InstanceRows
-from proconsul.diagnostics.explanation.report import Hop
+from proconsul.diagnostics.calls.facts import Fact, Facts
+from proconsul.diagnostics.calls.instances import InstanceRows
+from proconsul.diagnostics.calls.report import Hop
 from proconsul.domain.catalog.types import CONNECT_PROXY, TERMINATING_GATEWAY, NodeService
 from proconsul.domain.diagnosis.causes import calls
 from proconsul.domain.mesh.discovery_chain.graph import HTTP_PROTOCOLS

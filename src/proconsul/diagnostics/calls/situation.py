@@ -3,14 +3,14 @@
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from proconsul.diagnostics.failover import Vacancy, is_drained
-from proconsul.diagnostics.inventory.facts import (
+from proconsul.diagnostics.calls.routes import CallRoute
+from proconsul.diagnostics.calls.site_facts import (
     DatacenterFacts,
     FactTopic,
     InstanceList,
     Inventory,
 )
-from proconsul.diagnostics.inventory.routes import CallRoute
+from proconsul.diagnostics.failover import Vacancy, is_drained
 from proconsul.domain.base import GoStruct
 from proconsul.domain.catalog import types as catalog
 from proconsul.domain.federation.states import exposed

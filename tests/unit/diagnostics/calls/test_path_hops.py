@@ -5,12 +5,12 @@ from typing import Any
 
 import pytest
 
+from proconsul.diagnostics.calls.facts import Facts
+from proconsul.diagnostics.calls.path_ends import End
+from proconsul.diagnostics.calls.path_test import PathTest
+from proconsul.diagnostics.calls.report import Report
 from proconsul.diagnostics.client import SiteClient
-from proconsul.diagnostics.explanation.facts import Facts
-from proconsul.diagnostics.explanation.report import Report
 from proconsul.diagnostics.overview.findings import problem_of
-from proconsul.diagnostics.paths.ends import End
-from proconsul.diagnostics.paths.runner import PathTest
 from proconsul.domain.acl.authorizer import AllowAll
 from proconsul.domain.diagnosis.causes import routes
 from proconsul.domain.errors import AclNotFoundError

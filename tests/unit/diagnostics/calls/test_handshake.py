@@ -4,8 +4,8 @@ from pathlib import Path
 
 import pytest
 
-from proconsul.diagnostics.explanation import handshake
-from proconsul.diagnostics.explanation.handshake import Handshake, Reach, shake_hands
+from proconsul.diagnostics.calls import handshake
+from proconsul.diagnostics.calls.handshake import Handshake, Reach, shake_hands
 from tests.support.certs import TestAuthority
 from tests.support.federation_support import SniGateway, TestServer, closed_port, contexts
 

@@ -9,9 +9,9 @@ from collections import defaultdict
 from collections.abc import Iterable
 from copy import replace
 
-from proconsul.diagnostics.explanation.diagnosis import target_name
-from proconsul.diagnostics.explanation.facts import MeshCall
-from proconsul.diagnostics.explanation.report import Hop, Path, Report, Verdict, worst
+from proconsul.diagnostics.calls.diagnosis import target_name
+from proconsul.diagnostics.calls.facts import MeshCall
+from proconsul.diagnostics.calls.report import Hop, Path, Report, Verdict, worst
 from proconsul.domain.diagnosis.causes import traffic
 from proconsul.domain.mesh.discovery_chain.types import DiscoveryTarget
 from proconsul.domain.mesh.traffic import RESPONSES, Callee, ProxySample, TrafficRequest

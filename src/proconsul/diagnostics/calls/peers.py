@@ -9,16 +9,16 @@ from copy import replace
 
 import msgspec
 
-from proconsul.diagnostics.explanation.facts import Facts
-from proconsul.diagnostics.explanation.handshake import Handshake, Reach
-from proconsul.diagnostics.explanation.instances import (
+from proconsul.diagnostics.calls.facts import Facts
+from proconsul.diagnostics.calls.handshake import Handshake, Reach
+from proconsul.diagnostics.calls.instances import (
     InstanceRows,
     catalog_gateways,
     count_healthy,
     own_gateways_hop,
 )
-from proconsul.diagnostics.explanation.measured import DIALS_MAX, token_finding
-from proconsul.diagnostics.explanation.report import Hop, Verdict, as_sentence
+from proconsul.diagnostics.calls.measured import DIALS_MAX, token_finding
+from proconsul.diagnostics.calls.report import Hop, Verdict, as_sentence
 from proconsul.domain.diagnosis.causes import calls, intentions
 from proconsul.domain.diagnosis.causes import peering as peering_causes
 from proconsul.domain.diagnosis.findings import Cause, Component, Finding

@@ -4,9 +4,9 @@ services."""
 from collections.abc import Mapping, Sequence
 from copy import replace
 
-from proconsul.diagnostics.explanation.facts import Fact, Facts
-from proconsul.diagnostics.explanation.relays import next_hops, no_relay
-from proconsul.diagnostics.explanation.report import DETAILS_MAX, Hop, Verdict, shortened
+from proconsul.diagnostics.calls.facts import Fact, Facts
+from proconsul.diagnostics.calls.relays import next_hops, no_relay
+from proconsul.diagnostics.calls.report import DETAILS_MAX, Hop, Verdict, shortened
 from proconsul.domain.catalog import types as catalog
 from proconsul.domain.catalog.kubernetes import kubectl, namespace_of
 from proconsul.domain.diagnosis.causes import calls

@@ -10,9 +10,9 @@ its own machines.
 import re
 from collections.abc import Iterator
 
-from proconsul.diagnostics.explanation.facts import Facts
-from proconsul.diagnostics.explanation.instances import InstanceRows
-from proconsul.diagnostics.explanation.report import Hop
+from proconsul.diagnostics.calls.facts import Facts
+from proconsul.diagnostics.calls.instances import InstanceRows
+from proconsul.diagnostics.calls.report import Hop
 from proconsul.domain.catalog.types import CONNECT_PROXY, CheckServiceNode
 from proconsul.domain.diagnosis.causes import callers, health
 from proconsul.domain.diagnosis.findings import Finding

@@ -1,1 +1,0 @@
-"""The path test, which combines probe reports with the explanation of a call."""
