@@ -53,6 +53,14 @@ class MeshOperations[ClientT](ApiGroup[ClientT]):
         )
 
     @operation
+    def barriers(self) -> ApiCall[models.MeshBarriers]:
+        """Says which calls must take this datacenter's gateways.
+
+        `connect dial` asks it.
+        """
+        return ApiCall("GET", "/v1/internal/mesh/barriers", returns="MeshBarriers")
+
+    @operation
     def edge(self, *, dc: str | None = None) -> ApiCall[models.EdgeReport]:
         """Reports on the API gateways of all datacenters, or of the one that `dc` names.
 

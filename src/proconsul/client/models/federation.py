@@ -106,6 +106,7 @@ class ChangedRoute(Model):
     outcome: str = json_field("Outcome")
     before: models.Place = json_field("Before")
     after: models.Place | None = json_field("After")
+    depends_on_request: bool = json_field("DependsOnRequest")
 
 
 class ChangedService(Model):

@@ -244,6 +244,13 @@ class MeasuredService(Model):
     datacenter: str = json_field("Datacenter")
 
 
+class MeshBarriers(Model):
+    """An object of `mesh.barriers`."""
+
+    outbound_only: list[str] = json_field("OutboundOnly")
+    has_http_proxy: bool = json_field("HasHTTPProxy")
+
+
 class PublicCertificate(Model):
     """An object of `mesh.edge`."""
 

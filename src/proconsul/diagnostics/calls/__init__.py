@@ -1,4 +1,6 @@
-"""Explains how a call travels through the mesh. Only `collector` does I/O.
+"""Evaluates calls for `mesh why`, the path test, what-if and the findings.
 
-It shares `domain/mesh/rules.py` with the code that configures the proxies.
+`evaluator` applies the model in `domain/mesh/call` to one of two sources of facts. `facts` asks the servers
+lazily about one call, and `situation` has whole datacenters. The other modules find the calls, measure them,
+and put the results into words.
 """

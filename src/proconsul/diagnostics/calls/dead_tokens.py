@@ -11,13 +11,13 @@ import re
 from collections.abc import Iterator
 
 from proconsul.diagnostics.calls.facts import Facts
-from proconsul.diagnostics.calls.instances import InstanceRows
 from proconsul.diagnostics.calls.report import Hop
 from proconsul.domain.catalog.types import CONNECT_PROXY, CheckServiceNode
 from proconsul.domain.diagnosis.causes import callers, health
 from proconsul.domain.diagnosis.findings import Finding
 from proconsul.domain.federation.remedies import Action, Step
 from proconsul.domain.federation.self_check import ID_CHARS_MAX, PROXIES_MAX
+from proconsul.domain.mesh.call.arrival import InstanceRows
 from proconsul.federation.status.reports import ProbeReport
 
 

@@ -1,15 +1,12 @@
 """Follows a call through its discovery chain, and combines the hops into one verdict. It does no I/O.
 
-Failover is that of `mesh/envoy/upstreams.py`: Envoy moves on if it cannot connect to a target, but not if the
-target accepts the connection and then refuses the call. A terminating gateway of a failing service is
-used only if there is nothing else.
+Envoy moves on if it cannot connect to a target, but not if the target accepts the connection and then refuses
+the call.
 """
 
 from collections.abc import Iterator, Sequence
 from copy import replace
 from typing import NamedTuple
-
-from msgspec import UNSET
 
 from proconsul.diagnostics.calls.branches import (
     hidden_hop,
@@ -17,9 +14,11 @@ from proconsul.diagnostics.calls.branches import (
     with_grant_hint,
     withheld_entries,
 )
-from proconsul.diagnostics.calls.conditions import conditions
+from proconsul.diagnostics.calls.conditions import shares
 from proconsul.diagnostics.calls.dial import dialled_targets
-from proconsul.diagnostics.calls.facts import Fact, Facts
+from proconsul.diagnostics.calls.evaluator import Leg, follow
+from proconsul.diagnostics.calls.facts import Fact, Facts, Listed
+from proconsul.diagnostics.calls.failover import Vacancy, intended_vacancies, vacancy_of
 from proconsul.diagnostics.calls.instances import (
     destination_hop,
     external_hop,
@@ -33,30 +32,26 @@ from proconsul.diagnostics.calls.protocols import protocol_hops
 from proconsul.diagnostics.calls.report import Hop, Path, Report, Verdict, mixed, worst
 from proconsul.diagnostics.calls.source import Entrance, entrances
 from proconsul.diagnostics.calls.trust import certificates_hop, datacenter_hop
-from proconsul.diagnostics.failover import DRAINS, Vacancy, intended_vacancies
 from proconsul.domain.catalog.types import MeshGatewayConfig
-from proconsul.domain.diagnosis.catalog import cause_named
-from proconsul.domain.diagnosis.causes import callers, calls, intentions
+from proconsul.domain.diagnosis.causes import callers, calls
 from proconsul.domain.error_decoder import is_error
 from proconsul.domain.errors import QueryNotFoundError
 from proconsul.domain.mesh.call.arrival import (
+    TargetState,
+    fail_over,
     failover_order,
-    is_terminating,
-    proxy_filter,
     without_ignored_checks,
 )
-from proconsul.domain.mesh.call.route import first_gateways, gateway_mode_entries, gateway_mode_of
-from proconsul.domain.mesh.config_entries.kinds import ServiceRouteHTTPMatch
+from proconsul.domain.mesh.call.route import CallingProxy, gateway_mode_of, query_gateway_mode
 from proconsul.domain.mesh.discovery_chain import types as chains
 from proconsul.domain.mesh.requests import ConfigEntryQuery, DiscoveryChainRequest
 from proconsul.domain.peering.report_names import imported_name
-from proconsul.domain.queries.types import PreparedQueryExecuteRequest
+from proconsul.domain.queries.types import PreparedQueryExecuteRequest, PreparedQueryExecuteResponse
 from proconsul.rpc import methods
 from proconsul.util.quoting import quoted_string
 
 PATHS_MAX = 64
 """Limits the requests to the servers, and the size of the report."""
-_EVERY_REQUEST = (None, ServiceRouteHTTPMatch(), ServiceRouteHTTPMatch(path_prefix="/"))
 
 
 class _Branch(NamedTuple):
@@ -64,32 +59,26 @@ class _Branch(NamedTuple):
 
     hops: tuple[Hop, ...]
     targets: Sequence[chains.DiscoveryTarget] = ()
-    query_result: Fact | None = None
+    query_result: PreparedQueryExecuteResponse | None = None
     protocol: str = ""
     """The protocol in which the source's sidecar calls, if it has one."""
 
 
-class _Leg(NamedTuple):
+class _Hops(NamedTuple):
     """The hops to one target up to the end of the TLS handshake, and those after it."""
 
     connecting: list[Hop]
     serving: list[Hop]
     is_last_resort: bool = False
+    vacancy: Vacancy | None = None
 
     @property
-    def lacks_service(self) -> bool:
-        return any(hop.has_cause(calls.NOT_REGISTERED) for hop in self.connecting)
-
-    @property
-    def vacancy(self) -> Vacancy | None:
-        for hop in (*self.connecting, *self.serving):
-            if hop.has_cause(
-                calls.NOT_REGISTERED, calls.OUTBOUND_ONLY, intentions.HIDDEN_FROM_BRANCH
-            ):
-                return Vacancy.ABSENT
-            if hop.hop in ("destination", "external-service") and hop.has_cause(*DRAINS):
-                return Vacancy.DRAINED
-        return None
+    def state(self) -> TargetState:
+        if (verdict := _all(self.connecting)) is Verdict.FAILS:
+            return TargetState.DOWN
+        if self.is_last_resort:
+            return TargetState.LAST_RESORT
+        return TargetState.UP if verdict is Verdict.WORKS else TargetState.UNKNOWN
 
 
 def diagnose(facts: Facts, known: Sequence[Entrance] = ()) -> Report:
@@ -155,7 +144,7 @@ def _branches(facts: Facts, entrance: Entrance) -> Iterator[_Branch]:
         return
     chain = found.response.chain
     hop = replace(hop, details=tuple(withheld_entries(facts)))
-    for share, shared in _shares(chain):
+    for share, shared in shares(chain):
         # Our gateways never fail over the calls of peers.
         resolver = replace(shared, failover=None) if facts.call.source_peer else shared
         targets = [chain.targets[key] for key in failover_order(resolver)]
@@ -184,23 +173,6 @@ def _ranking(chain: chains.CompiledDiscoveryChain, resolver: chains.DiscoveryRes
     return f" A service-failover entry orders the datacenters by round-trip time: {found}."
 
 
-def _shares(chain: chains.CompiledDiscoveryChain) -> Iterator[tuple[str, chains.DiscoveryResolver]]:
-    """Yields the resolvers that get calls, each with a description of these calls."""
-    nodes = chain.nodes or {}
-    routes = nodes[chain.start_node].routes or [chains.DiscoveryRoute(next_node=chain.start_node)]
-    for number, route in enumerate(routes):
-        match = route.definition.match.http if route.definition and route.definition.match else None
-        is_last = (match and replace(match, case_insensitive=UNSET)) in _EVERY_REQUEST
-        share = f"requests with {conditions(match)}"
-        if is_last:
-            share = "all other requests" if number else f"all {chain.protocol} calls"
-        for split in nodes[route.next_node].splits or [chains.DiscoverySplit(100, route.next_node)]:
-            if split.weight and (resolver := nodes[split.next_node].resolver):
-                yield (share if split.weight == 100 else f"{split.weight:g}% of {share}"), resolver
-        if is_last:
-            return
-
-
 def _of_query(facts: Facts, source: Hop, overrides: DiscoveryChainRequest) -> _Branch:
     name = facts.call.destination
     hop = Hop("chain", overrides.evaluate_in_datacenter)
@@ -219,14 +191,17 @@ def _of_query(facts: Facts, source: Hop, overrides: DiscoveryChainRequest) -> _B
     result = found.response
     here = facts.call.datacenter
     mode = overrides.override_mesh_gateway.mode
-    for kind, key in gateway_mode_entries(result.service):
-        if not mode and result.datacenter != here:
-            entry = facts.get(
-                methods.CONFIG_ENTRY_GET, ConfigEntryQuery(datacenter=here, kind=kind, name=key)
-            )
-            if entry.error:
-                return _Branch((source, entry.unknown_hop(hop)))
-            mode = gateway_mode_of(entry.response.entry)
+    entries: list[Fact] = []
+
+    def mode_of(kind: str, name: str) -> str:
+        query = ConfigEntryQuery(datacenter=here, kind=kind, name=name)
+        entries.append(entry := facts.get(methods.CONFIG_ENTRY_GET, query))
+        return gateway_mode_of(entry.response and entry.response.entry)
+
+    if result.datacenter != here:
+        mode = query_gateway_mode(mode, result.service, mode_of)
+    if failed := next((entry for entry in entries if entry.error), None):
+        return _Branch((source, failed.unknown_hop(hop)))
     target = chains.DiscoveryTarget(
         service=result.service,
         datacenter=result.datacenter,
@@ -234,82 +209,78 @@ def _of_query(facts: Facts, source: Hop, overrides: DiscoveryChainRequest) -> _B
         peer=result.peer_name,
     )
     hop = hop.works(f"The prepared query selects {target_name(target)}.")
-    result = replace(result, nodes=without_ignored_checks(result.nodes or ()))
-    return _Branch((source, hop), [target], Fact(result))
+    return _Branch((source, hop), [target], result)
 
 
 def _follow(facts: Facts, branch: _Branch) -> tuple[Verdict, list[Path]]:
     """Returns the verdict of a branch, and a path for each of its targets."""
     if not branch.targets:
         return _all(branch.hops), [Path(facts.call.destination, _all(branch.hops), branch.hops)]
-    paths = []
-    outcomes = set()
-    is_taken = False
     legs = [_target_hops(facts, target, branch) for target in branch.targets]
-    has_healthy = any(
-        _all(leg.connecting) is not Verdict.FAILS and not leg.is_last_resort for leg in legs
-    )
-    vacancies = intended_vacancies(branch.targets, [leg.vacancy for leg in legs])
-    for target, leg, vacancy in zip(branch.targets, legs, vacancies, strict=True):
-        connecting, serving, is_last_resort = leg
-        is_skipped = _all(connecting) is Verdict.FAILS or (is_last_resort and has_healthy)
-        role = "standby" if is_taken else "skipped" if is_skipped else "used"
-        if role == "used":  # or perhaps used, if it is unknown whether Envoy can connect
-            outcomes.add(_all(serving))
-            is_taken = _all(connecting) is Verdict.WORKS
-        elif vacancy:
-            role = vacancy.value
-        hops = (*branch.hops, *connecting, *serving)
-        paths.append(Path(target_name(target), _all(hops), hops, role))
-    if not outcomes:
-        # With failover, a service need not run in every target, so its absence is the last explanation.
-        first = next((at for at, leg in enumerate(legs) if not leg.lacks_service), 0)
-        paths[first] = replace(paths[first], role="used")
+    used = fail_over(range(len(legs)), lambda at: legs[at].state)
+    outcomes = {_all(legs[at].serving) for at in used}
+    is_taken = bool(used) and _all(legs[used[-1]].connecting) is Verdict.WORKS
     if not is_taken:
         outcomes.add(Verdict.FAILS)
+    # With failover, a service need not run in every target, so its absence is the last explanation.
+    used = used or [next((at for at, leg in enumerate(legs) if not _lacks_service(leg)), 0)]
+    vacancies = intended_vacancies(branch.targets, [leg.vacancy for leg in legs])
+    paths = []
+    for at, (target, leg) in enumerate(zip(branch.targets, legs, strict=True)):
+        unused = vacancies[at] or ("standby" if is_taken and at > used[-1] else "skipped")
+        hops = (*branch.hops, *leg.connecting, *leg.serving)
+        paths.append(
+            Path(target_name(target), _all(hops), hops, "used" if at in used else str(unused))
+        )
     outcome = outcomes.pop() if len(outcomes) == 1 else Verdict.UNKNOWN
     return worst((_all(branch.hops), outcome)), paths
 
 
-def _target_hops(facts: Facts, target: chains.DiscoveryTarget, branch: _Branch) -> _Leg:
+def _lacks_service(leg: _Hops) -> bool:
+    return any(hop.has_cause(calls.NOT_REGISTERED) for hop in leg.connecting)
+
+
+def _target_hops(facts: Facts, target: chains.DiscoveryTarget, branch: _Branch) -> _Hops:
     name = target.service
     here = facts.call.datacenter
     there = target.datacenter
+    result = branch.query_result
+    selected = Listed(without_ignored_checks(result.nodes or ())) if result else None
+    leg = follow(facts, CallingProxy(here, is_built_in=bool(facts.call.dial)), target, selected)
     if peer := target.peer:
-        return _Leg(hops_to_peer(facts, target, peer), [peer_intention_hop(facts, name, peer)])
-    connecting = gateway_hops(facts, target)
+        return _Hops(hops_to_peer(facts, leg, peer), [peer_intention_hop(facts, name, peer)])
+    connecting = gateway_hops(facts, leg)
     if there != here:
         servers = datacenter_hop(facts, there)
         connecting = [servers] if servers.verdict is Verdict.FAILS else [*connecting, servers]
         if servers.verdict is not Verdict.WORKS:  # intentions are replicated, so our copy will do
-            return _Leg(
-                measure(facts, target, connecting, ()),
-                [intention_hop(facts, name, there, (), copy=here)],
-            )
-    proxies = branch.query_result or facts.instances(
-        name, there, connect=True, subset=proxy_filter(target.subset)
-    )
-    destination, healthy = destination_hop(facts, target, proxies)
-    result = branch.query_result.response if branch.query_result else None
+            intention = intention_hop(facts, name, there, (), copy=here)
+            return _Hops(measure(facts, leg, connecting), [intention])
+    return _in_datacenter(facts, leg, branch, connecting)
+
+
+def _in_datacenter(facts: Facts, leg: Leg, branch: _Branch, earlier: list[Hop]) -> _Hops:
+    """Adds the hops in the target's datacenter, whose servers answer."""
+    target = leg.target
+    name = target.service
+    there = target.datacenter
+    healthy = leg.proxies.arrival.healthy
+    destination = destination_hop(facts, leg)
+    result = branch.query_result
     needs_plain_name = result and not (result.ignores_labels or result.is_subset_served)
-    if healthy and needs_plain_name and first_gateways(target, here):
-        destination = selection_hop(facts, target, destination, proxies.response.nodes)
+    if healthy and needs_plain_name and leg.route.has_gateways:
+        destination = selection_hop(facts, target, destination, leg.proxies.listed.rows)
     if destination.has_cause(calls.NOT_REGISTERED) and needs_intention_to_see(facts, there):
-        return _Leg([*connecting, hidden_hop(facts, name, there)], [])
+        return _Hops([*earlier, hidden_hop(facts, name, there)], [], vacancy=Vacancy.ABSENT)
     serving = [explain_denial(facts, intention_hop(facts, name, there, healthy), name)]
     serving += protocol_hops(facts, target, healthy, branch.protocol)
-    connecting += [with_grant_hint(facts, destination), certificates_hop(facts, there)]
-    connecting = measure(facts, target, connecting, healthy)
-    if not any(map(is_terminating, healthy)):
-        return _Leg(connecting, serving)
-    behind = external_hop(facts, target)
-    is_failing = (
-        behind.has_cause(calls.NO_EXTERNAL_INSTANCE, calls.UNHEALTHY)
-        or cause_named(behind.cause).is_planned
-    )
-    if is_failing and not all(map(is_terminating, healthy)):  # the other proxies get all calls
-        return _Leg(connecting, serving)
-    return _Leg(connecting, [*serving, behind], is_failing)
+    serving += [external_hop(facts, target, leg.external)] if leg.external else []
+    connecting = [*earlier, with_grant_hint(facts, destination), certificates_hop(facts, there)]
+    last = serving[-1] if leg.external else destination
+    # ACLs may hide the instances that make it work.
+    is_down = (leg.external or leg.proxies).is_down and not last.has_cause(calls.HIDDEN)
+    vacancy = vacancy_of(facts, target) if is_down else None
+    return _Hops(measure(facts, leg, connecting), serving, is_down, vacancy)
 
 
 def _all(hops: Sequence[Hop]) -> Verdict:

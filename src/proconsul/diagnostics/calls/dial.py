@@ -1,29 +1,21 @@
 """Explains the calls of `connect dial`, whose source is only an identity. There is no I/O here.
 
-The rules are those of `mesh/builtin_proxy/routes.py`. Unlike a sidecar, the command
-
-- follows the chain for TCP, which has neither routers nor splitters,
-- stays in a datacenter that the caller has named, and never calls a peer,
-- prefers the gateways of its own datacenter.
-
-See docs/design/calls.md.
+`domain/mesh/call/route.py` has their routes. They follow the chain for TCP, which has neither routers nor
+splitters. See docs/design/calls.md.
 """
 
 from collections.abc import Sequence
-from copy import replace
 
+from proconsul.diagnostics.calls.evaluator import is_connect_proxy
 from proconsul.diagnostics.calls.facts import Dial, Facts, MeshCall
-from proconsul.diagnostics.calls.instances import are_pods, catalog_gateways
+from proconsul.diagnostics.calls.instances import are_pods
 from proconsul.diagnostics.calls.report import Hop, Verdict
 from proconsul.domain.catalog.types import (
-    CONNECT_PROXY,
     CRITICAL,
-    CheckServiceNode,
-    MeshGatewayConfig,
 )
 from proconsul.domain.diagnosis.causes import callers
 from proconsul.domain.federation.remedies import investigate
-from proconsul.domain.federation.states import exposed
+from proconsul.domain.mesh.call.route import built_in_targets
 from proconsul.domain.mesh.discovery_chain.types import DiscoveryTarget
 
 
@@ -36,28 +28,17 @@ def dial_of(facts: Facts) -> Dial:
     call = facts.call
     if call.dial or call.source_peer or call.upstream_peer:
         return call.dial
-    proxies = facts.instances(call.source, call.datacenter, connect=True).response
+    proxies = facts.instances(call.source, call.datacenter, connect=True)
     local = set(facts.sidecars) if facts.home == call.datacenter else set()
-    if proxies and proxies.nodes and all(map(has_upstreams_in_flags, proxies.nodes)):
-        return Dial.NO if local - {row.service.id for row in proxies.nodes} else Dial.PROXY
-    if local:
+    if proxies.rows and all(map(is_connect_proxy, proxies.rows)):
+        return Dial.NO if local - {row.service.id for row in proxies.rows} else Dial.PROXY
+    rows, error = facts.instances(call.source, call.datacenter, connect=False)
+    if local or proxies.rows or proxies.error or error:
         return Dial.NO
-    plain = facts.instances(call.source, call.datacenter, connect=False).response
-    if proxies is None or plain is None or proxies.nodes:
-        return Dial.NO
-    rows = plain.nodes or ()
     if are_pods(rows) or any(row.service.kind for row in rows):
         return Dial.NO
     absence = facts.absent(Hop("source", call.datacenter), callers.NOT_REGISTERED.found())
     return Dial.ASSUMED if absence.verdict is Verdict.FAILS else Dial.NO
-
-
-def has_upstreams_in_flags(proxy: CheckServiceNode) -> bool:
-    """Recognises `connect proxy -register` by its heartbeat, which Consul's command names alike."""
-    service = proxy.service
-    has_heartbeat = any(check.check_id == f"{service.id}-ttl" for check in proxy.checks or ())
-    is_sidecar = service.proxy.upstreams or service.proxy.destination_service_id
-    return service.kind == CONNECT_PROXY and has_heartbeat and not is_sidecar
 
 
 def dial_hop(facts: Facts) -> Hop:
@@ -81,10 +62,9 @@ def dial_hop(facts: Facts) -> Hop:
 def _of_connect_proxy(facts: Facts, hop: Hop) -> Hop:
     """A critical heartbeat proves no failure, because that of a new proxy is critical too."""
     name = facts.call.source
-    proxies = facts.instances(name, hop.datacenter, connect=True).response
     if any(
         check.check_id == f"{row.service.id}-ttl" and check.status != CRITICAL
-        for row in (proxies and proxies.nodes) or ()
+        for row in facts.instances(name, hop.datacenter, connect=True).rows
         for check in row.checks or ()
     ):
         return hop.works(f"{name} calls with connect proxy, which registers no upstreams.")
@@ -115,8 +95,7 @@ def dial_caveat(call: MeshCall) -> str:
 
 
 def _is_registered(facts: Facts) -> bool:
-    plain = facts.instances(facts.call.source, facts.call.datacenter, connect=False).response
-    return bool(plain and plain.nodes)
+    return bool(facts.instances(facts.call.source, facts.call.datacenter, connect=False).rows)
 
 
 def dialled_targets(
@@ -124,21 +103,10 @@ def dialled_targets(
 ) -> tuple[Hop, list[DiscoveryTarget]]:
     """Returns the hop of the chain and the targets that the command tries. Without targets, the hop fails."""
     named = facts.call.upstream_datacenter
-    usable = [target for target in (targets[:1] if named else targets) if not target.peer]
+    usable = built_in_targets(targets, is_pinned=bool(named))
     if not usable:
         return hop.fails(callers.DIAL_TO_PEER.found()), []
     if named and (other := usable[0].datacenter) != named:
         reason = f"A config entry redirects {facts.call.destination} in {named} to {other}."
         return hop.fails(callers.DIAL_REDIRECTED.found(reason, datacenter=other)), []
-    return hop, [_with_gateway_mode(facts, target) for target in usable]
-
-
-def _with_gateway_mode(facts: Facts, target: DiscoveryTarget) -> DiscoveryTarget:
-    mode = target.mesh_gateway.mode
-    if target.datacenter == facts.call.datacenter or mode in ("local", "none"):
-        return target
-    found = catalog_gateways(facts, facts.call.datacenter).response
-    healthy = [row for row in (found and found.nodes) or () if not row.is_critical]
-    if healthy if mode else exposed(healthy):
-        return replace(target, mesh_gateway=MeshGatewayConfig("local"))
-    return target
+    return hop, usable

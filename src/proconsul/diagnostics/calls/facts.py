@@ -1,13 +1,14 @@
-"""The servers' responses from which a call is evaluated.
+"""The lazy source of facts: the servers' responses about one call.
 
 `diagnose` reads them here. A request without a response is noted in `missing`, and the collector sends it
 before it runs `diagnose` again. The requests are those that `mesh/proxycfg/fetch.py` makes for Envoy.
 """
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
 from enum import StrEnum
+from functools import partial
 from typing import Any, NamedTuple
 
 from msgspec import UNSET
@@ -16,12 +17,18 @@ from proconsul.diagnostics.calls.handshake import Handshake
 from proconsul.diagnostics.calls.report import Hop, shortened
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.acl.enforce import ACLAuthorizationRequest, RemoteACLAuthorizationRequest
+from proconsul.domain.catalog.types import MESH_GATEWAY, DatacenterIndexedCheckServiceNodes
 from proconsul.domain.diagnosis.causes import calls
 from proconsul.domain.diagnosis.findings import Finding
 from proconsul.domain.error_decoder import is_error
 from proconsul.domain.errors import AccessDeniedError
 from proconsul.domain.federation.remedies import Clause
-from proconsul.domain.options import DCSpecificRequest, ServiceSpecificRequest
+from proconsul.domain.federation.states import exposed
+from proconsul.domain.mesh.call.arrival import InstanceRows
+from proconsul.domain.mesh.call.route import CallTopology, OwnGateways
+from proconsul.domain.mesh.requests import ServiceConfigRequest
+from proconsul.domain.options import DCSpecificRequest, ServiceDumpRequest, ServiceSpecificRequest
+from proconsul.mesh.envoy.settings import Settings
 from proconsul.rpc import methods
 from proconsul.rpc.table import Method
 from proconsul.util.quoting import escape_marks
@@ -78,6 +85,16 @@ class Fact(NamedTuple):
         return hop.unknown(calls.UNANSWERED.found(reason))
 
 
+class Listed(NamedTuple):
+    """A list of instances. It is empty if an error came instead."""
+
+    rows: InstanceRows
+    error: str = ""
+
+    def unknown_hop(self, hop: Hop) -> Hop:
+        return Fact(error=self.error).unknown_hop(hop)
+
+
 @dataclass(slots=True)
 class Facts:
     """All that is known about one call."""
@@ -123,7 +140,7 @@ class Facts:
 
     def instances(
         self, service: str, datacenter: str, *, connect: bool, subset: str = "", peer: str = ""
-    ) -> Fact:
+    ) -> Listed:
         """Returns the instances that pass the filter `subset`, or with `connect` their proxies."""
         request = ServiceSpecificRequest(
             datacenter=datacenter,
@@ -132,7 +149,58 @@ class Facts:
             filter=subset,
             peer_name=peer or UNSET,
         )
-        return self.get(methods.HEALTH_SERVICE_NODES, request)
+        return self.listed(methods.HEALTH_SERVICE_NODES, request)
+
+    def listed[RequestT](self, method: Method[RequestT], request: RequestT) -> Listed:
+        """Returns the `nodes` of a response."""
+        found = self.get(method, request)
+        return Listed((found.response and found.response.nodes) or (), found.error)
+
+    def states(self, datacenter: str) -> Fact:
+        """Returns what a datacenter's servers know about the gateways of all, and about the topology."""
+        request = DCSpecificRequest(datacenter=datacenter)
+        return self.get(methods.FEDERATION_STATE_LIST_MESH_GATEWAYS, request)
+
+    def _known_states(self, datacenter: str) -> DatacenterIndexedCheckServiceNodes:
+        return self.states(datacenter).response or DatacenterIndexedCheckServiceNodes()
+
+    def topology(self, origin: str) -> CallTopology:
+        def own_gateways() -> OwnGateways:
+            healthy = [row for row in self.gateways(origin, origin).rows if not row.is_critical]
+            return OwnGateways.of(healthy, exposed(healthy))
+
+        known = partial(self._known_states, origin)
+        return CallTopology(
+            is_branch=lambda name: name in (known().branches or ()),
+            is_outbound_only=lambda name: name in (known().outbound_only or ()),
+            is_behind_http_proxy=lambda: bool(known().is_behind_http_proxy),
+            own_gateways=own_gateways,
+        )
+
+    def next_hops(self, origin: str, other: str) -> Sequence[str]:
+        return (self._known_states(origin).next_hops or {}).get(other, (other,))
+
+    def is_broken(self, source: str, to: str) -> bool:
+        """The catalog does not know. `measured` adds what the probes say."""
+        return False
+
+    def gateways(self, datacenter: str, listed_in: str) -> Listed:
+        if listed_in != datacenter:
+            rows = (self._known_states(listed_in).datacenter_nodes or {}).get(datacenter)
+            return Listed(rows or (), self.states(listed_in).error)
+        request = ServiceDumpRequest(
+            datacenter=datacenter, service_kind=MESH_GATEWAY, use_service_kind=True
+        )
+        return self.listed(methods.INTERNAL_SERVICE_DUMP, request)
+
+    def settings(self, service: str, datacenter: str) -> Fact:
+        """Returns the central settings of a service's proxies."""
+        request = ServiceConfigRequest(name=service, datacenter=datacenter)
+        return self.get(methods.CONFIG_ENTRY_RESOLVE_SERVICE_CONFIG, request)
+
+    def protocol(self, service: str, datacenter: str) -> str:
+        found = self.settings(service, datacenter).response
+        return Settings(found and found.proxy_config).text("protocol").lower()
 
     def absent(self, hop: Hop, finding: Finding) -> Hop:
         """Returns a hop that fails for lack of something in the catalog, unless ACLs may be hiding it."""

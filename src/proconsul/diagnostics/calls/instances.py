@@ -1,11 +1,11 @@
-"""Evaluates the instances on a call's route: mesh gateways, the destination's proxies, and external
-services."""
+"""Puts the stages of a call into words: mesh gateways, the destination's proxies, and external services."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable
 from copy import replace
 
-from proconsul.diagnostics.calls.facts import Fact, Facts
-from proconsul.diagnostics.calls.relays import next_hops, no_relay
+from proconsul.diagnostics.calls.evaluator import Leg, Stage, stage_of
+from proconsul.diagnostics.calls.facts import Facts
+from proconsul.diagnostics.calls.relays import no_relay
 from proconsul.diagnostics.calls.report import DETAILS_MAX, Hop, Verdict, shortened
 from proconsul.domain.catalog import types as catalog
 from proconsul.domain.catalog.kubernetes import kubectl, namespace_of
@@ -21,19 +21,14 @@ from proconsul.domain.federation.remedies import (
     remedy_text,
     restart_agent,
 )
-from proconsul.domain.mesh.call.arrival import health_of
-from proconsul.domain.mesh.call.route import first_gateways
+from proconsul.domain.mesh.call.arrival import ArrivalReason, InstanceRows
+from proconsul.domain.mesh.call.route import RouteReason
 from proconsul.domain.mesh.discovery_chain.types import DiscoveryTarget
-from proconsul.domain.mesh.local_listeners import is_outbound_only
 from proconsul.domain.mesh.shared_envoy import SECRET_DIGEST, SHARED_ID
-from proconsul.domain.options import DCSpecificRequest, ServiceDumpRequest
 from proconsul.domain.queries.gateways import UNSELECTED, gateway_choices, labels_of, reaches_only
 from proconsul.mesh.envoy.external_target import device_of
-from proconsul.rpc import methods
 from proconsul.util.address import host_port
 from proconsul.util.quoting import without_marks
-
-type InstanceRows = Sequence[catalog.CheckServiceNode]
 
 
 def are_pods(rows: InstanceRows) -> bool:
@@ -110,129 +105,109 @@ def _repair(rows: InstanceRows) -> Remedy | None:
     return None
 
 
-def gateway_hops(facts: Facts, target: DiscoveryTarget) -> list[Hop]:
+def stage_hop(
+    facts: Facts,
+    stage: Stage,
+    noun: str,
+    absence: Finding,
+    *,
+    wan: bool = False,
+    unhealthy: Callable[[Hop, InstanceRows], Finding] = _none_healthy,
+) -> Hop:
+    """Returns the hop of a stage. It has the finding `absence` if the stage has no instances."""
+    hop = Hop(stage.hop, stage.datacenter)
+    if stage.listed.error:
+        return stage.listed.unknown_hop(hop)
+    if not stage.arrival.candidates:
+        return facts.absent(hop, absence)
+    hop = counted(stage, noun, wan=wan)
+    if stage.verdict is Verdict.WORKS:
+        return hop
+    finding = unhealthy(hop, stage.arrival.candidates)
+    if stage.verdict is Verdict.FAILS:
+        return facts.absent(hop, finding)
+    reason = f"{finding.reason} The gateway before them still tries them if calls reach it."
+    return hop.unknown(replace(finding, reason=reason))
+
+
+def counted(stage: Stage, noun: str, *, wan: bool = False) -> Hop:
+    """Returns a hop without a problem, which lists the instances of a stage with the failing ones first."""
+    _, rows, healthy = stage.arrival
+    passing = set(map(id, healthy))
+    lines = first_lines(sorted(rows, key=lambda row: id(row) in passing), wan=wan)
+    hop = Hop(stage.hop, stage.datacenter).works(
+        f"{len(healthy)} of {len(rows)} {noun} are healthy."
+    )
+    return hop.with_details(lines, len(rows))
+
+
+def gateway_hops(facts: Facts, leg: Leg) -> list[Hop]:
     """Returns the hops between the datacenters of the source and of the target."""
     here = facts.call.datacenter
-    there = target.datacenter
+    there = leg.target.datacenter
     if here == there:
         return []
-    states = facts.get(
-        methods.FEDERATION_STATE_LIST_MESH_GATEWAYS, DCSpecificRequest(datacenter=here)
-    )
-    if states.error:
+    if (states := facts.states(here)).error:
         return [states.unknown_hop(Hop("remote-gateway", here))]
-    registered = states.response.datacenter_nodes or {}
-    hops = next_hops(facts, there)
-    rows = registered.get(there) or ()
-    first = first_gateways(target, here)
-    remote = Hop("remote-gateway", there)
-    if not first:
-        return [_direct(facts, target, rows)]
-    if first == here:  # gateways know each other only from the federation states
-        local = own_gateways_hop(facts)
-        relay = [] if there in hops else [_relay(facts, hops, registered)]
-        return [local, *relay, _gateways(facts, remote, rows, is_behind_gateway=True)]
-    relay = [] if there in hops else [no_relay(here, f"{here} and {there} have no direct link")]
-    return [*relay, _gateways(facts, remote, rows) if rows else _catalog_gateways(facts, remote)]
+    if not leg.route.has_gateways:
+        return [_direct(facts, there)]
+    first, *later = (gateways_hop(facts, stage) for stage in leg.gateways)
+    if leg.route.reason is not RouteReason.MODE:
+        first = replace(
+            first, reason=f"{first.reason} The call takes them, because {leg.route.reason.value}."
+        )
+    if not (leg.is_linked or leg.route.has_own_gateways):
+        return [no_relay(here, f"{here} and {there} have no direct link"), first]
+    return [first, *later]
 
 
-def _relay(facts: Facts, relays: Sequence[str], registered: Mapping[str, InstanceRows]) -> Hop:
-    """Returns the hop of the first relay with healthy gateways, or else of the most promising one."""
-    hops = (
-        _gateways(facts, Hop("relay", name), registered.get(name) or (), is_behind_gateway=True)
-        for name in relays
-    )
-    return min(hops, key=lambda hop: list(Verdict).index(hop.verdict))
+def gateways_hop(facts: Facts, stage: Stage) -> Hop:
+    """Returns the hop of a datacenter's mesh gateways."""
+    absence = calls.NO_GATEWAY.found(f"No mesh gateway of {stage.datacenter} is known.")
+    wan = stage.datacenter != facts.call.datacenter
+    return stage_hop(facts, stage, "mesh gateways", absence, wan=wan)
 
 
-def _direct(facts: Facts, target: DiscoveryTarget, gateways: InstanceRows) -> Hop:
-    hop = Hop("network", target.datacenter)
-    reason = (
-        f"The gateway mode is none, so the caller dials the instances in {hop.datacenter} itself."
-    )
+def _direct(facts: Facts, there: str) -> Hop:
+    hop = Hop("network", there)
+    reason = f"The gateway mode is none, so the caller dials the instances in {there} itself."
+    gateways = facts.gateways(there, facts.call.datacenter).rows
     if not gateways and facts.authorizer.reads_whole_catalog():
         return hop.works(reason)
     return hop.unknown(calls.GATEWAYS_UNUSED.found(f"{reason} There may be no route to them."))
 
 
-def catalog_gateways(facts: Facts, datacenter: str) -> Fact:
-    """Returns the mesh gateways in the catalog of a datacenter."""
-    request = ServiceDumpRequest(
-        datacenter=datacenter, service_kind=catalog.MESH_GATEWAY, use_service_kind=True
-    )
-    return facts.get(methods.INTERNAL_SERVICE_DUMP, request)
-
-
-def own_gateways_hop(facts: Facts) -> Hop:
-    """Evaluates the mesh gateways of the call's datacenter."""
-    return _catalog_gateways(facts, Hop("local-gateway", facts.call.datacenter))
-
-
-def _catalog_gateways(facts: Facts, hop: Hop) -> Hop:
-    found = catalog_gateways(facts, hop.datacenter)
-    if found.error:
-        return found.unknown_hop(hop)
-    return _gateways(facts, hop, found.response.nodes or ())
-
-
-def _gateways(
-    facts: Facts, hop: Hop, rows: InstanceRows, *, is_behind_gateway: bool = False
-) -> Hop:
-    if not rows:
-        reason = f"No mesh gateway of {hop.datacenter} is known."
-        return facts.absent(hop, calls.NO_GATEWAY.found(reason))
-    wan = hop.datacenter != facts.call.datacenter
-    hop, healthy = count_healthy(hop, rows, "mesh gateways", wan=wan)
-    if healthy:
-        return hop
-    return (
-        _tried_anyway(hop, rows)
-        if is_behind_gateway
-        else facts.absent(hop, _none_healthy(hop, rows))
-    )
-
-
-def destination_hop(
-    facts: Facts, target: DiscoveryTarget, proxies: Fact
-) -> tuple[Hop, InstanceRows]:
-    """Evaluates the proxies that accept calls for a target. Also returns the healthy ones."""
-    hop = Hop("destination", target.datacenter)
-    here = facts.call.datacenter
-    if proxies.error:
-        return proxies.unknown_hop(hop), ()
-    if not (rows := proxies.response.nodes):
-        return _without_proxies(facts, hop, target), ()
-    if not (rows := [row for row in rows if not is_outbound_only(row.service.meta)]):
-        reason = f"{target.service} only makes calls."
-        return facts.absent(hop, calls.OUTBOUND_ONLY.found(reason)), ()
+def destination_hop(facts: Facts, leg: Leg) -> Hop:
+    """Returns the hop of the proxies that accept calls for a target."""
+    target = leg.target
+    reason, rows, healthy = leg.proxies.arrival
+    if reason is ArrivalReason.NO_INSTANCE and not leg.proxies.listed.error:
+        return _without_proxies(facts, Hop("destination", target.datacenter), target)
     names = {catalog.CONNECT_PROXY: "sidecars", catalog.TERMINATING_GATEWAY: "terminating gateways"}
-    kinds = sorted(
-        names.get(kind, "native instances") for kind in {row.service.kind for row in rows}
+    nouns = {names.get(row.service.kind, "native instances") for row in rows}
+    hop = stage_hop(
+        facts,
+        leg.proxies,
+        " and ".join(sorted(nouns)),
+        calls.OUTBOUND_ONLY.found(f"{target.service} only makes calls."),
+        wan=target.datacenter != facts.call.datacenter and not leg.route.has_gateways,
+        unhealthy=lambda hop, _: _none_healthy(
+            hop, _with_applications(facts, target, rows), _repair(rows)
+        ),
     )
-    hop, healthy = count_healthy(
-        hop,
-        rows,
-        " and ".join(kinds),
-        wan=target.datacenter != here and not first_gateways(target, here),
-        only_passing=target.subset.only_passing,
-    )
-    if not healthy:
-        finding = _none_healthy(hop, _with_applications(facts, target, rows), _repair(rows))
-        hop = facts.absent(hop, finding)
-    elif _are_unchecked_devices(facts, target, healthy):
-        reason = f"{hop.reason} The device behind them is not checked."
-        hop = hop.unknown(calls.DEVICE_NOT_CHECKED.found(reason))
-    return hop, healthy
+    if healthy and _are_unchecked_devices(facts, target, healthy):
+        return hop.unknown(
+            calls.DEVICE_NOT_CHECKED.found(f"{hop.reason} The device behind them is not checked.")
+        )
+    return hop
 
 
 def _are_unchecked_devices(facts: Facts, target: DiscoveryTarget, proxies: InstanceRows) -> bool:
     if not all(device_of(row.service) for row in proxies):
         return False
-    found = facts.instances(target.service, target.datacenter, connect=False).response
+    found = facts.instances(target.service, target.datacenter, connect=False).rows
     behind = {(row.node.node, row.service.proxy.destination_service_id) for row in proxies}
-    rows = [
-        row for row in (found and found.nodes) or () if (row.node.node, row.service.id) in behind
-    ]
+    rows = [row for row in found if (row.node.node, row.service.id) in behind]
     return bool(rows) and not any(check.service_id for row in rows for check in row.checks or ())
 
 
@@ -242,7 +217,7 @@ def selection_hop(facts: Facts, target: DiscoveryTarget, hop: Hop, selected: Ins
     behind = facts.instances(target.service, target.datacenter, connect=False)
     if proxies.error or behind.error:
         return (proxies if proxies.error else behind).unknown_hop(hop)
-    choices = gateway_choices(proxies.response.nodes or (), behind.response.nodes or ())
+    choices = gateway_choices(proxies.rows, behind.rows)
     if reaches_only(labels_of(selected), choices):
         return hop
     return hop.fails(calls.QUERY_BEHIND_GATEWAYS.found(f"Calls are refused, because {UNSELECTED}."))
@@ -252,8 +227,8 @@ def _with_applications(
     facts: Facts, target: DiscoveryTarget, proxies: InstanceRows
 ) -> InstanceRows:
     """Adds the checks of their applications, since a sidecar's alias check does not say why it fails."""
-    found = facts.instances(target.service, target.datacenter, connect=False).response
-    checks = {(row.node.node, row.service.id): row.checks for row in (found and found.nodes) or ()}
+    found = facts.instances(target.service, target.datacenter, connect=False).rows
+    checks = {(row.node.node, row.service.id): row.checks for row in found}
     merged = []
     for proxy in proxies:
         behind = checks.get((proxy.node.node, proxy.service.proxy.destination_service_id))
@@ -267,60 +242,28 @@ def _without_proxies(facts: Facts, hop: Hop, target: DiscoveryTarget) -> Hop:
     plain = facts.instances(name, hop.datacenter, connect=False)
     if proxies.error or plain.error:
         return (proxies if proxies.error else plain).unknown_hop(hop)
-    if proxies.response.nodes:
+    if proxies.rows:
         selector = shortened(target.subset.filter) or "the prepared query"
         reason = f"No proxy of {name} matches {selector}."
         return facts.absent(hop, calls.EMPTY_SUBSET.found(reason))
-    if plain.response.nodes:
-        cause = calls.NOT_INJECTED if are_pods(plain.response.nodes) else calls.NO_SIDECAR
+    if plain.rows:
+        cause = calls.NOT_INJECTED if are_pods(plain.rows) else calls.NO_SIDECAR
         return facts.absent(hop, cause.found(f"{name} is registered, but has no proxy."))
     reason = f"{name} is not registered in {hop.datacenter}."
     return facts.absent(hop, calls.NOT_REGISTERED.found(reason, service=name))
 
 
-def external_hop(facts: Facts, target: DiscoveryTarget) -> Hop:
-    """Evaluates the instances behind a terminating gateway."""
-    hop = Hop("external-service", target.datacenter)
-    subset = target.subset
-    found = facts.instances(target.service, hop.datacenter, connect=False, subset=subset.filter)
-    if found.error:
-        return found.unknown_hop(hop)
-    if not (rows := found.response.nodes):
-        matching = subset.filter and f" with {shortened(subset.filter)}"
-        reason = f"The terminating gateway has no instance of {target.service}{matching} to call."
-        return facts.absent(hop, calls.NO_EXTERNAL_INSTANCE.found(reason))
-    hop, healthy = count_healthy(hop, rows, "instances", only_passing=subset.only_passing)
-    return hop if healthy else _tried_anyway(hop, rows)
+def external_hop(facts: Facts, target: DiscoveryTarget, stage: Stage) -> Hop:
+    """Returns the hop of the instances behind a terminating gateway."""
+    matching = target.subset.filter and f" with {shortened(target.subset.filter)}"
+    reason = f"The terminating gateway has no instance of {target.service}{matching} to call."
+    return stage_hop(facts, stage, "instances", calls.NO_EXTERNAL_INSTANCE.found(reason))
 
 
 def instances_hop(facts: Facts, service: str, datacenter: str) -> Hop:
     """Evaluates what a lookup of a service finds, whether or not it is in the mesh."""
-    hop = Hop("instances", datacenter)
-    found = facts.instances(service, datacenter, connect=False)
-    if found.error:
-        return found.unknown_hop(hop)
-    if not (rows := found.response.nodes):
-        reason = f"{service} is not registered in {datacenter}."
-        return facts.absent(hop, calls.NOT_REGISTERED.found(reason, service=service))
-    hop, healthy = count_healthy(hop, rows, f"instances of {service}")
-    return hop if healthy else facts.absent(hop, _none_healthy(hop, rows))
-
-
-def _tried_anyway(hop: Hop, rows: InstanceRows) -> Hop:
-    """Unlike sidecars, gateways use unhealthy endpoints if they have no others (Envoy's panic mode)."""
-    finding = _none_healthy(hop, rows)
-    reason = f"{finding.reason} The gateway before them still tries them if calls reach it."
-    return hop.unknown(replace(finding, reason=reason))
-
-
-def count_healthy(
-    hop: Hop, rows: InstanceRows, kind: str, *, wan: bool = False, only_passing: bool = False
-) -> tuple[Hop, InstanceRows]:
-    """Returns the hop with its instances, failing ones first, and the healthy instances."""
-    healthy: list[catalog.CheckServiceNode] = []
-    failing: list[catalog.CheckServiceNode] = []
-    for row in rows:
-        (healthy if health_of(row, only_passing=only_passing)[0] else failing).append(row)
-    lines = first_lines([*failing[:DETAILS_MAX], *healthy[:DETAILS_MAX]], wan=wan)
-    hop = hop.works(f"{len(healthy)} of {len(rows)} {kind} are healthy.")
-    return hop.with_details(lines, len(rows)), healthy
+    stage = stage_of("instances", datacenter, facts.instances(service, datacenter, connect=False))
+    absence = calls.NOT_REGISTERED.found(
+        f"{service} is not registered in {datacenter}.", service=service
+    )
+    return stage_hop(facts, stage, f"instances of {service}", absence)

@@ -1,4 +1,4 @@
-"""Evaluates whether the destination lets the source in, as the rules of `mesh/envoy/rbac.py` do."""
+"""Puts into words whether the destination lets the source in, and how to allow a call that it denies."""
 
 from collections.abc import Sequence
 from copy import replace
@@ -6,36 +6,41 @@ from copy import replace
 from msgspec import UNSET
 
 from proconsul.diagnostics.calls.conditions import conditions
+from proconsul.diagnostics.calls.evaluator import admit
 from proconsul.diagnostics.calls.facts import Fact, Facts
-from proconsul.diagnostics.calls.instances import InstanceRows
-from proconsul.diagnostics.calls.protocols import served_protocols
-from proconsul.diagnostics.calls.report import DETAILS_MAX, Hop, Verdict, mixed
+from proconsul.diagnostics.calls.report import DETAILS_MAX, Hop
 from proconsul.diagnostics.intention_advice import matches_request
 from proconsul.domain.branch_config.entries import WITHHELD
 from proconsul.domain.diagnosis.causes import intentions
-from proconsul.domain.federation.remedies import Remedy, at_centre
+from proconsul.domain.diagnosis.findings import Finding
+from proconsul.domain.federation.remedies import Remedy, at_centre, investigate
 from proconsul.domain.mesh import requests as mesh_requests
-from proconsul.domain.mesh.called_sites import cannot_tell, enforced_in
+from proconsul.domain.mesh.call.access import (
+    REQUIRE_JWT,
+    Access,
+    Callee,
+    Caller,
+    Decision,
+    Enforcer,
+    Policy,
+    Reason,
+    decide,
+)
+from proconsul.domain.mesh.call.arrival import InstanceRows
+from proconsul.domain.mesh.called_sites import cannot_tell
 from proconsul.domain.mesh.caller_sites import CallerSite
 from proconsul.domain.mesh.config_entries.intention_permissions import (
-    IntentionHTTPPermission,
     IntentionPermission,
     provider_names,
 )
 from proconsul.domain.mesh.destination_names import scope_of, with_scope
-from proconsul.domain.mesh.discovery_chain.graph import HTTP_PROTOCOLS
 from proconsul.domain.mesh.intentions import types as ixn
 from proconsul.domain.mesh.intentions.repair import DeniedCall
-from proconsul.domain.mesh.rules import REQUIRE_JWT, by_cluster, grant_of
 from proconsul.domain.mesh.source_names import with_datacenter
-from proconsul.domain.mesh.spellings import UNRESOLVED_PATH, fits
 from proconsul.domain.peering import remedies
 from proconsul.domain.peering.report_names import imported_name
 from proconsul.rpc import methods
-from proconsul.util.gocase import go_lower
 from proconsul.util.quoting import quoted_string
-
-_EVERY_REQUEST = (None, IntentionHTTPPermission(), IntentionHTTPPermission(path_prefix="/"))
 
 
 def intention_hop(
@@ -43,8 +48,6 @@ def intention_hop(
 ) -> Hop:
     """Evaluates a call to `proxies` in `datacenter`, by its intentions or those of the datacenter `copy`."""
     hop = Hop("intention", copy or datacenter)
-    source = facts.call.source
-    peer = facts.call.source_peer
     branches = known_branches(facts)
     for reader in (facts.home, copy):
         if reader in branches and reader != datacenter:
@@ -52,49 +55,86 @@ def intention_hop(
     found = _matches(facts, service, hop.datacenter)
     if found.error:
         return found.unknown_hop(hop, f"intentions:read on the service {quoted_string(service)}")
-    site = CallerSite.of(facts.call.datacenter, datacenter, found.response.branches or ())
-    deciding = _deciding(facts, found, site, datacenter)
+    call = facts.call
+    caller = Caller(call.source, call.datacenter, call.source_peer)
+    policy = Policy.of_match(found.response, default_allows=facts.default_allows)
+    access, decision = admit(
+        facts, caller, service, datacenter, policy=policy, proxies=lambda: proxies
+    )
+    if (
+        decision.reason is Reason.NEEDS_HTTP
+        and (settings := facts.settings(service, datacenter)).error
+    ):
+        return settings.unknown_hop(hop, f"service:read on {quoted_string(service)}")
     if datacenter in branches and facts.home not in ("", datacenter):
-        deciding = _with_scope(
-            deciding, _matches(facts, service, facts.home), facts, site, datacenter
+        decision = _with_scope(
+            facts, decision, caller, Callee(service, datacenter, Enforcer.ENVOY_HTTP)
         )
-    remedy = allowing_remedy(facts, service, datacenter, deciding)
-    if deciding is None and site.is_confined:
-        reason = f"{site.datacenter} is a branch, and no intention for {service} names it or all branches."
-        return hop.fails(intentions.DENIED.found(reason, remedy=remedy))
-    if deciding is None:
+    remedy = allowing_remedy(facts, service, datacenter, decision.intention)
+    if decision.reason is Reason.DEFAULT:
         # The servers answer for their own service of that name, which may have other intentions.
-        matching = found.response.matches[0] or ()
-        is_comparable = not (
-            peer or any(row.source_datacenter or row.is_scoped for row in matching)
+        has_sites = any(row.source_datacenter or row.is_scoped for row in policy.intentions)
+        return _by_default(
+            facts, hop, service, remedy, is_comparable=not (caller.peer or has_sites)
         )
-        return _by_default(facts, hop, service, remedy, is_comparable=is_comparable)
-    named = with_datacenter(deciding.source_datacenter or "", deciding.source_name)
-    called = with_scope(scope_of(deciding), deciding.destination_name)
-    name = f"The intention {imported_name(named, peer)} => {called}"
-    if deciding.source_name not in (source, ixn.WILDCARD):
-        reason = f"{name} denies the call, because it restricts another spelling of {source}."
-        return hop.fails(intentions.OTHER_SPELLING.found(reason))
-    if deciding.description == WITHHELD:
-        reason = f"{name} denies the call, because its conditions are withheld from this branch."
-        return hop.fails(intentions.WITHHELD.found(reason, datacenter=datacenter))
-    if condition := deciding.unsupported_condition:
-        reason = f"{name} denies the call, because proconsul cannot evaluate its {condition}."
-        return hop.fails(intentions.UNSUPPORTED.found(reason, values={"condition": condition}))
-    providers = {provider.name for provider in found.response.jwt_providers or ()}
-    if (needed := provider_names(deciding.jwt)) and needed.isdisjoint(providers):
-        reason = f"{name} denies the call, because its jwt-provider is missing in {hop.datacenter}."
-        return hop.fails(intentions.NO_JWT_PROVIDER.found(reason, values={"provider": min(needed)}))
-    if site.is_confined and proxies and not any(row.service.kind for row in proxies):
-        return hop.fails(intentions.BRANCH_NEEDS_ENVOY.found())
-    default_allows = site.allows_by_default(facts.default_allows)
-    grant = grant_of(deciding, default_allows=default_allows, providers=providers)
-    if grant is True:
-        return hop.works(f"{name} allows the call.")
-    if grant is False:
-        return hop.fails(intentions.DENIED.found(f"{name} denies the call.", remedy=remedy))
-    hop = _by_path(hop, name, grant, facts.call.path) or _by_permissions(hop, name, grant)
-    return hop if hop.verdict is Verdict.FAILS else _if_http(facts, hop, service, proxies)
+    if decision.reason is Reason.PERMISSIONS:
+        return _by_permissions(hop, _name(facts, decision), decision, call.path)
+    if access is Access.ALLOWED:
+        return hop.works(f"{_name(facts, decision)} allows the call.")
+    conclude = hop.fails if access is Access.DENIED else hop.depends
+    return conclude(_denial(facts, decision, service, datacenter, remedy))
+
+
+def _name(facts: Facts, decision: Decision) -> str:
+    """Returns the subject of a sentence about a decision."""
+    if (row := decision.intention) is None:
+        return "The default policy"
+    source = imported_name(
+        with_datacenter(row.source_datacenter or "", row.source_name), facts.call.source_peer
+    )
+    return f"The intention {source} => {with_scope(scope_of(row), row.destination_name)}"
+
+
+def _denial(
+    facts: Facts, decision: Decision, service: str, datacenter: str, remedy: Remedy
+) -> Finding:
+    """Returns the finding for a decision that denies the whole connection."""
+    call = facts.call
+    row = decision.intention or ixn.Intention()
+    denies = f"{_name(facts, decision)} denies the call"
+    match decision.reason:
+        case Reason.REMOVED_DATACENTER:
+            reason = f"{call.datacenter} was removed from the federation, so its calls are denied."
+            return intentions.DENIED.found(reason, remedy=investigate("invite it again"))
+        case Reason.UNNAMED_BRANCH:
+            reason = f"{call.datacenter} is a branch, and no intention for {service} names it or all branches."
+        case Reason.UNNAMED_PERSON:
+            reason = f"{call.source} is an identity of people, so only an intention with its name admits it."
+        case Reason.NEEDS_ENVOY:
+            return intentions.BRANCH_NEEDS_ENVOY.found()
+        case Reason.NEEDS_HTTP:
+            reason = f"The intention has permissions or a JWT, which deny all calls where {service} is served as tcp."
+            return intentions.NEEDS_HTTP.found(reason)
+        case Reason.OTHER_SPELLING:
+            return intentions.OTHER_SPELLING.found(
+                f"{denies}, because it restricts another spelling of {call.source}."
+            )
+        case _ if row.description == WITHHELD:
+            reason = f"{denies}, because its conditions are withheld from this branch."
+            return intentions.WITHHELD.found(reason, datacenter=datacenter)
+        case Reason.UNSUPPORTED_CONDITION:
+            reason = f"{denies}, because proconsul cannot evaluate its {row.unsupported_condition}."
+            return intentions.UNSUPPORTED.found(
+                reason, values={"condition": row.unsupported_condition}
+            )
+        case Reason.MISSING_JWT_PROVIDER:
+            reason = f"{denies}, because its jwt-provider is missing in {datacenter}."
+            return intentions.NO_JWT_PROVIDER.found(
+                reason, values={"provider": min(provider_names(row.jwt))}
+            )
+        case Reason.INTENTION | Reason.PERMISSIONS | Reason.DEFAULT:
+            reason = f"{denies}."
+    return intentions.DENIED.found(reason, remedy=remedy)
 
 
 def allowing_remedy(
@@ -134,33 +174,27 @@ def _matches(facts: Facts, service: str, datacenter: str) -> Fact:
     return facts.get(methods.INTENTION_MATCH, replace(request, with_peers=with_peers))
 
 
-def _deciding(facts: Facts, found: Fact, site: CallerSite, datacenter: str) -> ixn.Intention | None:
-    call = facts.call
-    enforced = enforced_in(found.response.matches[0] or (), datacenter)
-    matching = by_cluster(enforced).get(go_lower(call.source_peer), ())
-    if call.source_peer:
-        return ixn.BySource(matching).deciding(call.source)
-    return site.deciding(matching, call.source)
-
-
-def _with_scope(
-    copy: ixn.Intention | None, of_centre: Fact, facts: Facts, site: CallerSite, branch: str
-) -> ixn.Intention | None:
-    """Returns a branch's intention with the scope of its original, by which users know it."""
-    original = of_centre.response and _deciding(facts, of_centre, site, branch)
+def _with_scope(facts: Facts, decision: Decision, caller: Caller, callee: Callee) -> Decision:
+    """Gives a branch's intention the scope of its original, by which users know it."""
+    copy = decision.intention
+    if not (of_centre := _matches(facts, callee.service, facts.home).response):
+        return decision
+    policy = Policy.of_match(of_centre, default_allows=facts.default_allows)
+    original = decide(caller, callee, policy).intention
     if not (copy and original and copy.sides == original.sides):
-        return copy
+        return decision
     # A branch that lags behind may still decide by another intention between the same services.
     if not (
         copy.action == original.action or copy.description == WITHHELD or copy.unsupported_condition
     ):
-        return copy
-    return replace(
+        return decision
+    scoped = replace(
         copy,
         source_type=copy.source_type if copy.unsupported_condition else original.source_type,
         destination_datacenter=original.destination_datacenter,
         destination_group=original.destination_group,
     )
+    return replace(decision, intention=scoped)
 
 
 def _cannot_tell(facts: Facts, hop: Hop, branch: str, other: str) -> Hop:
@@ -188,34 +222,21 @@ def _by_default(
     return hop.fails(intentions.DENIED_BY_DEFAULT.found(remedy=remedy))
 
 
-def _by_path(hop: Hop, name: str, grant: Sequence[IntentionPermission], path: str) -> Hop | None:
-    """Evaluates a list of allowed paths, as `services publish` writes it. Returns None for other rules."""
-    for rule in grant if path and not fits(UNRESOLVED_PATH, path) else ():
-        if rule.action == ixn.DENY and rule.http in _EVERY_REQUEST:
-            return hop.fails(intentions.NO_REQUEST_ALLOWED.found(f"{name} denies this path."))
-        http = rule.http
-        if rule.action != ixn.ALLOW or not http or http.path_regex or http.header or http.methods:
-            break
-        if path == http.path_exact or (http.path_prefix and path.startswith(http.path_prefix)):
-            return hop.works(f"{name} allows this path.")
-    return None
-
-
-def _by_permissions(hop: Hop, name: str, grant: Sequence[IntentionPermission]) -> Hop:
-    effective = []
-    for permission in (*grant, IntentionPermission(action=ixn.DENY)):
-        effective.append(permission)
-        if permission.http in _EVERY_REQUEST and permission.action != REQUIRE_JWT:
-            break
-    lines = [_describe(rule) for rule in effective[:DETAILS_MAX]]
-    hop = hop.with_details(lines, len(effective))
-    match mixed(Verdict.WORKS if rule.action == ixn.ALLOW else Verdict.FAILS for rule in effective):
-        case Verdict.WORKS:
-            return hop.works(f"{name} and the default policy together deny no request.")
-        case Verdict.FAILS:
-            return hop.fails(intentions.NO_REQUEST_ALLOWED.found(f"{name} allows no request."))
-        case _:
-            reason = f"{name} evaluates a request by the first rule that matches."
+def _by_permissions(hop: Hop, name: str, decision: Decision, path: str) -> Hop:
+    """Evaluates all requests, or those for one path."""
+    rules = decision.rules
+    hop = hop.with_details([_describe(rule) for rule in rules[:DETAILS_MAX]], len(rules))
+    match decision.for_request(path, "").access:
+        case Access.ALLOWED:
+            allows = (
+                "allows this path" if path else "and the default policy together deny no request"
+            )
+            return hop.works(f"{name} {allows}.")
+        case Access.DENIED:
+            denies = "denies this path" if path else "allows no request"
+            return hop.fails(intentions.NO_REQUEST_ALLOWED.found(f"{name} {denies}."))
+        case Access.DEPENDS:
+            reason = f"{name} depends on the request: the first rule that matches decides."
             return hop.depends(intentions.PERMISSIONS.found(reason))
 
 
@@ -224,16 +245,3 @@ def _describe(rule: IntentionPermission) -> str:
     if rule.action == REQUIRE_JWT:
         return f"{line}: {conditions(rule.jwt)}"
     return f"{line}, because its jwt-provider is missing" if rule.jwt else line
-
-
-def _if_http(facts: Facts, hop: Hop, service: str, proxies: InstanceRows) -> Hop:
-    """Permissions deny all connections to a proxy that does not see requests."""
-    found = served_protocols(facts, service, hop.datacenter, proxies)
-    if found.error:
-        return found.unknown_hop(hop, f"service:read on {quoted_string(service)}")
-    protocols = found.response
-    if protocols.issubset(HTTP_PROTOCOLS):
-        return hop
-    conclude = hop.fails if protocols.isdisjoint(HTTP_PROTOCOLS) else hop.depends
-    reason = f"The intention has permissions or a JWT, which deny all calls where {service} is served as tcp."
-    return conclude(intentions.NEEDS_HTTP.found(reason))

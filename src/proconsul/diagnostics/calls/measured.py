@@ -14,15 +14,12 @@ from itertools import combinations
 import msgspec
 
 from proconsul.diagnostics.calls.dead_tokens import dead_token_hops
+from proconsul.diagnostics.calls.evaluator import Leg
 from proconsul.diagnostics.calls.facts import Fact, Facts
 from proconsul.diagnostics.calls.handshake import Handshake, Reach
-from proconsul.diagnostics.calls.instances import (
-    InstanceRows,
-    catalog_gateways,
-    restart_sidecars,
-)
+from proconsul.diagnostics.calls.instances import restart_sidecars
 from proconsul.diagnostics.calls.intentions import intention_hop
-from proconsul.diagnostics.calls.relays import next_hops, no_relay, with_route
+from proconsul.diagnostics.calls.relays import no_relay, with_route
 from proconsul.diagnostics.calls.report import Hop, Verdict, as_sentence, shortened, worst
 from proconsul.diagnostics.calls.trust import trusted_roots
 from proconsul.diagnostics.overview.findings import problem_of
@@ -42,8 +39,7 @@ from proconsul.domain.federation.remedies import (
     restart_agent,
 )
 from proconsul.domain.federation.states import ServerReportRequest
-from proconsul.domain.mesh.call.route import first_gateways
-from proconsul.domain.mesh.discovery_chain.types import DiscoveryTarget
+from proconsul.domain.mesh.call.arrival import InstanceRows
 from proconsul.domain.mesh.local_listeners import is_outbound_only
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.federation.status.faults import clock_skew
@@ -57,33 +53,31 @@ DIALS_MAX = 3
 _ROUTE_HOPS = frozenset({"local-gateway", "relay", "remote-gateway", "datacenter", "handshake"})
 
 
-def measure(
-    facts: Facts, target: DiscoveryTarget, hops: list[Hop], proxies: InstanceRows
-) -> list[Hop]:
-    """Returns the hops to a target with those that are measured. `proxies` are its healthy ones, if known."""
+def measure(facts: Facts, leg: Leg, hops: list[Hop]) -> list[Hop]:
+    """Returns the hops to a target with those that are measured."""
     here = facts.call.datacenter
-    there = target.datacenter
+    there = leg.target.datacenter
     if not facts.can_measure or any(
         h.verdict is Verdict.FAILS and h.hop not in _ROUTE_HOPS for h in hops
     ):
         return hops
     misses = facts.misses
     if _verdict(hops) is not Verdict.FAILS:
-        hops = [*hops, *_to_destination(facts, target, proxies), *_to_source(facts, target)]
-    hops = _with_relay(facts, target, hops)
+        hops = [*hops, *_to_destination(facts, leg), *_to_source(facts, leg)]
+    hops = _with_relay(facts, leg, hops)
     is_silent = bool(facts.roots(there).error)
     causes = list(_clocks(facts, [here] if is_silent else [here, there]))
     is_proven = facts.home == here and not any(hop.cause for hop in hops if hop.hop in _ROUTE_HOPS)
     if here != there and not is_proven and facts.misses == misses:  # the probes may take seconds
-        if is_silent or first_gateways(target, here):
+        if is_silent or leg.route.has_gateways:
             causes += _federation(facts, here, there)
         if is_silent and not causes and facts.home != here:
             causes += _federation(facts, facts.home, there)
-    elif here != there and facts.misses == misses and first_gateways(target, here):
+    elif here != there and facts.misses == misses and leg.route.has_gateways:
         # A handshake may fit into small packets.
         causes += (hop for hop in _federation(facts, here, there) if hop.has_cause(routes.PATH_MTU))
     if _verdict(hops) is not Verdict.FAILS:
-        hops = [*hops, *_reported_tokens(facts, there, proxies)]
+        hops = [*hops, *_reported_tokens(facts, there, leg.proxies.arrival.healthy)]
     # A cause comes before its symptoms, and is as certain as they are.
     verdict = worst((Verdict.UNKNOWN, _verdict(hops)))
     found = [replace(hop, verdict=verdict) for hop in causes if hop.hop != "probes"]
@@ -141,17 +135,16 @@ def _probe_report(facts: Facts, datacenter: str, towards: str) -> Fact:
         return Fact(error=str(error))
 
 
-def _with_relay(facts: Facts, target: DiscoveryTarget, hops: list[Hop]) -> list[Hop]:
+def _with_relay(facts: Facts, leg: Leg, hops: list[Hop]) -> list[Hop]:
     """Adds the route in use if there are relays, and if the token may read the servers' probes."""
     here = facts.call.datacenter
-    there = target.datacenter
-    first = first_gateways(target, here)
-    if not first or (choices := next_hops(facts, there)) == (there,):
+    there = leg.target.datacenter
+    if not leg.route.has_gateways or (choices := facts.next_hops(here, there)) == (there,):
         return hops
     report = _probe_report(facts, here, there).response
     if not (probe := report and report.towards(there)):
         return hops
-    if first == here:
+    if leg.route.has_own_gateways:
         return with_route(hops, probe)
     is_proven = facts.home == here and any(h.hop == "handshake" and not h.cause for h in hops)
     if probe.via and there in choices and not is_proven:
@@ -182,8 +175,7 @@ def _reported_tokens(facts: Facts, there: str, proxies: InstanceRows) -> Iterato
     if report := _probe_report(facts, facts.home, towards).response:
         yield from dead_token_hops(facts, report, Hop("destination", there), proxies)
         if not (call.source_peer or call.dial):
-            found = facts.instances(call.source, call.datacenter, connect=True).response
-            rows = (found and found.nodes) or ()
+            rows = facts.instances(call.source, call.datacenter, connect=True).rows
             yield from dead_token_hops(facts, report, Hop("source", call.datacenter), rows)
 
 
@@ -201,27 +193,29 @@ def _clocks(facts: Facts, datacenters: Sequence[str]) -> Iterator[Hop]:
             return
 
 
-def _to_destination(facts: Facts, target: DiscoveryTarget, proxies: InstanceRows) -> Iterator[Hop]:
+def _to_destination(facts: Facts, leg: Leg) -> Iterator[Hop]:
     """Dials what the source's sidecar dials. An agent in another datacenter uses the gateways there."""
     here = facts.call.datacenter
-    there = target.datacenter
-    first = first_gateways(target, here)
-    if target.external or not (first or facts.home in (here, there)):
+    there = leg.target.datacenter
+    target = leg.target
+    proxies = leg.proxies.arrival.healthy
+    has_gateways = leg.route.has_gateways
+    if target.external or not (has_gateways or facts.home in (here, there)):
         return
-    if facts.home == here and here not in (first, there) and there not in next_hops(facts, there):
+    leaves_site = facts.home == here != there and not leg.route.has_own_gateways
+    if leaves_site and there not in facts.next_hops(here, there):
         return  # the topology excludes this link
-    if first:
-        first = first if facts.home == here else facts.home
-        addresses = _gateways(facts, first)
+    if has_gateways:
+        addresses = gateway_addresses(facts, there if leaves_site else facts.home)
     else:
         addresses = [row.best_address(wan=there != facts.home) for row in proxies[:DIALS_MAX]]
     name = _server_name(facts, target.service, there, target.service_subset)
     hop = _dial(facts, Hop("handshake", there), addresses, name, proxies)
-    if hop and hop.has_cause(calls.NOT_CONNECTED) and first not in ("", facts.home):
+    if hop and hop.has_cause(calls.NOT_CONNECTED) and has_gateways and leaves_site:
         mode = investigate('set MeshGateway.Mode = "local"')
         only_gateways = provided("only gateways may cross the firewall", mode)
         hop = hop.with_steps(only_gateways + provided("proxies may cross it", hop.steps))
-    if hop and hop.has_cause(calls.PROXY_SILENT, calls.CONNECTION_CLOSED) and first:
+    if hop and hop.has_cause(calls.PROXY_SILENT, calls.CONNECTION_CLOSED) and has_gateways:
         other = investigate(
             "allow TCP from the gateways of {there} to the proxy, and give their token "
             "service:read on {service}",
@@ -232,43 +226,30 @@ def _to_destination(facts: Facts, target: DiscoveryTarget, proxies: InstanceRows
     yield from filter(None, [hop])
 
 
-def _to_source(facts: Facts, target: DiscoveryTarget) -> Iterator[Hop]:
+def _to_source(facts: Facts, leg: Leg) -> Iterator[Hop]:
     """A sidecar shows the same certificate to its callers as to its upstreams."""
     call = facts.call
-    if (
-        call.source_peer or call.dial
-    ):  # our sidecars with that name have nothing to do with the call
+    # Otherwise our sidecars with that name have nothing to do with the call.
+    if call.source_peer or call.dial:
         return
-    found = facts.instances(call.source, call.datacenter, connect=True).response
-    if found is None:
-        return
-    rows = [
-        row
-        for row in found.nodes or ()
-        if row.service.kind == CONNECT_PROXY and not row.is_critical
-    ]
+    service = leg.target.service
+    found = facts.instances(call.source, call.datacenter, connect=True).rows
+    rows = [row for row in found if row.service.kind == CONNECT_PROXY and not row.is_critical]
     for row in rows:
-        if (call.datacenter, row.node.node) == (
-            facts.home,
-            facts.node,
-        ) and row.service.id in facts.sidecars:
+        is_ours = (call.datacenter, row.node.node) == (facts.home, facts.node)
+        if is_ours and row.service.id in facts.sidecars:
             authorizer = facts.sidecars[row.service.id]
-            if not (
-                authorizer and authorizer.service_read(target.service) and authorizer.node_read("")
-            ):
+            if not (authorizer and authorizer.service_read(service) and authorizer.node_read("")):
                 reason = (
-                    f"The token of {row.service.id} is unknown, or may not read {target.service} and all "
+                    f"The token of {row.service.id} is unknown, or may not read {service} and all "
                     "nodes, so the sidecar's endpoints may be old or missing."
                 )
-                yield Hop("source", call.datacenter).unknown(
-                    token_finding(facts, call.source, reason)
-                )
+                finding = token_finding(facts, call.source, reason)
+                yield Hop("source", call.datacenter).unknown(finding)
     rows = [row for row in rows if not is_outbound_only(row.service.meta)]
     addresses = [row.best_address(wan=False) for row in rows[:DIALS_MAX]]
     if facts.home != call.datacenter:
-        addresses = (
-            _gateways(facts, facts.home) if rows and first_gateways(target, call.datacenter) else []
-        )
+        addresses = gateway_addresses(facts, facts.home) if rows and leg.route.has_gateways else []
     name = _server_name(facts, call.source, call.datacenter)
     hop = _dial(facts, Hop("source", call.datacenter), addresses, name, rows)
     # The call does not need this port, and an application that only calls does not listen behind it.
@@ -282,9 +263,9 @@ def token_finding(facts: Facts, service: str, reason: str) -> Finding:
     return callers.PROXY_TOKEN.found(reason, node=facts.node, service=service)
 
 
-def _gateways(facts: Facts, datacenter: str) -> list[Address]:
-    found = catalog_gateways(facts, datacenter).response
-    rows = [row for row in (found and found.nodes) or () if not row.is_critical]
+def gateway_addresses(facts: Facts, datacenter: str) -> list[Address]:
+    """Returns the addresses at which this agent dials the first healthy mesh gateways of a datacenter."""
+    rows = [row for row in facts.gateways(datacenter, datacenter).rows if not row.is_critical]
     return [row.best_address(wan=datacenter != facts.home) for row in rows[:DIALS_MAX]]
 
 
@@ -317,7 +298,7 @@ def _dial(
     if not addresses or not roots or not roots.roots:
         return None
     pem = "\n".join(root.root_cert for root in roots.roots)
-    exits = _gateways(facts, facts.home) if hop.datacenter != facts.home else []
+    exits = gateway_addresses(facts, facts.home) if hop.datacenter != facts.home else []
     results = [
         (facts.handshake(Handshake(at, name, pem, at in exits)), host_port(at)) for at in addresses
     ]

@@ -7,7 +7,6 @@ service, or if the source has such an upstream.
 import re
 
 from proconsul.diagnostics.calls.facts import Facts, MeshCall
-from proconsul.diagnostics.calls.instances import InstanceRows
 from proconsul.domain.mesh.upstream_names import UpstreamName
 from proconsul.domain.peering.report_names import split_imported_name
 from proconsul.util.gocase import go_lower
@@ -48,10 +47,10 @@ def resolve_name(facts: Facts, text: str, datacenter: str, caller: str = "") -> 
     if (name := split_name(_without_domain(text, caller))) == whole:
         return whole
     registered = [
-        *_instances(facts, text, datacenter, connect=False),
-        *_instances(facts, text, datacenter, connect=True),
+        *facts.instances(text, datacenter, connect=False).rows,
+        *facts.instances(text, datacenter, connect=True).rows,
     ]
-    sidecars = _instances(facts, caller, datacenter, connect=True) if caller else ()
+    sidecars = facts.instances(caller, datacenter, connect=True).rows if caller else ()
     upstreams = (each for sidecar in sidecars for each in sidecar.service.proxy.upstreams or ())
     is_upstream = any(go_lower(each.destination_name) == go_lower(text) for each in upstreams)
     return whole if registered or is_upstream else name
@@ -66,8 +65,3 @@ def split_name(text: str) -> UpstreamName:
     """Splits a name as `services add` takes it, or as reports print it, without asking the catalog."""
     service, peer = split_imported_name(text)
     return UpstreamName.parse(text) or UpstreamName(service, peer=peer)
-
-
-def _instances(facts: Facts, service: str, datacenter: str, *, connect: bool) -> InstanceRows:
-    response = facts.instances(service, datacenter, connect=connect).response
-    return (response and response.nodes) or ()

@@ -9,15 +9,11 @@ from copy import replace
 
 import msgspec
 
+from proconsul.diagnostics.calls.evaluator import Leg, own_gateways, stage_of
 from proconsul.diagnostics.calls.facts import Facts
 from proconsul.diagnostics.calls.handshake import Handshake, Reach
-from proconsul.diagnostics.calls.instances import (
-    InstanceRows,
-    catalog_gateways,
-    count_healthy,
-    own_gateways_hop,
-)
-from proconsul.diagnostics.calls.measured import DIALS_MAX, token_finding
+from proconsul.diagnostics.calls.instances import counted, gateways_hop, stage_hop
+from proconsul.diagnostics.calls.measured import DIALS_MAX, gateway_addresses, token_finding
 from proconsul.diagnostics.calls.report import Hop, Verdict, as_sentence
 from proconsul.domain.diagnosis.causes import calls, intentions
 from proconsul.domain.diagnosis.causes import peering as peering_causes
@@ -28,7 +24,7 @@ from proconsul.domain.federation.remedies import (
     investigate,
     provided,
 )
-from proconsul.domain.mesh.discovery_chain.types import DiscoveryTarget
+from proconsul.domain.mesh.call.arrival import InstanceRows
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.domain.peering import remedies
 from proconsul.domain.peering.report_names import peer_label
@@ -51,20 +47,21 @@ _STOP_CALLS = {
 }
 
 
-def hops_to_peer(facts: Facts, target: DiscoveryTarget, peer: str) -> list[Hop]:
+def hops_to_peer(facts: Facts, leg: Leg, peer: str) -> list[Hop]:
     """Returns the hops to a peer's service, up to the end of the TLS handshake."""
     peering, row = _peering_hop(facts, peer)
     if peering.verdict is Verdict.FAILS:
         return [peering]
-    is_local = target.mesh_gateway.mode == "local"
-    imported, gateways = _imported_hop(facts, target.service, peer, row)
-    hops = [peering, *([own_gateways_hop(facts)] if is_local else []), imported]
+    service = leg.target.service
+    gateways = leg.proxies.arrival.healthy
+    own = (gateways_hop(facts, stage) for stage in leg.gateways)
+    hops = [peering, *own, _imported_hop(facts, leg, peer, row)]
     if not gateways or any(hop.verdict is Verdict.FAILS for hop in hops):
         return hops
     hops += _token_hops(facts, "source", facts.call.source, f"roots and the services of {peer}")
-    hops += _unhealthy_hop(facts, target.service, peer)
+    hops += _unhealthy_hop(facts, service, peer)
     if facts.can_measure and facts.home == facts.call.datacenter:
-        hops += _handshake_hop(facts, peer, gateways, is_local=is_local)
+        hops += _handshake_hop(facts, peer, gateways, is_local=leg.route.has_own_gateways)
     return hops
 
 
@@ -82,7 +79,10 @@ def hops_from_peer(facts: Facts, peer: str) -> list[Hop]:
     peering, row = _peering_hop(facts, peer)
     hops = [Hop("source", peer_label(peer)).works(reason), peering]
     if row and peering.verdict is not Verdict.FAILS:
-        hops += _export_hop(facts, row), own_gateways_hop(facts)
+        hops += (
+            _export_hop(facts, row),
+            gateways_hop(facts, own_gateways(facts, facts.call.datacenter)),
+        )
         hops += _token_hops(facts, "destination", facts.call.destination, f"roots of {peer}")
     return hops
 
@@ -127,50 +127,46 @@ def _peering_hop(facts: Facts, peer: str) -> tuple[Hop, PeerRow | None]:
     return hop.works(f"The stream of {peer} is up, and its trust bundle is valid."), row
 
 
-def _imported_hop(
-    facts: Facts, service: str, peer: str, row: PeerRow | None
-) -> tuple[Hop, InstanceRows]:
-    """The mesh endpoints of an imported service are the peer's gateways. Also returns the healthy ones."""
-    hop = Hop("remote-gateway", facts.call.datacenter)
-    proxies = facts.instances(service, hop.datacenter, connect=True, peer=peer)
-    plain = facts.instances(service, hop.datacenter, connect=False, peer=peer)
-    if proxies.error or plain.error:
-        return (proxies if proxies.error else plain).unknown_hop(hop), ()
-    rows = list(filter(names_of, proxies.response.nodes or ()))
-    hop, healthy = count_healthy(hop, rows, f"gateways of {peer} for {service}", wan=True)
-    if not healthy:
-        is_listed = row is not None and go_lower(service) in map(go_lower, row.imported)
-        if rows or plain.response.nodes or is_listed:
-            finding = diagnosis.no_peer_gateway(peer, [service])
-        else:
-            hop = replace(hop, hop="export")
-            finding = diagnosis.not_imported(peer, [service])
-        hop = facts.absent(hop, as_sentence(finding))
-    return replace(hop, datacenter=peer_label(peer)), healthy
+def _imported_hop(facts: Facts, leg: Leg, peer: str, row: PeerRow | None) -> Hop:
+    """The mesh endpoints of an imported service are the peer's gateways."""
+    service = leg.target.service
+    stage = leg.proxies
+    plain = facts.instances(service, stage.datacenter, connect=False, peer=peer)
+    if plain.error:
+        return plain.unknown_hop(Hop(stage.hop, stage.datacenter))
+    is_listed = row is not None and go_lower(service) in map(go_lower, row.imported)
+    finding = as_sentence(diagnosis.no_peer_gateway(peer, [service]))
+    if not (stage.listed.rows or plain.rows or is_listed):
+        stage = stage._replace(hop="export")
+        finding = as_sentence(diagnosis.not_imported(peer, [service]))
+    noun = f"gateways of {peer} for {service}"
+    hop = stage_hop(facts, stage, noun, finding, wan=True, unhealthy=lambda *_: finding)
+    return replace(hop, datacenter=peer_label(peer))
 
 
 def imported_instances_hop(facts: Facts, service: str, peer: str, datacenter: str) -> Hop:
     """Evaluates what a lookup of a peer's service finds, whether or not it is in the mesh."""
-    hop = Hop("instances", datacenter)
-    found = facts.instances(service, hop.datacenter, connect=False, peer=peer)
-    if found.error:
-        return found.unknown_hop(hop)
-    if not (rows := found.response.nodes):
-        return facts.absent(hop, as_sentence(diagnosis.not_imported(peer, [service])))
-    hop, healthy = count_healthy(hop, rows, f"instances of {service} at {peer}")
-    if healthy:
-        return hop
-    return hop.fails(calls.UNHEALTHY_AT_PEER.found(hop.reason, peer=peer, service=service))
+    found = facts.instances(service, datacenter, connect=False, peer=peer)
+    return stage_hop(
+        facts,
+        stage_of("instances", datacenter, found),
+        f"instances of {service} at {peer}",
+        as_sentence(diagnosis.not_imported(peer, [service])),
+        unhealthy=lambda hop, _: calls.UNHEALTHY_AT_PEER.found(
+            hop.reason, peer=peer, service=service
+        ),
+    )
 
 
 def _unhealthy_hop(facts: Facts, service: str, peer: str) -> Iterator[Hop]:
     """The peer's gateways are healthy without any instance. It may also route the name to another service."""
-    found = facts.instances(service, facts.call.datacenter, connect=False, peer=peer).response
-    rows = (found and found.nodes) or ()
-    hop, healthy = count_healthy(Hop("destination", peer_label(peer)), rows, "instances")
-    if rows and not healthy:
+    found = facts.instances(service, facts.call.datacenter, connect=False, peer=peer)
+    stage = stage_of("destination", peer_label(peer), found)
+    if found.rows and stage.is_down:
         reason = f"{peer} reports no healthy instance of {service}."
-        yield hop.unknown(calls.UNHEALTHY_AT_PEER.found(reason, peer=peer, service=service))
+        yield counted(stage, "instances").unknown(
+            calls.UNHEALTHY_AT_PEER.found(reason, peer=peer, service=service)
+        )
 
 
 def _export_hop(facts: Facts, row: PeerRow) -> Hop:
@@ -195,9 +191,7 @@ def _handshake_hop(
     roots = "\n".join((read and read.peering and read.peering.peer_ca_pems) or ())
     names = names_of(gateways[0])
     if is_local:
-        found = catalog_gateways(facts, here).response
-        own = (row for row in (found and found.nodes) or () if not row.is_critical)
-        addresses = [row.best_address(wan=False) for row in own][:DIALS_MAX]
+        addresses = gateway_addresses(facts, here)
     else:  # the peer must not make this agent dial its own machine, or look up a name
         chosen = (row.best_address(wan=True) for row in gateways)
         addresses = [at for at in chosen if is_ip(at[0]) and is_routable(at[0])][:DIALS_MAX]

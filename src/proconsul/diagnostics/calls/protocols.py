@@ -6,26 +6,14 @@ knows what the application sends. So a call `depends` wherever something suggest
 
 from collections.abc import Iterator
 
-from proconsul.diagnostics.calls.facts import Fact, Facts
-from proconsul.diagnostics.calls.instances import InstanceRows
+from proconsul.diagnostics.calls.evaluator import served_protocol
+from proconsul.diagnostics.calls.facts import Facts
 from proconsul.diagnostics.calls.report import Hop
-from proconsul.domain.catalog.types import CONNECT_PROXY, TERMINATING_GATEWAY, NodeService
+from proconsul.domain.catalog.types import CONNECT_PROXY
 from proconsul.domain.diagnosis.causes import calls
+from proconsul.domain.mesh.call.arrival import InstanceRows
 from proconsul.domain.mesh.discovery_chain.graph import HTTP_PROTOCOLS
 from proconsul.domain.mesh.discovery_chain.types import DiscoveryTarget
-from proconsul.domain.mesh.requests import ServiceConfigRequest
-from proconsul.mesh.envoy.settings import Settings
-from proconsul.rpc import methods
-
-
-def served_protocols(facts: Facts, service: str, datacenter: str, proxies: InstanceRows) -> Fact:
-    """Returns the set of the protocols that a service's proxies take. "" is TCP that nobody has chosen."""
-    request = ServiceConfigRequest(name=service, datacenter=datacenter)
-    found = facts.get(methods.CONFIG_ENTRY_RESOLVE_SERVICE_CONFIG, request)
-    if found.error:
-        return found
-    central = Settings(found.response.proxy_config).text("protocol").lower()
-    return Fact({_protocol(row.service, central) for row in proxies} or {central})
 
 
 def protocol_hops(
@@ -38,9 +26,10 @@ def protocol_hops(
     name = target.service
     hop = Hop("protocol", target.datacenter)
     sidecars = (row.service for row in proxies if row.service.kind == CONNECT_PROXY)
-    served = {_protocol(sidecar, "") for sidecar in sidecars}
-    if facts.call.dial and proxies:  # Other datacenters may not read the entries of a branch.
-        served = served_protocols(facts, name, target.datacenter, proxies).response or served
+    served = {served_protocol(sidecar, "") for sidecar in sidecars}
+    if facts.call.dial:
+        central = facts.protocol(name, target.datacenter)
+        served = {served_protocol(row.service, central) for row in proxies}
     http = ", ".join(sorted(served.intersection(HTTP_PROTOCOLS)))
     only_http = f"{name} is served as {http}, so other protocols such as SSH fail."
     if http and facts.call.dial:
@@ -53,9 +42,3 @@ def protocol_hops(
             " so other protocols such as SSH fail."
         )
         yield hop.depends(calls.PROTOCOLS_DIFFER.found(reason, service=name))
-
-
-def _protocol(proxy: NodeService, central: str) -> str:
-    if proxy.kind == CONNECT_PROXY:
-        return Settings(proxy.proxy.config).text("protocol").lower() or central
-    return central if proxy.kind == TERMINATING_GATEWAY else "tcp"

@@ -5,21 +5,11 @@ See docs/design/tunnels.md.
 
 from copy import replace
 
-from proconsul.diagnostics.calls.facts import Facts
 from proconsul.diagnostics.calls.report import Hop
 from proconsul.diagnostics.overview.findings import problem_of
 from proconsul.diagnostics.overview.matrix_rows import round_trip_ms
 from proconsul.domain.diagnosis.causes import calls
-from proconsul.domain.options import DCSpecificRequest
 from proconsul.federation.status.probed_route import ProbedRoute
-from proconsul.rpc import methods
-
-
-def next_hops(facts: Facts, there: str) -> tuple[str, ...]:
-    """Returns the datacenters that the source's gateways may dial for `there`, the preferred first."""
-    request = DCSpecificRequest(datacenter=facts.call.datacenter)
-    states = facts.get(methods.FEDERATION_STATE_LIST_MESH_GATEWAYS, request).response
-    return (states.next_hops or {}).get(there, (there,)) if states else (there,)
 
 
 def no_relay(here: str, obstacle: str) -> Hop:

@@ -7,6 +7,7 @@ from collections.abc import Iterable
 from functools import cache, partial
 from typing import NamedTuple
 
+from proconsul.diagnostics.calls.conditions import shares
 from proconsul.diagnostics.calls.site_facts import (
     DatacenterFacts,
     FactTopic,
@@ -16,9 +17,9 @@ from proconsul.diagnostics.calls.site_facts import (
 from proconsul.domain.catalog import types as catalog
 from proconsul.domain.diagnosis.causes import requests
 from proconsul.domain.diagnosis.findings import FindingRow
+from proconsul.domain.mesh.call.access import Caller, allowed_destinations
 from proconsul.domain.mesh.call.arrival import failover_order
-from proconsul.domain.mesh.call.route import gateway_mode_entries, gateway_mode_of
-from proconsul.domain.mesh.caller_sites import CallerSite
+from proconsul.domain.mesh.call.route import gateway_mode_of, query_gateway_mode
 from proconsul.domain.mesh.config_entries.kinds import SERVICE_DEFAULTS, WILDCARD
 from proconsul.domain.mesh.config_entries.resolve import central_upstreams
 from proconsul.domain.mesh.discovery_chain.compile import compile_chain
@@ -29,8 +30,6 @@ from proconsul.domain.mesh.discovery_chain.types import (
     DiscoveryTarget,
 )
 from proconsul.domain.mesh.gateways import services_behind
-from proconsul.domain.mesh.intentions.types import folded, rank
-from proconsul.domain.mesh.rules import allowed_destinations
 from proconsul.domain.peering.report_names import imported_name
 from proconsul.domain.queries.template import CompiledTemplate, compile_template
 from proconsul.domain.queries.types import PreparedQuery, QueryFailoverTarget, ServiceQuery
@@ -148,15 +147,10 @@ class Routes:
         """Returns the services that intentions allow a transparent proxy to call, without destinations."""
         origin.note(FactTopic.INTENTIONS_FROM, source)
         origin.note(FactTopic.INTENTIONS_FROM, WILDCARD)
-        keys = (folded(source), WILDCARD)
-        stored = (row for key, rows in origin.intentions.items() if key[0] in keys for row in rows)
-        matching = (row for row in stored if row.source_name in (source, WILDCARD))
-        site = CallerSite(origin.name, origin.roles.is_branch(origin.name))
-        intentions = sorted(site.select(matching), key=rank)
+        matching = [row for row in origin.intentions if row.source_name in (source, WILDCARD)]
         services = (name for name in origin.mesh_services() if name != go_lower(source))
-        allowed = allowed_destinations(
-            intentions, services, default_allows=self._inventory.default_allows
-        )
+        policy = self._inventory.policy(origin, matching)
+        allowed = allowed_destinations(Caller(source, origin.name, ""), services, policy)
         names = (
             name
             for name in allowed
@@ -217,17 +211,18 @@ class Routes:
         query = self._resolved(home, route.wanted.name) if home else None
         if home is None or query is None:
             raise ProconsulError(f"no such prepared query was seen in {route.wanted.datacenter}")
-        entries = (origin.entry(*key) for key in gateway_mode_entries(query.service.service))
-        modes = (route.wanted.gateway_mode, *map(gateway_mode_of, entries))
-        # Lookups by DNS or HTTP have no callers, and never use gateways.
-        mode = catalog.MeshGatewayConfig(next(filter(None, modes), "") if route.callers else "")
+        mode = query_gateway_mode(
+            route.wanted.gateway_mode,
+            query.service.service,
+            lambda *key: gateway_mode_of(origin.entry(*key)),
+        )
         may_serve = partial(home.roles.may_serve, service=query.service.service)
         first = QueryFailoverTarget(peer=query.service.peer)
         targets = [
             DiscoveryTarget(
                 service=query.service.service,
                 datacenter=place.datacenter or home.name,
-                mesh_gateway=mode,
+                mesh_gateway=catalog.MeshGatewayConfig(mode),
                 peer=place.peer or "",
             )
             for place in (first, *query.service.failover.among(home.nearest, may_serve))
@@ -258,12 +253,7 @@ def _by_chain(origin: DatacenterFacts, route: CallRoute) -> CallRoute:
     )
     entries = without_failover(ChainEntries.of(origin.entry, origin.roles), origin.undecided)
     chain = compile_chain(request, entries)
-    nodes = chain.nodes or {}
     targets = chain.targets or {}
-    reached = {chain.start_node}
-    for node in nodes.values():
-        reached.update(step.next_node for step in node.routes or ())
-        reached.update(split.next_node for split in node.splits or () if split.weight)
-    resolvers = [node.resolver for key, node in nodes.items() if node.resolver and key in reached]
-    paths = [[targets[key] for key in failover_order(resolver)] for resolver in resolvers]
+    orders = dict.fromkeys(failover_order(resolver) for _, resolver in shares(chain))
+    paths = [[targets[key] for key in order] for order in orders]
     return route._replace(paths=paths, protocol=chain.protocol)

@@ -1,8 +1,8 @@
-"""The facts from which calls and losses are evaluated, arranged for lookups. `collector` fetches them."""
+"""The facts about whole datacenters, arranged for lookups. `inventory/collector.py` fetches them."""
 
 import math
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from copy import replace
 from dataclasses import dataclass, field
 from enum import IntEnum, auto
@@ -14,8 +14,9 @@ from proconsul.domain.diagnosis.findings import FindingRow
 from proconsul.domain.enrolment.namesakes import Choices
 from proconsul.domain.errors import OverBudgetError
 from proconsul.domain.federation.roles import Roles
+from proconsul.domain.mesh.call.access import Policy
 from proconsul.domain.mesh.called_sites import enforced_in
-from proconsul.domain.mesh.caller_sites import CallerSite
+from proconsul.domain.mesh.config_entries.jwt_provider import JWT_PROVIDER
 from proconsul.domain.mesh.config_entries.kinds import WILDCARD, ConfigEntry
 from proconsul.domain.mesh.config_entries.service_failover import (
     SERVICE_FAILOVER,
@@ -23,7 +24,6 @@ from proconsul.domain.mesh.config_entries.service_failover import (
 )
 from proconsul.domain.mesh.gateways import services_behind
 from proconsul.domain.mesh.intentions import types as ixn
-from proconsul.domain.mesh.rules import grant_of
 from proconsul.domain.operator.types import RaftServer
 from proconsul.domain.queries.types import PreparedQuery
 from proconsul.util.gocase import go_lower
@@ -53,7 +53,7 @@ type Lookup = tuple[FactTopic, str]
 
 @dataclass(slots=True)
 class DatacenterFacts:
-    """One datacenter, as the token sees it. Keys are in lower case, except the sources of intentions."""
+    """One datacenter, as the token sees it. Keys are in lower case."""
 
     name: str
     servers: Sequence[RaftServer] = ()
@@ -79,7 +79,9 @@ class DatacenterFacts:
     queries: dict[str, PreparedQuery] = field(default_factory=dict)
     """By name, and also by ID."""
     templates: dict[str, PreparedQuery] = field(default_factory=dict)
-    intentions: dict[tuple[str, str], list[ixn.Intention]] = field(default_factory=dict)
+    intentions: list[ixn.Intention] = field(default_factory=list)
+    """Those that it enforces, in the order of precedence."""
+    personal_identities: Collection[str] = ()
     roles: Roles = field(default_factory=Roles)
     """Our own copy, for the branches and their names."""
     lacks_token_replication: bool = False
@@ -89,7 +91,8 @@ class DatacenterFacts:
     used_hops: dict[str, tuple[str, float | None]] = field(default_factory=dict)
     """With relays: the one that they dial now, and the round-trip time in milliseconds."""
     tunnelled: frozenset[str] = frozenset()
-    """The other datacenters that are outbound-only. Calls to them take our gateways in every mode."""
+    """The other datacenters that are outbound-only."""
+    is_behind_http_proxy: bool = False
     undecided: set[str] = field(default_factory=set)
     """The services that do not fail over, because they have an instance here but no choice."""
     lookups: set[Lookup] = field(default_factory=set)
@@ -121,9 +124,9 @@ class DatacenterFacts:
                 self.templates[go_lower(query.name)] = query
             else:
                 self.queries[query.id] = self.queries[go_lower(query.name) or query.id] = query
-        for intention in enforced_in(intentions, self.name):
-            key = ixn.folded(intention.source_name), go_lower(intention.destination_name)
-            self.intentions.setdefault(key, []).append(intention)
+        self.intentions = sorted(
+            (*self.intentions, *enforced_in(intentions, self.name)), key=ixn.rank
+        )
 
     def _add(self, row: catalog.CheckServiceNode) -> None:
         """Gateways and servers are evaluated again for each route, so their checks are condensed here."""
@@ -209,26 +212,16 @@ class Inventory:
         """The datacenters whose facts are known."""
         return [found for found in self.datacenters.values() if found is not None]
 
-    def decision(
-        self, source: str, origin: str, service: str, where: str
-    ) -> tuple[str, ixn.Intention | None]:
-        """Returns `allow`, `deny`, `depends` or `unknown`, and the intention that decides in `where`."""
-        self.check_budget()
-        datacenter = self.datacenters.get(where)
-        if datacenter is None or not self.authorizer.intention_read(service):
-            return "unknown", None
-        matching = [
-            intention
-            for caller in (ixn.folded(source), WILDCARD)
-            for destination in (go_lower(service), WILDCARD)
-            for intention in datacenter.intentions.get((caller, destination), ())
-        ]
-        matching.sort(key=ixn.rank)
-        is_branch = datacenter.roles.is_branch(origin)
-        site = CallerSite(origin, is_branch, is_confined=is_branch and origin != where)
-        deciding = site.deciding(matching, source)
-        default = site.allows_by_default(self.default_allows)
-        grant = default if deciding is None else grant_of(deciding, default_allows=default)
-        if isinstance(grant, bool):
-            return ixn.ALLOW if grant else ixn.DENY, deciding
-        return "depends" if any(rule.action == ixn.ALLOW for rule in grant) else ixn.DENY, deciding
+    def policy(self, datacenter: DatacenterFacts, intentions: Sequence[ixn.Intention]) -> Policy:
+        """Returns the policy of a datacenter, with these of its intentions."""
+        entries = datacenter.entries.items()
+        providers = {entry.name for (kind, _), entry in entries if kind == JWT_PROVIDER}
+        sees_providers = self.authorizer.mesh_read() and self.authorizer.secret_keys_read()
+        return Policy(
+            intentions=intentions,
+            default_allows=self.default_allows,
+            branches=datacenter.roles.branches,
+            removed_datacenters=datacenter.roles.removed,
+            personal_identities=datacenter.personal_identities,
+            jwt_providers=providers if sees_providers else None,
+        )

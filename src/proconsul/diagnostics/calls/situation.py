@@ -1,8 +1,13 @@
-"""Decides where calls arrive, now or after a loss. There is no I/O here."""
+"""The bulk source of facts: whole datacenters, now or after a loss. There is no I/O here."""
 
 from collections.abc import Sequence
+from copy import replace
+from functools import partial
 from typing import NamedTuple
 
+from proconsul.diagnostics.calls.evaluator import Admission, admit, follow, next_hop
+from proconsul.diagnostics.calls.facts import Listed
+from proconsul.diagnostics.calls.failover import Vacancy, vacancy_of
 from proconsul.diagnostics.calls.routes import CallRoute
 from proconsul.diagnostics.calls.site_facts import (
     DatacenterFacts,
@@ -10,20 +15,33 @@ from proconsul.diagnostics.calls.site_facts import (
     InstanceList,
     Inventory,
 )
-from proconsul.diagnostics.failover import Vacancy, is_drained
 from proconsul.domain.base import GoStruct
 from proconsul.domain.catalog import types as catalog
 from proconsul.domain.federation.states import exposed
 from proconsul.domain.filters.cache import compile_filter
-from proconsul.domain.mesh.call.arrival import health_of, is_terminating, proxy_filter
-from proconsul.domain.mesh.call.route import first_gateways
+from proconsul.domain.mesh.call.access import Caller, Policy
+from proconsul.domain.mesh.call.arrival import (
+    InstanceRows,
+    TargetState,
+    arrive,
+    fail_over,
+    health_of,
+    is_terminating,
+    without_ignored_checks,
+)
+from proconsul.domain.mesh.call.route import CallingProxy, CallTopology, OwnGateways
+from proconsul.domain.mesh.config_entries.resolve import resolve
 from proconsul.domain.mesh.discovery_chain.types import DiscoveryTarget
-from proconsul.domain.mesh.local_listeners import is_outbound_only
+from proconsul.domain.mesh.requests import ServiceConfigRequest
 from proconsul.domain.peering.report_names import imported_name, peer_label
 from proconsul.domain.queries.selector import Selector
+from proconsul.domain.queries.types import ServiceQuery
+from proconsul.mesh.envoy.settings import Settings
 from proconsul.util.errors import ProconsulError
 from proconsul.util.gocase import go_lower
 from proconsul.util.steps import run_to_completion
+
+_UNKNOWN = Listed((), "its datacenter is silent, or the token may not read it")
 
 
 class Loss(NamedTuple):
@@ -77,6 +95,7 @@ class Situation:
     def __init__(self, inventory: Inventory, loss: Loss) -> None:
         self._inventory = inventory
         self.loss = loss
+        self._policies: dict[str, Policy] = {}
 
     def count_healthy(self, datacenter: DatacenterFacts, service: str) -> int:
         """Returns the number of a service's own healthy instances, without its proxies."""
@@ -87,7 +106,7 @@ class Situation:
         """Returns True if the instance remains and gets calls."""
         return not self.loss.takes(datacenter, row) and health_of(row)[0]
 
-    def gateways(self, datacenter: DatacenterFacts) -> InstanceList:
+    def working_gateways(self, datacenter: DatacenterFacts) -> InstanceList:
         """Returns the mesh gateways that work."""
         datacenter.note(FactTopic.GATEWAYS)
         return [row for row in datacenter.gateways if self.is_healthy(datacenter.name, row)]
@@ -107,35 +126,6 @@ class Situation:
         exposing = exposed(datacenter.gateways if datacenter else ())
         return not exposing or any(self.is_healthy(name, row) for row in exposing)
 
-    def next_hop(self, origin: str, other: str, *, for_servers: bool = True) -> str:
-        """Returns how `origin` reaches `other`: that name if directly, the last relay, or "" if not."""
-        facts = self._inventory.datacenters.get(origin)
-        hops = facts.next_hops.get(other, (other,)) if facts else (other,)
-        source = origin
-        for hop in hops:
-            is_gone = hop in self.loss.datacenters or hop not in self._inventory.datacenters
-            if is_gone or self._is_broken(source, hop):
-                continue
-            if hop == other:
-                return hop
-            if relay := self._inventory.datacenters[hop]:
-                is_up = bool(self.gateways(relay)) and (self.is_exposed(hop) or not for_servers)
-            else:  # only its servers may be down
-                is_up = self._used_hop(origin, other) in ("", hop)
-            if is_up and not self._is_broken(hop, other):
-                return hop
-            if is_up and other not in hops and source == origin:
-                source = hop  # Without a direct link, the first relay takes the detour.
-        return ""
-
-    def _used_hop(self, source: str, to: str) -> str:
-        facts = self._inventory.datacenters.get(source)
-        return facts.used_hops.get(to, ("",))[0] if facts else ""
-
-    def _is_broken(self, source: str, to: str) -> bool:
-        """Returns True for a link that is lost, or around which calls already take a detour."""
-        return self.loss.takes_link(source, to) or self._used_hop(source, to) not in ("", to)
-
     def can_query(self, origin: str, other: str) -> bool:
         """Returns True if agents in `origin` get at least stale responses from the servers of `other`."""
         for name in {origin, other}:
@@ -154,110 +144,165 @@ class Situation:
 
     def link(self, origin: str, other: str) -> str:
         """Returns the next hop from the servers of `origin` to `other`, or "" if no route leads there."""
-        return self.next_hop(origin, other) if self.has_gateways_between(origin, other) else ""
+
+        def can_relay(name: str) -> bool:
+            relay = self._inventory.datacenters.get(name)
+            return relay is None or (bool(self.working_gateways(relay)) and self.is_exposed(name))
+
+        return (
+            next_hop(self, origin, other, can_relay)
+            if self.has_gateways_between(origin, other)
+            else ""
+        )
 
     def arrival(self, route: CallRoute, path: Sequence[DiscoveryTarget]) -> Place | None:
         """Returns the place that gets the calls of one path, or None if they fail."""
         if route.query is not None and not self.can_query(route.origin, route.wanted.datacenter):
             return None
 
-        def is_last_resort(target: DiscoveryTarget) -> bool:
-            return bool(target.round_trip_ms) and not self.can_query(
-                route.origin, target.datacenter
-            )
+        places: dict[int, Place] = {}
 
-        for target in sorted(path, key=is_last_resort):
-            place = self.place(route, target)
-            if place.healthy != 0:
-                return place
+        def state_of(at: int) -> TargetState:
+            target = path[at]
+            places[at] = self.place(route, target)
             # Servers choose the datacenter for a query, whether or not the caller can reach it.
-            if route.query is not None and not target.peer and self._healthy(route, target):
-                break
-        return None
+            is_chosen = (
+                route.query and not target.peer and self._selected(route, route.query, target).rows
+            )
+            if places[at].healthy == 0 and not is_chosen:
+                return TargetState.DOWN
+            # The ranking of a `service-failover` entry puts a datacenter last if its servers are silent.
+            is_last = target.round_trip_ms and not self.can_query(route.origin, target.datacenter)
+            return TargetState.LAST_RESORT if is_last else TargetState.UP
+
+        used = (places[at] for at in fail_over(range(len(path)), state_of))
+        return next((place for place in used if place.healthy != 0), None)
 
     def place(self, route: CallRoute, target: DiscoveryTarget) -> Place:
         """Counts the instances of a target that the route can use."""
-        if target.peer:
-            return self._in_peer(route, target, target.peer)
-        healthy = self._healthy(route, target)
-        first = first_gateways(target, route.origin)
-        origin = self._inventory.datacenters.get(route.origin)
-        is_proxied = route.query is None or bool(route.callers)
-        if is_proxied and origin and target.datacenter in origin.tunnelled:
-            first = route.origin
-        if first:
-            passed = map(self._inventory.datacenters.get, (first, target.datacenter))
-            if not all(self.gateways(datacenter) for datacenter in passed if datacenter):
-                healthy = 0
-            hop = self.next_hop(route.origin, target.datacenter, for_servers=False)
-            if not hop or first not in (route.origin, hop):  # the mode `remote` gets no relay
-                healthy = 0
-        elif route.callers and self.loss.takes_link(route.origin, target.datacenter):
-            healthy = 0
+        selected = self._selected(route, route.query, target) if route.query else None
+        if route.callers:
+            proxies = selected and selected._replace(rows=without_ignored_checks(selected.rows))
+            healthy = follow(
+                self, CallingProxy(route.origin, is_built_in=False), target, proxies
+            ).healthy
+        elif selected:  # A lookup by DNS or HTTP passes no proxy.
+            healthy = None if selected.error else len(selected.rows)
+        else:  # Without a caller, the way does not matter.
+            near = replace(target, mesh_gateway=catalog.MeshGatewayConfig())
+            caller = CallingProxy(target.datacenter or route.origin, is_built_in=False)
+            healthy = follow(self, caller, near, None).healthy
+        if peer := target.peer:
+            return Place(imported_name(target.service, peer), "", peer_label(peer), healthy)
         return Place(target.service, target.service_subset, target.datacenter, healthy)
 
+    def _selected(self, route: CallRoute, query: ServiceQuery, target: DiscoveryTarget) -> Listed:
+        """Returns the instances that a prepared query or a DNS name selects in one target."""
+        if not self.can_query(route.wanted.datacenter, target.datacenter):
+            return Listed(())
+        connect = query.connect or bool(route.callers)
+        instances = partial(
+            self.instances, target.service, target.datacenter, peer=target.peer or ""
+        )
+        found, error = instances(connect=connect)
+        selector = Selector(query)
+        rows = [row for row in found if selector.selects(row)]
+        if connect and any(map(is_terminating, rows)):
+            rows = selector.without_failing_gateways(rows, instances(connect=False).rows)
+        return Listed(rows, error)
+
     def vacancy(self, target: DiscoveryTarget) -> Vacancy | None:
-        """Returns whether a target is known to have no instances, or only drained ones, before the loss."""
-        datacenter = self._inventory.datacenters.get(target.datacenter)
-        if datacenter is None or target.peer:
-            return None
-        instances: dict[tuple[str, str], InstanceList] = {}
-        name = go_lower(target.service)
-        for part in (*datacenter.services.get(name, ()), *datacenter.proxies.get(name, ())):
-            if is_outbound_only(part.service.meta):
-                continue
-            owner = part.service.proxy.destination_service_id or part.service.id
-            instances.setdefault((part.node.node, owner), []).append(part)
-        if not instances:
-            return Vacancy.ABSENT
-        return Vacancy.DRAINED if all(map(is_drained, instances.values())) else None
+        """Returns whether a target in a known datacenter has no instances, or only drained ones."""
+        return (
+            vacancy_of(self, target) if target.datacenter in self._inventory.datacenters else None
+        )
 
-    def _in_peer(self, route: CallRoute, target: DiscoveryTarget, peer: str) -> Place:
-        """The instances are the peer's gateways, or for a lookup its own. A loss never includes them."""
+    def admission(self, source: str, origin: str, place: Place) -> Admission | None:
+        """Returns whether a place lets a caller in, or None if its intentions are unknown."""
         self._inventory.check_budget()
-        home = self._inventory.datacenters.get(target.datacenter or route.origin)
-        healthy = None
-        if home is not None:
-            connect = route.query is None or route.query.connect or bool(route.callers)
-            home.note(FactTopic.SERVICE, go_lower(target.service))
-            rows = home.imported.get((go_lower(peer), go_lower(target.service), connect), [])
-            is_cut = target.mesh_gateway.mode == "local" and not self.gateways(home)
-            is_usable = (
-                Selector(route.query).selects if route.query else lambda row: health_of(row)[0]
-            )
-            healthy = 0 if is_cut else sum(map(is_usable, rows))
-        return Place(imported_name(target.service, peer), "", peer_label(peer), healthy)
+        name = place.service
+        there = place.datacenter
+        datacenter = self._inventory.datacenters.get(there)
+        if datacenter is None or not self._inventory.authorizer.intention_read(name):
+            return None
+        if there not in self._policies:
+            self._policies[there] = self._inventory.policy(datacenter, datacenter.intentions)
 
-    def _healthy(self, route: CallRoute, target: DiscoveryTarget) -> int | None:
+        def proxies() -> InstanceRows:
+            return arrive(
+                self.instances(name, there, connect=True).rows, only_passing=False
+            ).healthy
+
+        caller = Caller(source, origin, "")
+        return admit(self, caller, name, there, policy=self._policies[there], proxies=proxies)
+
+    # The methods of `CallFacts`
+
+    def topology(self, origin: str) -> CallTopology:
+        facts = self._inventory.datacenters.get(origin) or DatacenterFacts(origin)
+        return CallTopology(
+            is_branch=facts.roles.is_branch,
+            is_outbound_only=facts.tunnelled.__contains__,
+            is_behind_http_proxy=lambda: facts.is_behind_http_proxy,
+            own_gateways=lambda: OwnGateways.NONE,  # The built-in proxy registers no upstreams.
+        )
+
+    def next_hops(self, origin: str, other: str) -> Sequence[str]:
+        """A relay whose servers are silent counts unless the gateways are known to use another one."""
+        facts = self._inventory.datacenters.get(origin)
+        hops = facts.next_hops.get(other, (other,)) if facts else (other,)
+        used = self._used_hop(origin, other)
+        return [
+            hop
+            for hop in hops
+            if not used or hop in (other, used) or self._inventory.datacenters.get(hop)
+        ]
+
+    def is_broken(self, source: str, to: str) -> bool:
+        """Returns True for a link that is lost, or around which calls already take a detour."""
+        return (
+            self._is_gone(to)
+            or self.loss.takes_link(source, to)
+            or self._used_hop(source, to) not in ("", to)
+        )
+
+    def _is_gone(self, name: str) -> bool:
+        return name in self.loss.datacenters or name not in self._inventory.datacenters
+
+    def _used_hop(self, source: str, to: str) -> str:
+        facts = self._inventory.datacenters.get(source)
+        return facts.used_hops.get(to, ("",))[0] if facts else ""
+
+    def gateways(self, datacenter: str, listed_in: str) -> Listed:
+        """After a loss has been noticed, all lists agree."""
+        facts = self._inventory.datacenters.get(datacenter)
+        return Listed(self.working_gateways(facts)) if facts else _UNKNOWN
+
+    def instances(
+        self, service: str, datacenter: str, *, connect: bool, subset: str = "", peer: str = ""
+    ) -> Listed:
         self._inventory.check_budget()
-        name = target.datacenter
-        query = route.query
-        if name in self.loss.datacenters or name not in self._inventory.datacenters:
-            return 0
-        if query is not None and not self.can_query(route.wanted.datacenter, name):
-            return 0
-        if (datacenter := self._inventory.datacenters[name]) is None:
-            return None
-        connect = query is None or query.connect or bool(route.callers)
-        rows = datacenter.instances(target.service, connect=connect)
-        if not rows and not self._inventory.authorizer.service_read(target.service):
-            return None
-        rows = [row for row in rows if not self.loss.takes(name, row)]
-        is_terminated = connect and any(map(is_terminating, rows))
-        behind = datacenter.instances(target.service, connect=False) if is_terminated else []
-        behind = [row for row in behind if not self.loss.takes(name, row)]
-        if query is not None:
-            selector = Selector(query)
-            rows = [row for row in rows if selector.selects(row)]
-            return len(selector.without_failing_gateways(rows, behind) if is_terminated else rows)
+        if self._is_gone(datacenter) and not peer:
+            return Listed(())
+        if (facts := self._inventory.datacenters.get(datacenter)) is None:
+            return _UNKNOWN
+        if peer:  # A loss never includes the instances of a peer.
+            facts.note(FactTopic.SERVICE, go_lower(service))
+            return Listed(facts.imported.get((go_lower(peer), go_lower(service), connect), ()))
+        rows = facts.instances(service, connect=connect)
+        if not rows and not self._inventory.authorizer.service_read(service):
+            return _UNKNOWN
+        rows = [row for row in rows if not self.loss.takes(datacenter, row)]
         try:
-            subset = compile_filter(target.subset.filter, catalog.CheckServiceNode)
-            proxies = compile_filter(proxy_filter(target.subset), catalog.CheckServiceNode)
-            rows = run_to_completion(proxies.select(rows))
-            behind = run_to_completion(subset.select(behind))
-        except ProconsulError:  # Consul stores subsets without checking their filters
-            return None
-        strict = target.subset.only_passing
-        if is_terminated and not any(health_of(row, only_passing=strict)[0] for row in behind):
-            rows = [row for row in rows if not is_terminating(row)]
-        return sum(health_of(row, only_passing=strict)[0] for row in rows)
+            return Listed(
+                run_to_completion(compile_filter(subset, catalog.CheckServiceNode).select(rows))
+                if subset
+                else rows
+            )
+        except ProconsulError:  # Consul stores subsets without checking their filters.
+            return _UNKNOWN
+
+    def protocol(self, service: str, datacenter: str) -> str:
+        facts = self._inventory.datacenters.get(datacenter) or DatacenterFacts(datacenter)
+        found = resolve(ServiceConfigRequest(name=service), facts.entry)
+        return Settings(found.proxy_config).text("protocol").lower()

@@ -4,14 +4,10 @@ from collections.abc import Callable
 from copy import replace
 from typing import NamedTuple
 
-from proconsul.diagnostics.calls.dial import dial_hop, has_upstreams_in_flags
+from proconsul.diagnostics.calls.dial import dial_hop
+from proconsul.diagnostics.calls.evaluator import is_connect_proxy
 from proconsul.diagnostics.calls.facts import Facts, MeshCall
-from proconsul.diagnostics.calls.instances import (
-    InstanceRows,
-    are_pods,
-    first_lines,
-    restart_sidecars,
-)
+from proconsul.diagnostics.calls.instances import are_pods, first_lines, restart_sidecars
 from proconsul.diagnostics.calls.intentions import allowing_remedy, intention_hop
 from proconsul.diagnostics.calls.measured import DIALS_MAX, answers_now
 from proconsul.diagnostics.calls.peers import hops_from_peer
@@ -21,6 +17,7 @@ from proconsul.domain.catalog.kubernetes import namespace_of
 from proconsul.domain.diagnosis.causes import callers, calls, edge, intentions
 from proconsul.domain.diagnosis.edge_summary import EdgeQuery
 from proconsul.domain.diagnosis.findings import Finding
+from proconsul.domain.mesh.call.arrival import InstanceRows
 from proconsul.domain.mesh.local_listeners import ALIASES
 from proconsul.domain.mesh.requests import DiscoveryChainRequest
 from proconsul.domain.mesh.virtual_ips import ImplicitUpstreamsRequest
@@ -66,15 +63,13 @@ def entrances(facts: Facts) -> list[Entrance]:
     plain = facts.instances(name, hop.datacenter, connect=False)
     if proxies.error or plain.error:
         return [Entrance((proxies if proxies.error else plain).unknown_hop(hop))]
-    rows = [*(proxies.response.nodes or ()), *(plain.response.nodes or ())]
+    rows = [*proxies.rows, *plain.rows]
     if gateways := [row for row in rows if row.service.kind == catalog.INGRESS_GATEWAY]:
         return [_of_ingress(facts, hop, gateways)]
     if gateways := [row for row in rows if row.service.kind == catalog.API_GATEWAY]:
         return [_of_api_gateway(facts, hop, gateways)]
-    sidecars = [
-        row for row in proxies.response.nodes or () if row.service.kind == catalog.CONNECT_PROXY
-    ]
-    sidecars = [row for row in sidecars if not has_upstreams_in_flags(row)] or sidecars
+    sidecars = [row for row in proxies.rows if row.service.kind == catalog.CONNECT_PROXY]
+    sidecars = [row for row in sidecars if not is_connect_proxy(row)] or sidecars
     if sidecars:
         return _of_sidecars(facts, hop, _with_defaults(facts, sidecars))
     if any(row.service.connect.native for row in rows):
@@ -98,10 +93,8 @@ def _with_defaults(facts: Facts, sidecars: InstanceRows) -> InstanceRows:
         connect=True,
         merge_central_config=True,
     )
-    merged = facts.get(methods.HEALTH_SERVICE_NODES, request).response
-    rows = [
-        row for row in (merged and merged.nodes) or () if row.service.kind == catalog.CONNECT_PROXY
-    ]
+    merged = facts.listed(methods.HEALTH_SERVICE_NODES, request).rows
+    rows = [row for row in merged if row.service.kind == catalog.CONNECT_PROXY]
     return [*others, *(row for row in rows if namespace_of(row.service))] if rows else sidecars
 
 

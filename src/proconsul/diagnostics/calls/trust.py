@@ -36,8 +36,7 @@ def datacenter_hop(facts: Facts, datacenter: str) -> Hop:
     if not error:
         return hop.works("Its servers answer.")
     values = {"home": facts.call.datacenter}
-    request = DCSpecificRequest(datacenter=facts.call.datacenter)
-    states = facts.get(methods.FEDERATION_STATE_LIST_MESH_GATEWAYS, request).response
+    states = facts.states(facts.call.datacenter).response
     if (
         is_error(error, NoPathToDatacenterError)
         and states

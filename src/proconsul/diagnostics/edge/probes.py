@@ -8,11 +8,11 @@ import ssl
 from copy import replace
 
 from proconsul.diagnostics.calls.handshake import HANDSHAKE_S
-from proconsul.diagnostics.calls.instances import InstanceRows
 from proconsul.diagnostics.calls.measured import DIALS_MAX
 from proconsul.diagnostics.calls.report import Hop, mixed
 from proconsul.domain.diagnosis.causes import edge as causes
 from proconsul.domain.diagnosis.edge_summary import UrlRequest
+from proconsul.domain.mesh.call.arrival import InstanceRows
 from proconsul.net import trust
 from proconsul.net.outbound import addresses_of, converse
 from proconsul.pki.certificates import CertificateError

@@ -6,8 +6,9 @@ from typing import NamedTuple
 from urllib.parse import urlsplit
 
 from proconsul.diagnostics.calls.collector import collect, diagnose_and_measure
-from proconsul.diagnostics.calls.facts import Fact, Facts, MeshCall
-from proconsul.diagnostics.calls.instances import InstanceRows, count_healthy
+from proconsul.diagnostics.calls.evaluator import stage_of
+from proconsul.diagnostics.calls.facts import Fact, Facts, Listed, MeshCall
+from proconsul.diagnostics.calls.instances import counted
 from proconsul.diagnostics.calls.report import (
     Hop,
     Path,
@@ -33,6 +34,7 @@ from proconsul.domain.diagnosis.edge_summary import (
     UrlRequest,
 )
 from proconsul.domain.diagnosis.findings import Severity
+from proconsul.domain.mesh.call.arrival import InstanceRows
 from proconsul.rpc.caller import RpcCaller
 from proconsul.runtime.scope import run_concurrently
 
@@ -155,9 +157,11 @@ class UrlExplainer:
         )
         if found.error:
             return found.unknown_hop(hop), ()
-        rows = [row for row in found.response.nodes or () if row.service.kind == API_GATEWAY]
+        rows = [row for row in found.rows if row.service.kind == API_GATEWAY]
         self._instances += rows
-        hop, healthy = count_healthy(hop, rows, f"instances of {name}")
+        stage = stage_of(hop.hop, datacenter, Listed(rows))
+        hop = counted(stage, f"instances of {name}")
+        healthy = stage.arrival.healthy
         if not healthy:
             hop = hop.fails(causes.DOWN.found(hop.reason))
         elif len(healthy) < len(rows):

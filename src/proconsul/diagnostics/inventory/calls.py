@@ -1,9 +1,9 @@
 """Lists who calls whom in all datacenters, and the intention that decides. There is no I/O here."""
 
+from proconsul.diagnostics.calls.failover import intended_vacancies
 from proconsul.diagnostics.calls.routes import CallRoute, Routes, source_of
 from proconsul.diagnostics.calls.site_facts import Inventory
 from proconsul.diagnostics.calls.situation import Loss, Place, Situation
-from proconsul.diagnostics.failover import intended_vacancies
 from proconsul.domain.base import GoStruct
 from proconsul.domain.diagnosis.findings import FindingRow
 from proconsul.domain.mesh.destination_names import scope_of, with_scope
@@ -53,9 +53,7 @@ def calls(inventory: Inventory, service: str = "") -> CallsReport:
             called = {go_lower(route.wanted.label), *(go_lower(place.service) for place in roles)}
             for source in set(map(source_of, route.callers)):
                 if not service or go_lower(service) in {go_lower(source), *called}:
-                    targets = _targets(
-                        inventory, source, origin.name, roles=roles, preferred=preferred
-                    )
+                    targets = _targets(now, source, origin.name, roles=roles, preferred=preferred)
                     found[
                         ListedCall(source, origin.name, route.wanted.label, route.via, targets)
                     ] = None
@@ -82,12 +80,12 @@ def _roles(now: Situation, route: CallRoute) -> tuple[dict[Place, str], set[Plac
 
 
 def _targets(
-    inventory: Inventory, source: str, origin: str, roles: dict[Place, str], preferred: set[Place]
+    now: Situation, source: str, origin: str, roles: dict[Place, str], preferred: set[Place]
 ) -> tuple[CallTarget, ...]:
     def target(place: Place) -> CallTarget:
-        decision, rule = inventory.decision(source, origin, place.service, place.datacenter)
+        admission = now.admission(source, origin, place)
         shown = None
-        if rule:
+        if rule := admission and admission.decision.intention:
             caller = with_datacenter(rule.source_datacenter or "", rule.source_name)
             called = with_scope(scope_of(rule), rule.destination_name)
             shown = DecidingIntention(rule.id, caller, called)
@@ -97,7 +95,7 @@ def _targets(
             place.datacenter,
             place.healthy,
             roles[place],
-            decision,
+            admission.access.value if admission else "unknown",
             shown,
             place not in preferred,
         )

@@ -2,7 +2,7 @@
 
 import asyncio
 import math
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from contextlib import suppress
 from statistics import median
 from typing import NamedTuple
@@ -11,6 +11,7 @@ import msgspec
 
 from proconsul.diagnostics.calls.site_facts import DatacenterFacts
 from proconsul.diagnostics.client import FAILURES
+from proconsul.diagnostics.intention_advice import matches_request
 from proconsul.diagnostics.inventory.branches import require_small
 from proconsul.diagnostics.inventory.client import (
     PING_S,
@@ -51,6 +52,7 @@ class _MeshSettings(NamedTuple):
     entries: Sequence[ConfigEntry]
     intentions: Sequence[Intention]
     roles: Roles
+    personal_identities: Collection[str]
 
 
 async def collect(
@@ -74,13 +76,12 @@ async def collect(
         request = DCSpecificRequest(datacenter=name)
         with_imports = ServiceDumpRequest(datacenter=name, peer_name="")
         dump = await client.call(methods.INTERNAL_SERVICE_DUMP, with_imports)
-        entries, intentions, roles = await settings(name)
-        found.roles = roles
+        entries, intentions, found.roles, found.personal_identities = await settings(name)
         if any(entry.KIND == SERVICE_FAILOVER for entry in entries):
             found.ranking = await client.call(methods.INTERNAL_NEAREST_DATACENTERS, request)
         queries = (await client.call(methods.PREPARED_QUERY_LIST, request)).queries
         await client.check_read_permissions(name, "service", "node", "query")
-        found.tunnelled = roles.outbound_only - {name}
+        found.tunnelled = found.roles.outbound_only - {name}
         topology = client.known.topology or Topology()
         if name in topology.spokes and len(topology.spokes) > ASKED_SPOKES_MAX:
             found.next_hops = dict.fromkeys(client.names, topology.relays)
@@ -124,7 +125,8 @@ async def _mesh_settings(client: InventoryClient, datacenter: str) -> _MeshSetti
     roles = Roles()
     if listed.branches:
         roles = (await client.call(methods.FEDERATION_ROLES, RolesRequest())).roles
-    return _MeshSettings(entries, listed.intentions or (), roles)
+    matched = await client.call(methods.INTENTION_MATCH, matches_request(datacenter))
+    return _MeshSettings(entries, listed.intentions or (), roles, matched.personal_identities or ())
 
 
 async def _published(client: InventoryClient, datacenter: str) -> list[tuple[str, str]]:
@@ -143,6 +145,7 @@ async def _add_routes(
         gateways = await client.call(methods.FEDERATION_STATE_LIST_MESH_GATEWAYS, request)
         found.next_hops = gateways.next_hops or {}
         found.tunnelled = frozenset(gateways.outbound_only or ()) - {found.name}
+        found.is_behind_http_proxy = bool(gateways.is_behind_http_proxy)
     if with_probes and found.next_hops:
         found.used_hops = await _used_hops(client, found.name)
 

@@ -101,7 +101,7 @@ def _causes(
             yield losses.ELECTION
         if quorum.after == quorum.needed:
             yield losses.TOLERANCE_LOST
-    if len(gateways := then.gateways(here)) < len(now.gateways(here)):
+    if len(gateways := then.working_gateways(here)) < len(now.working_gateways(here)):
         yield (
             losses.FEWER_GATEWAYS
             if gateways and then.is_exposed(here.name)

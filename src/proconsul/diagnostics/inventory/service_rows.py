@@ -5,7 +5,7 @@ from copy import replace
 
 from msgspec import field
 
-from proconsul.diagnostics.failover import is_drained
+from proconsul.diagnostics.calls.failover import is_drained
 from proconsul.domain.base import GoStruct
 from proconsul.domain.catalog import types as catalog
 

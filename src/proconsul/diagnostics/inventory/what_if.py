@@ -31,10 +31,10 @@ from proconsul.domain.catalog import types as catalog
 from proconsul.domain.diagnosis.causes import losses, requests
 from proconsul.domain.diagnosis.findings import FindingRow
 from proconsul.domain.errors import DomainError
+from proconsul.domain.mesh.call.access import Access
 from proconsul.domain.mesh.config_entries.kinds import SERVICE_RESOLVER
 from proconsul.domain.mesh.discovery_chain.nearest import dns_failover
 from proconsul.domain.mesh.discovery_chain.types import ChainEntries
-from proconsul.domain.mesh.intentions.types import DENY
 from proconsul.util.gocase import go_lower
 
 OUTCOMES = NOWHERE, UNKNOWN, FAILS_OVER, REDUCED = "nowhere", "unknown", "fails-over", "reduced"
@@ -55,6 +55,8 @@ class ChangedRoute(GoStruct, frozen=True):
     outcome: str
     before: Place
     after: Place | None
+    depends_on_request: bool = False
+    """True if the intentions at `after` allow only some requests of these callers."""
 
 
 class ChangedService(GoStruct, frozen=True):
@@ -189,24 +191,31 @@ class _Comparison:
                         changed |= dict.fromkeys(self._affected(route, before, after))
         return sorted(
             changed,
-            key=lambda row: (OUTCOMES.index(row.outcome), row.destination, row.datacenter),
+            key=lambda row: (
+                OUTCOMES.index(row.outcome),
+                row.destination,
+                row.datacenter,
+                row.callers,
+            ),
         )
 
     def _affected(self, route: CallRoute, before: Place, after: Place | None) -> list[ChangedRoute]:
         """Groups the callers by where they arrive. Those that are lost or already denied are left out."""
 
-        def admits(place: Place, source: str) -> bool:
-            return (
-                self._inventory.decision(source, route.origin, place.service, place.datacenter)[0]
-                != DENY
-            )
+        def access(situation: Situation, place: Place | None, source: str) -> Access | None:
+            admission = place and situation.admission(source, route.origin, place)
+            return admission.access if admission else None
 
-        groups: dict[Place | None, set[str]] = {} if route.callers else {after: set()}
-        for row in route.callers:
-            source = source_of(row)
-            if not self._loss.takes(route.origin, row) and admits(before, source):
-                arrival = after if after and admits(after, source) else None
-                groups.setdefault(arrival, set()).add(source)
+        groups: dict[tuple[Place | None, bool], set[str]] = (
+            {} if route.callers else {(after, False): set()}
+        )
+        for source in {
+            source_of(row) for row in route.callers if not self._loss.takes(route.origin, row)
+        }:
+            if access(self.now, before, source) is not Access.DENIED:
+                later = access(self.then, after, source)
+                arrival = None if later is Access.DENIED else after
+                groups.setdefault((arrival, later is Access.DEPENDS), set()).add(source)
         name = route.wanted.label
         return [
             ChangedRoute(
@@ -217,8 +226,9 @@ class _Comparison:
                 _outcome(before, place),
                 before,
                 place,
+                depends,
             )
-            for place, callers in groups.items()
+            for (place, depends), callers in groups.items()
         ]
 
     def changed_services(self, routes: list[ChangedRoute]) -> list[ChangedService]:
@@ -269,7 +279,7 @@ class _Comparison:
             counts = {other.name: self.then.count_healthy(other, name) for other in self._remaining}
             healthy = [other.datacenter for other in others if counts.get(other.datacenter)]
             return [Place(name, "", nearest, counts[nearest]) for nearest in healthy[:1]]
-        route = self.routes.follow(home, Wanted(name, home.name, gateway_mode="none"), [])
+        route = self.routes.follow(home, Wanted(name, home.name), [])
         places = []
         for path in route.paths:
             place = self.then.arrival(route, path)

@@ -19,6 +19,7 @@ from collections.abc import Iterable, Iterator, Set
 from copy import replace
 from typing import NamedTuple
 
+from proconsul.diagnostics.calls.failover import is_drained
 from proconsul.diagnostics.calls.routes import CallRoute, Routes, Wanted, source_of
 from proconsul.diagnostics.calls.site_facts import (
     DatacenterFacts,
@@ -28,7 +29,6 @@ from proconsul.diagnostics.calls.site_facts import (
     Lookup,
 )
 from proconsul.diagnostics.calls.situation import Loss, Situation
-from proconsul.diagnostics.failover import is_drained
 from proconsul.domain.acl.authorizer import EVERYTHING
 from proconsul.domain.catalog import types as catalog
 from proconsul.domain.diagnosis.site_report import CallPath, DownService, FailedPart, SiteReport
@@ -209,9 +209,7 @@ class _Evaluation:
         self._routes = Routes(inventory)
         self._now = Situation(inventory, Loss())
         self._allowed = {
-            destination
-            for (_, destination), rows in facts.intentions.items()
-            if not all(row.denies_everything for row in rows)
+            go_lower(row.destination_name) for row in facts.intentions if not row.denies_everything
         }
         self._proxy_names: dict[str, set[str]] = {}
         """For each service, the names under which its proxies are registered, and so change."""

@@ -651,6 +651,8 @@ class DatacenterIndexedCheckServiceNodes(QueryMeta, frozen=True, gc=False):
     tunnels_to: tuple[str, ...] | UnsetType = UNSET
     """The relays, if this datacenter is outbound-only."""
     branches: tuple[str, ...] | UnsetType = UNSET
+    is_behind_http_proxy: bool | UnsetType = UNSET
+    """True if the responding server reaches other datacenters through an HTTP proxy."""
 
 
 class IndexedNodeDump(QueryMeta, frozen=True, gc=False):

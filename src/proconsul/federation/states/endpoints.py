@@ -112,6 +112,8 @@ class FederationStateEndpoints:
                 response = _with_outbound_only(response, roles.value)
             if roles.value and (branches := roles.value.branches):
                 response = replace(response, branches=tuple(sorted(branches)))
+            if self._context.config.http_proxy_file:
+                response = replace(response, is_behind_http_proxy=True)
             index = max(index, metadata.row(ROLES.key()).modify_index)
             return acl.result(index, response, watch.merged(metadata.watch(ROLES)))
 

@@ -17,7 +17,7 @@ from proconsul.interfaces.http.json_body import Rows, report_as_rows
 from proconsul.interfaces.http.options import query_options
 from proconsul.interfaces.http.query import ApiRequest
 from proconsul.interfaces.http.responses import meta_view
-from proconsul.interfaces.http.shapes.operator import FollowPrimaryResult
+from proconsul.interfaces.http.shapes.operator import FollowPrimaryResult, MeshBarriers
 from proconsul.net.http import Response
 from proconsul.rpc import methods
 
@@ -73,6 +73,14 @@ def mesh_gateways(api: HttpApi, req: ApiRequest) -> HandlerResult:
     return api.query(
         methods.FEDERATION_STATE_LIST_MESH_GATEWAYS, request, render, heed_max_stale=False
     )
+
+
+async def barriers(api: HttpApi, req: ApiRequest) -> Response:
+    """Says what keeps this agent's proxies from dialling other datacenters themselves."""
+    request = DCSpecificRequest(token=api.token(req), allow_stale=True)
+    found = await api.agent.rpc(methods.FEDERATION_STATE_LIST_MESH_GATEWAYS, request)
+    has_http_proxy = bool(api.config.http_proxy_file or found.is_behind_http_proxy)
+    return api.json(req, MeshBarriers(list(found.outbound_only or ()), has_http_proxy))
 
 
 async def status(api: HttpApi, req: ApiRequest) -> Response:

@@ -3,9 +3,8 @@
 It asks the agent for each connection, like Consul's connect/resolver.go. Unlike that, it follows the
 discovery chain for TCP, which has redirects, subsets and failover, but neither routers nor splitters.
 
-Targets in a cluster peer are left out. With the mode `remote` and no local gateway, it dials those of the
-other datacenter. A branch's root verifies only calls to that branch, and with an agent of Consul no branch is
-reached.
+`domain/mesh/call/route.py` decides which of them it dials. A branch's root verifies only calls to that branch,
+and with an agent of Consul no branch is reached.
 
 A gateway chooses among the instances of a service. To dial one machine of several, each needs a name of its
 own.
@@ -14,10 +13,20 @@ own.
 import asyncio
 import re
 from collections.abc import Sequence
+from contextlib import suppress
 from typing import NamedTuple, Protocol, Self
 
 from proconsul.client import ApiCall, ApiError, calls
-from proconsul.client.models import DiscoveryTarget, MeshGatewayConfig, ServiceEntry
+from proconsul.client.models import DiscoveryTarget, MeshBarriers, MeshGatewayConfig, ServiceEntry
+from proconsul.domain.mesh.call.route import (
+    CallingProxy,
+    CallTopology,
+    MeshRoute,
+    OwnGateways,
+    RouteReason,
+    built_in_targets,
+    route,
+)
 from proconsul.mesh.builtin_proxy.certificates import Certificates
 from proconsul.util.address import Address
 from proconsul.util.command_errors import CommandError
@@ -96,9 +105,9 @@ class RouteLookup:
         if chain is None or (resolver := chain.nodes[chain.start_node].resolver) is None:
             raise CommandError(f"the agent has no discovery chain for {callee.name}")
         keys = [resolver.target]
-        if resolver.failover and not callee.is_pinned:
+        if resolver.failover:
             keys += [*resolver.failover.targets, *resolver.failover.unreachable]
-        targets = [chain.targets[key] for key in keys if not chain.targets[key].peer]
+        targets = built_in_targets([chain.targets[key] for key in keys], is_pinned=callee.is_pinned)
         if not targets:
             raise CommandError(f"{callee.name} leads to a cluster peer, which only Envoy can call")
         if callee.is_pinned and (other := targets[0].datacenter) != callee.datacenter:
@@ -110,13 +119,13 @@ class RouteLookup:
 
     async def to_target(self, target: DiscoveryTarget, *, is_pinned: bool) -> DialRoute:
         """Returns a route that has no addresses if no instance is healthy. Raises `CommandError`."""
-        route = DialRoute(target.service.lower(), target.datacenter, (), target.service_subset)
-        through_gateways = await self._through_gateways(route, target.mesh_gateway.mode)
+        direct = DialRoute(target.service.lower(), target.datacenter, (), target.service_subset)
+        through_gateways = await self._through_gateways(direct, target.mesh_gateway.mode)
         if not through_gateways:
             healthy = await self._agent.execute(_instances(target, passing=True))
-            return route._replace(addresses=_addresses(healthy))
+            return direct._replace(addresses=_addresses(healthy))
         if not is_pinned and await self._is_known_to_be_critical(target):
-            return route
+            return direct
         return through_gateways
 
     async def of_query(self, callee: CalledService) -> DialRoute:
@@ -130,12 +139,12 @@ class RouteLookup:
         datacenter = result.datacenter
         if self._certificates.is_other_branch(callee.datacenter):
             datacenter = callee.datacenter  # A branch's own query may lead only to that branch.
-        route = DialRoute(result.service.lower(), datacenter, _addresses(result.nodes))
-        if not route.addresses:
-            return route
-        through_gateways = await self._through_gateways(route, callee.gateway_mode)
+        direct = DialRoute(result.service.lower(), datacenter, _addresses(result.nodes))
+        if not direct.addresses:
+            return direct
+        through_gateways = await self._through_gateways(direct, callee.gateway_mode)
         if through_gateways is None:
-            return route
+            return direct
         if result.ignores_labels:
             return through_gateways
         to_subset = through_gateways._replace(subset=result.gateway_subset)
@@ -158,31 +167,42 @@ class RouteLookup:
             return False
         return bool(entries) and all(map(is_critical, entries))
 
-    async def _through_gateways(self, route: DialRoute, mode: str) -> DialRoute | None:
-        """Returns the route with the gateways to dial, or None to dial the instances. Raises `CommandError`.
-
-        Our own gateways come first, since only they know relays and tunnels. Without a mode, calls take
-        them if the servers do. A branch chooses its addresses, so those are never dialled.
-        """
+    async def _through_gateways(self, direct: DialRoute, mode: str) -> DialRoute | None:
+        """Returns the route with the gateways to dial, or None to dial the instances. Raises `CommandError`."""
         here = self._certificates.datacenter
-        datacenter = route.datacenter
-        if self._certificates.is_other_branch(datacenter):
-            mode = "local"
-        if datacenter == here or mode == "none":
+        there = direct.datacenter
+        own = await self._gateways_in(here) if there != here else []
+        federating = [row for row in own if row.service.meta.get(_FEDERATES) == "1"]
+        target = DiscoveryTarget(datacenter=there, mesh_gateway=MeshGatewayConfig(mode=mode))
+        way = await self._route(target, OwnGateways.of(own, federating))
+        if not way.has_gateways:
             return None
-        own = await self._gateways_in(here)
-        if usable := [row for row in own if mode or row.service.meta.get(_FEDERATES) == "1"]:
-            return route._replace(addresses=_addresses(usable), gateways_of=here)
-        if not mode:
-            return None
-        if mode == "remote" and (remote := await self._gateways_in(datacenter)):
-            return route._replace(
-                addresses=tuple(map(_wan_address, remote)), gateways_of=datacenter
-            )
-        lack = f"Neither {here} nor {datacenter} has a" if mode == "remote" else f"{here} has no"
+        if way.has_own_gateways and own:
+            usable = federating if way.reason is RouteReason.BUILT_IN and not mode else own
+            return direct._replace(addresses=_addresses(usable), gateways_of=here)
+        if not way.has_own_gateways and (remote := await self._gateways_in(there)):
+            return direct._replace(addresses=tuple(map(_wan_address, remote)), gateways_of=there)
+        lack = f"{here} has no" if way.has_own_gateways else f"Neither {here} nor {there} has a"
         raise CommandError(
             f"{lack} healthy mesh gateway that the token may read: see `proconsul status`"
         )
+
+    async def _route(self, target: DiscoveryTarget, own: OwnGateways) -> MeshRoute:
+        """Asks the agent for the barriers only if the route would cross one. Consul's agent knows none."""
+        caller = CallingProxy(self._certificates.datacenter, is_built_in=True)
+        barriers = MeshBarriers()
+        topology = CallTopology(
+            is_branch=self._certificates.is_other_branch,
+            is_outbound_only=lambda name: name in barriers.outbound_only,
+            is_behind_http_proxy=lambda: barriers.has_http_proxy,
+            own_gateways=lambda: own,
+        )
+        way = route(caller, target, topology)
+        if way.has_own_gateways or way.reason is RouteReason.SAME_DATACENTER:
+            return way
+        with suppress(ApiError):
+            barriers = await self._agent.execute(calls.mesh.barriers())
+        return route(caller, target, topology)
 
     async def _gateways_in(self, datacenter: str) -> list[ServiceEntry]:
         async def named(name: str) -> list[ServiceEntry]:

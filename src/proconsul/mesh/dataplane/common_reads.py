@@ -26,7 +26,7 @@ _CATALOG_RULES = PolicyRules(
 _OF_THIS_DATACENTER = frozenset({
     fetch.chain, fetch.destinations, fetch.linked_services, fetch.mesh, fetch.central,
     fetch.remote_datacenters, fetch.resolvers, fetch.servers, fetch.trust, mesh_instances,
-    links.sidecar_routes, links.outbound_only, links.round_trips_ms, imports.service, imports.services,
+    links.sidecar_routes, links.barriers, links.round_trips_ms, imports.service, imports.services,
 })  # fmt: skip
 """Any server answers these queries, and further permissions do not change their results."""
 _DATACENTER_ARGUMENT: dict[object, int] = {fetch.instances: 1, fetch.mesh_gateways: 0}

@@ -4,18 +4,21 @@ See docs/design/calls.md, docs/design/tunnels.md.
 """
 
 import asyncio
-from collections.abc import Mapping
+from collections.abc import Container, Mapping
 from dataclasses import dataclass
+from typing import NamedTuple
 
 from proconsul.domain.errors import UnknownMethodError
 from proconsul.domain.federation.link_report import LinkReport
 from proconsul.domain.federation.round_trips import INTERVAL_S, slowest_route_ms
+from proconsul.domain.mesh.call.route import CallTopology, OwnGateways
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.mesh.envoy.endpoints import ClusterEndpoint
 from proconsul.mesh.envoy.mesh_gateway import RemoteDatacenter
 from proconsul.mesh.envoy.timeouts import DETOUR_ROUND_TRIP_MS_MIN, TUNNEL_ROUND_TRIP_MS_MIN
 from proconsul.mesh.envoy.tunnels import TunnelledGateway
 from proconsul.mesh.proxycfg import fetch
+from proconsul.mesh.proxycfg.environment import ProxyEnvironment
 from proconsul.mesh.proxycfg.inputs import ProxyInputs
 from proconsul.mesh.proxycfg.queries import ProxyQuery
 from proconsul.rpc import methods
@@ -82,11 +85,34 @@ def _route(to: RemoteDatacenter, datacenters: Mapping[str, RemoteDatacenter]) ->
     return SidecarRoute(gateways=gateways, is_redundant=is_redundant)
 
 
-async def outbound_only(query: ProxyQuery) -> frozenset[str]:
-    """Returns the datacenters that are reached only through their tunnels (docs/design/tunnels.md)."""
+class Barriers(NamedTuple):
+    """What keeps a sidecar from dialling other datacenters itself (docs/design/tunnels.md)."""
+
+    outbound_only: frozenset[str] = frozenset()
+    has_http_proxy: bool = False
+
+
+async def barriers(query: ProxyQuery) -> Barriers:
+    """Returns what our servers say about outbound-only datacenters, and about their own HTTP proxy."""
     query.make_optional()
     response = await query.next(methods.FEDERATION_STATE_LIST_MESH_GATEWAYS, DCSpecificRequest())
-    return frozenset(response.outbound_only or ())
+    return Barriers(frozenset(response.outbound_only or ()), bool(response.is_behind_http_proxy))
+
+
+def call_topology(
+    inputs: ProxyInputs, agent: ProxyEnvironment, branches: Container[str]
+) -> CallTopology:
+    """Returns the topology for the routes of an Envoy, which never depend on the health of gateways."""
+
+    def known() -> Barriers:
+        return inputs.get(barriers) or Barriers()
+
+    return CallTopology(
+        is_branch=branches.__contains__,
+        is_outbound_only=lambda name: name in known().outbound_only,
+        is_behind_http_proxy=lambda: bool(agent.http_proxy_file) or known().has_http_proxy,
+        own_gateways=lambda: OwnGateways.NONE,
+    )
 
 
 def sidecar_round_trip_ms(inputs: ProxyInputs, datacenter: str) -> int:

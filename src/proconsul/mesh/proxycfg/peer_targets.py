@@ -6,6 +6,8 @@ A missing peering, bundle or instance gives a target without endpoints, so that 
 from collections.abc import Container
 from copy import replace
 
+from proconsul.domain.mesh.call.route import MeshRoute
+from proconsul.domain.mesh.discovery_chain.types import DiscoveryTarget
 from proconsul.mesh.envoy.tls import PeerTrust, ProxyTrust
 from proconsul.mesh.envoy.upstreams import UpstreamTarget
 from proconsul.mesh.proxycfg import fetch, imports
@@ -47,19 +49,19 @@ class PeerTargets:
 
     def target(
         self,
-        peer: str,
-        name: str,
+        target: DiscoveryTarget,
         found: ImportedService,
-        mode: str,
+        way: MeshRoute,
         only: Container[tuple[str, int]] | None = None,
     ) -> UpstreamTarget:
-        """Returns the peer's gateways, or ours if `mode` is `local`. `only` selects some instances."""
+        """Returns the peer's gateways or ours. `only` selects some instances."""
+        peer = target.peer or ""
         roots = self.roots(peer)
         names = found.names
         if roots is None or names is None or names.trust_domain != roots.domain:
             if found.is_refused or names:
                 self._inputs.leave_out(
-                    f"the service {name!r} of the peer {peer!r}", imports.REFUSED_NAMES
+                    f"the service {target.service!r} of the peer {peer!r}", imports.REFUSED_NAMES
                 )
             trust = self._inputs.get(imports.trust, peer, self._own_domains)
             peering = peer if trust and trust.is_peered else ""
@@ -75,7 +77,9 @@ class PeerTargets:
             "",
             names.sni,
             names.identities[0],
-            self._through_gateways(endpoints) if mode == "local" else self._direct(peer, endpoints),
+            self._through_gateways(endpoints)
+            if way.has_own_gateways
+            else self._direct(peer, endpoints),
             is_routed_by_sni=True,
             aliases=names.identities[1:],
             peer=peer,

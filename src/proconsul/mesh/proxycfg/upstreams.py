@@ -5,7 +5,7 @@ from functools import lru_cache, partial
 
 from proconsul.domain.catalog import types as catalog
 from proconsul.domain.mesh.ca.spiffe import DEFAULT_NAMESPACE, SpiffeServiceId
-from proconsul.domain.mesh.call.route import first_gateways, gateway_mode_entries
+from proconsul.domain.mesh.call.route import CallingProxy, MeshRoute, query_gateway_mode, route
 from proconsul.domain.mesh.config_entries.destination import destination_subset
 from proconsul.domain.mesh.config_entries.kinds import ServiceResolverSubset
 from proconsul.domain.mesh.discovery_chain import types as chains
@@ -47,7 +47,8 @@ class Upstreams:
         self._permitted = permitted
         self._inputs = inputs
         self._datacenter = agent.datacenter
-        self._is_behind_http_proxy = bool(agent.http_proxy_file)
+        self._caller = CallingProxy(agent.datacenter, is_built_in=False)
+        self._topology = links.call_topology(inputs, agent, trust.branches)
         self._trust_domain = trust.domain
         self.peers = PeerTargets(inputs, agent, trust, permitted)
         self._other_domains = trust.other_domains
@@ -78,9 +79,7 @@ class Upstreams:
         for key, target in (chain.targets or {}).items():
             if target.peer:
                 imported = self.peers.service(target.peer, target.service)
-                resolved = self.peers.target(
-                    target.peer, target.service, imported, target.mesh_gateway.mode
-                )
+                resolved = self.peers.target(target, imported, self._route(target))
                 targets[key] = pools.to_peer(resolved, imported)
                 renamed[key] = replace(target, name=self._peer_cluster(chain, key, targets[key]))
                 continue
@@ -111,7 +110,7 @@ class Upstreams:
             overrides = replace(overrides, override_protocol=found.names.protocol)
         gateway = overrides.override_mesh_gateway
         target = chains.DiscoveryTarget(service=name, peer=peer, mesh_gateway=gateway)
-        resolved = self.peers.target(peer, name, found, gateway.mode)
+        resolved = self.peers.target(target, found, self._route(target))
         cluster = self._peer_cluster(_chain_to(target, overrides), name, resolved)
         chain = _chain_to(replace(target, name=cluster), overrides)
         resolved = self._pools(chain, overrides).to_peer(resolved, found)
@@ -133,7 +132,7 @@ class Upstreams:
         resolvers = (node.resolver for node in (chain.nodes or {}).values() if node.resolver)
         if (resolver := next((row for row in resolvers if row.target == key), None)) is None:
             return name  # a failover target has no cluster of this name
-        settings = repr((chain.protocol, target.mesh_gateway.mode == "local", resolver.failover))
+        settings = repr((chain.protocol, self._route(target).has_own_gateways, resolver.failover))
         if self._owners.setdefault(name, settings) == settings:
             return name
         return f"{digest_of(settings.encode(errors='replace'), 4)}~{name}"
@@ -200,20 +199,14 @@ class Upstreams:
             is_valid = is_valid_sni(service_sni(found.service, datacenter, self._trust_domain))
             if found.peer or found.datacenter != datacenter or not is_valid:
                 found = fetch.Instances(name, datacenter)
+        if found is not None:
+            target = self._result_target(found, mode)
         if found is not None and found.peer:
             selected = {(row.host, row.port) for row in found.endpoints}
             imported = self.peers.service(found.peer, found.service)
-            mode = mode or self._configured_mode(found)
-            resolved = self.peers.target(found.peer, found.service, imported, mode, selected)
+            resolved = self.peers.target(target, imported, self._route(target), selected)
             resolved = pools.to_peer(resolved, imported)
             return ResolvedUpstream(chain, {name: resolved}, wanted.config)
-        if found is not None:
-            target = chains.DiscoveryTarget(
-                service=found.service,
-                datacenter=found.datacenter,
-                mesh_gateway=catalog.MeshGatewayConfig(mode or self._configured_mode(found)),
-                sni=service_sni(found.service, found.datacenter, self._trust_domain),
-            )
         resolved = self._target(target, found)
         if result and found and not result.ignores_labels:
             resolved = self._kept_to_query(
@@ -244,13 +237,19 @@ class Upstreams:
     def _is_other_branch(self, datacenter: str) -> bool:
         return datacenter in self._branches and datacenter != self._datacenter
 
-    def _configured_mode(self, found: fetch.Instances) -> str:
-        """Returns the gateway mode that config entries set for the result of a prepared query."""
-        if found.datacenter == self._datacenter:
-            return ""
-        entries = gateway_mode_entries(found.service)
-        modes = (self._inputs.get(fetch.gateway_mode, kind, name) for kind, name in entries)
-        return next(filter(None, modes), "")
+    def _result_target(self, found: fetch.Instances, mode: str) -> chains.DiscoveryTarget:
+        """Returns the target for the result of a prepared query. `mode` is that of the upstream."""
+        if found.datacenter != self._datacenter:
+            mode = query_gateway_mode(
+                mode, found.service, lambda *key: self._inputs.get(fetch.gateway_mode, *key) or ""
+            )
+        return chains.DiscoveryTarget(
+            service=found.service,
+            datacenter=found.datacenter,
+            mesh_gateway=catalog.MeshGatewayConfig(mode),
+            sni=service_sni(found.service, found.datacenter, self._trust_domain),
+            peer=found.peer,
+        )
 
     def _checked_target(
         self, target: chains.DiscoveryTarget, found: fetch.Instances | None
@@ -276,7 +275,7 @@ class Upstreams:
     ) -> UpstreamTarget:
         datacenter = target.datacenter
         is_branch = self._is_other_branch(datacenter)
-        through = self._first_gateways(target)
+        way = self._route(target)
         identity = (
             "" if target.external else _identity(self._trust_domain, datacenter, target.service)
         )
@@ -284,7 +283,7 @@ class Upstreams:
             _identity(other, datacenter, target.service) for other in self._other_domains
         )
         is_remote = datacenter != self._datacenter
-        if not through:
+        if not way.has_gateways:
             is_routed = target.external or bool(found and found.terminating)
             return UpstreamTarget(
                 datacenter=datacenter,
@@ -299,7 +298,7 @@ class Upstreams:
                 caller_datacenter=self._datacenter,
                 service=target.service,
             )
-        if gateways := self._gateways(through):
+        if gateways := self._gateways(self._datacenter if way.has_own_gateways else datacenter):
             gateways = self._permitted(GATEWAYS, gateways)
         branch_roots = self._branches[datacenter] if is_branch else ""
         if is_branch and (target.external or not branch_roots):
@@ -315,7 +314,7 @@ class Upstreams:
             is_routed_by_sni=True,
             aliases=aliases,
             round_trip_ms=links.sidecar_round_trip_ms(self._inputs, target.datacenter),
-            has_local_endpoints=through == self._datacenter,
+            has_local_endpoints=way.has_own_gateways,
             is_remote=is_remote,
             branch_roots=branch_roots,
             is_behind_gateways=True,
@@ -323,20 +322,8 @@ class Upstreams:
             caller_datacenter=self._datacenter,
         )
 
-    def _first_gateways(self, target: chains.DiscoveryTarget) -> str:
-        """Returns the datacenter whose gateways the proxy dials, or "" if it dials the instances.
-
-        Neither is dialled in a branch, which chooses their addresses, or in an outbound-only datacenter.
-        Behind an HTTP proxy, only our own gateways can reach those of other datacenters.
-        """
-        here = self._datacenter
-        there = target.datacenter
-        through = here if self._is_other_branch(there) else first_gateways(target, here)
-        if through and self._is_behind_http_proxy:
-            return here
-        if here not in (there, through) and there in (self._inputs.get(links.outbound_only) or ()):
-            return here
-        return through
+    def _route(self, target: chains.DiscoveryTarget) -> MeshRoute:
+        return route(self._caller, target, self._topology)
 
     def _gateways(self, datacenter: str) -> tuple[ClusterEndpoint, ...] | None:
         if datacenter != self._datacenter:

@@ -206,6 +206,7 @@ export interface ChangedRoute {
   Outcome: string;
   Before: Place;
   After: Place | null;
+  DependsOnRequest: boolean;
 }
 
 export interface ChangedService {

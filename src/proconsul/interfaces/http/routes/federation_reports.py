@@ -20,7 +20,7 @@ from proconsul.interfaces.http.routes.parameters import (
     DESTINATION,
     SOURCE,
 )
-from proconsul.interfaces.http.shapes.operator import FederationStateResult
+from proconsul.interfaces.http.shapes.operator import FederationStateResult, MeshBarriers
 from proconsul.rpc.table import Cost
 
 OPERATIONS = (
@@ -311,6 +311,15 @@ OPERATIONS = (
         ],
         returns=Deferred("proconsul.diagnostics.calls.report", "Report"),
         example_query="source=web&destination=db",
+    ),
+    ApiOperation(
+        id="mesh.barriers",
+        route="GET /v1/internal/mesh/barriers",
+        handler=federation.barriers,
+        cost=Cost.ROWS,
+        description="Says which calls must take this datacenter's gateways. `connect dial` asks it.",
+        needs=[],
+        returns=MeshBarriers,
     ),
     ApiOperation(
         id="mesh.edge",

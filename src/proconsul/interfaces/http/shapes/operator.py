@@ -3,6 +3,8 @@
 from datetime import datetime
 from typing import Annotated, Any
 
+from msgspec import field
+
 from proconsul.domain.base import GoStruct
 from proconsul.domain.federation.promotion import ConflictSummary
 from proconsul.domain.federation.states import FederationState
@@ -85,6 +87,13 @@ class SavedConflict(ConflictSummary, kw_only=True, frozen=True):
     """An object of any kind that a promotion has replaced."""
 
     row: Any
+
+
+class MeshBarriers(GoStruct, frozen=True):
+    outbound_only: list[str]
+    """The datacenters to which only the tunnels of gateways lead."""
+    has_http_proxy: bool = field(name="HasHTTPProxy")
+    """True if an HTTP proxy leads out of this datacenter."""
 
 
 class FollowPrimaryResult(GoStruct, frozen=True):

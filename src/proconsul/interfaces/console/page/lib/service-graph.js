@@ -1,7 +1,7 @@
 /**
  * Joins the catalogs, the configured calls and the measured ones into one graph. Nothing is drawn here.
  *
- * The agent decides which targets are unused on purpose, and which calls are failovers (diagnostics/failover.py).
+ * The agent decides which targets are unused on purpose, and which calls are failovers (diagnostics/calls/failover.py).
  */
 
 import { instanceSummary } from "./instances.js";

@@ -7,13 +7,16 @@ of calls and `mesh why` both use this rule, and the console colours by their res
 from collections.abc import Iterable, Sequence
 from enum import StrEnum
 
+from proconsul.diagnostics.calls.evaluator import CallFacts
 from proconsul.domain.catalog import types as catalog
 from proconsul.domain.diagnosis.causes import maintenance
 from proconsul.domain.diagnosis.maintenance import maintenance_cause
+from proconsul.domain.mesh.call.arrival import is_terminating
 from proconsul.domain.mesh.discovery_chain.types import DiscoveryTarget
+from proconsul.domain.mesh.local_listeners import is_outbound_only
 from proconsul.util.gocase import go_lower
 
-DRAINS = (maintenance.NODE_MAINTENANCE, maintenance.SERVICE_MAINTENANCE, maintenance.DRAINED)
+_DRAINS = (maintenance.NODE_MAINTENANCE, maintenance.SERVICE_MAINTENANCE, maintenance.DRAINED)
 """The causes that an operator has asked for. A sidecar that has merely stopped is expected to run."""
 
 
@@ -29,7 +32,25 @@ class Vacancy(StrEnum):
 def is_drained(parts: Iterable[catalog.CheckServiceNode]) -> bool:
     """Returns True if an instance is in maintenance. `parts` are its registration and its sidecar's."""
     check_ids = [check.check_id for part in parts for check in part.checks or ()]
-    return maintenance_cause(check_ids, has_proxy=True) in DRAINS
+    return maintenance_cause(check_ids, has_proxy=True) in _DRAINS
+
+
+def vacancy_of(facts: CallFacts, target: DiscoveryTarget) -> Vacancy | None:
+    """Returns whether a target is known to have no instances, or only drained ones."""
+    if target.peer:
+        return None
+    plain = facts.instances(target.service, target.datacenter, connect=False)
+    proxies = facts.instances(target.service, target.datacenter, connect=True)
+    if plain.error or proxies.error:
+        return None
+    instances: dict[tuple[str, str], list[catalog.CheckServiceNode]] = {}
+    for part in (*plain.rows, *proxies.rows):
+        if not (is_terminating(part) or is_outbound_only(part.service.meta)):
+            owner = part.service.proxy.destination_service_id or part.service.id
+            instances.setdefault((part.node.node, owner), []).append(part)
+    if not instances:
+        return Vacancy.ABSENT
+    return Vacancy.DRAINED if all(map(is_drained, instances.values())) else None
 
 
 def intended_vacancies(
