@@ -2,9 +2,9 @@
 
 from collections.abc import Iterator, Sequence
 
-from proconsul.diagnostics.inventory.facts import DatacenterFacts, Inventory
+from proconsul.diagnostics.calls.site_facts import DatacenterFacts, Inventory
+from proconsul.diagnostics.calls.situation import Situation
 from proconsul.diagnostics.inventory.links import ChangedLink
-from proconsul.diagnostics.inventory.situation import Situation
 from proconsul.domain.base import GoStruct
 from proconsul.domain.diagnosis.causes import losses
 from proconsul.domain.diagnosis.findings import Cause, Finding, FindingRow
@@ -101,7 +101,7 @@ def _causes(
             yield losses.ELECTION
         if quorum.after == quorum.needed:
             yield losses.TOLERANCE_LOST
-    if len(gateways := then.gateways(here)) < len(now.gateways(here)):
+    if len(gateways := then.working_gateways(here)) < len(now.working_gateways(here)):
         yield (
             losses.FEWER_GATEWAYS
             if gateways and then.is_exposed(here.name)
