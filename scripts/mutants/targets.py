@@ -30,6 +30,7 @@ MODULES = (
     "mesh/config_entries: destinations",
     "mesh/intentions: endpoints",
     "domain/mesh: called_sites caller_sites",
+    "domain/mesh/call: access _decision _grants _sources personal_denials",
     "domain/mesh/intentions: rivals",
     # Visitors of the edge, and other users of a machine
     "domain/mesh/edge: published protection",

@@ -8,7 +8,7 @@ from proconsul.diagnostics.inventory.client import PING_S, InventoryClient
 from proconsul.domain.error_decoder import GroupNameError, is_error
 from proconsul.domain.errors import AccessDeniedError
 from proconsul.domain.mesh import requests as m
-from proconsul.domain.mesh.called_sites import enforced_in
+from proconsul.domain.mesh.call.access import Callee, Caller, Enforcer, Policy, decide
 from proconsul.domain.mesh.caller_sites import CallerSite
 from proconsul.domain.mesh.intentions import types as ixn
 from proconsul.domain.mesh.intentions.dotted_names import DottedName
@@ -68,9 +68,13 @@ async def narrowest_rule(client: InventoryClient, call: DeniedCall, here: str) -
     with suppress(AccessDeniedError):
         found = await match(call.service)
     site = CallerSite.of(call.origin, call.target, found.branches or ())
-    rows = enforced_in((found.matches or [None])[0] or (), call.target)
     call = call._replace(leaves_branch=site.is_confined)
-    return call.narrowest_rule(found.nameable_sides or (), site.deciding(rows, call.source))
+    decision = decide(
+        Caller(call.source, call.origin, peer=""),
+        Callee(call.service, call.target, Enforcer.ENVOY_HTTP),
+        Policy.of_match(found, default_allows=False),
+    )
+    return call.narrowest_rule(found.nameable_sides or (), decision.intention)
 
 
 def matches_request(datacenter: str, *services: str) -> m.IntentionQueryRequest:

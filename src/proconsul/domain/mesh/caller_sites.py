@@ -22,7 +22,6 @@ from collections.abc import Container, Iterable
 
 from msgspec import Struct
 
-from proconsul.domain.mesh.intentions import types as ixn
 from proconsul.domain.mesh.intentions.types import Intention
 from proconsul.domain.mesh.source_names import ALL_BRANCHES
 
@@ -47,19 +46,6 @@ class CallerSite(Struct, frozen=True):
     def select(self, intentions: Iterable[Intention]) -> list[Intention]:
         """Returns the intentions that apply to these callers, in the given order."""
         return [row for row in intentions if not row.is_foreign and self.is_matched_by(row)]
-
-    def deciding(self, intentions: Iterable[Intention], service: str) -> Intention | None:
-        """Returns the intention that decides for a calling service, or None if none matches.
-
-        `intentions` are those of one destination, in the order of precedence. The first that applies to this
-        site, and whose source is the service or `*`, decides. One that spells the service with other capitals
-        never allows the call, and denies it unless it allows everything.
-        """
-        return ixn.deciding(self.select(intentions), ixn.DEFAULT_NAMESPACE, service)
-
-    def allows_by_default(self, policy_allows: bool) -> bool:
-        """Returns True if calls and requests pass when no intention or permission matches them."""
-        return policy_allows and not self.is_confined
 
     def is_matched_by(self, intention: Intention) -> bool:
         """Returns True if the table of this module lets an intention apply to these callers."""

@@ -7,7 +7,7 @@ matching.
 import hashlib
 import string
 from collections import defaultdict
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable
 from copy import replace
 from functools import cached_property
 from typing import Annotated
@@ -477,55 +477,3 @@ def rank(intention: Intention) -> tuple[int, int, bool, str, str, str, str, str,
 def folded(name: str) -> str:
     """Returns what all spellings of a source share. Envoy can ignore only the case of ASCII letters."""
     return name.lower() if name.isascii() else name.translate(_LOWER)
-
-
-class BySource:
-    """The intention that decides for each caller of one destination.
-
-    An intention allows only the spelling that it names. Unless it allows everything, it denies all other
-    spellings, since a second intention for one of them would be refused as a duplicate.
-    """
-
-    __slots__ = ("_restricting", "named")
-
-    def __init__(self, intentions: Iterable[Intention] = ()) -> None:
-        """The intentions must be those for one peer or `CallerSite`, and be in the order of precedence."""
-        self.named: dict[str, Intention] = {}
-        """By the exact name of the source, or `*`. Intentions that decide no call are left out."""
-        self._restricting: dict[str, Intention] = {}
-        for intention in intentions:
-            name = intention.source_name
-            other = self._restricting.get(folded(name))
-            # Consul's entries may have two spellings for one destination. Each keeps its intention.
-            is_outranked = other and (
-                other.destination_name != intention.destination_name
-                or other.source_datacenter != intention.source_datacenter
-            )
-            if is_outranked or name in self.named:
-                continue
-            self.named[name] = intention
-            if name == WILDCARD:
-                break
-            if not intention.allows_everything:
-                self._restricting.setdefault(folded(name), intention)
-
-    def deciding(self, name: str) -> Intention | None:
-        """Returns None if the default policy decides. Another spelling's intention becomes a plain denial."""
-        if own := self.named.get(name):
-            return own
-        if other := self._restricting.get(folded(name)):
-            return replace(other, action=DENY, permissions=UNSET, jwt=UNSET)
-        return self.named.get(WILDCARD)
-
-
-def of_local_sources(intentions: Iterable[Intention], namespace: str = "") -> Iterator[Intention]:
-    """Yields the intentions that can match a caller in this namespace of our own cluster."""
-    namespaces = (WILDCARD, namespace or DEFAULT_NAMESPACE)
-    return (row for row in intentions if row.source_namespace in namespaces and not row.is_foreign)
-
-
-def deciding(intentions: Iterable[Intention], namespace: str, name: str) -> Intention | None:
-    """Returns which of a destination's sorted intentions decides for a local caller, as `BySource` does."""
-    names = (WILDCARD, folded(name))
-    matching = (row for row in intentions if folded(row.source_name) in names)
-    return BySource(of_local_sources(matching, namespace)).deciding(name)
