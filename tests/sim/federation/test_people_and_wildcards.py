@@ -47,7 +47,7 @@ def test_she_reaches_only_what_names_her_also_in_a_branch_and_after_a_restore(
     s1.run("intention create dc:dc1/contractor dc:dc2/*")
     assert reached() == [False, True]
 
-    s1.run(f"snapshot restore {snapshot}")
+    s1.run(f"snapshot restore -access=restore {snapshot}")
     assert reached() == [False, False]
     assert "Arrived in 2 of 2" in s1.run("people restrict -undo -wait 10s contractor")
     assert reached() == [True, True]
@@ -92,6 +92,7 @@ def test_an_existing_identity_keeps_its_access_until_the_remedy_of_its_finding(
     assert findings(s1, FINDING) == []
 
 
+@pytest.mark.ci
 @starts_from(one_server)
 def test_only_new_identities_are_restricted_and_never_a_service(federation: Federation) -> None:
     s1 = federation["s1"]
