@@ -127,6 +127,8 @@ class TwoDatacenters:
 
     async def rpc(self, method: Method, request: Any) -> Any:
         assert request.token == "secret"
+        if method == methods.CATALOG_LIST_DATACENTERS:
+            return ["dc1", "dc2"]
         server = {"dc1": self.dc1, "dc2": self.dc2}.get(request.datacenter)
         if server is None:
             raise NoPathToDatacenterError

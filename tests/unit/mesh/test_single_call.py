@@ -84,6 +84,8 @@ class Mesh:
         self.respond("connect/intentions/check", {"Allowed": True})
         self.respond("internal/intentions/narrowest", "", 404)
         self.respond("health/connect/ssh", [NOBODY])
+        self.respond("internal/mesh/barriers", "", 404)
+        self.respond("health/service/mesh-gateway", [])
         self.respond("catalog/services", {})
         self.respond("catalog/datacenters", list(SIGNERS))
 

@@ -99,7 +99,7 @@ def _route(row: ChangedRoute) -> list[str]:
     callers = ", ".join(row.callers) or ("(DNS)" if row.via == "dns" else "(DNS and HTTP)")
     destination = row.destination + (" (query)" if row.via == "query" else "")
     now = _place(row.before)
-    then = _place(row.after)
+    then = _place(row.after) + (", depends on the request" if row.depends_on_request else "")
     return [callers, row.datacenter, destination, row.outcome, now, then]
 
 

@@ -13,6 +13,7 @@ from typing import NamedTuple
 
 from proconsul.diagnostics.alerts.decision import AlertDifference, Problems
 from proconsul.diagnostics.alerts.problems import ProblemKey
+from proconsul.domain.diagnosis.causes import services
 from proconsul.domain.diagnosis.findings import Finding, sentence
 
 BODY_CHARS_MAX = 1500
@@ -99,6 +100,10 @@ def _label(key: ProblemKey, finding: Finding) -> str:
     """The site comes first, so that a long name cannot push it out."""
     if not key.kind:
         return _shortened(f"{key.site} does not report", LABEL_CHARS_MAX)
+    if finding.cause is services.MISSING:  # The site is that of the caller.
+        return _shortened(
+            f"in {key.site}, calls to {finding.service} find no instance", LABEL_CHARS_MAX
+        )
     if key.kind == "service":
         return _shortened(f"in {key.site}, {finding.service} is down", LABEL_CHARS_MAX)
     if key.kind == "device":

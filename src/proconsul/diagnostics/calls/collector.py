@@ -5,17 +5,24 @@ import asyncio
 import time
 from collections.abc import Callable
 from copy import replace
+from functools import partial
 from typing import Any
 
 from proconsul.diagnostics.calls.diagnosis import diagnose, place_of
-from proconsul.diagnostics.calls.dial import dial_assumption, dial_caveat, dial_of
-from proconsul.diagnostics.calls.facts import Fact, Facts
+from proconsul.diagnostics.calls.dial import (
+    dial_assumption,
+    dial_caveat,
+    dial_of,
+    has_connect_proxy,
+)
+from proconsul.diagnostics.calls.facts import Dial, Fact, Facts
 from proconsul.diagnostics.calls.handshake import shake_hands
-from proconsul.diagnostics.calls.names import resolve_names
+from proconsul.diagnostics.calls.names import misspelling_hop, places_of, resolve_names
 from proconsul.diagnostics.calls.observed import with_observed_calls
-from proconsul.diagnostics.calls.report import Hop, Report, Verdict
+from proconsul.diagnostics.calls.report import Hop, Path, Report, Verdict
 from proconsul.diagnostics.client import FAILURES, PROBE_REPORT_TIMEOUT_S, SiteClient
-from proconsul.domain.diagnosis.causes import callers
+from proconsul.domain.diagnosis.causes import callers, calls, intentions
+from proconsul.domain.diagnosis.findings import Cause
 from proconsul.rpc import methods
 from proconsul.rpc.caller import RpcCaller
 from proconsul.rpc.table import Method
@@ -48,20 +55,55 @@ async def explain(
             paths=(),
         )
     facts.call = call
-    call = call._replace(dial=await collect(dial_of, facts, token, rpc))
-    facts.call = call
+    facts.call = call._replace(dial=await collect(dial_of, facts, token, rpc))
     report = await diagnose_and_measure(facts, token, rpc)
-    if call.dial:
-        caveat = dial_caveat(call) if report.verdict is Verdict.WORKS else ""
-        return replace(report, caveat=caveat, assumption=dial_assumption(facts))
-    may_be_indirect = by_any_upstream or call.destination != given.destination
-    if not (may_be_indirect and report.problem and report.problem.has_cause(callers.NO_UPSTREAM)):
-        return report
+    if _has_problem(report, callers.NO_UPSTREAM) and (
+        by_any_upstream or call.destination != given.destination
+    ):
+        report = await _by_other_upstream(facts, token, rpc) or report
+    if _has_problem(report, callers.NO_UPSTREAM) and await collect(
+        has_connect_proxy, facts, token, rpc
+    ):
+        facts.call = call._replace(dial=Dial.PROXY)
+        report = await diagnose_and_measure(facts, token, rpc)
+    if facts.call.dial:
+        return await _as_dialled(report, facts, token, rpc)
+    # A transparent sidecar has the upstreams that intentions give it.
+    is_stuck = report.verdict is Verdict.FAILS and all(len(path.hops) == 1 for path in report.paths)
+    lacks_upstream = is_stuck and _has_problem(report, callers.NO_UPSTREAM, intentions.DENIED)
+    if lacks_upstream and (hop := await collect(misspelling_hop, facts, token, rpc)):
+        return replace(report, problem=hop, paths=(Path(call.destination, hop.verdict, (hop,)),))
+    return report
+
+
+def _has_problem(report: Report, *causes: Cause) -> bool:
+    return report.problem is not None and report.problem.has_cause(*causes)
+
+
+async def _by_other_upstream(facts: Facts, token: str, rpc: RpcCaller) -> Report | None:
+    """Returns the report on all upstreams for the destination, if one of them leads to the named place."""
+    call = facts.call
     facts.call = call._replace(upstream_datacenter="", upstream_peer="")
-    indirect = await diagnose_and_measure(facts, token, rpc)
+    report = await diagnose_and_measure(facts, token, rpc)
     facts.call = call
     place = place_of(call.upstream_datacenter, call.upstream_peer)
-    return indirect if any(path.target.endswith(place) for path in indirect.paths) else report
+    return report if any(path.target.endswith(place) for path in report.paths) else None
+
+
+async def _as_dialled(report: Report, facts: Facts, token: str, rpc: RpcCaller) -> Report:
+    """Only the flags of a `connect proxy` name the datacenter of its upstream, so the nearest is assumed."""
+    call = facts.call
+    if (
+        call.dial is Dial.PROXY
+        and not call.upstream_datacenter
+        and _has_problem(report, calls.NOT_REGISTERED)
+    ):
+        locate = partial(places_of, service=call.destination, first=call.datacenter)
+        if (places := await collect(locate, facts, token, rpc)) and places != [call.datacenter]:
+            facts.call = call._replace(upstream_datacenter=places[0])
+            report = await diagnose_and_measure(facts, token, rpc)
+    caveat = dial_caveat(facts.call) if report.verdict is Verdict.WORKS else ""
+    return replace(report, caveat=caveat, assumption=dial_assumption(facts))
 
 
 async def diagnose_and_measure(facts: Facts, token: str, rpc: RpcCaller) -> Report:

@@ -27,6 +27,7 @@ from proconsul.diagnostics.calls.instances import (
 )
 from proconsul.diagnostics.calls.intentions import intention_hop
 from proconsul.diagnostics.calls.measured import explain_denial, explain_silence, measure
+from proconsul.diagnostics.calls.names import spelling_in
 from proconsul.diagnostics.calls.peers import hops_to_peer, peer_intention_hop
 from proconsul.diagnostics.calls.protocols import protocol_hops
 from proconsul.diagnostics.calls.report import Hop, Path, Report, Verdict, mixed, worst
@@ -262,7 +263,7 @@ def _target_hops(facts: Facts, target: chains.DiscoveryTarget, branch: _Branch) 
 def _in_datacenter(facts: Facts, leg: Leg, branch: _Branch, earlier: list[Hop]) -> _Hops:
     """Adds the hops in the target's datacenter, whose servers answer."""
     target = leg.target
-    name = target.service
+    name = spelling_in(leg.proxies.listed.rows, target.service)
     there = target.datacenter
     healthy = leg.proxies.arrival.healthy
     destination = destination_hop(facts, leg)

@@ -41,6 +41,13 @@ def dial_of(facts: Facts) -> Dial:
     return Dial.ASSUMED if absence.verdict is Verdict.FAILS else Dial.NO
 
 
+def has_connect_proxy(facts: Facts) -> bool:
+    """Returns True if a registered `connect proxy` of the source may have an upstream for the call."""
+    call = facts.call
+    proxies = facts.instances(call.source, call.datacenter, connect=True).rows
+    return not call.upstream_peer and any(map(is_connect_proxy, proxies))
+
+
 def dial_hop(facts: Facts) -> Hop:
     """Evaluates the source of a dialled call."""
     call = facts.call
@@ -52,9 +59,7 @@ def dial_hop(facts: Facts) -> Hop:
     if call.dial is Dial.PROXY:
         return _of_connect_proxy(facts, hop)
     if _is_registered(facts):
-        reason = (
-            f"{call.source} has no sidecar, so only its calls with connect dial enter the mesh."
-        )
+        reason = f"{call.source} has no sidecar, so only its calls with connect dial or proxy enter the mesh."
         return hop.depends(callers.NO_SIDECAR.found(reason))
     return hop.works(f"{call.source} is not registered, so this is its call with connect dial.")
 
@@ -90,7 +95,8 @@ def dial_caveat(call: MeshCall) -> str:
     if call.dial is Dial.GIVEN:
         return caveat
     if call.dial is Dial.PROXY:
-        return f"Its connect proxy needs an -upstream for {call.destination}. {caveat}"
+        upstream = f"{call.destination}.{call.upstream_datacenter}".removesuffix(".")
+        return f"Its connect proxy needs an -upstream for {upstream}. {caveat}"
     return f"If {call.source} should have a sidecar, check its name and its datacenter. {caveat}"
 
 

@@ -44,7 +44,7 @@ class Dial(StrEnum):
     ASSUMED = "assumed"
     """The source has no proxy, so it cannot enter the mesh otherwise."""
     PROXY = "proxy"
-    """All its proxies are those of `connect proxy -register`, whose upstreams are only in its flags."""
+    """It has a `connect proxy -register`, whose upstreams are only in its flags."""
 
 
 class MeshCall(NamedTuple):

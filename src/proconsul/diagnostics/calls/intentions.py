@@ -236,7 +236,7 @@ def _by_permissions(hop: Hop, name: str, decision: Decision, path: str) -> Hop:
             denies = "denies this path" if path else "allows no request"
             return hop.fails(intentions.NO_REQUEST_ALLOWED.found(f"{name} {denies}."))
         case Access.DEPENDS:
-            reason = f"{name} depends on the request: the first rule that matches decides."
+            reason = f"It depends on the request. {name} decides by the first rule that matches."
             return hop.depends(intentions.PERMISSIONS.found(reason))
 
 

@@ -3,16 +3,17 @@ about services."""
 
 from collections.abc import Callable, Sequence
 from copy import replace
+from functools import partial
 
 from proconsul.diagnostics.calls.collector import collect, explain
 from proconsul.diagnostics.calls.connections import connection_hops, failed
 from proconsul.diagnostics.calls.facts import Facts, MeshCall
 from proconsul.diagnostics.calls.instances import instances_hop
-from proconsul.diagnostics.calls.names import resolve_name
+from proconsul.diagnostics.calls.names import places_of, resolve_name, split_name
 from proconsul.diagnostics.calls.path_ends import End
 from proconsul.diagnostics.calls.peers import imported_instances_hop
 from proconsul.diagnostics.calls.relays import relay_hop
-from proconsul.diagnostics.calls.report import Hop, Path, Report, Verdict, mixed, worst
+from proconsul.diagnostics.calls.report import Hop, Path, Report, Verdict, mixed, shortened, worst
 from proconsul.diagnostics.client import SiteClient
 from proconsul.diagnostics.overview.findings import problem_of
 from proconsul.diagnostics.overview.matrix import not_known
@@ -45,8 +46,36 @@ class PathTest:
 
     async def run(self) -> Report:
         """Returns the report. Errors of servers are a part of it."""
-        source = self._source
-        to = self._to
+        # Between two services, the source's upstream selects the datacenter of the destination.
+        end = self._source if self._source.service else self._to
+        places = await self._places(end)
+        if len(places) > 1:
+            return self._ambiguous(end, places)
+        if places and end is self._source:
+            self._source = end._replace(datacenter=places[0])
+            self._facts.call = self._facts.call._replace(datacenter=places[0])
+        elif places:
+            self._to = end._replace(datacenter=places[0])
+        return await self._test(self._source, self._to)
+
+    async def _places(self, end: End) -> list[str]:
+        """Returns where a service runs if no place is named. The agent's own datacenter comes first."""
+        client = self._client
+        if not end.service or end.datacenter or split_name(end.service).service != end.service:
+            return []
+        locate = partial(places_of, service=end.service, first=client.home)
+        return await collect(locate, self._facts, client.token, client.rpc)
+
+    def _ambiguous(self, end: End, places: Sequence[str]) -> Report:
+        reason = f"{end.service} does not run in {self._client.home}, but in {shortened(', '.join(places))}."
+        remedy = investigate("name one of them, as in {end}", end=f"{end.text}@{places[0]}")
+        hop = Hop("instances", self._here).unknown(
+            callers.NOT_REGISTERED.found(reason, remedy=remedy)
+        )
+        paths = (_path(end.service, [hop]),)
+        return Report(self._source.text, self._to.text, self._here, hop.verdict, hop, paths)
+
+    async def _test(self, source: End, to: End) -> Report:
         if source.service and to.service:
             return replace(await self._between_services(), source=source.text, destination=to.text)
         first = await self._instances(source)

@@ -33,6 +33,28 @@ def explain(mesh: TwoDatacenters, call: MeshCall, *local_sidecars: str) -> Repor
     return run_blocking(collector.explain(facts, "secret", mesh.rpc))
 
 
+def connect_proxy(mesh: TwoDatacenters, status: str) -> None:
+    """Registers admin in dc1 as `connect proxy -register` does."""
+    own = own_definition("admin", ("10.0.0.9", 8443), "")
+    proxy = catalog.ConnectProxyConfig(destination_service_name="admin")
+    assert own.check
+    service = catalog.NodeService(own.kind, id=own.id, service=own.name, port=own.port, proxy=proxy)
+    check = catalog.HealthCheck(check_id=own.check.check_id, service_id=own.id, status=status)
+    mesh.dc1.handle(methods.CATALOG_REGISTER, registration(node="n9", service=service, check=check))
+
+
+@pytest.mark.parametrize("has_sidecar", [False, True])
+def test_a_connect_proxy_may_have_the_upstream_for_another_datacenter(
+    mesh: TwoDatacenters, has_sidecar: bool
+) -> None:
+    connect_proxy(mesh, "passing")
+    if has_sidecar:
+        mesh.dc1.sidecar("admin")
+    report = mesh.why("admin")
+    assert (report.verdict, report.paths[0].target) == ("works", "api in dc2")
+    assert report.caveat.startswith("Its connect proxy needs an -upstream for api.dc2.")
+
+
 def test_a_caller_that_is_not_registered_dials_through_its_own_gateways(
     mesh: TwoDatacenters,
 ) -> None:
@@ -75,18 +97,12 @@ def test_a_registered_service_without_a_sidecar_can_only_dial(mesh: TwoDatacente
 def test_a_registered_connect_proxy_needs_no_upstream_in_the_catalog(
     mesh: TwoDatacenters, action: str, verdict: str
 ) -> None:
-    own = own_definition("admin", ("10.0.0.9", 8443), "")
-    proxy = catalog.ConnectProxyConfig(destination_service_name="admin")
-    assert own.check
-    service = catalog.NodeService(own.kind, id=own.id, service=own.name, port=own.port, proxy=proxy)
-    check = catalog.HealthCheck(check_id=own.check.check_id, service_id=own.id, status="passing")
-    mesh.dc1.handle(methods.CATALOG_REGISTER, registration(node="n9", service=service, check=check))
+    connect_proxy(mesh, "passing")
     mesh.dc2.intend("admin", "api", action)
     report = mesh.why("admin", upstream="dc2")
     assert (report.verdict, report.assumption) == (verdict, "")
     assert "calls with connect proxy" in report.paths[0].hops[0].reason
-    check = catalog.HealthCheck(check_id=check.check_id, service_id=own.id, status="critical")
-    mesh.dc1.handle(methods.CATALOG_REGISTER, registration(node="n9", service=service, check=check))
+    connect_proxy(mesh, "critical")
     report = mesh.why("admin", upstream="dc2")
     assert report.verdict == ("unknown" if action == "allow" else "fails")
     assert report.paths[0].hops[0].reason == "No connect proxy of admin sends its heartbeat."

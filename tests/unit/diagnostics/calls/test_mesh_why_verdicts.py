@@ -18,7 +18,7 @@ from proconsul.domain.mesh.config_entries.intention_permissions import (
     IntentionPermission,
 )
 from proconsul.domain.mesh.intentions import types as intention
-from proconsul.domain.options import ServiceSpecificRequest
+from proconsul.domain.options import DCSpecificRequest, ServiceSpecificRequest
 from proconsul.domain.queries.types import PreparedQueryExecuteResponse
 from proconsul.rpc import methods
 from proconsul.settings.acl import AclSettings
@@ -56,6 +56,26 @@ def test_the_mode_selects_the_hops(
     hops = " ".join(hop.hop for hop in mesh.why().paths[0].hops)
     assert hops == f"source chain {between} datacenter destination certificates intention"
     assert mesh.outcome() == outcome
+
+
+@pytest.mark.parametrize(
+    ("barrier", "mode"),
+    [
+        *(({"outbound_only": ("dc2",)}, mode) for mode in ("remote", "none", "")),
+        *(({"branches": ("dc2",)}, mode) for mode in ("remote", "none", "")),
+        ({"is_behind_http_proxy": True}, "remote"),
+    ],
+)
+def test_a_call_that_has_to_take_our_gateways_fails_with_them(
+    mesh: TwoDatacenters, barrier: dict[str, Any], mode: str
+) -> None:
+    method = methods.FEDERATION_STATE_LIST_MESH_GATEWAYS
+    mesh.dc1.fixed[method] = replace(mesh.dc1.handle(method, DCSpecificRequest()), **barrier)
+    mesh.dc1.sidecar("web", to_api("dc2", mode))
+    assert mesh.outcome() == "works"
+    assert "The call takes them, because" in mesh.why().paths[0].hops[2].reason
+    mesh.gateway(mesh.dc1, "critical")
+    assert mesh.outcome() == "fails at local-gateway: unhealthy"
 
 
 def test_the_source_needs_a_running_sidecar_with_the_upstream(mesh: TwoDatacenters) -> None:
@@ -259,7 +279,7 @@ def test_permissions_evaluate_requests(
     action, prefix = rule.split()
     permission = IntentionPermission(action, IntentionHTTPPermission(path_prefix=prefix))
     found = intention.Intention(
-        source_namespace="default", source_name="web", permissions=[permission]
+        "", "", "default", "web", "default", "api", permissions=[permission]
     )
     mesh.dc2.fixed[methods.INTENTION_MATCH] = intention.IndexedIntentionMatches(matches=[[found]])
     mesh.dc2.sidecar("api", protocol=protocol)

@@ -79,13 +79,8 @@ async def test_a_token_that_the_destination_does_not_know_fails_last() -> None:
     assert (last.hop, last.verdict) == ("rights", "fails")
 
 
-@pytest.mark.virtual_time
-async def test_a_redirect_leads_to_a_service_in_the_named_datacenter() -> None:
-    mesh = TwoDatacenters()
+def with_probes(mesh: TwoDatacenters) -> RpcCaller:
     servers = Servers("dc1", "dc2")
-    mesh.dc1.sidecar("web", to_api())
-    mesh.dc2.sidecar("api")
-    mesh.dc1.configure("service-resolver", "api", Redirect={"Datacenter": "dc2"})
 
     async def rpc(method: Method, request: Any) -> Any:
         is_probe_report = method in {
@@ -94,6 +89,71 @@ async def test_a_redirect_leads_to_a_service_in_the_named_datacenter() -> None:
         }
         return await (servers.rpc if is_probe_report else mesh.rpc)(method, request)
 
+    return rpc
+
+
+def web_calls_api(source: str, destination: str) -> TwoDatacenters:
+    """Only web may call api, which runs in the datacenter `destination`."""
+    mesh = TwoDatacenters()
+    sites = {"dc1": mesh.dc1, "dc2": mesh.dc2}
+    sites[source].sidecar("web", to_api(destination, "local"))
+    sites[destination].register("api")
+    sites[destination].sidecar("api")
+    sites[destination].intend("*", "*", "deny")
+    sites[destination].intend("web", "api", "allow")
+    for site in sites.values():
+        mesh.gateway(site)
+    return mesh
+
+
+@pytest.mark.parametrize(("source", "to"), [("Web", "api"), ("web", "Api"), ("WEB", "API")])
+@pytest.mark.parametrize("there", ["dc1", "dc2"])
+@pytest.mark.virtual_time
+async def test_names_mean_the_services_as_they_are_registered(
+    source: str, to: str, there: str
+) -> None:
+    rpc = with_probes(web_calls_api("dc1", there))
+    assert (await follow(rpc, f"service:{source}", f"service:{to}")).verdict == "works"
+
+
+@pytest.mark.virtual_time
+async def test_a_service_without_a_place_is_examined_where_it_runs() -> None:
+    rpc = with_probes(web_calls_api("dc2", "dc2"))
+    report = await follow(rpc, "service:web", "service:api")
+    assert (report.verdict, report.datacenter, report.assumption) == ("works", "dc2", "")
+    for ends in (("service:api", "dc1"), ("dc1", "service:api")):
+        hops = (await follow(rpc, *ends)).paths[0].hops
+        assert [(hop.datacenter, hop.verdict) for hop in hops if hop.hop == "instances"] == [
+            ("dc2", "works")
+        ]
+    assert (await follow(rpc, "service:web@dc1", "service:api")).datacenter == "dc1"
+
+
+@pytest.mark.virtual_time
+async def test_a_misspelt_destination_gets_no_advice_to_add_an_upstream() -> None:
+    mesh = web_calls_api("dc1", "dc2")
+    mesh.dc2.sidecar("db")
+    mesh.dc1.configure("service-resolver", "alias", Redirect={"Service": "db"})
+    problem = (await follow(with_probes(mesh), "service:web", "service:apii")).problem
+    assert problem
+    assert (problem.cause, problem.advice) == (
+        "not-registered",
+        "check the name, or add the service",
+    )
+    assert problem.reason.endswith("Did you mean api?")
+    for existing in ("service:db", "service:alias"):
+        problem = (await follow(with_probes(mesh), "service:web", existing)).problem
+        assert problem
+        assert problem.cause == "no-upstream"
+
+
+@pytest.mark.virtual_time
+async def test_a_redirect_leads_to_a_service_in_the_named_datacenter() -> None:
+    mesh = TwoDatacenters()
+    mesh.dc1.sidecar("web", to_api())
+    mesh.dc2.sidecar("api")
+    mesh.dc1.configure("service-resolver", "api", Redirect={"Datacenter": "dc2"})
+    rpc = with_probes(mesh)
     report = await follow(rpc, "service:web", "service:api@dc2")
     assert report.verdict == "works"
     paths = [(path.target, path.role) for path in report.paths]

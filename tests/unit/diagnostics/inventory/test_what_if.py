@@ -1,5 +1,6 @@
 """What-if and the list of calls, from facts that are made by hand."""
 
+from copy import replace
 from typing import Any
 
 import pytest
@@ -17,6 +18,10 @@ from proconsul.domain.diagnosis.findings import FindingRow
 from proconsul.domain.enrolment.namesakes import Choices
 from proconsul.domain.errors import OverBudgetError
 from proconsul.domain.mesh.config_entries.forms import from_map
+from proconsul.domain.mesh.config_entries.intention_permissions import (
+    IntentionHTTPPermission,
+    IntentionPermission,
+)
 from proconsul.domain.mesh.intentions.types import Intention
 from proconsul.domain.operator.types import RaftServer
 from proconsul.domain.queries import types as q
@@ -113,6 +118,29 @@ def test_calls_need_a_gateway_at_both_ends(federation: Federation) -> None:
         ("web", "fails-over", "dc2")
     ]
     assert federation.routes_without(gateways="dc3/g1 dc3/g2") == [("web", "nowhere", "")]
+
+
+@pytest.mark.parametrize(
+    "barrier", [{"tunnelled": frozenset({"dc1"})}, {"is_behind_http_proxy": True}]
+)
+def test_a_barrier_makes_the_mode_remote_need_our_gateways(
+    federation: Federation, barrier: dict[str, Any]
+) -> None:
+    federation.configure("proxy-defaults", "global", MeshGateway={"Mode": "remote"})
+    assert federation.routes_without(gateways="dc3/g1 dc3/g2") == []
+    federation.inventory.datacenters["dc3"] = replace(federation.facts["dc3"], **barrier)
+    assert federation.routes_without(gateways="dc3/g1 dc3/g2") == [("web", "nowhere", "")]
+
+
+def test_a_failover_with_http_rules_depends_on_the_request(federation: Federation) -> None:
+    federation.fail_over(Datacenters=["dc2"])
+    rules = [IntentionPermission("deny", IntentionHTTPPermission(path_prefix="/admin"))]
+    rule = Intention("", "", "default", "web", "default", "api", permissions=rules)
+    federation.facts["dc2"].fill((), (), (), [rule])
+    (route,) = federation.without(datacenters="dc1").routes
+    assert (route.outcome, route.depends_on_request) == ("fails-over", True)
+    federation.configure("service-defaults", "api", Protocol="tcp")
+    assert federation.routes_without(datacenters="dc1") == [("web", "nowhere", "")]
 
 
 def test_a_failover_that_intentions_deny_leads_nowhere(federation: Federation) -> None:

@@ -6,6 +6,9 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from proconsul.diagnostics.alerts.decision import difference
+from proconsul.diagnostics.alerts.problems import observe
+from proconsul.diagnostics.alerts.wording import message_of
 from proconsul.diagnostics.calls.routes import Routes
 from proconsul.diagnostics.calls.site_facts import DatacenterFacts
 from proconsul.diagnostics.calls.situation import Loss, Situation
@@ -62,6 +65,9 @@ def test_an_upstream_that_names_a_removed_site_does_not_blame_the_instances_of_o
         "calls from office in dc1 go to camera in gone, which is not a datacenter of the federation"
     )
     assert "remove the upstream" in finding.advice
+    problems = observe({"dc1": ([finding], reports["dc1"])}, "dc1").problems
+    title = message_of(difference(problems, {})).title
+    assert title == "Problem: in dc1, calls to camera find no instance"
 
 
 @settings(max_examples=60)

@@ -8,6 +8,7 @@ from proconsul.interfaces.http.errors import refused
 from proconsul.interfaces.http.query import ApiRequest
 from proconsul.net.http import Response
 from proconsul.runtime.workers import load
+from proconsul.util.gocase import go_lower
 lazy from proconsul.diagnostics.calls.collector import explain
 lazy from proconsul.diagnostics.calls.facts import Dial, Facts, MeshCall
 lazy from proconsul.diagnostics.calls.names import split_name
@@ -41,7 +42,7 @@ async def facts_of(api: HttpApi, token: str, call: MeshCall) -> Callable[[MeshCa
     They include the permissions of this agent's sidecars at our end of `call`.
     """
     ours = call.destination if call.source_peer or split_name(call.source).peer else call.source
-    names = {ours, split_name(ours).service} - {""}
+    names = {go_lower(ours), go_lower(split_name(ours).service)} - {""}
     await api.agent.require_verifiable(token)
     authorizer = await api.agent.access.authorizer(token)
     default_allows = api.agent.core.acl.settings.allows_calls_by_default
@@ -51,7 +52,7 @@ async def facts_of(api: HttpApi, token: str, call: MeshCall) -> Callable[[MeshCa
             agent.local.service_token(key) or agent.tokens.default
         )
         for key, row in agent.local.services().items()
-        if row.proxy.destination_service_name in names
+        if go_lower(row.proxy.destination_service_name) in names
     }
     home = api.config.datacenter
     node = api.agent.settings.identity.node_name

@@ -148,7 +148,10 @@ function routeTable({ Routes }) {
     },
     { name: "From", kind: "wide", width: "14%", cell: (row) => row.Datacenter },
     { name: "Outcome", cell: (row) => status(...OUTCOMES[row.Outcome]) },
-    { name: "Goes to", cell: (row) => row.After && targetText(row.After) },
+    {
+      name: "Goes to",
+      cell: (row) => row.After && targetText(row.After) + (row.DependsOnRequest ? ", depends on the request" : ""),
+    },
   ]);
 }
 
