@@ -14,6 +14,12 @@ def request(path: str = "/", method: str = "GET", host: str = "a.test") -> dict[
     return {":path": path, ":method": method, ":authority": host, "host": host}
 
 
+def parse_request(head: bytes) -> dict[str, str]:
+    """Returns the request of an HTTP/1 request line."""
+    method, path, *_ = head.decode().split()
+    return request(path, method)
+
+
 def matches(matcher: Any, text: str) -> bool:
     if matcher.HasField("safe_regex"):
         return re2.fullmatch(matcher.safe_regex.regex, text) is not None
@@ -39,6 +45,25 @@ def meets_rules(rules: Any, headers: Headers) -> bool:
     return any(
         _meets(row, headers) for policy in rules.policies.values() for row in policy.permissions
     )
+
+
+def passes_filters(manager: Any, host: Any, caller: str, headers: Headers) -> bool:
+    """Evaluates the HTTP filters for a caller's SPIFFE ID. A virtual host may replace their rules."""
+    for entry in manager.http_filters[:-1]:  # The last one is the router.
+        if not entry.name.endswith(".rbac"):
+            raise NotImplementedError(f"the model of Envoy has no filter {entry.name}")
+        rules = envoy_rules.settings(entry).rules
+        if entry.name in host.typed_per_filter_config:
+            own = host.typed_per_filter_config[entry.name]
+            rules = envoy_rules.decode(own.type_url, own.value).rbac.rules
+        is_listed = any(
+            envoy_rules.has_principal(policy, caller)
+            and any(_meets(row, headers) for row in policy.permissions)
+            for policy in rules.policies.values()
+        )
+        if is_listed != (rules.action == rules.ALLOW):
+            return False
+    return True
 
 
 def _meets(permission: Any, headers: Headers) -> bool:

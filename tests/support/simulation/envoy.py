@@ -1,7 +1,9 @@
 """A model of Envoy that obeys the real xDS resources of its agent.
 
-It has TCP listeners, filter chains by SNI and ALPN, retries, health checks, real mutual TLS, and RBAC. It
-takes resources from the function behind the xDS server, with its token, instead of through gRPC. Like
+It has TCP listeners, filter chains by SNI and ALPN, retries, health checks, real mutual TLS, and RBAC. On an
+HTTP connection, it routes and authorizes the first request, and then copies bytes.
+
+It takes resources from the function behind the xDS server, with its token, instead of through gRPC. Like
 Envoy, it keeps them while the agent is away or refuses it. It fails on a filter that it does not know.
 """
 
@@ -10,26 +12,36 @@ import json
 import logging
 import re
 from collections import Counter
+from collections.abc import Container
 from contextlib import aclosing, suppress
 from functools import lru_cache, partial
 from typing import Any
 
 from proconsul.mesh.envoy.errors import TokenRefusedError
 from proconsul.mesh.envoy.inbound_only import enforces_intentions
-from proconsul.mesh.envoy.resources import CLUSTER, ENDPOINT, FILTER, LISTENER, SECRET, ResourceSet
+from proconsul.mesh.envoy.resources import (
+    CLUSTER,
+    ENDPOINT,
+    FILTER,
+    LISTENER,
+    ROUTE,
+    SECRET,
+    ResourceSet,
+)
 from proconsul.mesh.envoy.tunnels import SPLICER, STATISTICS
 from proconsul.mesh.xds.requests import EnvoyTraits
 from proconsul.net import tcp
 from proconsul.net.buffer import StreamError
 from proconsul.util.address import Address
 from proconsul.util.errors import ProconsulError
+from tests.support import envoy_requests
 from tests.support.simulation import envoy_rules as rules
 from tests.support.simulation.envoy_checks import CheckedCluster
 from tests.support.simulation.envoy_leases import LeasedConnections
 from tests.support.simulation.envoy_tls import secure
 from tests.support.simulation.envoy_tunnels import Tunnels
 from tests.support.simulation.kernel import current
-from tests.support.simulation.network import Trail
+from tests.support.simulation.network import Host, Trail
 
 log = logging.getLogger("proconsul.simulation.envoy")
 
@@ -54,6 +66,8 @@ class Envoy:
         self.secrets: dict[str, Any] = {}
         """Envoy keeps a secret that the agent no longer sends."""
         self.tunnels = Tunnels()
+        self.is_strict = False
+        """If true, it obeys a cluster that forbids panic mode, and leaves a failover target that fails."""
         self._listeners: dict[Address, Any] = {}
         self._ports: dict[Address, Any] = {}
         self._picks = Counter[str]()
@@ -183,9 +197,7 @@ class Envoy:
         label = (await stream.read_exactly(int.from_bytes(header[-2:])))[15:].decode()
         template = filters["set_filter_state"].on_new_connection[0].format_string
         cluster = re.sub("%.*%", label, template.text_format_source.inline_string)
-        upstream = await self._connect(cluster, filters["tcp_proxy"], stream.transport.trail)
-        stream.attach(_Relay(upstream))
-        upstream.attach(_Relay(stream))
+        await self._forward(stream, cluster, filters["tcp_proxy"], stream.transport.trail)
 
     def _extend(self, trail: Trail, address: Address, name: str, is_transit: bool) -> Trail:
         """Records that a stream has arrived at a listener of this gateway."""
@@ -215,13 +227,14 @@ class Envoy:
                 case "single_identity":
                     if not rules.admits_names(settings, [caller]):
                         raise StreamError(f"{caller} is no identity of this branch or peer")
+                case "http_connection_manager" if settings.HasField("rds"):
+                    await self._route_request(stream, settings, caller, trail)
+                    return
                 case "direct_response" | "http_connection_manager":
                     stream.write_nowait(rules.response(filters))
                     break
                 case "tcp_proxy":
-                    upstream = await self._connect(cluster or settings.cluster, settings, trail)
-                    stream.attach(_Relay(upstream))
-                    upstream.attach(_Relay(stream))
+                    await self._forward(stream, cluster or settings.cluster, settings, trail)
                     return
                 case "connection_limit":
                     pass
@@ -229,13 +242,34 @@ class Envoy:
                     raise NotImplementedError(f"the model of Envoy has no filter {unknown}")
         await stream.aclose()
 
-    def _ask(self, address: Address, marks: int, name: str, trail: Trail) -> bytes | None:
+    async def _forward(self, stream: Any, cluster: str, proxy: Any, trail: Trail) -> None:
+        attempts = proxy.max_connect_attempts.value or 1
+        _join(stream, await self._connect(cluster, attempts, proxy.backoff_options, trail))
+
+    async def _route_request(self, stream: Any, manager: Any, caller: str, trail: Trail) -> None:
+        head = await stream.read()
+        headers = envoy_requests.parse_request(head)
+        (host,) = self._get(ROUTE, manager.rds.route_config_name).virtual_hosts
+        route = envoy_requests.select_route(host, headers)
+        if not envoy_requests.passes_filters(manager, host, caller, headers):
+            stream.write_nowait(b"HTTP/1.1 403 Forbidden\r\n\r\n")
+            await stream.aclose()
+            return
+        retries = route.route.retry_policy
+        attempts = retries.num_retries.value + 1
+        upstream = await self._connect(route.route.cluster, attempts, retries.retry_back_off, trail)
+        upstream.write_nowait(head)
+        _join(stream, upstream)
+
+    def _ask(
+        self, address: Address, marks: int, name: str, trail: Trail, proxy: Host | None = None
+    ) -> bytes | None:
         """Returns the response to a ClientHello behind so many PROXY headers, or None if it is lost.
 
         This follows the network and each Envoy's resources without sending packets, because checks would
         otherwise take most of the CPU time.
         """
-        host = self._process.host
+        host = proxy or self._process.host
         if (target := host.network.route(host, address)) is None:
             return None
         port = target.port_at("tcp", address)
@@ -248,6 +282,8 @@ class Envoy:
         self, source: str, address: Address, marks: int, name: str, trail: Trail
     ) -> bytes | None:
         if address not in self._listeners:
+            if tunnel := self.tunnels.proxied(address):
+                return self._ask(tunnel.target, marks, name, trail, tunnel.proxy)
             return self.tunnels.respond(address)
         is_transit = rules.expects_mark(self._listeners[address])
         if (marks := marks - is_transit) < 0:
@@ -263,13 +299,14 @@ class Envoy:
         address, added = self._pick(cluster, self._picks[cluster])
         return self._ask(address, marks + added, name, trail)
 
-    def _member(self, name: str) -> str:
+    def _member(self, name: str, ejected: Container[str] = ()) -> str:
         """Returns the first healthy member of an aggregate, or its last. Any other cluster is `name`."""
         kind = self._get(CLUSTER, name).cluster_type
         if not kind.name.endswith(".aggregate"):
             return name
         members = rules.settings(kind).clusters
-        return next(filter(self._is_healthy, members), members[-1])
+        remaining = (member for member in members if member not in ejected)
+        return next(filter(self._is_healthy, remaining), members[-1])
 
     def _is_healthy(self, name: str) -> bool:
         if name in self._checked:
@@ -283,19 +320,22 @@ class Envoy:
         else:
             cluster = self._get(CLUSTER, name)
             assignment = self._assignment(cluster)
-            endpoints = [(at, 0) for at in rules.usable(assignment)]
+            may_panic = cluster.common_lb_config.healthy_panic_threshold.value or not self.is_strict
+            is_used = may_panic or rules.has_healthy(assignment)
+            endpoints = [(at, 0) for at in rules.usable(assignment) if is_used]
             if relays := rules.relays(cluster, assignment):  # Envoy ejects one that fails.
                 endpoints = [relays[attempt % len(relays)]]
         if not endpoints:
             raise StreamError(f"{name}: no endpoints")
         return endpoints[turn % len(endpoints)]
 
-    async def _connect(self, target: str, proxy: Any, trail: Trail) -> Any:
+    async def _connect(self, target: str, attempts: int, backoff: Any, trail: Trail) -> Any:
         problem = ""
+        ejected: set[str] = set()
         name = self._member(target)
         self._picks[name] = first = self._picks[name] + 1
-        for attempt in range(proxy.max_connect_attempts.value or 1):
-            name = self._member(target)
+        for attempt in range(attempts):
+            name = self._member(target, ejected)
             cluster = self._get(CLUSTER, name)
             deadline = (
                 self._process.time() + (cluster.connect_timeout.ToMilliseconds() or 5000) / 1000
@@ -313,11 +353,18 @@ class Envoy:
                 return stream
             except ProconsulError as error:
                 problem = str(error)
-                await asyncio.sleep(proxy.backoff_options.base_interval.ToMilliseconds() / 1000)
+                if self.is_strict:
+                    ejected.add(name)
+                await asyncio.sleep(backoff.base_interval.ToMilliseconds() / 1000)
         raise StreamError(f"{name}: {problem}")
 
     async def _secure(self, stream: Any, socket: Any, *, accepts: bool) -> tuple[Any, str]:
         return await secure(stream, socket, self.secrets, accepts=accepts)
+
+
+def _join(downstream: Any, upstream: Any) -> None:
+    downstream.attach(_Relay(upstream))
+    upstream.attach(_Relay(downstream))
 
 
 class _Relay:

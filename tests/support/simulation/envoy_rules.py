@@ -118,17 +118,19 @@ def response(filters: dict[str, Any]) -> bytes:
     """Returns what a chain that forwards nothing responds to a ClientHello."""
     if manager := filters.get("http_connection_manager"):
         if manager.route_config.virtual_hosts or manager.HasField("rds"):
-            raise NotImplementedError("the model of Envoy has no HTTP routes")
+            raise NotImplementedError("the model of Envoy has no HTTP routes for a ClientHello")
         return f"HTTP/1.1 400 Bad Request\r\nserver: {manager.server_name}\r\n\r\n".encode()
     direct = filters.get("direct_response")
     return direct.response.inline_string.encode() if direct else b""
 
 
 def allows(rules: Any, caller: str) -> bool:
-    principals = (entry for policy in rules.policies.values() for entry in policy.principals)
-    return any(_is_principal(entry, caller) for entry in principals) == (
-        rules.action == rules.ALLOW
-    )
+    is_listed = any(has_principal(policy, caller) for policy in rules.policies.values())
+    return is_listed == (rules.action == rules.ALLOW)
+
+
+def has_principal(policy: Any, caller: str) -> bool:
+    return any(_is_principal(entry, caller) for entry in policy.principals)
 
 
 def admits(rules: Any, host: str, server_name: str) -> bool:
@@ -177,6 +179,8 @@ def _is_principal(principal: Any, caller: str) -> bool:
     match principal.WhichOneof("identifier"):
         case "and_ids":
             return all(_is_principal(part, caller) for part in principal.and_ids.ids)
+        case "or_ids":
+            return any(_is_principal(part, caller) for part in principal.or_ids.ids)
         case "not_id":
             return not _is_principal(principal.not_id, caller)
         case "authenticated":

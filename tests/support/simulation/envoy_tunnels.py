@@ -10,15 +10,18 @@ from typing import Any
 
 from proconsul.domain.federation.gateway_banner import Banner
 from proconsul.mesh.splicer.budgets import new_budgets
+from proconsul.mesh.splicer.forwarding import CONNECT_S
 from proconsul.mesh.splicer.main import Splicer
 from proconsul.mesh.splicer.relay import StandIn
 from proconsul.mesh.splicer.sockets import SocketAddress
-from proconsul.mesh.splicer_plan import SplicerPlan
+from proconsul.mesh.splicer_plan import ProxiedGateway, SplicerPlan
 from proconsul.net import tcp
+from proconsul.net.http_proxy import read_proxy
 from proconsul.runtime.scope import TaskScope
 from proconsul.util.address import Address
 from proconsul.util.errors import ProconsulError
 from tests.support.simulation import envoy_rules as rules
+from tests.support.simulation.http_proxy import Tunnel, tunnel_to
 from tests.support.simulation.kernel import current
 from tests.support.simulation.network import Host, Trail
 
@@ -92,7 +95,23 @@ async def connect(address: SocketAddress) -> SimulatedSocket:
         return SimulatedSocket(await tcp.connect(_port_of(address), current().time() + 1))
 
 
+async def open_through_proxy(forwarder: Any, timeout_s: float = CONNECT_S) -> SimulatedSocket:
+    """Replaces `ProxyForwarder._open`."""
+    gateway = forwarder._gateway
+    proxy = read_proxy(gateway.proxy_file)
+    with _as_os_error():
+        deadline = current().time() + timeout_s
+        return SimulatedSocket(await tcp.connect(gateway.target, deadline, proxy=proxy))
+
+
 class _Copier:
+    async def join(self, inner: SimulatedSocket, outer: SimulatedSocket) -> None:
+        outer.stream.transport.peer.trail = inner.stream.transport.trail
+        has_ended = asyncio.Event()
+        inner.stream.attach(_Forwarder(outer, has_ended))
+        outer.stream.attach(_Forwarder(inner, has_ended))
+        await has_ended.wait()
+
     async def carry(
         self,
         call: SimulatedSocket,
@@ -157,6 +176,13 @@ class Tunnels:
     def sources(self) -> set[Host]:
         """Returns the machines that have a session with this relay."""
         return {control.stream.transport.trail.origin for control in self._controls().values()}
+
+    def proxied(self, address: Address) -> Tunnel | None:
+        """Returns where a stand-in leads, if it is one for a gateway behind the site's HTTP proxy."""
+        for row in self._splicer.ends:
+            if isinstance(row, ProxiedGateway) and row.stand_in == address[0]:
+                return tunnel_to(read_proxy(row.proxy_file), row.target)
+        return None
 
     def respond(self, address: Address) -> bytes | None:
         """Returns the response of a stand-in to a health check, or None if it gives none in time."""

@@ -217,7 +217,11 @@ class Process(asyncio.AbstractEventLoop):
     async def create_server(self, factory: Any, host: str, port: int, **_: Any) -> Any:
         return self.host.listen(self, "tcp", (host, port), factory)
 
-    async def create_connection(self, factory: Any, host: str, port: int, **options: Any) -> Any:
+    async def create_connection(
+        self, factory: Any, host: str = "", port: int = 0, **options: Any
+    ) -> Any:
+        if tunnel := options.get("sock"):
+            return await tunnel.proxy.connect(self, tunnel.target, factory)
         if not options.get("ssl"):
             return await self.host.connect(self, (host, port), factory)
         protocol = factory()

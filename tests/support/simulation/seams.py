@@ -46,6 +46,7 @@ from proconsul.util.errors import ProconsulError
 from tests.support.simulation import envoy_tunnels
 from tests.support.simulation.commands import BlockingSocket, block_on
 from tests.support.simulation.envoy import Envoy
+from tests.support.simulation.http_proxy import open_tunnel
 from tests.support.simulation.kernel import Process, current
 from tests.support.simulation.network import os_error
 
@@ -376,6 +377,10 @@ def _programs(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(f"{command}.start_splicer", lambda: "/run/splicer")
     patch.setattr("proconsul.mesh.splicer.sockets.BareListener", envoy_tunnels.listen)
     patch.setattr("proconsul.mesh.splicer.sockets.connect", envoy_tunnels.connect)
+    patch.setattr(
+        "proconsul.mesh.splicer.forwarding.ProxyForwarder._open", envoy_tunnels.open_through_proxy
+    )
+    patch.setattr("proconsul.net.tcp.open_tunnel", open_tunnel)
     patch.setattr(f"{command}.reported_version", lambda _: "1.40.0")
     # All simulated processes share one environment.
     patch.setattr(f"{command}.hide_token", lambda bootstrap: bootstrap)

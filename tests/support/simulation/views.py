@@ -132,18 +132,25 @@ class LocalAgent:
         return await run_blocking(lambda: Client().execute(call), token=self._token)
 
 
+def dial(machine: Machine, source: str, callee: str, request: bytes, token: str) -> bytes:
+    """Returns the first bytes that `connect dial` gets for `request`. Raises its `CommandError`."""
+    call: Any = SingleCall(source, ConnectionSettings(), (-1, -1))
+    response = bytearray()
+
+    async def exchange(stream: PushStream, route: DialRoute) -> None:
+        await stream.write(request)
+        response.extend(await call._first_bytes(stream, route))
+
+    call._agent = LocalAgent(token)
+    call._exchange = exchange
+    machine.wait(call.run(CalledService.parse(callee), 5), 120)
+    return bytes(response)
+
+
 def dial_error(machine: Machine, source: str, callee: str) -> CommandError | None:
     """Returns the error of `connect dial`, if any. The call sends a greeting instead of standard input."""
-    call: Any = SingleCall(source, ConnectionSettings(), (-1, -1))
-
-    async def greet(stream: PushStream, route: DialRoute) -> None:
-        await stream.write(b"hello")
-        await call._first_bytes(stream, route)
-
-    call._agent = LocalAgent(machine.token)
-    call._exchange = greet
     try:
-        machine.wait(call.run(CalledService.parse(callee), 5), 120)
+        dial(machine, source, callee, b"hello", machine.token)
     except CommandError as error:
         return error
     return None

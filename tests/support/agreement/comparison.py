@@ -1,0 +1,201 @@
+"""Plays a case, and lists each statement of a command that the calls contradict.
+
+1. The rules are written. Every route works, so the calls show the access, which `intention check` must name.
+2. The gateway mode and the failover are written. `mesh why` must say where the calls arrive.
+3. What-if predicts a failure, which then happens. The calls must arrive as predicted, and as `mesh why` says.
+"""
+
+import json
+from collections.abc import Callable, Iterator, Sequence
+from typing import Any, NamedTuple, Protocol
+
+from tests.support.agreement.cases import CALLEE, PATHS, PERSON, Case, Entry, Failure, Site
+
+_CHECKS = {"Allowed": "works", "Denied": "fails", "Depends": "depends"}
+"""The verdict for the first word of `intention check`."""
+
+
+class Call(NamedTuple):
+    """`source` is the caller of `origin`, or `PERSON`, who dials. `target` is the called site."""
+
+    origin: Site
+    source: str
+    target: str
+
+    @property
+    def callee(self) -> str:
+        return f"{CALLEE}.{self.target}"
+
+    def __str__(self) -> str:
+        return f"{self.source} in {self.origin.name} -> {self.callee}"
+
+
+class Arrival(NamedTuple):
+    """What has happened to the requests of a call. `site` is where those that passed have arrived."""
+
+    verdict: str
+    site: str
+
+
+class Deployment(Protocol):
+    """A federation with the services of `sites`. The first site is the primary."""
+
+    sites: Sequence[Site]
+
+    def run(self, site: Site, command: str) -> str:
+        """Returns the standard output of a command on the site's `node`, or else its error."""
+
+    def write(self, entry: Entry) -> None:
+        """Writes a config entry in the primary."""
+
+    def request(self, call: Call, path: str) -> str:
+        """Sends one HTTP request. Returns the site whose application has responded, or ""."""
+
+    def fail(self, failure: Failure) -> None: ...
+
+    def settled(self, compare: Callable[[], list[str]], *, after_failure: bool) -> list[str]:
+        """Returns the result of `compare` once the last change has reached the proxies."""
+
+
+def all_calls(sites: Sequence[Site]) -> list[Call]:
+    names = [site.name for site in sites]
+    of_services = [Call(site, site.caller, target) for site in sites for target in names]
+    return of_services + [Call(sites[0], PERSON, target) for target in names]
+
+
+class Comparison:
+    """Compares these calls in one case."""
+
+    def __init__(self, deployment: Deployment, case: Case, calls: Sequence[Call]) -> None:
+        self._deployment = deployment
+        self._case = case
+        self._calls = list(calls)
+        self._primary = deployment.sites[0]
+        self._failure: Failure | None = None
+        self.arrivals: dict[Call, Arrival] = {}
+        """Those of the latest round of calls."""
+
+    def play(self) -> None:
+        """Raises `AssertionError` with all disagreements."""
+        found = self._after_writing(self._case.access_entries(), self._compare_access)
+        found += self._admitted_people()
+        found += self._after_writing(self._case.routing_entries(), self._compare_explanations)
+        if failure := self._case.failure:
+            found += (f"after the failure, {line}" for line in self._after_failure(failure))
+        assert not found, "\n".join([*found, repr(self._case)])
+
+    def _after_writing(
+        self, entries: Sequence[Entry], compare: Callable[[], Iterator[str]]
+    ) -> list[str]:
+        for entry in entries:
+            self._deployment.write(entry)
+        return self._deployment.settled(lambda: [*compare()], after_failure=False)
+
+    def _after_failure(self, failure: Failure) -> list[str]:
+        self._calls = [call for call in self._calls if call.origin.node not in failure.stopped_nodes]
+        predicted = self._predict(failure.loss) if failure.loss else {}
+        self._failure = failure
+        self._deployment.fail(failure)
+
+        def compare() -> list[str]:
+            return [*self._compare_explanations(), *self._compare_prediction(predicted)]
+
+        return self._deployment.settled(compare, after_failure=True)
+
+    def _call(self) -> None:
+        paths = PATHS if self._case.protocol == "http" else PATHS[:1]
+        for call in self._calls:
+            sites = [self._deployment.request(call, path) for path in paths]
+            verdict = "works" if all(sites) else "depends" if any(sites) else "fails"
+            self.arrivals[call] = Arrival(verdict, max(sites))
+
+    # -- access
+
+    def _compare_access(self) -> Iterator[str]:
+        """The primary knows all rules, and each site those for its own services."""
+        self._call()
+        for called in self._deployment.sites:
+            for call in (call for call in self._calls if call.target == called.name):
+                sides = f"dc:{call.origin.name}/{call.source} dc:{called.name}/{CALLEE}"
+                for asked in dict.fromkeys((self._primary, called)):
+                    output = self._deployment.run(asked, f"intention check {sides}")
+                    verdict = self.arrivals[call].verdict
+                    if _CHECKS.get(output.split()[0].strip(".:,")) != verdict:
+                        yield f"{call} {verdict}, but `intention check {sides}` in {asked.name}: {output.strip()}"
+
+    def _admitted_people(self) -> list[str]:
+        """Proxies and commands could agree on too much, so this states the one rule about people."""
+        is_named = any(rule.source == PERSON and rule.effect != "deny" for rule in self._case.rules)
+        return [
+            f"{call} arrives, although no rule names her"
+            for call, arrival in self.arrivals.items()
+            if call.source == PERSON and arrival.site and not is_named
+        ]
+
+    # -- explanations
+
+    def _compare_explanations(self) -> Iterator[str]:
+        self._call()
+        for call in self._calls:
+            for asked, command in self._explanations(call):
+                output = self._deployment.run(asked, f"mesh why -format json {command}")
+                report = json.loads(output)
+                if not self._explains(report, call, asked):
+                    problem = report["Problem"] or {}
+                    yield (
+                        f"{call}: {self.arrivals[call]}, but `mesh why {command}` in {asked.name}:"
+                        f" {report['Verdict']} {_used_sites(report)} {problem.get('Cause', '')}"
+                        f" {problem.get('Reason', '')}"
+                    )
+
+    def _explanations(self, call: Call) -> Iterator[tuple[Site, str]]:
+        """Yields where and how a user may ask about a call. Away from the caller, fewer probes help."""
+        origin = call.origin
+        stopped = self._failure.stopped_nodes if self._failure else set()
+        yield origin, f"{call.source} {call.callee}"
+        if call.source == PERSON or self._primary.node in stopped:
+            return
+        if origin != self._primary:
+            yield self._primary, f"-datacenter {origin.name} {call.source} {call.callee}"
+        if not self._failure:
+            # The catalog ignores the case of names, so the path test must too.
+            ends = f"{call.source.swapcase()}@{origin.name} service:{CALLEE.title()}@{call.target}"
+            yield self._primary, f"service:{ends}"
+
+    def _explains(self, report: Any, call: Call, asked: Site) -> bool:
+        verdict, site = self.arrivals[call]
+        if report["Verdict"] == "unknown":
+            # A branch does not see the rules of other sites, and a failure may hide a site's servers.
+            is_blind = asked.is_branch and site != asked.name
+            is_unrouted = self._case.mode == "none" and report["Problem"]["Cause"] == "gateways-unused"
+            return is_blind or is_unrouted or (self._failure is not None and self._failure.hides_servers)
+        if call.source == PERSON and self._case.protocol == "http" and verdict == "works":
+            verdict = "depends"  # `connect dial` may carry anything, and only HTTP passes.
+        return bool(report["Verdict"] == verdict and (not site or site in _used_sites(report)))
+
+    # -- predictions
+
+    def _predict(self, loss: str) -> dict[Call, list[str]]:
+        """Returns where each call that arrives now would arrive. What-if knows no call of a person."""
+        output = self._deployment.run(self._primary, f"federation what-if -format json {loss}")
+        rows = json.loads(output)["Routes"]
+        predicted = {}
+        for call in self._calls:
+            if call.source != PERSON and (before := self.arrivals[call].site):
+                changes = [
+                    (row["After"] or {}).get("Datacenter", "")
+                    for row in rows
+                    if (row["Datacenter"], row["Before"]["Datacenter"]) == (call.origin.name, before)
+                    and call.source in row["Callers"]
+                ]
+                predicted[call] = changes or [before]
+        return predicted
+
+    def _compare_prediction(self, predicted: dict[Call, list[str]]) -> Iterator[str]:
+        for call, sites in predicted.items():
+            if self.arrivals[call].site not in sites:
+                yield f"{call}: {self.arrivals[call]}, but what-if has predicted {sites}"
+
+
+def _used_sites(report: Any) -> list[str]:
+    return [path["Target"].split()[-1] for path in report["Paths"] if path["Role"] == "used"]
