@@ -83,12 +83,6 @@ class Failure(NamedTuple):
         site = self.site
         return {"machine": {site.node}, "datacenter": {site.node, site.gateway}}.get(self.kind, set())
 
-    @property
-    def hides_servers(self) -> bool:
-        """True if some sites may no longer get responses from the servers of others."""
-        is_of_services = self.kind in ("sidecar", "critical-instance", "machine")
-        return not is_of_services or self.site.gateway in self.stopped_nodes
-
 
 KINDS = (
     *("gateway", "critical-gateway", "sidecar", "critical-instance"),

@@ -7,10 +7,12 @@
 
 import json
 from collections.abc import Callable, Iterator, Sequence
+from random import Random
 from typing import Any, NamedTuple, Protocol
 
 from tests.support.agreement.cases import CALLEE, PATHS, PERSON, Case, Entry, Failure, Site
 
+_WHY = "mesh why -format json"
 _CHECKS = {"Allowed": "works", "Denied": "fails", "Depends": "depends"}
 """The verdict for the first word of `intention check`."""
 
@@ -42,14 +44,14 @@ class Deployment(Protocol):
 
     sites: Sequence[Site]
 
-    def run(self, site: Site, command: str) -> str:
-        """Returns the standard output of a command on the site's `node`, or else its error."""
+    def run(self, commands: Sequence[tuple[Site, str]]) -> list[str]:
+        """Runs each command on its site's `node`. Returns their standard outputs, or else their errors."""
 
     def write(self, entry: Entry) -> None:
         """Writes a config entry in the primary."""
 
-    def request(self, call: Call, path: str) -> str:
-        """Sends one HTTP request. Returns the site whose application has responded, or ""."""
+    def request(self, calls: Sequence[Call], path: str) -> list[str]:
+        """Sends a GET for each call. Returns the sites whose applications have responded, or ""."""
 
     def fail(self, failure: Failure) -> None: ...
 
@@ -61,6 +63,17 @@ def all_calls(sites: Sequence[Site]) -> list[Call]:
     names = [site.name for site in sites]
     of_services = [Call(site, site.caller, target) for site in sites for target in names]
     return of_services + [Call(sites[0], PERSON, target) for target in names]
+
+
+def draw_calls(seed: int, case: Case, sites: Sequence[Site], count: int) -> list[Call]:
+    """Returns a sample, in which calls from and to the site of the failure are more likely."""
+    random = Random(seed)
+    failing = case.failure.site.name if case.failure else ""
+
+    def rank(call: Call) -> float:
+        return random.random() / (3 if failing in (call.origin.name, call.target) else 1)
+
+    return sorted(all_calls(sites), key=rank)[:count]
 
 
 class Comparison:
@@ -104,24 +117,34 @@ class Comparison:
 
     def _call(self) -> None:
         paths = PATHS if self._case.protocol == "http" else PATHS[:1]
-        for call in self._calls:
-            sites = [self._deployment.request(call, path) for path in paths]
+        by_path = [self._deployment.request(self._calls, path) for path in paths]
+        for call, *sites in zip(self._calls, *by_path, strict=True):
             verdict = "works" if all(sites) else "depends" if any(sites) else "fails"
             self.arrivals[call] = Arrival(verdict, max(sites))
+
+    def _ask(
+        self, commands: Callable[[Call], Iterator[tuple[Site, str]]]
+    ) -> list[tuple[Call, Site, str, str]]:
+        """Runs the commands for each call. Returns the call, the site, the command and its output."""
+        rows = [(call, *command) for call in self._calls for command in commands(call)]
+        outputs = self._deployment.run([(site, command) for _, site, command in rows])
+        return [(*row, output) for row, output in zip(rows, outputs, strict=True)]
 
     # -- access
 
     def _compare_access(self) -> Iterator[str]:
         """The primary knows all rules, and each site those for its own services."""
         self._call()
-        for called in self._deployment.sites:
-            for call in (call for call in self._calls if call.target == called.name):
-                sides = f"dc:{call.origin.name}/{call.source} dc:{called.name}/{CALLEE}"
-                for asked in dict.fromkeys((self._primary, called)):
-                    output = self._deployment.run(asked, f"intention check {sides}")
-                    verdict = self.arrivals[call].verdict
-                    if _CHECKS.get(output.split()[0].strip(".:,")) != verdict:
-                        yield f"{call} {verdict}, but `intention check {sides}` in {asked.name}: {output.strip()}"
+        for call, asked, command, output in self._ask(self._checks):
+            verdict = self.arrivals[call].verdict
+            if _CHECKS.get(output.split()[0].strip(".:,")) != verdict:
+                yield f"{call} {verdict}, but `{command}` in {asked.name}: {output.strip()}"
+
+    def _checks(self, call: Call) -> Iterator[tuple[Site, str]]:
+        sides = f"dc:{call.origin.name}/{call.source} dc:{call.target}/{CALLEE}"
+        for site in self._deployment.sites:
+            if site == self._primary or site.name == call.target:
+                yield site, f"intention check {sides}"
 
     def _admitted_people(self) -> list[str]:
         """Proxies and commands could agree on too much, so this states the one rule about people."""
@@ -136,48 +159,55 @@ class Comparison:
 
     def _compare_explanations(self) -> Iterator[str]:
         self._call()
-        for call in self._calls:
-            for asked, command in self._explanations(call):
-                output = self._deployment.run(asked, f"mesh why -format json {command}")
-                report = json.loads(output)
-                if not self._explains(report, call, asked):
-                    problem = report["Problem"] or {}
-                    yield (
-                        f"{call}: {self.arrivals[call]}, but `mesh why {command}` in {asked.name}:"
-                        f" {report['Verdict']} {_used_sites(report)} {problem.get('Cause', '')}"
-                        f" {problem.get('Reason', '')}"
-                    )
+        for call, asked, command, output in self._ask(self._explanations):
+            report = json.loads(output)
+            if not self._explains(report, call, asked):
+                problem = report["Problem"] or {"Cause": "", "Reason": ""}
+                yield (
+                    f"{call}: {self.arrivals[call]}, but `{command}` in {asked.name}:"
+                    f" {report['Verdict']} {_used_sites(report)} {problem['Cause']} {problem['Reason']}"
+                )
 
     def _explanations(self, call: Call) -> Iterator[tuple[Site, str]]:
         """Yields where and how a user may ask about a call. Away from the caller, fewer probes help."""
         origin = call.origin
         stopped = self._failure.stopped_nodes if self._failure else set()
-        yield origin, f"{call.source} {call.callee}"
+        yield origin, f"{_WHY} {call.source} {call.callee}"
         if call.source == PERSON or self._primary.node in stopped:
             return
         if origin != self._primary:
-            yield self._primary, f"-datacenter {origin.name} {call.source} {call.callee}"
+            yield self._primary, f"{_WHY} -datacenter {origin.name} {call.source} {call.callee}"
         if not self._failure:
             # The catalog ignores the case of names, so the path test must too.
             ends = f"{call.source.swapcase()}@{origin.name} service:{CALLEE.title()}@{call.target}"
-            yield self._primary, f"service:{ends}"
+            yield self._primary, f"{_WHY} service:{ends}"
 
     def _explains(self, report: Any, call: Call, asked: Site) -> bool:
         verdict, site = self.arrivals[call]
         if report["Verdict"] == "unknown":
-            # A branch does not see the rules of other sites, and a failure may hide a site's servers.
-            is_blind = asked.is_branch and site != asked.name
-            is_unrouted = self._case.mode == "none" and report["Problem"]["Cause"] == "gateways-unused"
-            return is_blind or is_unrouted or (self._failure is not None and self._failure.hides_servers)
+            return self._cannot_know(report, call, asked)
         if call.source == PERSON and self._case.protocol == "http" and verdict == "works":
             verdict = "depends"  # `connect dial` may carry anything, and only HTTP passes.
         return bool(report["Verdict"] == verdict and (not site or site in _used_sites(report)))
+
+    def _cannot_know(self, report: Any, call: Call, asked: Site) -> bool:
+        """Returns True if the asked site lacks a fact, so that "unknown" is the honest verdict."""
+        involved = {call.origin.name, *_used_sites(report)} & {s.name for s in self._deployment.sites}
+        if asked.is_branch and involved != {asked.name}:
+            return True  # A branch has only the rules for its own services.
+        if self._case.mode == "none" and report["Problem"]["Cause"] == "gateways-unused":
+            return True  # Nobody measures whether the networks are routed.
+        lookups = [(asked, f"catalog nodes -datacenter {name}") for name in sorted(involved)]
+        return self._failure is not None and any(
+            not output.startswith("Node") for output in self._deployment.run(lookups)
+        )
 
     # -- predictions
 
     def _predict(self, loss: str) -> dict[Call, list[str]]:
         """Returns where each call that arrives now would arrive. What-if knows no call of a person."""
-        output = self._deployment.run(self._primary, f"federation what-if -format json {loss}")
+        command = f"federation what-if -format json {loss}"
+        (output,) = self._deployment.run([(self._primary, command)])
         rows = json.loads(output)["Routes"]
         predicted = {}
         for call in self._calls:

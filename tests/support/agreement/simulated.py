@@ -2,7 +2,8 @@
 
 import asyncio
 import re
-from collections.abc import Callable
+import shlex
+from collections.abc import Callable, Coroutine, Iterable, Sequence
 from itertools import cycle
 from typing import Any
 
@@ -12,16 +13,19 @@ from proconsul.util.errors import ProconsulError
 from tests.support.agreement.cases import CALLEE, PERSON, Entry, Failure, Site
 from tests.support.agreement.comparison import Call
 from tests.support.simulation import people
+from tests.support.simulation.commands import run_command
 from tests.support.simulation.federation import Federation
+from tests.support.simulation.kernel import Process
 from tests.support.simulation.services import AddedService
 from tests.support.simulation.views import dial
 
 CALLERS = "web", "till"
-REPLICATED_S = 8
+REPLICATED_S = 5
 """A write has reached all proxies after this time."""
-FAILED_OVER_S = 70
+FAILED_OVER_S = 60
 """docs/design/calls.md promises working calls a minute after an accident."""
-CALL_S = 45
+CALL_S = 20
+COMMAND_S = 120
 _SIDECAR_PORTS = range(21000, 21256)
 
 
@@ -77,26 +81,44 @@ class SimulatedDeployment:
 
         federation.network.firewall = firewall
 
-    def run(self, site: Site, command: str) -> str:
-        result = self._federation[site.node].try_run(command)
-        return result.stdout or result.output
+    def run(self, commands: Sequence[tuple[Site, str]]) -> list[str]:
+        results = self._gather(
+            (site, run_command(shlex.split(command), self._federation[site.node].token))
+            for site, command in commands
+        )
+        return [result.stdout or result.output for result in results]
 
     def write(self, entry: Entry) -> None:
         self._federation.server().put("/v1/config", entry)
 
-    def request(self, call: Call, path: str) -> str:
-        machine = self._federation[call.origin.node]
+    def request(self, calls: Sequence[Call], path: str) -> list[str]:
         request = f"GET {path} HTTP/1.1\r\n\r\n".encode()
-        if call.source == PERSON:
-            try:
-                response = dial(machine, PERSON, call.callee, request, self._secret)
-            except CommandError:
-                return ""
-        else:
-            address = self._callers[call.origin].upstream_address(call.origin.upstream(call.target))
-            response = machine.wait(_exchange(address, request))
+        return self._gather((call.origin, self._send(call, request)) for call in calls)
+
+    async def _send(self, call: Call, request: bytes) -> str:
+        try:
+            async with asyncio.timeout(CALL_S) as timeout:
+                if call.source == PERSON:
+                    response = await dial(PERSON, call.callee, request, self._secret)
+                else:
+                    upstream = call.origin.upstream(call.target)
+                    address = self._callers[call.origin].upstream_address(upstream)
+                    stream = await tcp.connect(address, timeout.when())
+                    await stream.write(request)
+                    response = await stream.read()
+        except CommandError, ProconsulError, TimeoutError:
+            return ""
         found = re.match(rf"{CALLEE}\.(\S+) on ", response.decode())
         return found[1] if found else ""
+
+    def _gather(self, jobs: Iterable[tuple[Site, Coroutine[Any, Any, Any]]]) -> list[Any]:
+        """Runs the jobs concurrently, because each virtual second of waiting costs CPU time."""
+        processes = [(Process(self._federation[site.node]), job) for site, job in jobs]
+        tasks = [process.create_task(job) for process, job in processes]
+        self._federation.network.kernel.run(COMMAND_S, lambda: all(task.done() for task in tasks))
+        for process, _ in processes:
+            process.kill()
+        return [task.result() for task in tasks]
 
     def fail(self, failure: Failure) -> None:
         federation = self._federation
@@ -120,13 +142,3 @@ class SimulatedDeployment:
     def settled(self, compare: Callable[[], list[str]], *, after_failure: bool) -> list[str]:
         self._federation.sleep(FAILED_OVER_S if after_failure else REPLICATED_S)
         return compare()
-
-
-async def _exchange(address: tuple[str, int], request: bytes) -> bytes:
-    try:
-        async with asyncio.timeout(CALL_S) as timeout:
-            stream = await tcp.connect(address, timeout.when())
-            await stream.write(request)
-            return await stream.read()
-    except ProconsulError, TimeoutError:
-        return b""

@@ -59,6 +59,10 @@ class SimulatedSocket:
         with _as_os_error():
             return await self.stream.read_exactly(count)
 
+    async def wait_readable(self) -> None:
+        with suppress(ProconsulError):  # The next read reports it.
+            await self.stream.peek()
+
     def send(self, message: bytes) -> None:
         self.unanswered_since = self.unanswered_since or current().time()
         with _as_os_error():

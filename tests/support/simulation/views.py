@@ -132,7 +132,7 @@ class LocalAgent:
         return await run_blocking(lambda: Client().execute(call), token=self._token)
 
 
-def dial(machine: Machine, source: str, callee: str, request: bytes, token: str) -> bytes:
+async def dial(source: str, callee: str, request: bytes, token: str) -> bytes:
     """Returns the first bytes that `connect dial` gets for `request`. Raises its `CommandError`."""
     call: Any = SingleCall(source, ConnectionSettings(), (-1, -1))
     response = bytearray()
@@ -143,14 +143,14 @@ def dial(machine: Machine, source: str, callee: str, request: bytes, token: str)
 
     call._agent = LocalAgent(token)
     call._exchange = exchange
-    machine.wait(call.run(CalledService.parse(callee), 5), 120)
+    await call.run(CalledService.parse(callee), 5)
     return bytes(response)
 
 
 def dial_error(machine: Machine, source: str, callee: str) -> CommandError | None:
     """Returns the error of `connect dial`, if any. The call sends a greeting instead of standard input."""
     try:
-        dial(machine, source, callee, b"hello", machine.token)
+        machine.wait(dial(source, callee, b"hello", machine.token), 120)
     except CommandError as error:
         return error
     return None
