@@ -39,6 +39,13 @@ class Arrival(NamedTuple):
     site: str
 
 
+class Rounds(NamedTuple):
+    """The arrivals in the order of the calls. A failure may leave fewer callers."""
+
+    routed: list[Arrival]
+    after_failure: list[Arrival]
+
+
 class Deployment(Protocol):
     """A federation with the services of `sites`. The first site is the primary."""
 
@@ -88,14 +95,16 @@ class Comparison:
         self.arrivals: dict[Call, Arrival] = {}
         """Those of the latest round of calls."""
 
-    def play(self) -> None:
+    def play(self) -> Rounds:
         """Raises `AssertionError` with all disagreements."""
         found = self._after_writing(self._case.access_entries(), self._compare_access)
         found += self._admitted_people()
         found += self._after_writing(self._case.routing_entries(), self._compare_explanations)
+        routed = [self.arrivals[call] for call in self._calls]
         if failure := self._case.failure:
             found += (f"after the failure, {line}" for line in self._after_failure(failure))
         assert not found, "\n".join([*found, repr(self._case)])
+        return Rounds(routed, [self.arrivals[call] for call in self._calls])
 
     def _after_writing(
         self, entries: Sequence[Entry], compare: Callable[[], Iterator[str]]
