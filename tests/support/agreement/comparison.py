@@ -206,8 +206,11 @@ class Comparison:
             return True  # A branch has only the rules for its own services.
         if self._case.mode == "none" and report["Problem"]["Cause"] == "gateways-unused":
             return True  # Nobody measures whether the networks are routed.
+        failure = self._failure
+        if failure and failure.kind == "critical-gateway" and failure.site != call.origin:
+            return report["Problem"]["Cause"] == "drained"  # Other gateways still try it.
         lookups = [(asked, f"catalog nodes -datacenter {name}") for name in sorted(involved)]
-        return self._failure is not None and any(
+        return failure is not None and any(
             not output.startswith("Node") for output in self._deployment.run(lookups)
         )
 
