@@ -5,9 +5,9 @@ from collections.abc import Iterator
 from proconsul.cli.command import CLIENT_FLAGS, JSON_FLAG, command, connect, out_result
 from proconsul.cli.reports import decode_report, findings, table
 from proconsul.config.goflags import Parsed, strings_flag
+from proconsul.diagnostics.calls.situation import Place
 from proconsul.diagnostics.inventory.consequences import Quorum
 from proconsul.diagnostics.inventory.links import LinkRoute
-from proconsul.diagnostics.inventory.situation import Place
 from proconsul.diagnostics.inventory.what_if import ChangedRoute, ChangedService, Prediction
 from proconsul.util.command_errors import UsageError, error_prefix
 
@@ -99,7 +99,7 @@ def _route(row: ChangedRoute) -> list[str]:
     callers = ", ".join(row.callers) or ("(DNS)" if row.via == "dns" else "(DNS and HTTP)")
     destination = row.destination + (" (query)" if row.via == "query" else "")
     now = _place(row.before)
-    then = _place(row.after)
+    then = _place(row.after) + (", depends on the request" if row.depends_on_request else "")
     return [callers, row.datacenter, destination, row.outcome, now, then]
 
 
