@@ -276,6 +276,20 @@ async def test_without_a_mode_calls_take_the_gateways_if_the_servers_do(
     assert (await mesh.call() == "hello") == takes_gateway
 
 
+@pytest.mark.parametrize(
+    ("mode", "barriers"), [("none", {"OutboundOnly": ["dc2"]}), ("remote", {"HasHTTPProxy": True})]
+)
+async def test_only_our_gateways_cross_a_barrier(
+    mesh: Mesh, mode: str, barriers: dict[str, Any]
+) -> None:
+    mesh.respond("internal/mesh/barriers", barriers)
+    mesh.leads_to("dc2", mode=mode)
+    mesh.answers_as("dc2")
+    assert await mesh.call() == "hello"
+    mesh.respond(f"health/service/{MESH_GATEWAY}", [])
+    assert "dc1 has no healthy mesh gateway" in await mesh.call()
+
+
 async def test_the_mode_of_an_upstream_overrides_those_of_its_proxy_and_the_entries(
     mesh: Mesh,
 ) -> None:

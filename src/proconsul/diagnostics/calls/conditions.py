@@ -1,4 +1,4 @@
-"""Divides the calls of a discovery chain into shares, and describes conditions as config entries name them."""
+"""Divides a discovery chain's calls into shares, and describes conditions as config entries name them."""
 
 from collections.abc import Iterator
 from copy import replace

@@ -266,6 +266,10 @@ def _in_datacenter(facts: Facts, leg: Leg, branch: _Branch, earlier: list[Hop]) 
     name = spelling_in(leg.proxies.listed.rows, target.service)
     there = target.datacenter
     healthy = leg.proxies.arrival.healthy
+    is_pinned = facts.call.dial and facts.call.upstream_datacenter
+    if is_pinned and leg.route.has_gateways and vacancy_of(facts, target) is Vacancy.DRAINED:
+        # The command asks no server there, and a drained proxy still listens.
+        leg = leg._replace(proxies=leg.proxies._replace(is_behind_gateway=True))
     destination = destination_hop(facts, leg)
     result = branch.query_result
     needs_plain_name = result and not (result.ignores_labels or result.is_subset_served)

@@ -1,7 +1,7 @@
 """Follows a call to one target, and says whether it arrives and is let in. There is no I/O here.
 
-All reports about calls get their verdicts here, from either source of facts. The results have no text, because
-what-if evaluates many thousands of them.
+All reports about calls get their verdicts here, from either source of facts. The results have no text,
+because what-if evaluates many thousands of them.
 """
 
 from collections.abc import Callable, Sequence

@@ -100,20 +100,23 @@ def _denial(
 ) -> Finding:
     """Returns the finding for a decision that denies the whole connection."""
     call = facts.call
+    site = call.datacenter
     row = decision.intention or ixn.Intention()
     denies = f"{_name(facts, decision)} denies the call"
     match decision.reason:
         case Reason.REMOVED_DATACENTER:
-            reason = f"{call.datacenter} was removed from the federation, so its calls are denied."
+            reason = f"{site} was removed from the federation, so its calls are denied."
             return intentions.DENIED.found(reason, remedy=investigate("invite it again"))
         case Reason.UNNAMED_BRANCH:
-            reason = f"{call.datacenter} is a branch, and no intention for {service} names it or all branches."
+            reason = f"{site} is a branch, and no intention for {service} names it or all branches."
         case Reason.UNNAMED_PERSON:
             reason = f"{call.source} is an identity of people, so only an intention with its name admits it."
         case Reason.NEEDS_ENVOY:
             return intentions.BRANCH_NEEDS_ENVOY.found()
         case Reason.NEEDS_HTTP:
-            reason = f"The intention has permissions or a JWT, which deny all calls where {service} is served as tcp."
+            reason = (
+                f"{denies} where {service} is served as tcp, because it has permissions or a JWT."
+            )
             return intentions.NEEDS_HTTP.found(reason)
         case Reason.OTHER_SPELLING:
             return intentions.OTHER_SPELLING.found(

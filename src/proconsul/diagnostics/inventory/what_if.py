@@ -209,9 +209,8 @@ class _Comparison:
         groups: dict[tuple[Place | None, bool], set[str]] = (
             {} if route.callers else {(after, False): set()}
         )
-        for source in {
-            source_of(row) for row in route.callers if not self._loss.takes(route.origin, row)
-        }:
+        remaining = (row for row in route.callers if not self._loss.takes(route.origin, row))
+        for source in dict.fromkeys(map(source_of, remaining)):
             if access(self.now, before, source) is not Access.DENIED:
                 later = access(self.then, after, source)
                 arrival = None if later is Access.DENIED else after

@@ -3,8 +3,8 @@
 It asks the agent for each connection, like Consul's connect/resolver.go. Unlike that, it follows the
 discovery chain for TCP, which has redirects, subsets and failover, but neither routers nor splitters.
 
-`domain/mesh/call/route.py` decides which of them it dials. A branch's root verifies only calls to that branch,
-and with an agent of Consul no branch is reached.
+`domain/mesh/call/route.py` decides which of them it dials. A branch's root verifies only calls to that
+branch, and with an agent of Consul no branch is reached.
 
 A gateway chooses among the instances of a service. To dial one machine of several, each needs a name of its
 own.
@@ -168,7 +168,7 @@ class RouteLookup:
         return bool(entries) and all(map(is_critical, entries))
 
     async def _through_gateways(self, direct: DialRoute, mode: str) -> DialRoute | None:
-        """Returns the route with the gateways to dial, or None to dial the instances. Raises `CommandError`."""
+        """Returns the route with the gateways to dial, or None for the instances. Raises `CommandError`."""
         here = self._certificates.datacenter
         there = direct.datacenter
         own = await self._gateways_in(here) if there != here else []

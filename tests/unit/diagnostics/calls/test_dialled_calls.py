@@ -138,6 +138,15 @@ def test_a_dial_to_a_named_datacenter_follows_no_redirect(mesh: TwoDatacenters) 
     assert mesh.outcome("admin", upstream="dc1") == "fails at chain: dial-redirected"
 
 
+def test_a_dial_to_a_named_datacenter_may_reach_a_drained_instance(mesh: TwoDatacenters) -> None:
+    check = catalog.HealthCheck(check_id="_node_maintenance", status="critical", type="maintenance")
+    mesh.dc2.sidecar("db", node="n2")
+    mesh.dc2.handle(methods.CATALOG_REGISTER, registration(node="n2", check=check))
+    assert explain(mesh, MeshCall("admin", "db.dc2", "dc1")).verdict == "unknown"
+    mesh.dc1.configure("service-resolver", "db", Redirect={"Datacenter": "dc2"})
+    assert explain(mesh, MeshCall("admin", "db", "dc1")).verdict == "fails"
+
+
 def test_a_dial_does_not_reach_a_peer(mesh: TwoDatacenters) -> None:
     report = explain(mesh, MeshCall("admin", "api.bank.peer", "dc1", dial=Dial.GIVEN))
     assert report.problem

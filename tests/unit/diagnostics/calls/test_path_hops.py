@@ -136,7 +136,7 @@ async def test_a_misspelt_destination_gets_no_advice_to_add_an_upstream() -> Non
     mesh.dc1.configure("service-resolver", "alias", Redirect={"Service": "db"})
     problem = (await follow(with_probes(mesh), "service:web", "service:apii")).problem
     assert problem
-    assert (problem.cause, problem.advice) == (
+    assert (problem.cause, problem.remedy) == (
         "not-registered",
         "check the name, or add the service",
     )

@@ -17,9 +17,9 @@ def remedy(world: TwoDatacenters) -> str:
 def test_remedies_name_annotations_and_pods() -> None:
     world = TwoDatacenters()
     world.dc1.sidecar("web", meta=POD)
+    world.dc1.register("api", meta={"external-source": "kubernetes"})
     assert "api:PORT to the annotation" in remedy(world)
     world.dc1.sidecar("web", to_api(), meta=POD)
-    world.dc1.register("api", meta={"external-source": "kubernetes"})
     assert "connect-inject" in remedy(world)
     world.dc1.sidecar("api", meta=POD, status="critical", check="kubernetes-readiness")
     assert "`kubectl describe -n shop pod/api-1`" in remedy(world)
@@ -40,4 +40,6 @@ def test_a_transparent_call_is_explained_by_the_intention_that_denies_it() -> No
     world.dc1.configure("service-defaults", "web", Mode="transparent")
     world.dc1.fixed[methods.INTERNAL_IMPLICIT_UPSTREAMS] = SimpleNamespace(upstreams=[])
     world.dc1.intend("web", "api", "deny")
+    assert remedy(world) == "check the name, or add the service"
+    world.dc1.register("api")
     assert "-replace -allow web api" in remedy(world)

@@ -331,12 +331,28 @@ def test_calls_to_an_outbound_only_site_need_our_gateways_in_every_mode(
     assert federation.routes_without(gateways="dc3/g1 dc3/g2") == [("web", "nowhere", "")]
 
 
+def exported_as(service: str) -> catalog.ServiceConnect:
+    """Returns the names without which no proxy calls an imported instance."""
+    domain = "11111111-2222-3333-4444-555555555555.consul"
+    names = catalog.PeerMeta(
+        sni=[f"{service}.default.default.acme.external.{domain}"],
+        spiffe_id=[f"spiffe://{domain}/ns/default/dc/far/svc/{service}"],
+    )
+    return catalog.ServiceConnect(peer_meta=names)
+
+
 def imported_api(federation: Federation) -> None:
     """dc3 imports the `api` of acme, and has one of its own."""
     federation.service("dc3", "api")
     proxy = catalog.ConnectProxyConfig("api")
     federation.register(
-        "dc3", "p", "far", kind=catalog.CONNECT_PROXY, proxy=proxy, peer_name="acme"
+        "dc3",
+        "p",
+        "far",
+        kind=catalog.CONNECT_PROXY,
+        proxy=proxy,
+        peer_name="acme",
+        connect=exported_as("api"),
     )
 
 

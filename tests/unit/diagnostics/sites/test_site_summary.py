@@ -15,6 +15,7 @@ from proconsul.domain.peering.types import Peering, PeeringWriteRequest
 from proconsul.domain.queries.types import PreparedQuery, PreparedQueryRequest, ServiceQuery
 from proconsul.util.errors import ProconsulError
 from tests.support.endpoint_support import ServerInMemory
+from tests.unit.diagnostics.inventory.test_what_if import exported_as
 
 NAMES = "web", "Web", "db", "api", "cache"
 QUERY_ID = "11111111-2222-3333-4444-555555555555"
@@ -126,6 +127,7 @@ async def test_the_summary_follows_a_peer_from_its_first_import(
             kind=catalog.CONNECT_PROXY,
             proxy=config,
             peer_name=peer,
+            connect=exported_as(name) if peer else catalog.ServiceConnect(),
         )
         request = catalog.RegisterRequest(
             node="n", address="10.0.0.1", service=service, peer_name=peer

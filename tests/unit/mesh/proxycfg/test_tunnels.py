@@ -212,18 +212,22 @@ async def test_a_sidecar_calls_an_outbound_only_site_through_its_own_gateways(mo
 
 
 @pytest.mark.virtual_time
-async def test_a_sidecar_behind_an_http_proxy_dials_no_remote_gateway() -> None:
+@pytest.mark.parametrize("is_own", [True, False])
+async def test_a_sidecar_behind_an_http_proxy_dials_no_remote_gateway(is_own: bool) -> None:
+    """Either its own agent has the setting, or the servers do."""
     redirect = from_map(
         {"Kind": "service-resolver", "Name": "db", "Redirect": {"Datacenter": "dc2"}}
     )
     chain = chain_of("db", redirect, mode="remote")
     own = c.ServiceDump(nodes=[sidecar_row("gateway", "10.0.0.8")])
     async with TaskScope("proxies") as scope:
-        agent = Agent(scope, replace(ENVIRONMENT, http_proxy_file="/proxy"))
+        agent = Agent(scope, replace(ENVIRONMENT, http_proxy_file="/proxy" if is_own else ""))
         agent.servers.set("DiscoveryChain.Get db", DiscoveryChainResponse(chain=chain))
         agent.servers.set("db.dc2", c.IndexedCheckServiceNodes(nodes=[sidecar_row("db", PRIVATE)]))
         agent.servers.set(methods.INTERNAL_SERVICE_DUMP, own)
-        agent.servers.set(methods.FEDERATION_STATE_LIST_MESH_GATEWAYS, routes())
+        agent.servers.set(
+            methods.FEDERATION_STATE_LIST_MESH_GATEWAYS, routes(is_behind_http_proxy=not is_own)
+        )
         seen = agent.serve(sidecar(TO_DB))
         await asyncio.sleep(5)
     assert PRIVATE not in text_of(seen[-1])
