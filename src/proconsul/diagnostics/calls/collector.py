@@ -46,34 +46,27 @@ async def explain(
     call = await collect(resolve_names, facts, token, rpc)
     if call is None:
         hop = Hop("source", given.datacenter).unknown(callers.CONTRADICTION.found())
-        return Report(
-            given.source,
-            given.destination,
-            given.datacenter,
-            verdict=hop.verdict,
-            problem=hop,
-            paths=(),
-        )
+        return Report(given.source, given.destination, given.datacenter, hop.verdict, hop, paths=())
     facts.call = call
     facts.call = call._replace(dial=await collect(dial_of, facts, token, rpc))
     report = await diagnose_and_measure(facts, token, rpc)
-    if _has_problem(report, callers.NO_UPSTREAM) and (
-        by_any_upstream or call.destination != given.destination
-    ):
+    may_be_indirect = by_any_upstream or call.destination.lower() != given.destination.lower()
+    if may_be_indirect and _has_problem(report, callers.NO_UPSTREAM):
         report = await _by_other_upstream(facts, token, rpc) or report
-    if _has_problem(report, callers.NO_UPSTREAM) and await collect(
-        has_connect_proxy, facts, token, rpc
-    ):
+    if _has_problem(report, callers.NO_UPSTREAM) and has_connect_proxy(facts):
         facts.call = call._replace(dial=Dial.PROXY)
         report = await diagnose_and_measure(facts, token, rpc)
     if facts.call.dial:
         return await _as_dialled(report, facts, token, rpc)
-    # A transparent sidecar has the upstreams that intentions give it.
-    is_stuck = report.verdict is Verdict.FAILS and all(len(path.hops) == 1 for path in report.paths)
-    lacks_upstream = is_stuck and _has_problem(report, callers.NO_UPSTREAM, intentions.DENIED)
-    if lacks_upstream and (hop := await collect(misspelling_hop, facts, token, rpc)):
+    if _lacks_upstream(report) and (hop := await collect(misspelling_hop, facts, token, rpc)):
         return replace(report, problem=hop, paths=(Path(call.destination, hop.verdict, (hop,)),))
     return report
+
+
+def _lacks_upstream(report: Report) -> bool:
+    """Returns True if no call leaves the source. Intentions give a transparent sidecar its upstreams."""
+    is_stuck = report.verdict is Verdict.FAILS and all(len(path.hops) == 1 for path in report.paths)
+    return is_stuck and _has_problem(report, callers.NO_UPSTREAM, intentions.DENIED)
 
 
 def _has_problem(report: Report, *causes: Cause) -> bool:
@@ -93,11 +86,8 @@ async def _by_other_upstream(facts: Facts, token: str, rpc: RpcCaller) -> Report
 async def _as_dialled(report: Report, facts: Facts, token: str, rpc: RpcCaller) -> Report:
     """Only the flags of a `connect proxy` name the datacenter of its upstream, so the nearest is assumed."""
     call = facts.call
-    if (
-        call.dial is Dial.PROXY
-        and not call.upstream_datacenter
-        and _has_problem(report, calls.NOT_REGISTERED)
-    ):
+    is_anywhere = call.dial is Dial.PROXY and not call.upstream_datacenter
+    if is_anywhere and _has_problem(report, calls.NOT_REGISTERED):
         locate = partial(places_of, service=call.destination, first=call.datacenter)
         if (places := await collect(locate, facts, token, rpc)) and places != [call.datacenter]:
             facts.call = call._replace(upstream_datacenter=places[0])

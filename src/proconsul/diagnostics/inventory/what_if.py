@@ -191,12 +191,7 @@ class _Comparison:
                         changed |= dict.fromkeys(self._affected(route, before, after))
         return sorted(
             changed,
-            key=lambda row: (
-                OUTCOMES.index(row.outcome),
-                row.destination,
-                row.datacenter,
-                row.callers,
-            ),
+            key=lambda row: (OUTCOMES.index(row.outcome), row.destination, row.datacenter),
         )
 
     def _affected(self, route: CallRoute, before: Place, after: Place | None) -> list[ChangedRoute]:
