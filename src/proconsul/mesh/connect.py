@@ -121,21 +121,18 @@ class AgentConnect:
         decision = decide(
             Caller(client.service, client.datacenter, peer=""),
             Callee(target, self._identity.datacenter, Enforcer.OTHER),
-            Policy.of_match(found, default_allows=default_allows),
+            Policy.of_match(found, default_allows=default_allows).for_service(target),
         )
         return decision.is_allowed, self._explain(decision, client), meta
 
     def _explain(self, decision: Decision, client: spiffe.SpiffeServiceId) -> str:
         """Returns the reason for a decision. Where Consul has one, this is its text."""
-        match decision.reason:
-            case Reason.REMOVED_DATACENTER:
-                return f"The datacenter {client.datacenter} was removed from the federation"
-            case Reason.UNNAMED_BRANCH | Reason.NEEDS_ENVOY:
-                return f"Only Envoy can verify callers from the branch {client.datacenter}"
-            case Reason.UNNAMED_PERSON:
-                return (
-                    f"{client.service} is an identity of people, and no intention allows it by name"
-                )
+        if decision.reason is Reason.REMOVED_DATACENTER:
+            return f"The datacenter {client.datacenter} was removed from the federation"
+        if decision.reason in (Reason.UNNAMED_BRANCH, Reason.NEEDS_ENVOY):
+            return f"Only Envoy can verify callers from the branch {client.datacenter}"
+        if decision.reason is Reason.UNNAMED_PERSON:
+            return f"{client.service} is an identity of people, and no intention allows it by name"
         if (intention := decision.intention) is None:
             if self._default_policy:
                 return "Default intention policy"

@@ -23,7 +23,7 @@ async def open_identities(context: ServerContext, reports: Iterable[SiteReport])
     store = context.store
     roles = (go_lower(role.name) for role in ROLES.rows(store.tables).values())
     names = {identity_of(role) for role in roles if ready_role(role)} - {""}
-    names -= context.membership.current.personal.changes.keys()
+    names -= {name for name, _ in context.membership.current.personal.changes}
     names = {name for name in names if not store.catalog.has_service(name)}
     if not (names and context.config.agent_ca.enabled and await _admits_strangers(context)):
         return []

@@ -7,7 +7,7 @@ branch's view has the row, and no branch can report it. A branch copies it from 
 from collections.abc import Iterable
 from typing import Annotated
 
-from msgspec import Struct, field
+from msgspec import Struct
 
 from proconsul.compat.capabilities import Capability
 from proconsul.domain.system_metadata import Record
@@ -19,25 +19,27 @@ IDENTITIES_MAX = 1000
 class PersonalIdentities(Struct, frozen=True):
     """One copy of the row. The default has no identity."""
 
-    changes: Annotated[dict[str, int], Capability.PERSONAL_IDENTITIES] = field(default_factory=dict)
+    changes: Annotated[tuple[tuple[str, int], ...], Capability.PERSONAL_IDENTITIES] = ()
     """How often each name was restricted or released, sorted. It is personal while the count is odd."""
 
     @property
     def names(self) -> tuple[str, ...]:
         """The names that are personal now."""
-        return tuple(name for name, count in self.changes.items() if count % 2)
+        return tuple(name for name, count in self.changes if count % 2)
 
     def switched(self, names: Iterable[str], *, is_personal: bool) -> PersonalIdentities:
         """Returns the row after these names were restricted, or released."""
-        counts = {name: self.changes.get(name, 0) for name in names}
-        changed = {name: count + 1 for name, count in counts.items() if count % 2 != is_personal}
+        known = dict(self.changes)
+        counts = ((name, known.get(name, 0)) for name in names)
+        changed = tuple((name, count + 1) for name, count in counts if count % 2 != is_personal)
         return self.merged(PersonalIdentities(changed))
 
     def merged(self, other: PersonalIdentities) -> PersonalIdentities:
         """Returns the higher count for each name."""
         if not other.changes or other == self:
             return self
-        return PersonalIdentities(dict(sorted([*self.changes.items(), *other.changes.items()])))
+        highest = dict(sorted([*self.changes, *other.changes]))
+        return PersonalIdentities(tuple(highest.items()))
 
 
 PERSONAL_IDENTITIES = Record("personal-identities", PersonalIdentities)

@@ -108,6 +108,8 @@ class IntentionQueryRequest(QueryOptions, frozen=True, gc=False):
     the answering datacenter enforces, as ordinary ones."""
     with_people: bool | UnsetType = UNSET
     """The caller applies `personal_identities`. Without this or `with_destinations`, it gets denials."""
+    with_access: bool | UnsetType = UNSET
+    """A check also returns its decision about requests."""
 
 
 class DiscoveryChainRequest(QueryOptions, frozen=True, gc=False):

@@ -1,6 +1,7 @@
 """`/v1/connect/intentions/check` (`agent/intentions_endpoint.go`)."""
 
 from contextlib import suppress
+from copy import replace
 from typing import Any
 
 from proconsul.domain.errors import (
@@ -14,7 +15,6 @@ from proconsul.domain.mesh.call.access import (
     Decision,
     Enforcer,
     Policy,
-    Reason,
     decide,
 )
 from proconsul.domain.mesh.destination_names import SCOPE_PREFIXES, Scope
@@ -74,14 +74,14 @@ async def _ask_servers(
     to = parse_service("destination", destination)
     query = m.IntentionQueryCheck(caller.namespace, caller.name, to.namespace, to.name, kind)
     out = await api.agent.rpc(
-        methods.INTENTION_CHECK, m.IntentionQueryRequest(check=query, **options)
+        methods.INTENTION_CHECK, m.IntentionQueryRequest(check=query, with_access=True, **options)
     )
     if out.access:
         return IntentionCheckResult(out.allowed, Access(out.access))
     # Consul's servers answer only for connections, and ignore a JWT.
     with suppress(PermissionDeniedError):
         decision = await _decide(api, options, source, destination)
-        if decision.intention and decision.reason is not Reason.INTENTION:
+        if decision.intention and not decision.allows_connection:
             return IntentionCheckResult(False, decision.access)
     return IntentionCheckResult(out.allowed, Access.ALLOWED if out.allowed else Access.DENIED)
 
@@ -100,12 +100,14 @@ async def _decide(api: HttpApi, options: dict[str, Any], source: str, destinatio
         with_peers=True,
         with_datacenters=True,
         with_destinations=True,
-        **options | {"min_query_index": 0},
+        **options,
     )
-    found = await api.agent.rpc(methods.INTENTION_MATCH, request)
+    found = await api.agent.rpc(methods.INTENTION_MATCH, replace(request, min_query_index=0))
     require_known_there(Scope(target), here, found.branches or ())
     return decide(
         Caller(caller.name, origin or here, peer),
         Callee(to.name, target or here, Enforcer.ENVOY_HTTP),
-        Policy.of_match(found, default_allows=api.config.acl.allows_calls_by_default),
+        Policy.of_match(found, default_allows=api.config.acl.allows_calls_by_default).for_service(
+            to.name
+        ),
     )

@@ -83,11 +83,11 @@ class InboundListener:
     async def take_intentions(self, matches: Mapping[str, list[models.Intention]]) -> None:
         """Enforces the intentions that match the service, which are in the order of precedence."""
         rows = list(map(as_stored, matches.get(self._service, ())))
-        stranger = self._decide(
-            Caller(WILDCARD, "", peer=""), replace(self._policy, intentions=rows)
-        )
-        default_allows = stranger.reason is Reason.DEFAULT and await self._default_allows()
-        self._policy = replace(self._policy, intentions=rows, default_allows=default_allows)
+        policy = replace(self._policy, intentions=rows).for_service(self._service)
+        stranger = self._decide(Caller(WILDCARD, "", peer=""), policy)
+        is_open = stranger.reason is Reason.DEFAULT and await self._default_allows()
+        # New anchors may have arrived meanwhile.
+        self._policy = replace(self._policy, intentions=policy.intentions, default_allows=is_open)
         self._has_intentions = True
         self._enforce()
 
@@ -135,7 +135,8 @@ class InboundListener:
         here = [self._certificates.datacenter] if anchors.in_branch else []
         self._policy = replace(self._policy, branches=(*here, *anchors.branches))
         self._personal_tags = frozenset(anchors.personal_identities)
-        self._enforce()
+        if self._has_intentions:
+            self._enforce()
 
     async def serve(self, config: Public, stream: PushStream) -> None:
         """Serves one connection until it ends."""

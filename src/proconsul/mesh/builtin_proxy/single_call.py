@@ -326,7 +326,7 @@ class SingleCall:
         with suppress(ApiError):
             call = calls.intention.match(by="destination", name=[route.service], stale=True)
             rows = (await self._agent.execute(call)).get(route.service) or ()
-            policy = Policy.for_branch(here, list(map(as_stored, rows)))
+            policy = Policy.for_branch(here, list(map(as_stored, rows))).for_service(route.service)
             callee = Callee(route.service, route.datacenter, Enforcer.ENVOY_TCP)
             return decide(Caller(self._source, here, peer=""), callee, policy).is_allowed
         return False

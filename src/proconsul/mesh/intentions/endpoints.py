@@ -356,7 +356,8 @@ class Intentions:
         )
         caller = Caller(query.source_name, context.datacenter, peer="")
         decision = decide(caller, Callee(to, context.datacenter, Enforcer.ENVOY_HTTP), policy)
-        return ixn.IntentionQueryCheckResponse(decision.allows_connection, decision.access.value)
+        access = decision.access.value if request.with_access else UNSET
+        return ixn.IntentionQueryCheckResponse(decision.allows_connection, access)
 
 
 def _for_consul(intention: ixn.Intention) -> ixn.Intention:

@@ -185,11 +185,9 @@ class _Validator:
 
     def _valid_identities(self, row: PersonalIdentities) -> PersonalIdentities:
         ours = self.record.personal
-        is_valid = (
-            all(map(IDENTITY_NAME.fullmatch, row.changes))
-            and all(map(self._is_count, row.changes.values()))
-            and self._fits(ours, ours.merged(row), IDENTITIES_BYTES_MAX)
-        )
+        is_valid = all(
+            IDENTITY_NAME.fullmatch(name) and self._is_count(count) for name, count in row.changes
+        ) and self._fits(ours, ours.merged(row), IDENTITIES_BYTES_MAX)
         return row if is_valid else PersonalIdentities()
 
     def _is_valid_trust(self, trust: Trust) -> bool:

@@ -86,7 +86,7 @@ async def test_a_check_adds_the_third_result_only_on_request(fields: Any, query:
     check = IntentionQueryCheck("default", "web", "default", "db", ixn.SOURCE_CONSUL)
     api, agent = make()
     agent.responses[methods.INTENTION_CHECK] = server.handle(
-        methods.INTENTION_CHECK, IntentionQueryRequest(check=check)
+        methods.INTENTION_CHECK, IntentionQueryRequest(check=check, with_access=True)
     )
     agent.responses[methods.INTENTION_MATCH] = match(
         server, "destination", "db", with_datacenters=True, with_destinations=True

@@ -169,3 +169,8 @@ def test_a_branch_cannot_release_an_identity() -> None:
     released = Membership.of(restricted.switched(["till"], is_personal=False))
     assert not list(reported_by(record, "shop1", released, is_primary=True))
     assert view_for(record, "shop1").personal == PersonalIdentities()
+
+
+async def test_the_built_in_proxy_obeys_what_consul_returns_for_another_spelling() -> None:
+    admits = await built_in_proxy({("DB", "", "web"): model.READS, ("*", "", "*"): "allow"})
+    assert (admits("dc1", "web"), admits("dc1", "till")) == (False, True)

@@ -12,6 +12,7 @@ allowance from `*` and the default policy do not, while the restrictions from `*
 """
 
 from collections.abc import Collection, Container, Iterable, Mapping, Sequence
+from copy import replace
 from dataclasses import dataclass
 from enum import Enum, auto
 from functools import cached_property
@@ -103,6 +104,19 @@ class Policy:
             jwt_providers=None,
         )
 
+    def for_service(self, service: str) -> Policy:
+        """Returns the policy in which all its intentions apply to a service, for which servers chose them.
+
+        Consul's servers also choose those for the service's name with other capitals.
+        """
+        rows = [
+            row
+            if row.destination_name in (service, WILDCARD)
+            else replace(row, destination_name=service)
+            for row in self.intentions
+        ]
+        return replace(self, intentions=rows)
+
     @cached_property
     def by_peer(self) -> Mapping[str, Sequence[Intention]]:
         """The intentions by the peer of their source, in lower case. Our own cluster is ""."""
@@ -128,7 +142,7 @@ class Policy:
         index: dict[tuple[str, str, str], list[tuple[int, Intention]]] = {}
         for peer, rows in self.by_peer.items():
             for place, row in enumerate(rows):
-                if row.destination_namespace in (DEFAULT_NAMESPACE, WILDCARD):
+                if row.destination_namespace in ("", DEFAULT_NAMESPACE, WILDCARD):
                     key = peer, folded(row.source_name), go_lower(row.destination_name)
                     index.setdefault(key, []).append((place, row))
         return index

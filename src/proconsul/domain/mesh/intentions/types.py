@@ -284,7 +284,7 @@ class IntentionQueryCheckResponse(GoStruct, frozen=True, gc=False):
     allowed: bool = False
     """True if the source may connect, whatever its requests are."""
     access: str | UnsetType = UNSET
-    """The `Access` of its requests. Consul does not have this field."""
+    """With `with_access`: the `Access` of its requests. Consul does not have this field."""
 
 
 def with_only_sites(intention: Intention) -> Intention:
