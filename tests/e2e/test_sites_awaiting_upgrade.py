@@ -106,3 +106,22 @@ def test_a_branch_of_the_previous_release_follows_an_intention_for_a_group(
         hub.run(write(Kind="datacenter-group", Name="eu", Datacenters=["dc1"]))
         hub.until("test -e closed")
         hub.until(f"! {CALL}")
+
+
+def test_a_member_of_the_previous_release_restricts_a_contractor_after_its_upgrade(
+    tmp_path: Path,
+) -> None:
+    current = Path(__file__).parents[2] / "src"
+    check = "proconsul intention check -datacenter dc2 contractor db"
+    with setup_federation(tmp_path, HUB, {"t1": BOTH}, extract_previous(tmp_path)) as federation:
+        hub, member = federation.nodes
+        restart(hub, current)
+        hub.until("proconsul intention create -wait 30s '*' db")
+        output = hub.until("proconsul people add -identity contractor carl")
+        assert "Until the servers in dc2 are upgraded" in " ".join(output.split())
+        # The member skips the new row of the record, and still takes the others.
+        assert "Arrived in 2 of 2" in hub.run("proconsul people remove -wait 30s carl")
+        hub.until(check, "Allowed")
+
+        restart(member, current)
+        hub.until(f"! {check}", "Denied")

@@ -80,6 +80,7 @@ def test_the_commands_for_sites_and_machines(federation: Federation) -> None:
     assert document(s1, "mesh scrape-config")["scrape_configs"][0]["job_name"] == "proconsul-mesh"
     assert document(s1, "acl viewer ada")["SecretID"]
     assert "people-dial" in document(s1, "people roles")
+    assert document(s1, "people restrict people")["Restricted"] == ["people"]
     assert document(s1, "people add ada")["SecretID"]
     assert document(s1, "people list")["People"][0]["Roles"] == ["people-read"]
     assert document(s1, "people remove ada")["Person"]["Active"] == 1

@@ -147,7 +147,7 @@ def test_a_public_ssh_key_is_read(encoding: str, run: Run, monkeypatch: pytest.M
         lifecycle, "check_machine", Mock(side_effect=CommandError(_SSH_KEY.expected))
     )
     monkeypatch.setattr(lifecycle, "prepared", Mock(side_effect=AssertionError))
-    for step in "_plan", "_ensure_role":
+    for step in "_plan", "_ensure_role", "restrict_new":
         monkeypatch.setattr(f"proconsul.cli.acl.people.{step}", Mock())
     assert _SSH_KEY.expected in run(_SSH_KEY, lambda text: text.encode(encoding))[1]
 

@@ -64,6 +64,7 @@ class Hub:
             "acl/token/self": {"Description": "person carl"},
             "operator/people": {},
             "operator/people/remove": {},
+            "operator/people/restrict": {},
         }.items():
             agent.responses[f"/v1/{path}"] = 200, body
 
