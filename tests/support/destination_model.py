@@ -20,7 +20,7 @@ class Policy(NamedTuple):
     """The members of each group. They may include `*` and `@branches`."""
 
     @classmethod
-    def random(cls, random: Random, sites: tuple[str, ...], *, has_paths: bool = True) -> Policy:
+    def random(cls, random: Random, sites: tuple[str, ...]) -> Policy:
         """Few callers and many scopes, so that most rules have rivals."""
         every = product(("db", "*"), ("", "dc1", "shop1", callers.GROUP), ("web", "till", "*"))
         scopes = ["", *(f"dc:{site}" for site in sites), *(f"group:{name}" for name in _GROUPS)]
@@ -30,7 +30,7 @@ class Policy(NamedTuple):
                     "allow",
                     "allow",
                     "deny",
-                    callers.READS if has_paths and key[0] == "db" else "deny",
+                    callers.READS if key[0] == "db" else "deny",
                 )
             )
             for key in random.sample(list(every), random.randint(1, 5))

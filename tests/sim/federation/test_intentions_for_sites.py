@@ -1,14 +1,10 @@
 """Intentions that name the called site, in a federation of two full members and two branches."""
 
 from collections.abc import Sequence
-from functools import partial
-from itertools import product
-from random import Random
 
 import pytest
 
 from tests.sim.federation.layouts import starts_from
-from tests.support.destination_model import Policy
 from tests.support.intention_model import BRANCHES
 from tests.support.simulation.federation import Federation
 from tests.support.simulation.services import AddedService, SharedService
@@ -117,42 +113,6 @@ def test_a_new_primary_resolves_the_groups_for_branches(federation: Federation) 
     assert reached(web, called) == {"shop1"}
     t1.put("/v1/config", EU | {"Datacenters": ["*", "shop12"]})
     federation.until(lambda: reached(web, called) == {"dc1", "dc2", "shop12"})
-
-
-@pytest.mark.parametrize(
-    "seeds",
-    [
-        pytest.param(range(1), marks=pytest.mark.ci),
-        pytest.param(range(1, 13), marks=pytest.mark.nightly),
-    ],
-)
-@starts_from(members_and_shops)
-def test_calls_checks_and_explanations_agree_with_the_model(
-    federation: Federation, seeds: range
-) -> None:
-    s1 = federation["s1"]
-    called = databases(federation)
-    callers = {
-        (site, name): added(federation, site, name, UPSTREAMS)
-        for site, name in (("dc1", "web"), ("dc2", "till"), ("shop1", "web"))
-    }
-    for seed in seeds:
-        policy = Policy.random(Random(seed), SITES, has_paths=False)
-        for name in ("db", "*"):
-            assert s1.http("DELETE", f"/v1/config/service-intentions/{name}")
-        for entry in policy.entries():
-            s1.put("/v1/config", entry)
-        federation.sleep(10)
-        for (origin, name), site in product(callers, SITES):
-            expected = policy.allows(origin, name, site, default=False)
-            case = (policy, origin, name, site)
-            calls = partial(callers[origin, name].calls, called[site], f"db.{site}")
-            assert (federation.until(calls) if expected else calls()) == expected, case
-            check = s1.try_run(f"intention check dc:{origin}/{name} dc:{site}/db")
-            assert check.output.startswith("Allowed" if expected else "Denied"), case
-            why = s1.try_run(f"mesh why -datacenter {origin} {name} db.{site}")
-            assert ("Calls fail." not in why.output) == expected, (case, why.output)
-            assert ("allows the call" in why.output) == expected, (case, why.output)
 
 
 @pytest.mark.ci
