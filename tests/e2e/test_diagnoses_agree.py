@@ -101,7 +101,7 @@ class RealDeployment:
             self._hub.run(f"proconsul config delete -kind {kind} -name {shlex.quote(name)}")
         self.write(proxy_defaults("local"))
 
-    def settled(self, compare: Callable[[], list[str]], *, after_failure: bool) -> list[str]:  # noqa: ARG002 - every change is awaited in the same way
+    def settled(self, compare: Callable[[], list[str]], *, after_failure: bool) -> list[str]:
         deadline = time.monotonic() + HEAL_S
         while (found := compare()) and time.monotonic() < deadline:
             print(*found, sep="\n")

@@ -81,7 +81,9 @@ class Failure(NamedTuple):
     @property
     def stopped_nodes(self) -> set[str]:
         site = self.site
-        return {"machine": {site.node}, "datacenter": {site.node, site.gateway}}.get(self.kind, set())
+        return {"machine": {site.node}, "datacenter": {site.node, site.gateway}}.get(
+            self.kind, set()
+        )
 
 
 KINDS = (
@@ -168,6 +170,9 @@ def _draw_rules(random: Random, sites: Sequence[Site], protocol: str) -> tuple[R
     places = ["", "", f"group:{_GROUP}", *(f"dc:{name}" for name in random.sample(names, 2))]
     callee = random.choice((CALLEE, CALLEE, CALLEE.upper()))
     rules = list(ALLOW_ALL) if random.random() < 0.7 else []
+    if protocol == "http":
+        permission = random.choice(("allow-public", "allow-public", "deny-private"))
+        rules.append(Rule(random.choice(origins), random.choice(sources), "", callee, permission))
     for _ in range(random.randint(2, 8)):
         destination = random.choice((callee, callee, "*"))
         has_permissions = protocol == "http" and destination != "*"
