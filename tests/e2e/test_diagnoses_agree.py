@@ -24,7 +24,13 @@ from tests.support.agreement.cases import (
     draw_case,
     proxy_defaults,
 )
-from tests.support.agreement.comparison import Call, Comparison, draw_calls
+from tests.support.agreement.comparison import (
+    SAMPLE_CALLS,
+    SAMPLE_SEEDS,
+    Call,
+    Comparison,
+    draw_calls,
+)
 
 pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.nightly, pytest.mark.timeout(2400)]
 
@@ -34,8 +40,6 @@ SITES = (
     Site("dc3", "box", "box", "web", is_branch=True),
 )
 PORTS = {site.name: 5000 + number for number, site in enumerate(SITES)}
-SEEDS = (0, 1, 2, 3)
-CALLS_PER_CASE = 6
 _IN_MAINTENANCE = {"critical-gateway": "mesh-gateway", "critical-instance": CALLEE}
 _WRITTEN = (
     *(("service-intentions", name) for name in (CALLEE, "*")),
@@ -132,9 +136,9 @@ def test_real_calls_agree_with_the_commands(tmp_path: Path) -> None:
         branch.join(hub, "-branch -outbound-only")
         deployment = RealDeployment([hub, member, branch])
         deployment.reset()
-        for seed in SEEDS:
+        for seed in SAMPLE_SEEDS:
             case = draw_case(seed, SITES)
-            calls = draw_calls(seed, case, SITES, CALLS_PER_CASE)
+            calls = draw_calls(seed, case, SITES, SAMPLE_CALLS)
             rounds = Comparison(deployment, case, calls).play()
             print(seed, *zip(map(str, calls), rounds.routed, strict=True), rounds.after_failure)
             seen |= {(case.protocol, *arrival) for arrival in rounds.routed}

@@ -12,7 +12,14 @@ import pytest
 from tests.property.hostile_peer import seeds
 from tests.sim.federation.layouts import one_server, outbound_sites, starts_from
 from tests.support.agreement.cases import ALLOW_ALL, CALLEE, PERSON, Case, Failure, Rule, draw_case
-from tests.support.agreement.comparison import Arrival, Call, Comparison, draw_calls
+from tests.support.agreement.comparison import (
+    SAMPLE_CALLS,
+    SAMPLE_SEEDS,
+    Arrival,
+    Call,
+    Comparison,
+    draw_calls,
+)
 from tests.support.agreement.simulated import SimulatedDeployment, allow_by_default
 from tests.support.simulation.federation import Federation
 from tests.support.simulation.http_proxy import add_proxied_site
@@ -78,18 +85,19 @@ def _play(deployment: SimulatedDeployment, seed: int, call_count: int) -> None:
     Comparison(deployment, case, draw_calls(seed, case, deployment.sites, call_count)).play()
 
 
+@pytest.mark.ci
+@pytest.mark.parametrize("seed", SAMPLE_SEEDS)
+@starts_from(three_sites)
+def test_the_sample_for_real_envoys_agrees(federation: Federation, seed: int) -> None:
+    _play(deployment_of(federation), seed, SAMPLE_CALLS)
+
+
+@pytest.mark.nightly
 @pytest.mark.timeout(3600)
-@pytest.mark.parametrize(
-    ("layout", "case_count", "call_count"),
-    [
-        pytest.param(three_sites, 3, 8, marks=pytest.mark.ci),
-        pytest.param(all_sites_denying, 21, 14, marks=pytest.mark.nightly),
-        pytest.param(all_sites_allowing, 7, 14, marks=pytest.mark.nightly),
-    ],
-)
+@pytest.mark.parametrize(("layout", "count"), [(all_sites_denying, 21), (all_sites_allowing, 7)])
 def test_generated_cases_agree(
-    templates: Callable[[Layout], Template], layout: Layout, case_count: int, call_count: int
+    templates: Callable[[Layout], Template], layout: Layout, count: int
 ) -> None:
     template = templates(layout)
-    for seed in seeds(case_count):
-        template.run(partial(_play, deployment_of(template.federation), seed, call_count))
+    for seed in seeds(count):
+        template.run(partial(_play, deployment_of(template.federation), seed, call_count=14))

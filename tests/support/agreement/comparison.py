@@ -12,6 +12,9 @@ from typing import Any, NamedTuple, Protocol
 
 from tests.support.agreement.cases import CALLEE, PATHS, PERSON, Case, Entry, Failure, Site
 
+SAMPLE_SEEDS = 30, 14, 22, 10
+"""In three sites, these cases have each mode, protocol and verdict, and only failures that are easy to end."""
+SAMPLE_CALLS = 6
 _WHY = "mesh why -format json"
 _CHECKS = {"Allowed": "works", "Denied": "fails", "Depends": "depends"}
 """The verdict for the first word of `intention check`."""
