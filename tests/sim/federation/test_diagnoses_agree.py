@@ -86,7 +86,10 @@ def _play(deployment: SimulatedDeployment, seed: int, call_count: int) -> None:
 
 
 @pytest.mark.ci
-@pytest.mark.parametrize("seed", SAMPLE_SEEDS)
+@pytest.mark.parametrize(
+    "seed",
+    [*SAMPLE_SEEDS[:2], *(pytest.param(n, marks=pytest.mark.nightly) for n in SAMPLE_SEEDS[2:])],
+)
 @starts_from(three_sites)
 def test_the_sample_for_real_envoys_agrees(federation: Federation, seed: int) -> None:
     _play(deployment_of(federation), seed, SAMPLE_CALLS)

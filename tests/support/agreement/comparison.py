@@ -13,7 +13,7 @@ from typing import Any, NamedTuple, Protocol
 from tests.support.agreement.cases import CALLEE, PATHS, PERSON, Case, Entry, Failure, Site
 
 SAMPLE_SEEDS = 30, 14, 22, 10
-"""In three sites, these cases have each mode, protocol and verdict, and only failures that are easy to end."""
+"""In three sites, these cases have each mode, protocol and verdict, and failures that are easy to end."""
 SAMPLE_CALLS = 6
 _WHY = "mesh why -format json"
 _CHECKS = {"Allowed": "works", "Denied": "fails", "Depends": "depends"}
@@ -215,8 +215,9 @@ class Comparison:
         if self._case.mode == "none" and report["Problem"]["Cause"] == "gateways-unused":
             return True  # Nobody measures whether the networks are routed.
         failure = self._failure
-        if failure and failure.kind == "critical-gateway" and failure.site != call.origin:
-            return report["Problem"]["Cause"] == "drained"  # Other gateways still try it.
+        if failure and failure.site != call.origin and report["Problem"]["Cause"] == "drained":
+            # Gateways still try what is in maintenance. Only a sidecar avoids such an instance.
+            return failure.kind == "critical-gateway" or call.source == PERSON
         lookups = [(asked, f"catalog nodes -datacenter {name}") for name in sorted(involved)]
         return failure is not None and any(
             not output.startswith("Node") for output in self._deployment.run(lookups)
