@@ -96,6 +96,7 @@ class Comparison:
         self._calls = list(calls)
         self._primary = deployment.sites[0]
         self._failure: Failure | None = None
+        self._silent: set[tuple[Site, str]] = set()
         self.arrivals: dict[Call, Arrival] = {}
         """Those of the latest round of calls."""
 
@@ -174,8 +175,10 @@ class Comparison:
 
     def _compare_explanations(self) -> Iterator[str]:
         self._call()
-        for call, asked, command, output in self._ask(self._explanations):
-            report = json.loads(output)
+        answers = [(*row, json.loads(output)) for *row, output in self._ask(self._explanations)]
+        if self._failure and any(report["Verdict"] == "unknown" for *_, report in answers):
+            self._silent = self._find_silent()
+        for call, asked, command, report in answers:
             if not self._explains(report, call, asked):
                 problem = report["Problem"] or {"Cause": "", "Reason": ""}
                 yield (
@@ -218,10 +221,18 @@ class Comparison:
         if failure and failure.site != call.origin and report["Problem"]["Cause"] == "drained":
             # Gateways still try what is in maintenance. Only a sidecar avoids such an instance.
             return failure.kind == "critical-gateway" or call.source == PERSON
-        lookups = [(asked, f"catalog nodes -datacenter {name}") for name in sorted(involved)]
-        return failure is not None and any(
-            not output.startswith("Node") for output in self._deployment.run(lookups)
-        )
+        return any((asked, name) in self._silent for name in involved)
+
+    def _find_silent(self) -> set[tuple[Site, str]]:
+        """Returns each site with each datacenter whose servers do not respond to it."""
+        stopped = self._failure.stopped_nodes if self._failure else set()
+        sites = self._deployment.sites
+        pairs = [
+            (site, other.name) for site in sites if site.node not in stopped for other in sites
+        ]
+        lookups = [(site, f"catalog nodes -datacenter {name}") for site, name in pairs]
+        outputs = zip(pairs, self._deployment.run(lookups), strict=True)
+        return {pair for pair, output in outputs if not output.startswith("Node")}
 
     # -- predictions
 
