@@ -12,6 +12,9 @@ from typing import Any, NamedTuple, Protocol
 
 from tests.support.agreement.cases import CALLEE, PATHS, PERSON, Case, Entry, Failure, Site
 
+SAMPLE_SEEDS = 30, 14, 22, 10
+"""In three sites, these cases have each mode, protocol and verdict, and failures that are easy to end."""
+SAMPLE_CALLS = 6
 _WHY = "mesh why -format json"
 _CHECKS = {"Allowed": "works", "Denied": "fails", "Depends": "depends"}
 """The verdict for the first word of `intention check`."""
@@ -73,12 +76,13 @@ def all_calls(sites: Sequence[Site]) -> list[Call]:
 
 
 def draw_calls(seed: int, case: Case, sites: Sequence[Site], count: int) -> list[Call]:
-    """Returns a sample, in which calls from and to the site of the failure are more likely."""
+    """Returns a sample, which favours the calls of services from and to the site of the failure."""
     random = Random(seed)
     failing = case.failure.site.name if case.failure else ""
 
     def rank(call: Call) -> float:
-        return random.random() / (3 if failing in (call.origin.name, call.target) else 1)
+        weight = 3 if failing in (call.origin.name, call.target) else 1
+        return random.random() / (1 if call.source == PERSON else 2 * weight)
 
     return sorted(all_calls(sites), key=rank)[:count]
 
@@ -92,6 +96,7 @@ class Comparison:
         self._calls = list(calls)
         self._primary = deployment.sites[0]
         self._failure: Failure | None = None
+        self._silent: set[tuple[Site, str]] = set()
         self.arrivals: dict[Call, Arrival] = {}
         """Those of the latest round of calls."""
 
@@ -114,7 +119,9 @@ class Comparison:
         return self._deployment.settled(lambda: [*compare()], after_failure=False)
 
     def _after_failure(self, failure: Failure) -> list[str]:
-        self._calls = [call for call in self._calls if call.origin.node not in failure.stopped_nodes]
+        self._calls = [
+            call for call in self._calls if call.origin.node not in failure.stopped_nodes
+        ]
         predicted = self._predict(failure.loss) if failure.loss else {}
         self._failure = failure
         self._deployment.fail(failure)
@@ -168,8 +175,10 @@ class Comparison:
 
     def _compare_explanations(self) -> Iterator[str]:
         self._call()
-        for call, asked, command, output in self._ask(self._explanations):
-            report = json.loads(output)
+        answers = [(*row, json.loads(output)) for *row, output in self._ask(self._explanations)]
+        if self._failure and any(report["Verdict"] == "unknown" for *_, report in answers):
+            self._silent = self._find_silent()
+        for call, asked, command, report in answers:
             if not self._explains(report, call, asked):
                 problem = report["Problem"] or {"Cause": "", "Reason": ""}
                 yield (
@@ -201,18 +210,29 @@ class Comparison:
 
     def _cannot_know(self, report: Any, call: Call, asked: Site) -> bool:
         """Returns True if the asked site lacks a fact, so that "unknown" is the honest verdict."""
-        involved = {call.origin.name, *_used_sites(report)} & {s.name for s in self._deployment.sites}
+        involved = {call.origin.name, *_used_sites(report)} & {
+            s.name for s in self._deployment.sites
+        }
         if asked.is_branch and involved != {asked.name}:
             return True  # A branch has only the rules for its own services.
         if self._case.mode == "none" and report["Problem"]["Cause"] == "gateways-unused":
             return True  # Nobody measures whether the networks are routed.
         failure = self._failure
-        if failure and failure.kind == "critical-gateway" and failure.site != call.origin:
-            return report["Problem"]["Cause"] == "drained"  # Other gateways still try it.
-        lookups = [(asked, f"catalog nodes -datacenter {name}") for name in sorted(involved)]
-        return failure is not None and any(
-            not output.startswith("Node") for output in self._deployment.run(lookups)
-        )
+        if failure and failure.site != call.origin and report["Problem"]["Cause"] == "drained":
+            # Gateways still try what is in maintenance. Only a sidecar avoids such an instance.
+            return failure.kind == "critical-gateway" or call.source == PERSON
+        return any((asked, name) in self._silent for name in involved)
+
+    def _find_silent(self) -> set[tuple[Site, str]]:
+        """Returns each site with each datacenter whose servers do not respond to it."""
+        stopped = self._failure.stopped_nodes if self._failure else set()
+        sites = self._deployment.sites
+        pairs = [
+            (site, other.name) for site in sites if site.node not in stopped for other in sites
+        ]
+        lookups = [(site, f"catalog nodes -datacenter {name}") for site, name in pairs]
+        outputs = zip(pairs, self._deployment.run(lookups), strict=True)
+        return {pair for pair, output in outputs if not output.startswith("Node")}
 
     # -- predictions
 
@@ -227,7 +247,8 @@ class Comparison:
                 changes = [
                     (row["After"] or {}).get("Datacenter", "")
                     for row in rows
-                    if (row["Datacenter"], row["Before"]["Datacenter"]) == (call.origin.name, before)
+                    if (row["Datacenter"], row["Before"]["Datacenter"])
+                    == (call.origin.name, before)
                     and call.source in row["Callers"]
                 ]
                 predicted[call] = changes or [before]
