@@ -31,7 +31,7 @@ def check(machine: Machine, sides: str) -> str:
 def test_she_reaches_only_what_names_her_also_in_a_branch_and_after_a_restore(
     federation: Federation,
 ) -> None:
-    s1, t1 = federation["s1"], federation["t1"]
+    s1, t1 = federation.machines.values()
     callees = AddedService(s1, "db"), AddedService(t1, "plc")
     for callee in callees:
         s1.run(f"intention create * {callee.name}")
@@ -102,7 +102,7 @@ def test_only_new_identities_are_restricted_and_never_a_service(federation: Fede
     with mock.patch.object(ReplicaTracker, "datacenters_without", return_value=("dc7",)):
         assert "Until the servers in dc7 are upgraded" in s1.run("people roles -identity support")
     assert "is a service" in s1.try_run("people restrict web").output
-    assert "no role dials as suport" in s1.try_run("people restrict suport").output
+    assert "no role dials as helpdesk" in s1.try_run("people restrict helpdesk").output
     assert [check(s1, f"{name} db") for name in ("web", "support", "people")] == [
         "Allowed",
         "Denied",
