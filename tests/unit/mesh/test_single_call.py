@@ -371,6 +371,7 @@ async def test_in_a_branch_silence_is_success_only_if_its_own_intentions_allow_t
     mesh.answers_as("dc2")
     mesh.respond("connect/intentions/check", "a branch cannot tell", 400)
     rule = {"SourceNS": "default", "SourceName": "admin", "SourceDatacenter": datacenter}
+    rule |= {"DestinationNS": "default", "DestinationName": "ssh"}
     mesh.respond("connect/intentions/match", {"ssh": [rule | {"Action": action}]})
     result = await mesh.call()
     assert result == "" if succeeds else "the input may be lost. A branch cannot tell" in result
