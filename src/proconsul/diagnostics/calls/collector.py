@@ -58,8 +58,9 @@ async def explain(
         report = await diagnose_and_measure(facts, token, rpc)
     if facts.call.dial:
         return await _as_dialled(report, facts, token, rpc)
-    if _lacks_upstream(report) and (hop := await collect(misspelling_hop, facts, token, rpc)):
-        return replace(report, problem=hop, paths=(Path(call.destination, hop.verdict, (hop,)),))
+    if _lacks_upstream(report) and (unknown := await collect(misspelling_hop, facts, token, rpc)):
+        path = Path(call.destination, unknown.verdict, (unknown,))
+        return replace(report, problem=unknown, paths=(path,))
     return report
 
 

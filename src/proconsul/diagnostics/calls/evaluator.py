@@ -103,7 +103,7 @@ class Leg(NamedTuple):
         return None if self.proxies.listed.error else len(self.proxies.arrival.healthy)
 
 
-class Admission(NamedTuple):
+class ProxyVerdict(NamedTuple):
     """Whether the proxies of a service let a caller in. `decision` is that of the strictest one."""
 
     access: Access
@@ -217,7 +217,7 @@ def admit(
     *,
     policy: Policy,
     proxies: Callable[[], InstanceRows],
-) -> Admission:
+) -> ProxyVerdict:
     """Decides a call at each of a service's healthy `proxies`. Without any, it assumes an Envoy."""
 
     def decided_by(enforcer: Enforcer) -> Decision:
@@ -225,12 +225,12 @@ def admit(
 
     strictest = decided_by(Enforcer.OTHER)
     if strictest.reason not in (Reason.NEEDS_HTTP, Reason.NEEDS_ENVOY):  # All proxies agree.
-        return Admission(strictest.access, strictest)
+        return ProxyVerdict(strictest.access, strictest)
     central = facts.protocol(service, datacenter)
     enforcers = {_enforcer(row, central) for row in proxies()} or {_envoy(central)}
     decisions = [decided_by(enforcer) for enforcer in reversed(Enforcer) if enforcer in enforcers]
     is_mixed = len({decision.access for decision in decisions}) > 1
-    return Admission(Access.DEPENDS if is_mixed else decisions[0].access, decisions[0])
+    return ProxyVerdict(Access.DEPENDS if is_mixed else decisions[0].access, decisions[0])
 
 
 def _enforcer(proxy: catalog.CheckServiceNode, central: str) -> Enforcer:

@@ -103,6 +103,9 @@ def _denial(
     site = call.datacenter
     row = decision.intention or ixn.Intention()
     denies = f"{_name(facts, decision)} denies the call"
+    if row.description == WITHHELD and decision.reason is not Reason.OTHER_SPELLING:
+        reason = f"{denies}, because its conditions are withheld from this branch."
+        return intentions.WITHHELD.found(reason, datacenter=datacenter)
     match decision.reason:
         case Reason.REMOVED_DATACENTER:
             reason = f"{site} was removed from the federation, so its calls are denied."
@@ -122,9 +125,6 @@ def _denial(
             return intentions.OTHER_SPELLING.found(
                 f"{denies}, because it restricts another spelling of {call.source}."
             )
-        case _ if row.description == WITHHELD:
-            reason = f"{denies}, because its conditions are withheld from this branch."
-            return intentions.WITHHELD.found(reason, datacenter=datacenter)
         case Reason.UNSUPPORTED_CONDITION:
             reason = f"{denies}, because proconsul cannot evaluate its {row.unsupported_condition}."
             return intentions.UNSUPPORTED.found(

@@ -5,7 +5,7 @@ from copy import replace
 from functools import partial
 from typing import NamedTuple
 
-from proconsul.diagnostics.calls.evaluator import Admission, admit, follow, next_hop
+from proconsul.diagnostics.calls.evaluator import ProxyVerdict, admit, follow, next_hop
 from proconsul.diagnostics.calls.facts import Listed
 from proconsul.diagnostics.calls.failover import Vacancy, vacancy_of
 from proconsul.diagnostics.calls.routes import CallRoute
@@ -208,7 +208,7 @@ class Situation:
         selector = Selector(query)
         rows = [row for row in found if selector.selects(row)]
         if connect and any(map(is_terminating, rows)):
-            rows = selector.without_failing_gateways(rows, instances(connect=False).rows)
+            rows = selector.without_failing_gateways(rows, [*instances(connect=False).rows])
         return Listed(rows, error)
 
     def vacancy(self, target: DiscoveryTarget) -> Vacancy | None:
@@ -217,7 +217,7 @@ class Situation:
             vacancy_of(self, target) if target.datacenter in self._inventory.datacenters else None
         )
 
-    def admission(self, source: str, origin: str, place: Place) -> Admission | None:
+    def admission(self, source: str, origin: str, place: Place) -> ProxyVerdict | None:
         """Returns whether a place lets a caller in, or None if its intentions are unknown."""
         self._inventory.check_budget()
         name = place.service
