@@ -135,7 +135,7 @@ def _denial(
             return intentions.NO_JWT_PROVIDER.found(
                 reason, values={"provider": min(provider_names(row.jwt))}
             )
-        case Reason.INTENTION | Reason.PERMISSIONS | Reason.DEFAULT:
+        case _:
             reason = f"{denies}."
     return intentions.DENIED.found(reason, remedy=remedy)
 
