@@ -1,11 +1,14 @@
 """`/v1/config`: config entries (`agent/config_endpoint.go`)."""
 
+from contextlib import suppress
+from typing import Any
+
 from msgspec.structs import replace
 
 from proconsul.domain.branch_config.withheld import may_need_warning, write_warning
 from proconsul.domain.catalog.bounds import size_of
 from proconsul.domain.codec.json_view import json_view
-from proconsul.domain.errors import UnknownKindError
+from proconsul.domain.errors import PermissionDeniedError, UnknownKindError
 from proconsul.domain.golang.parse import parse_json, with_floats
 from proconsul.domain.golang.weak_decode import WeakDecodeError, weak_decode
 from proconsul.domain.mesh.config_entries import kinds as c
@@ -17,6 +20,7 @@ from proconsul.domain.mesh.config_entries.messages import (
     IndexedConfigEntries,
 )
 from proconsul.domain.mesh.config_entries.opaque import to_delete
+from proconsul.domain.mesh.config_entries.site_names import as_written, dropped_site
 from proconsul.domain.mesh.config_entries.transaction import EntryTransaction, TransactionChange
 from proconsul.domain.mesh.requests import entry_query
 from proconsul.domain.mesh.source_names import ALL_BRANCHES
@@ -28,6 +32,7 @@ from proconsul.interfaces.http.errors import (
     decode_errors,
 )
 from proconsul.interfaces.http.group_changes import GroupChange
+from proconsul.interfaces.http.intentions import options_before_write
 from proconsul.interfaces.http.json_body import Row, Rows
 from proconsul.interfaces.http.known_sites import KnownSites, known_sites
 from proconsul.interfaces.http.options import query_options
@@ -53,15 +58,34 @@ ENTRY_CHARS_MAX = 1 << 20
 async def apply(api: HttpApi, req: ApiRequest) -> Response:
     """Creates or replaces a config entry."""
     with decode_errors("Bad request: Request decoding failed", ConfigEntryError, WeakDecodeError):
-        entry = await api.decode(_entry, req.request.body)
+        entry = await api.decode(decode_entry, req.request.body)
     op = c.UPSERT
     if req.first("cas"):
         op = c.UPSERT_CAS
         entry = replace(entry, modify_index=req.uint64("cas"))
+    if isinstance(entry, c.ServiceIntentionsConfigEntry):
+        await _refuse_dropped_site(api, req, entry)
     change = await GroupChange.before(api, req, [entry])
     if not await api.agent.rpc(methods.CONFIG_ENTRY_APPLY, _request(api, req, op, entry)):
         return api.json(req, False)
     return api.json(req, True, await _warning_header(api, entry, await change.effects()))
+
+
+async def _refuse_dropped_site(
+    api: HttpApi, req: ApiRequest, entry: c.ServiceIntentionsConfigEntry
+) -> None:
+    """Keeps Consul's Go client from widening an allowance whose site it can neither read nor send."""
+    if not req.request.header(b"user-agent").startswith("Go-http-client/"):
+        return
+    query = entry_query(entry.KIND, entry.name, **options_before_write(api, req))
+    with suppress(PermissionDeniedError, UnknownKindError):  # The write then fails as well.
+        stored = (await api.agent.rpc(methods.CONFIG_ENTRY_GET, query)).entry
+        if isinstance(stored, type(entry)) and (name := dropped_site(stored, entry)):
+            raise bad_request(
+                "this would lift the limit of an intention to a site, which Consul's client drops from a"
+                f" source's fields. To keep it, write the Name {go_quote(name)}. To lift it, delete"
+                " that intention first"
+            )
 
 
 async def _warning_header(api: HttpApi, entry: c.ConfigEntry, effects: list[str]) -> bytes:
@@ -112,7 +136,7 @@ async def transact(api: HttpApi, req: ApiRequest) -> Response:
     if (size := len(req.request.body)) > TRANSACTION_BYTES_MAX:
         return too_large(size, TRANSACTION_BYTES_MAX)
     with decode_errors("Bad request: Request decoding failed", ConfigEntryError, WeakDecodeError):
-        request = await api.decode(_transaction, req.request.body)
+        request = await api.decode(decode_transaction, req.request.body)
     request = replace(request, datacenter=api.datacenter(req), token=api.token(req))
     change = await GroupChange.before(api, req, (row.entry for row in request.changes))
     warnings = []
@@ -124,7 +148,8 @@ async def transact(api: HttpApi, req: ApiRequest) -> Response:
     return api.json(req, json_view(DirectoryTransactionResult(is_applied, warnings)))
 
 
-def _transaction(body: bytes) -> EntryTransaction:
+def decode_transaction(body: bytes) -> EntryTransaction:
+    """Raises `GoDecodeError`, `ConfigEntryError` or `WeakDecodeError`."""
     given, unused = weak_decode(parse_json(body, exact=True), DirectoryTransaction)
     for key in unused:
         raise ConfigEntryError(f"invalid key {go_quote(key)}")
@@ -161,9 +186,9 @@ def _warnings(request: EntryTransaction, sites: KnownSites) -> list[str]:
     return [f"{row.title}: {warning}" for row, warning in found if warning]
 
 
-def _entry(body: bytes) -> c.ConfigEntry:
-    value = parse_json(body, exact=True)
-    return from_map(with_floats(value))
+def decode_entry(body: bytes) -> c.ConfigEntry:
+    """Raises `GoDecodeError`, `ConfigEntryError` or `WeakDecodeError`."""
+    return from_map(with_floats(parse_json(body, exact=True)))
 
 
 def _request(api: HttpApi, req: ApiRequest, op: str, entry: c.ConfigEntry) -> ConfigEntryRequest:
@@ -192,13 +217,17 @@ def get(api: HttpApi, req: ApiRequest) -> HandlerResult:
         if out.entry is None:
             wanted = f"{go_quote(kind)} / {go_quote(name)}"
             raise HttpError(404, f"Config entry not found for {wanted}", api.meta(out))
-        return api.json(req, Row(_as_written(out.entry), json_view), api.meta(out), cache=True)
+        return api.json(req, Row(_without_disconnects(out.entry), _view), api.meta(out), cache=True)
 
     request = entry_query(kind, name, **query_options(req, api.config))
     return api.query(methods.CONFIG_ENTRY_GET, request, render)
 
 
-def _as_written(entry: c.ConfigEntry) -> c.ConfigEntry:
+def _view(entry: c.ConfigEntry) -> dict[str, Any]:
+    return json_view(as_written(entry))
+
+
+def _without_disconnects(entry: c.ConfigEntry) -> c.ConfigEntry:
     """Leaves out the requests of `intention disconnect`, which Terraform would try to remove for ever."""
     if isinstance(entry, c.MeshConfigEntry) and entry.disconnects:
         return entry.with_disconnects([])
@@ -231,7 +260,7 @@ async def _kept(api: HttpApi, req: ApiRequest, kind: str, name: str | None) -> R
 
 def _list(api: HttpApi, req: ApiRequest, kind: str) -> HandlerResult:
     def render(out: IndexedConfigEntries) -> Response:
-        rows = Rows(out.entries, json_view)
+        rows = Rows(out.entries, _view)
         return api.json(req, rows, api.meta(out), cache=True)
 
     request = entry_query(kind, **query_options(req, api.config))
@@ -245,7 +274,7 @@ async def _filtered(api: HttpApi, req: ApiRequest, kind: str) -> Response:
     method = methods.CONFIG_ENTRY_LIST
     request = entry_query(kind, **options)
     out = await api.within_max_stale(method, request, await api.agent.rpc(method, request))
-    entries = await run_steps(wanted.select(list(out.entries)))
+    entries = await run_steps(wanted.select(list(map(as_written, out.entries))))
     return api.json(req, Rows(entries, json_view), api.meta(out))
 
 

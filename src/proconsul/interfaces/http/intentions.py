@@ -22,6 +22,7 @@ from proconsul.domain.mesh.config_entries.intention_permissions import (
     EVERY_REQUEST,
     SOURCE_DESTINATION,
 )
+from proconsul.domain.mesh.config_entries.site_names import without_note
 from proconsul.domain.mesh.destination_names import Scope, scope_of
 from proconsul.domain.mesh.intentions import types as ixn
 from proconsul.domain.mesh.intentions.rivals import as_ordinary
@@ -35,11 +36,15 @@ from proconsul.interfaces.http.errors import (
 )
 from proconsul.interfaces.http.intention_names import (
     called_datacenter,
+    id_of_names,
+    names_in_id,
     parse_datacenter,
     parse_scope,
     parse_service,
     parse_source,
     require_known_there,
+    with_sites_in_names,
+    with_sites_of_names,
 )
 from proconsul.interfaces.http.json_body import Rows
 from proconsul.interfaces.http.options import query_options
@@ -61,7 +66,8 @@ _NAMES = (
 def view(row: ixn.Intention) -> dict[str, Any]:
     """Returns an intention as JSON. It has either an action or permissions, as in Consul 1.9 and later."""
     shown = json_view(row)
-    if not row.meta:
+    shown["Meta"] = without_note(shown["Meta"])
+    if not shown["Meta"]:
         del shown["Meta"]
     if row.jwt and row.permissions == [
         EVERY_REQUEST
@@ -91,13 +97,17 @@ def list_all(api: HttpApi, req: ApiRequest) -> HandlerResult:
 async def create(api: HttpApi, req: ApiRequest) -> Response:
     """Creates an intention with an ID, as older clients do."""
     try:
-        row = await api.decode(_decode, req.request.body)
+        row = await api.decode(decode_intention, req.request.body)
     except GoDecodeError as error:
         raise HttpError(500, f"Failed to decode request body: {error}") from None
+    if (named := with_sites_of_names(row)).names_site:
+        await _apply(api, req, ixn.UPSERT, named, is_new=True)
+        return api.json(req, WrittenID(id_of_names(named)))
     return api.json(req, WrittenID(await _apply(api, req, ixn.CREATE, row)))
 
 
-def _decode(body: bytes, *, may_name_sites: bool = False) -> ixn.Intention:
+def decode_intention(body: bytes, *, may_name_sites: bool = False) -> ixn.Intention:
+    """Decodes the body of a write. Raises `GoDecodeError` or `HttpError`."""
     value = parse_json(body, exact=True)
     if isinstance(value, dict):
         for key, item in value.items():
@@ -108,7 +118,9 @@ def _decode(body: bytes, *, may_name_sites: bool = False) -> ixn.Intention:
                 raise type_mismatch(item, _NOT_SET[key.lower()], "string")
     try:
         row = decode_struct(value, ixn.Intention)
-        return ixn.with_only_sites(row) if may_name_sites else ixn.without_later_fields(row)
+        if may_name_sites:
+            return with_sites_of_names(ixn.with_only_sites(row))
+        return ixn.without_later_fields(row)
     except ixn.InvalidIntentionError as error:
         raise refused(str(error)) from None
     except GoDecodeError as error:
@@ -116,28 +128,41 @@ def _decode(body: bytes, *, may_name_sites: bool = False) -> ixn.Intention:
         raise GoDecodeError(str(error).replace("field Intention.", "field .")) from None
 
 
-async def _apply(api: HttpApi, req: ApiRequest, op: str, row: ixn.Intention) -> Any:
+async def _apply(
+    api: HttpApi, req: ApiRequest, op: str, row: ixn.Intention, *, is_new: bool = False
+) -> Any:
     if row.permissions and row.action:  # a server of Consul 1.8 would store the action alone
         raise refused("Action must be omitted if Permissions are specified")
-    request = ixn.IntentionRequest(op=op, intention=row, cas=req.cas(), **api.write_options(req))
+    cas = 0 if is_new else req.cas()
+    request = ixn.IntentionRequest(op=op, intention=row, cas=cas, **api.write_options(req))
     return await api.agent.rpc(methods.INTENTION_APPLY, request)
 
 
 async def update(api: HttpApi, req: ApiRequest) -> Response:
     """Replaces an intention by its ID."""
     with decode_errors("Bad request: Request decode failed"):
-        row = replace(await api.decode(_decode, req.request.body), id=req.rest)
+        row = replace(await api.decode(decode_intention, req.request.body), id=req.rest)
+    if names_in_id(req.rest):
+        row = with_sites_of_names(replace(row, id=""))
+        if id_of_names(row) != req.rest:
+            raise refused("the names of an intention with a site cannot change: create another one")
+        await _apply(api, req, ixn.UPSERT, row)
+        return api.json(req, WrittenID(req.rest))
     return api.json(req, WrittenID(await _apply(api, req, ixn.UPDATE, row)))
 
 
 async def delete(api: HttpApi, req: ApiRequest) -> Response:
     """Deletes an intention by its ID."""
-    await _apply(api, req, ixn.DELETE, ixn.Intention(id=req.rest))
+    await _apply(api, req, ixn.DELETE, names_in_id(req.rest) or ixn.Intention(id=req.rest))
     return api.json(req, True)
 
 
 async def get(api: HttpApi, req: ApiRequest) -> Response:
     """Returns an intention by its ID, or 404."""
+    if pair := names_in_id(req.rest):
+        if not (found := await _find(api, query_options(req, api.config), pair)):
+            raise HttpError(404, IntentionNotFoundError.MESSAGE)
+        return api.json(req, view(replace(with_sites_in_names(found), id=req.rest)))
     request = m.IntentionQueryRequest(intention_id=req.rest, **query_options(req, api.config))
     try:
         out = await api.agent.rpc(methods.INTENTION_GET, request)
@@ -163,7 +188,7 @@ async def get_exact(api: HttpApi, req: ApiRequest) -> Response:
 async def delete_exact(api: HttpApi, req: ApiRequest) -> Response:
     """Deletes the intention between two services. Servers of Consul 1.8 need its ID for that."""
     pair = _pair(req)
-    if found := await _find(api, _options_before_write(api, req), pair):
+    if found := await _find(api, options_before_write(api, req), pair):
         await _apply(api, req, ixn.DELETE, ixn.Intention(id=found.id) if found.id else pair)
     return api.json(req, True)
 
@@ -172,7 +197,7 @@ async def put_exact(api: HttpApi, req: ApiRequest) -> Response:
     """Creates or replaces the intention between two services."""
     pair = _pair(req)
     with decode_errors("Bad request: Request decode failed"):
-        row = await api.decode(partial(_decode, may_name_sites=True), req.request.body)
+        row = await api.decode(partial(decode_intention, may_name_sites=True), req.request.body)
     if any(getattr(row, name) not in ("", UNSET, getattr(pair, name)) for name in _NAMES):
         text = "Bad request: source and destination differ between the URL and the body"
         raise bad_request(text)
@@ -188,7 +213,7 @@ async def put_exact(api: HttpApi, req: ApiRequest) -> Response:
     try:
         await _apply(api, req, ixn.UPSERT, row)
     except IntentionOperationError:
-        found = await _find(api, _options_before_write(api, req), pair)
+        found = await _find(api, options_before_write(api, req), pair)
         op, known_id = (ixn.UPDATE, found.id) if found else (ixn.CREATE, "")
         await _apply(api, req, op, replace(row, id=known_id))
     return api.json(req, True)
@@ -222,7 +247,7 @@ def _required(req: ApiRequest, parameter: str) -> str:
     return name
 
 
-def _options_before_write(api: HttpApi, req: ApiRequest) -> dict[str, Any]:
+def options_before_write(api: HttpApi, req: ApiRequest) -> dict[str, Any]:
     """Returns the options of a consistent read in the primary, which decides about intentions."""
     primary = api.config.identity.primary_datacenter or api.config.datacenter
     consistent = {"datacenter": primary, "require_consistent": True, "allow_stale": False}

@@ -7,6 +7,7 @@ from proconsul.domain.catalog.definitions import multierror
 from proconsul.domain.golang.weak_decode import kind_name, weak_decode
 from proconsul.domain.mesh.config_entries import kinds as c
 from proconsul.domain.mesh.config_entries.entry import ConfigEntryError
+from proconsul.domain.mesh.config_entries.site_names import with_fields
 from proconsul.util import unsupported
 
 _SET_BY_SERVERS = frozenset({"CreateIndex", "ModifyIndex", "Hash"})
@@ -24,7 +25,7 @@ def make(kind: str, name: str) -> c.ConfigEntry:
 
 def from_map(raw: Any) -> c.ConfigEntry:
     """Converts an entry from a user's JSON or HCL (`DecodeConfigEntry`), without normalising or validating
-    it.
+    it. Sites in the names of sources become fields.
 
     Raises `ConfigEntryError` or `WeakDecodeError`.
     """
@@ -40,7 +41,7 @@ def from_map(raw: Any) -> c.ConfigEntry:
     problems = [_invalid_key(key) for key in unused if key not in _SET_BY_SERVERS]
     if problems:
         raise ConfigEntryError(multierror(problems))
-    return entry
+    return with_fields(entry)
 
 
 def _invalid_key(path: str) -> str:

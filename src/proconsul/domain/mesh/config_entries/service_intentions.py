@@ -30,7 +30,6 @@ from proconsul.domain.mesh.config_entries.intention_permissions import (
     IntentionHTTPHeaderPermission,
     IntentionJWTRequirement,
     IntentionPermission,
-    breadth_of,
     precedence_of,
     provider_names,
     shuts_out,
@@ -55,6 +54,7 @@ REPEATED_DENIAL_CHARS_MAX = 64 * 1024
 """In the rules of Consul's proxies, each allowance repeats the denials before it. This
 limits their strings for one source. Envoy's patterns are up to 50 times as long."""
 _DENIAL_CHARS_MIN = 16
+_DROPPED = "a client or an older agent may have dropped it. Every client carries the Name"
 
 
 class SourceIntention(GoStruct, frozen=True, gc=False):
@@ -141,11 +141,14 @@ class ServiceIntentionsConfigEntry(ConfigEntry, frozen=True, gc=False):
         return self.with_sources(source.without_id() for source in self.sources or ())
 
     def with_sources(self, given: Iterable[SourceIntention]) -> Self:
-        """Returns the normalised entry with other sources, which keep their legacy IDs."""
+        """Returns the normalised entry with other sources, which keep their legacy IDs.
+
+        As in Consul, sources of equal precedence keep their order, which Terraform compares.
+        """
         sources = [_normal_source(source, self.name) for source in given]
         return structs.replace(
             super().normalize(),
-            sources=sorted(sources, key=_rank),
+            sources=sorted(sources, key=lambda source: -source.precedence),
             namespace=_unless_default(self.namespace),
             partition=_unless_default(self.partition),
         )
@@ -198,11 +201,6 @@ class ServiceIntentionsConfigEntry(ConfigEntry, frozen=True, gc=False):
 
 def _unless_default(name: str) -> str:
     return "" if name == DEFAULT_NAMESPACE else name
-
-
-def _rank(source: SourceIntention) -> tuple[int, tuple[int, bool], int]:
-    breadth = breadth_of(source.datacenter or "", source.name)
-    return -source.precedence, breadth, scope_of(source).breadth
 
 
 def _normal_source(source: SourceIntention, destination: str) -> SourceIntention:
@@ -269,7 +267,7 @@ def _source_problems(where: str, source: SourceIntention) -> Iterator[str]:
     if source.datacenter and source.peer:
         yield f"{where} cannot have both a Peer and a Datacenter"
     if source.type == SOURCE_DATACENTER and not source.datacenter:
-        yield f"{where}.Datacenter is required for its Type: an older client or agent may have dropped it"
+        yield f"{where}.Datacenter is required for its Type: {_DROPPED} dc:DATACENTER/{source.name}"
     yield from _scope_problems(where, source)
     if source.type not in (SOURCE_CONSUL, SOURCE_DATACENTER, SOURCE_DESTINATION):
         yield f"{where}.Type must be set to 'consul'"
@@ -292,7 +290,7 @@ def _scope_problems(where: str, source: SourceIntention) -> Iterator[str]:
     if source.type == SOURCE_DESTINATION and not scope:
         yield (
             f"{where} needs a DestinationDatacenter or a DestinationGroup for its Type:"
-            " an older client or agent may have dropped it"
+            f" {_DROPPED} dc:DATACENTER/SERVICE from {source.name}"
         )
 
 

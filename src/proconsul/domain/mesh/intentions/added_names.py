@@ -17,7 +17,7 @@ from proconsul.util.goquote import go_quote
 from proconsul.util.invisible import hidden_characters
 from proconsul.util.refusal import Refusal
 
-_OF_COMMANDS = re.compile(r"(dc|group|peer):[^/]+/|branches:")
+_OF_COMMANDS = re.compile(r"(^|\s)((dc|group|peer):[^/]+/|branches:)| from ")
 
 
 def names_of(intention: Intention) -> tuple[str, ...]:
@@ -61,12 +61,12 @@ def _first_hidden(names: Iterable[str]) -> Refusal | None:
 
 
 def _prefixed(name: str) -> Refusal | None:
-    if not _OF_COMMANDS.match(name):
+    if not _OF_COMMANDS.search(name):
         return None
     return Refusal(
-        f"{go_quote(name)} is how commands name a site or a peer, and as a name it would match nothing."
-        " In a service-intentions entry, write only the service, and give the source a Datacenter,"
-        " Peer, DestinationDatacenter or DestinationGroup"
+        f"{go_quote(name)} would match nothing as a name. In a service-intentions entry, Name is the"
+        ' service alone, and a source is named like "dc:hq/web", "branches:web", "dc:shop1/SERVICE from'
+        ' web" or "group:eu/SERVICE from dc:hq/web". For a peer, set Peer'
     )
 
 
