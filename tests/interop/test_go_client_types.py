@@ -14,7 +14,7 @@ import pytest
 from proconsul.domain.mesh.config_entries.kinds import ENTRY_TYPES
 from proconsul.testing.binaries import missing
 from tests.support import peers
-from tests.support.go_gaps import Gap, gaps_in, verdicts
+from tests.support.go_gaps import Gap, dropped_by, dropped_fields, gaps_in, verdicts
 
 pytestmark = [pytest.mark.nightly, pytest.mark.timeout(600)]
 
@@ -48,6 +48,16 @@ def test_each_gap_has_a_verdict_and_each_verdict_a_gap(calls: list[dict[str, Any
     listed = {Gap(name, verdict != "absent") for name, verdict in verdicts().items()}
     assert sorted(gaps - listed) == [], "implement these, or list them in go_gaps.toml"
     assert sorted(listed - gaps) == [], "remove these from go_gaps.toml"
+
+
+def test_each_field_that_the_client_drops_is_known_to_open_nothing(
+    calls: list[dict[str, Any]],
+) -> None:
+    dropped = dropped_by(call for call in calls if call["Method"])
+    assert sorted(dropped - dropped_fields()) == [], (
+        "make their loss safe, and say how in go_gaps.toml"
+    )
+    assert sorted(dropped_fields() - dropped) == [], "remove these from go_gaps.toml"
 
 
 def test_the_program_reaches_all_methods_and_all_kinds(calls: list[dict[str, Any]]) -> None:

@@ -1,4 +1,4 @@
-"""The routes, kinds and fields of Consul's Go client that our OpenAPI description lacks.
+"""The routes, kinds and fields of Consul's Go client that our OpenAPI description lacks, and the reverse.
 
 `go_gaps.toml` has the verdict on each. A field is named by our schema, as in `Upstream.DestinationPort`.
 Only names are compared: not the types or values of fields, and not the parameters of routes.
@@ -36,6 +36,42 @@ def verdicts() -> dict[str, str]:
     listed = [(name, group["verdict"]) for group in groups for name in group["names"]]
     assert len(dict(listed)) == len(listed), "a gap is listed twice"
     return dict(listed)
+
+
+@cache
+def dropped_fields() -> frozenset[str]:
+    """Returns the listed fields of our requests that the Go client lacks."""
+    groups = tomllib.loads(Path(__file__).with_suffix(".toml").read_text())["dropped"]
+    assert all(group["reason"] for group in groups)
+    return frozenset(name for group in groups for name in group["names"])
+
+
+def dropped_by(calls: Iterable[dict[str, Any]]) -> set[str]:
+    """Returns the writable fields of our requests that none of the Go program's calls has sent."""
+    found: set[tuple[str, bool]] = set()
+    for call in calls:
+        if operation := _operation(call["Method"], call["Path"]):
+            request = json_schema([operation.get("requestBody", {})])
+            found.update(_writable_fields(call.get("Body"), request))
+    return {name for name, _ in found if (name, True) not in found}
+
+
+def _writable_fields(value: Any, schema: Schema) -> Iterator[tuple[str, bool]]:
+    """Yields the fields of each schema that a body reaches, with True for those that it has."""
+    if isinstance(value, list):
+        for item in value:
+            yield from _writable_fields(item, schema)
+    if not isinstance(value, dict):
+        return
+    sent = {key.lower(): item for key, item in value.items()}
+    for name, each in _objects(schema):
+        if not name:
+            yield from _writable_fields([*value.values()], each["additionalProperties"])
+        elif kind_of(each) in (None, value.get("Kind")):
+            for key, part in each["properties"].items():
+                if not part.get("readOnly"):
+                    yield f"{name}.{key}", key.lower() in sent
+                    yield from _writable_fields(sent.get(key.lower()), part)
 
 
 def gaps_in(call: dict[str, Any]) -> Iterator[Gap]:

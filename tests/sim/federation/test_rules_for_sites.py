@@ -69,7 +69,7 @@ def test_a_name_that_ends_in_a_site_is_refused_with_its_spelling(
         assert spelling in refusal(s1, command)
     file = write(tmp_path / "plc.json", entry("plc.dc2", "contractor"))
     for command in (f"write {file}", f"diff {tmp_path}", f"apply {tmp_path}"):
-        assert 'DestinationDatacenter = "dc2"' in refusal(s1, f"config {command}")
+        assert '"dc:dc2/plc from CALLER"' in refusal(s1, f"config {command}")
     write(file, entry("plc", "job "))
     assert 'write "job"' in refusal(s1, f"config diff {tmp_path}")
     assert s1.get("/v1/connect/intentions") == []

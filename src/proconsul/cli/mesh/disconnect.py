@@ -98,4 +98,4 @@ def restricted_sources(client: Client, document: dict[str, Any]) -> list[str]:
     stored = None
     with suppress(CommandError):  # the write reports its own errors
         stored = client.config.get(entry.kind, entry.name)
-    return losing_sources(stored or {}, document)
+    return losing_sources(json_view(from_map(stored)) if stored else {}, document)

@@ -12,7 +12,9 @@ from proconsul.client.models import Intention, ServiceIntentionsConfigEntry, Sou
 from proconsul.domain.mesh.destination_names import Scope, scope_of
 from proconsul.util.command_errors import CommandError
 from proconsul.util.gocase import go_lower
+lazy from proconsul.domain.codec.json_view import json_view
 lazy from proconsul.domain.federation.remedies import command_word
+lazy from proconsul.domain.mesh.config_entries.forms import from_map
 
 _KIND = "service-intentions"
 
@@ -102,7 +104,8 @@ def _read(
         raise CommandError("namespaces need Consul Enterprise. For a site, write dc:SITE/SERVICE")
     name = intention.destination_name
     entry = ServiceIntentionsConfigEntry(kind=_KIND, name=name)
-    entry.raw.update(primary.config.get(_KIND, name) or {})
+    if stored := primary.config.get(_KIND, name):
+        entry.raw.update(json_view(from_map(stored)))  # Its names may include sites.
     if entry.name != name:
         raise CommandError(f"spell the destination {json.dumps(entry.name)}, as its entry does")
     key = _key(_source(intention))

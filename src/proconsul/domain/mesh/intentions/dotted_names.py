@@ -32,11 +32,7 @@ class DottedName(NamedTuple):
             member = self._replace(site="MEMBER")
             spelled = member.spelling(is_source=True, is_group=False, in_entry=in_entry)
             return f"{spelled} for each member of {self.site}, since a source cannot be a group"
-        if not in_entry:
-            scope = Scope(group=self.site) if is_group else Scope(self.site)
-            return with_scope(scope, self.service)
-        name = f"Name = {go_quote(self.service)}"
-        if is_source:
-            return f'{name} and Datacenter = "{self.site}" in the source'
-        field = "DestinationGroup" if is_group else "DestinationDatacenter"
-        return f'{name}, and {field} = "{self.site}" in its sources'
+        name = with_scope(Scope(group=self.site) if is_group else Scope(self.site), self.service)
+        if is_source or not in_entry:
+            return name
+        return f"Name = {go_quote(self.service)}, and name its sources {go_quote(f'{name} from CALLER')}"

@@ -177,7 +177,8 @@ OPERATIONS = (
         cost=Cost.ROWS,
         description=(
             "Creates an intention with an ID, as older clients do. It returns the `ID`. The body "
-            "may also have `Description` and `Meta`."
+            "may also have `Description` and `Meta`. The names may include sites, as in "
+            "`dc:DATACENTER/SERVICE`."
         ),
         needs=["intention:write on the destination"],
         body=Intention,
