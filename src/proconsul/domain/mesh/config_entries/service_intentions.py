@@ -146,6 +146,9 @@ class ServiceIntentionsConfigEntry(ConfigEntry, frozen=True, gc=False):
         As in Consul, sources of equal precedence keep their order, which Terraform compares.
         """
         sources = [_normal_source(source, self.name) for source in given]
+        if any(map(scope_of, sources)):
+            # The state machine takes the legacy ID of a name from the last source with that name.
+            sources.sort(key=lambda source: bool(source.legacy_id))
         return structs.replace(
             super().normalize(),
             sources=sorted(sources, key=lambda source: -source.precedence),
