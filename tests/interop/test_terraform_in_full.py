@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.interop.acl_support import call
+from tests.interop.acl_support import call, call_json
 from tests.interop.agent_support import OURS, AgentProcess, Agents, ready, until
 from tests.interop.terraform_support import FILES, MESH_RULES, Terraform, https_client
 from tests.support.issuer_support import Issuer, public_pem
@@ -32,6 +32,7 @@ RULES_AND_OUTPUTS = {
     "acl": ('acl = "write"', ["jwt", ["dc1"], "keys", "web", 36]),
     "mesh": (MESH_RULES, ["http"]),
     "entries": (MESH_RULES, ["allow"]),
+    "sites": (MESH_RULES, ["dc:shop1/till", "dc:shop2/till"]),
 }
 
 
@@ -64,6 +65,21 @@ def test_a_peering_and_the_entries_that_name_it(agent: AgentProcess, tmp_path: P
         until(lambda: peer.get("/v1/peering/shop")["State"] == "ACTIVE")
         terraform.destroy()
         until(lambda: not peer.get("/v1/peerings"))
+
+
+def test_fields_that_the_provider_drops_do_not_widen_a_stored_intention(
+    agent: AgentProcess, tmp_path: Path
+) -> None:
+    source = {"Name": "contractor", "Action": "allow", "DestinationDatacenter": "factory1"}
+    entry = {"Kind": "service-intentions", "Name": "plc", "Sources": [source]}
+    terraform = Terraform(tmp_path, agent, "provider", MESH_RULES)
+    resource = {"kind": "service-intentions", "name": "plc", "config_json": json.dumps(entry)}
+    document = {"resource": {"consul_config_entry": {"plc": resource}}}
+    (tmp_path / "plc.tf.json").write_text(json.dumps(document))
+    call_json(agent, "PUT", "/v1/config", entry)
+    with pytest.raises(AssertionError, match="dc:factory1/plc from contractor"):
+        terraform.run("apply", "-auto-approve")
+    call_json(agent, "DELETE", "/v1/config/service-intentions/plc")
 
 
 def test_the_files_cover_the_schema_of_the_provider(agent: AgentProcess, tmp_path: Path) -> None:

@@ -7,11 +7,16 @@ from typing import Any
 import pytest
 
 from proconsul.domain.errors import DomainError, PermissionDeniedError
+from proconsul.domain.mesh.called_sites import name_of
+from proconsul.domain.mesh.config_entries.forms import from_map
 from proconsul.domain.mesh.config_entries.kinds import ServiceIntentionsConfigEntry, SourceIntention
 from proconsul.domain.mesh.config_entries.messages import ConfigEntryRequest
+from proconsul.domain.mesh.intentions.entries import intentions_of
+from proconsul.federation.sync.lists.intention_stages import stages
 from proconsul.net.http import Response
 from proconsul.rpc import methods
 from proconsul.rpc.table import Method
+from proconsul.state.intentions import Stored
 from tests.support.blocking import run_blocking
 from tests.support.endpoint_support import authorizer_for
 from tests.support.go_gaps import dropped_fields
@@ -178,3 +183,15 @@ def test_the_go_client_writes_by_names_and_cannot_write_back_a_row_without_its_s
     read = agent.read(path)
     assert agent.by_go("PUT", f"{BY_ID}/exact?source=web&destination=db", read).status == 400
     assert list(listed(agent.server)) == ["branches:web => group:eu/db"]
+
+
+@pytest.mark.parametrize("step", [1, -1])
+def test_a_secondary_keeps_a_denial_beside_its_namesake_in_either_order(step: int) -> None:
+    sources = [source("web", "deny"), source("dc:shop1/* from web")][::step]
+    wildcard = from_map(entry(*sources, Name="*")).normalize()
+    old = Stored([], [wildcard, from_map(entry(WEB)).normalize()])
+    passed = list(stages(old, Stored([], [wildcard])))
+    assert passed
+    for state in passed:
+        rows = (row for each in state.entries for row in intentions_of(each))
+        assert "web => *" in map(name_of, rows)

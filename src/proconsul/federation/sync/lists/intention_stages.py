@@ -24,8 +24,10 @@ from collections.abc import Iterator, Sequence
 from copy import replace
 
 from proconsul.domain.mesh.config_entries.kinds import ServiceIntentionsConfigEntry, SourceIntention
+from proconsul.domain.mesh.destination_names import scope_of
 from proconsul.domain.mesh.intentions import types as ixn
 from proconsul.domain.mesh.intentions.entries import whole_entry, without_conditions
+from proconsul.domain.mesh.intentions.rivals import key_of_source
 from proconsul.federation.sync.lists.entries import difference
 from proconsul.state.intentions import Stored
 from proconsul.util.gocase import go_lower
@@ -112,7 +114,7 @@ def _strictest(
 
 
 def _caller(source: SourceIntention) -> tuple[object, ...]:
-    return source.name, source.peer, source.datacenter, source.partition, source.sameness_group
+    return key_of_source(source), scope_of(source)
 
 
 def row_changes(
