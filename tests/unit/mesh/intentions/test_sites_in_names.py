@@ -190,7 +190,8 @@ def test_a_secondary_keeps_a_denial_beside_its_namesake_in_either_order(step: in
     sources = [source("web", "deny"), source("dc:shop1/* from web")][::step]
     wildcard = from_map(entry(*sources, Name="*")).normalize()
     old = Stored([], [wildcard, from_map(entry(WEB)).normalize()])
-    passed = list(stages(old, Stored([], [wildcard])))
+    changed = from_map(entry(*sources, source("till"), Name="*")).normalize()
+    passed = list(stages(old, Stored([], [changed])))
     assert passed
     for state in passed:
         rows = (row for each in state.entries for row in intentions_of(each))
