@@ -5,7 +5,7 @@ in their scope, one decides there (`intentions.rivals`). What remains is a set o
 Proxies, `authorize` and branches get that set, and need not know about scopes. Consul has nothing like this.
 """
 
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from copy import replace
 from functools import cache
 
@@ -22,7 +22,6 @@ from proconsul.domain.mesh.intentions import types as ixn
 from proconsul.domain.mesh.intentions.rivals import (
     allows_all,
     as_denial,
-    as_ordinary,
     key_of_intention,
     key_of_source,
     ordinary_source,
@@ -30,7 +29,6 @@ from proconsul.domain.mesh.intentions.rivals import (
 )
 from proconsul.domain.mesh.intentions.types import Intention
 from proconsul.domain.mesh.source_names import with_datacenter
-from proconsul.util.listing import some_names
 
 type FindGroup = Callable[[str], DatacenterGroupConfigEntry | None]
 """Returns the entry of a group, even if a datacenter has taken its name."""
@@ -110,52 +108,13 @@ def entry_enforced_in(
     return entry.with_sources(map(ordinary_source, without_rivals(covering(), key_of_source)))
 
 
-def group_effects(before: Sequence[Intention], after: Sequence[Intention]) -> list[str]:
-    """Returns sentences that say which calls a change of groups opens, and which it closes.
-
-    Both arguments are all intentions with their `covered_datacenters`.
-    """
-    services = {row.destination_name for row in (*before, *after) if row.destination_group}
-    before = [row for row in before if row.destination_name in services]
-    after = [row for row in after if row.destination_name in services]
-    changes = {
-        (name_of(row), site)
-        for row in before
-        if row.destination_group
-        for site in row.covered_datacenters or ()
-    }
-    changes ^= {
-        (name_of(row), site)
-        for row in after
-        if row.destination_group
-        for site in row.covered_datacenters or ()
-    }
-    sites_by_effect: dict[tuple[str, str], list[str]] = {}
-    for site in sorted({site for _, site in changes}):
-        old = {key_of_intention(row): row for row in enforced_in(before, site)}
-        new = {key_of_intention(row): row for row in enforced_in(after, site)}
-        for key, row in (old | new).items():
-            if verb := _effect(old.get(key), new.get(key)):
-                sites_by_effect.setdefault((verb, name_of(as_ordinary(row))), []).append(site)
-    return [
-        f"This {verb} {call} in {some_names(sites)}."
-        for (verb, call), sites in sorted(sites_by_effect.items())
-    ]
-
-
-def _effect(old: Intention | None, new: Intention | None) -> str | None:
-    """Returns the verb for a change of the intention that decides among rivals, or None for no change."""
-    if old and new and (old.action, old.permissions) == (new.action, new.permissions):
-        return None
-    if new is None:
-        return "lifts the denial of" if old and old.denies_everything else "no longer allows"
-    if new.denies_everything:
-        return "denies"
-    return "allows" if allows_all(new) else "allows some requests of"
+def sides_of(row: Intention) -> tuple[str, str]:
+    """Returns the source and the destination of an intention as commands spell them."""
+    peer = f"peer:{row.source_peer}/" if row.source_peer else ""
+    source = with_datacenter(row.source_datacenter or "", row.source_name)
+    return peer + source, with_scope(scope_of(row), row.destination_name)
 
 
 def name_of(row: Intention) -> str:
-    """Returns both sides of an intention as commands spell them."""
-    peer = f"peer:{row.source_peer}/" if row.source_peer else ""
-    source = with_datacenter(row.source_datacenter or "", row.source_name)
-    return f"{peer}{source} => {with_scope(scope_of(row), row.destination_name)}"
+    """Returns both sides of an intention for a message."""
+    return " => ".join(sides_of(row))

@@ -31,6 +31,7 @@ from proconsul.domain.mesh.config_entries.keys import entry_key
 from proconsul.domain.mesh.config_entries.messages import ConfigEntryRequest
 from proconsul.domain.mesh.intentions import types as ixn
 from proconsul.domain.mesh.intentions.entries import has_sites_of, source_of
+from proconsul.mesh.config_entries.holding import denials_with_sites, require_holding
 from proconsul.mesh.config_entries.intentions import (
     check_fit,
     commit_entry,
@@ -125,23 +126,49 @@ async def change_source(
     deleted with its last source.
     """
     name = old.destination_name
-    added = []
-    if new is not None:
-        has_own_meta = new.meta != whole_policy(context, name).meta
-        added = [source_of(new if has_own_meta else replace(new, meta=None))]
-        # The other sources may be Consul's, and need not pass our stricter rules.
-        alone = c.ServiceIntentionsConfigEntry(name=name, namespace=new.destination_namespace)
-        refuse(excess_in_entry(replace(alone, sources=added)))
-        await validate_entry(alone.with_sources(added))
-        require_datacenter_support(context, alone.with_sources(added))
-    entry = whole_policy(context, name)
-    if entry.name != name:
+    added = [await checked_source(context, new)] if new else []
+    entry = with_source(context, whole_policy(context, name), old, added)
+    if added:
+        require_kind(context, c.SERVICE_INTENTIONS)
+    op = c.UPSERT if entry.sources else c.DELETE
+    key = entry_key(entry.KIND, name)
+    written = replace(entry, sources=added)
+    async with context.groups.changing([written]):
+        context.groups.check_entries({key: written})
+        if denials_with_sites(written):
+            await require_holding(context, {key: entry})
+        await replace_policy(context, ConfigEntryRequest(op, context.datacenter, entry))
+
+
+async def checked_source(context: ServerContext, new: ixn.Intention) -> c.SourceIntention:
+    """Returns an intention as a source. Raises `ProconsulError` unless it is valid by itself.
+
+    The other sources may be Consul's, and need not pass our stricter rules.
+    """
+    name = new.destination_name
+    has_own_meta = new.meta != whole_policy(context, name).meta
+    added = [source_of(new if has_own_meta else replace(new, meta=None))]
+    alone = c.ServiceIntentionsConfigEntry(name=name, namespace=new.destination_namespace)
+    refuse(excess_in_entry(replace(alone, sources=added)))
+    await validate_entry(alone.with_sources(added))
+    require_datacenter_support(context, alone.with_sources(added))
+    return added[0]
+
+
+def with_source(
+    context: ServerContext,
+    entry: c.ServiceIntentionsConfigEntry,
+    old: ixn.Intention,
+    added: Sequence[c.SourceIntention],
+) -> c.ServiceIntentionsConfigEntry:
+    """Returns the entry with one source, or none, in place of that for `old`. Raises `ProconsulError`."""
+    if entry.name != old.destination_name:
         raise RequestError(f"spell the destination {go_quote(entry.name)}, as its entry does")
     is_row = context.store.intentions.get(old.id).value is not None
 
     def is_replaced(source: c.SourceIntention) -> bool:
-        if new is not None:
-            is_namesake = go_lower(source.name) == go_lower(new.source_name)
+        if added:
+            is_namesake = go_lower(source.name) == go_lower(added[0].name)
             return has_sites_of(source, old) and (source.name == old.source_name or is_namesake)
         if is_row:
             return source.legacy_id == old.id
@@ -153,24 +180,19 @@ async def change_source(
     entry = entry.with_sources([*before[:at], *added, *rest])
     if old.names_site:
         entry = with_kept_ids(context, entry)
-    if new is not None:
-        _require_one_spelling(entry, new)
+    for source in added:
+        _require_one_spelling(entry, source)
         refuse(excess_in_entry(entry))
         check_fit(context.store, entry)
-        require_kind(context, c.SERVICE_INTENTIONS)
-    op = c.UPSERT if entry.sources else c.DELETE
-    written = replace(entry, sources=added)
-    async with context.groups.changing([written]):
-        context.groups.check_entries({entry_key(entry.KIND, name): written})
-        await replace_policy(context, ConfigEntryRequest(op, context.datacenter, entry))
+    return entry
 
 
-def _require_one_spelling(entry: c.ServiceIntentionsConfigEntry, new: ixn.Intention) -> None:
+def _require_one_spelling(entry: c.ServiceIntentionsConfigEntry, new: c.SourceIntention) -> None:
     """Raises `RequestError` if the same caller has a source for other sites in another case of letters."""
-    caller = (new.source_datacenter or "", go_lower(new.source_name))
+    caller = (new.peer, new.datacenter or "", go_lower(new.name))
     for source in entry.sources or ():
-        is_same = (source.datacenter or "", go_lower(source.name)) == caller
-        if is_same and not source.is_foreign and source.name != new.source_name:
+        is_same = (source.peer, source.datacenter or "", go_lower(source.name)) == caller
+        if is_same and not source.is_foreign and source.name != new.name:
             raise RequestError(
                 f"spell the source {go_quote(source.name)}, as its other intention does"
             )

@@ -13,14 +13,13 @@ The docstring of `gitops` has the design.
 """
 
 import uuid
-from collections.abc import AsyncIterator, Iterator, Sequence
-from contextlib import AsyncExitStack, asynccontextmanager, contextmanager, nullcontext
+from collections.abc import AsyncIterator
+from contextlib import AsyncExitStack, asynccontextmanager, nullcontext
 from copy import replace
 
 from proconsul.compat.capabilities import Capability
 from proconsul.domain.acl.authorizer import Authorizer
-from proconsul.domain.catalog.bounds import excess_in_entry
-from proconsul.domain.errors import DomainError, PermissionDeniedError
+from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.log.messages import MessageType
 from proconsul.domain.mesh.config_entries import kinds as c
 from proconsul.domain.mesh.config_entries.acme_certificate import ACME_CERTIFICATE
@@ -32,29 +31,22 @@ from proconsul.domain.mesh.config_entries.directories import (
     DirectoryRecords,
     EntryClaim,
 )
-from proconsul.domain.mesh.config_entries.entry import ConfigEntryError
 from proconsul.domain.mesh.config_entries.forms import make
 from proconsul.domain.mesh.config_entries.keys import entry_key
 from proconsul.domain.mesh.config_entries.transaction import (
     KEEP,
     EntryTransaction,
-    TransactionChange,
 )
 from proconsul.domain.options import DCSpecificRequest
-from proconsul.mesh.config_entries import admission
 from proconsul.mesh.config_entries.acme import delete_issued
-from proconsul.mesh.config_entries.destinations import exclusively, require_replaceable
-from proconsul.mesh.config_entries.extensions import check_extension_support
-from proconsul.mesh.config_entries.intentions import require_datacenter_support, validate_entry
-from proconsul.mesh.config_entries.trial import try_changes
+from proconsul.mesh.config_entries.changes import check_final_state, rechecked, validated
+from proconsul.mesh.config_entries.destinations import exclusively
 from proconsul.rpc.table import Call
-from proconsul.runtime.scheduler import FairSemaphore, checkpoint, run_steps
-from proconsul.runtime.workers import compute
+from proconsul.runtime.scheduler import FairSemaphore, run_steps
 from proconsul.server.context import ServerContext
 from proconsul.server.kv.shares import changing_shares
 from proconsul.server.reads import RequestError, refuse
 from proconsul.state.directories import is_current, stored_records
-from proconsul.state.table import METADATA
 from proconsul.util.goquote import go_quote
 from proconsul.util.steps import Steps, filter_rows, map_rows
 
@@ -108,7 +100,7 @@ class Directories:
             raise RequestError(problem)
         consequence = "cannot apply a directory in one transaction"
         refuse(context.raft_servers().refusal(Capability.CONFIG_TRANSACTIONS, consequence))
-        changes = [await self._validated(change, call.authorizer) for change in request.changes]
+        changes = [await validated(context, change, call.authorizer) for change in request.changes]
         request = replace(request, token="", changes=tuple(changes))
         if request.checkout in (None, Checkout()):
             request = replace(request, checkout=Checkout(time=context.unix_ns() // 10**9))
@@ -120,7 +112,7 @@ class Directories:
             # From here on, the command's conditions ensure that these checks saw what it replaces.
             await run_steps(self._authorize_records(request, call.authorizer))
             changes = await run_steps(
-                map_rows(changes, lambda change: self._rechecked(change, call.authorizer))
+                map_rows(changes, lambda change: rechecked(context, change, call.authorizer))
             )
             command = replace(
                 request,
@@ -138,36 +130,6 @@ class Directories:
         """An older server would drop the earlier versions. That is no reason to refuse the changes."""
         needed = Capability.SUPERSEDED_VERSIONS
         return self._context.replicas.refusal_anywhere(needed, "forgets earlier versions") is None
-
-    async def _validated(
-        self, change: TransactionChange, authorizer: Authorizer
-    ) -> TransactionChange:
-        """Returns the change with a normalised entry, if that is valid regardless of other entries."""
-        context = self._context
-        with _naming(change):
-            if change.entry is not None:
-                refuse(excess_in_entry(change.entry))
-                change = replace(change, entry=change.entry.normalize())
-            self._authorize(change, authorizer)  # before the work of parsing patterns and keys
-            if (entry := change.entry) is not None:
-                admission.require_known_fields(entry)
-                admission.require_visible_names(context.store, entry)
-                await validate_entry(entry)
-                await check_extension_support(context, entry)
-                require_datacenter_support(context, entry)
-                admission.require_listener_support(context, entry)
-                admission.check_derived_rows(context.store, entry)
-        await checkpoint()
-        return change
-
-    def _authorize(self, change: TransactionChange, authorizer: Authorizer) -> None:
-        """A change of only the claim needs the permission to write the entry, too."""
-        store = self._context.store
-        stored = store.config_entries.find(change.kind, change.name) if change.op == KEEP else None
-        entry = change.entry or stored or make(change.kind, change.name).normalize()
-        admission.require_write(store, entry, authorizer)
-        if change.entry is not None:
-            admission.require_spellings(store, entry, authorizer)
 
     def _authorize_records(self, request: EntryTransaction, authorizer: Authorizer) -> Steps[None]:
         """Raises `PermissionDeniedError` if the caller has no part in the records that would change.
@@ -193,20 +155,6 @@ class Directories:
                     raise PermissionDeniedError(f"the token may not write {go_quote(claim.name)}")
             yield
 
-    def _rechecked(self, change: TransactionChange, authorizer: Authorizer) -> TransactionChange:
-        """Repeats the checks that read the stored entry, now that no other write to it is in flight.
-
-        Returns the change with the fields that it keeps from that entry.
-        """
-        with _naming(change):
-            self._authorize(change, authorizer)
-            if change.kind == c.SERVICE_INTENTIONS and change.op != KEEP:
-                require_replaceable(self._context, change.name)
-        stored = self._context.store.config_entries.find(change.kind, change.name)
-        if change.op == c.DELETE and stored and (remainder := stored.remainder()):
-            return replace(change, op=c.UPSERT, entry=remainder)
-        return replace(change, entry=change.entry.replacing(stored)) if change.entry else change
-
     @asynccontextmanager
     async def _alone(self, request: EntryTransaction) -> AsyncIterator[None]:
         """Takes the locks of all single writes that read an entry before they replace it.
@@ -225,31 +173,10 @@ class Directories:
             await context.settled(MessageType.ENTRY_TRANSACTION, request)
             yield
 
-    async def _check_final_state(self, changes: Sequence[TransactionChange]) -> None:
-        tables = self._context.store.tables
-        changed = {change.key: change.entry for change in changes if change.op != KEEP}
-        self._context.groups.check_entries(changed)
-        metadata = dict(METADATA.rows(tables))
-        stored = dict(tables.config_entries)
-        for key, reason in await compute(try_changes, stored, changed, metadata):
-            raise RequestError(f"{' '.join(key)}: {reason}")
-
     async def _commit(self, command: EntryTransaction) -> bool:
         context = self._context
         shares = [row for row in command.changes if row.kind == c.SHARED_KEYS and row.op != KEEP]
         written = [row.entry for row in shares if isinstance(row.entry, c.SharedKeysConfigEntry)]
         async with changing_shares(context, written) if shares else nullcontext():
-            await self._check_final_state(command.changes)
+            await check_final_state(context, command.changes)
             return await context.apply(MessageType.ENTRY_TRANSACTION, command) is True
-
-
-@contextmanager
-def _naming(change: TransactionChange) -> Iterator[None]:
-    """Adds the entry to the message of a refusal."""
-    try:
-        yield
-    except PermissionDeniedError as error:
-        reason = str(error).partition(": ")[2] or "the token may not write it as it is stored"
-        raise PermissionDeniedError(f"{change.title}: {reason}") from None
-    except (DomainError, ConfigEntryError) as error:
-        raise RequestError(f"{change.title}: {error}") from None

@@ -45,6 +45,7 @@ from proconsul.mesh.config_entries.extensions import (
     check_extensions,
     may_lose_extensions,
 )
+from proconsul.mesh.config_entries.holding import require_holding
 from proconsul.mesh.config_entries.intentions import (
     check_fit,
     commit_entry,
@@ -99,6 +100,7 @@ class ConfigEntries:
                 return True
         async with self._alone(entry), context.groups.changing([entry]):
             await run_steps(check_chain_sizes(context.store, entry))
+            await require_holding(context, {entry_key(entry.kind, entry.name): entry})
             if entry.kind in route_conflicts.KINDS:
                 key = entry_key(entry.kind, entry.name)
                 stored = dict(context.store.tables.config_entries)

@@ -69,10 +69,13 @@ class GroupNames:
         """Returns the intentions with the datacenters that their scopes cover now."""
         if not any(row.is_scoped for row in intentions):
             return intentions
+        return with_coverage(intentions, self._context.store.config_entries.group, self.sites())
+
+    def sites(self) -> dict[str, bool]:
+        """Returns the datacenters that have joined, with True for a branch."""
         roles = self._context.membership.roles
         joined = {*self._context.store.tables.federation_states, *roles.branches} - roles.removed
-        sites = {name: roles.is_branch(name) for name in joined | self.datacenters()}
-        return with_coverage(intentions, self._context.store.config_entries.group, sites)
+        return {name: roles.is_branch(name) for name in joined | self.datacenters()}
 
     def enforced_here(self, intentions: list[Intention]) -> list[Intention]:
         """Returns the ordinary intentions that decide the calls to this datacenter."""

@@ -114,6 +114,7 @@ def source_of(intention: Intention) -> SourceIntention:
         permissions=intention.permissions or None,
         type=intention.source_type,
         description=intention.description,
+        peer=intention.source_peer or "",
         datacenter=intention.source_datacenter,
         destination_datacenter=intention.destination_datacenter,
         destination_group=intention.destination_group,
@@ -141,9 +142,11 @@ def merged(rows: Iterable[Intention], sources: list[Intention]) -> list[Intentio
 
 
 def has_sites_of(source: SourceIntention, intention: Intention) -> bool:
-    """Returns True if a source is in our own cluster, and names the same sites as an intention, or none."""
-    sites = (source.datacenter or "", scope_of(source))
-    return not source.is_foreign and sites == (
+    """Returns True if a source names the same peer and sites as an intention, or none."""
+    if source.is_foreign and not intention.source_peer:
+        return False
+    return (go_lower(source.peer), source.datacenter or "", scope_of(source)) == (
+        go_lower(intention.source_peer or ""),
         intention.source_datacenter or "",
         scope_of(intention),
     )

@@ -1,0 +1,135 @@
+"""Says which calls a change of intentions or groups opens and closes, and which rules get in its way."""
+
+from collections.abc import Iterable, Iterator
+
+from proconsul.domain.federation.remedies import command_word
+from proconsul.domain.mesh import review
+from proconsul.domain.mesh.called_sites import name_of, sides_of
+from proconsul.domain.mesh.intentions.holding import deny_command
+from proconsul.domain.mesh.intentions.regions import contains, sample_calls
+from proconsul.domain.mesh.intentions.rivals import as_denial, as_ordinary
+from proconsul.domain.mesh.intentions.rule_set import Outcome, RuleSet
+from proconsul.domain.mesh.intentions.types import Intention
+from proconsul.domain.mesh.review import Remark
+from proconsul.domain.mesh.source_names import ALL_BRANCHES
+from proconsul.util.listing import some_names
+from proconsul.util.steps import Steps
+
+type _Effect = tuple[str, str]
+"""The kind of a remark, and its verb."""
+
+
+def effects(before: RuleSet, after: RuleSet, services: Iterable[str]) -> Steps[list[Remark]]:
+    """Returns the remarks about all differences in the intentions for these services."""
+    sites: dict[tuple[_Effect, str], set[str]] = {}
+    remarks: list[Remark] = []
+    for service in services:
+        for old, new in before.differences(after, service):
+            for rule in filter(None, (old, new)):
+                yield from _collect(before, after, rule, sites)
+            if new and new.denies_everything:
+                remarks += yield from _exceptions(after, new)
+            elif new:
+                remarks += yield from _overridden(after, new)
+            elif old and not old.denies_everything:
+                remarks += _remaining(after, old)
+            if new and new.destination_group:
+                members = ", ".join(new.covered_datacenters or ()) or "no datacenter"
+                text = f"The group {new.destination_group} covers {members}."
+                remarks.append(Remark(review.GROUP, text))
+    changes = (
+        Remark(kind, f"This {verb} {calls}{_places(targets)}.")
+        for ((kind, verb), calls), targets in sorted(sites.items())
+    )
+    return [*changes, *remarks]
+
+
+def _collect(
+    before: RuleSet, after: RuleSet, rule: Intention, sites: dict[tuple[_Effect, str], set[str]]
+) -> Steps[None]:
+    """Adds the called sites of each effect. A part of the rule is named only if it differs from the whole."""
+    parts = [common for rules in (before, after) for _, common in rules.overlapping(rule)]
+    of_whole: set[tuple[_Effect, str]] = set()
+    for region in (rule, *parts):
+        for call in sample_calls(region, after.branches):
+            effect = _effect(before.decide(call), after.decide(call))
+            if not effect or of_whole & {(effect, ""), (effect, call.target)}:
+                continue
+            sites.setdefault((effect, name_of(as_ordinary(region))), set()).add(call.target)
+            if region is rule:
+                of_whole.add((effect, call.target))
+        yield
+
+
+def _effect(old: Outcome, new: Outcome) -> _Effect | None:
+    if not new.allows_some:
+        verb = "denies" if new.rule else "no longer allows"
+        return (review.CLOSES, verb) if old.allows_some else None
+    if new.allows_all:
+        return None if old.allows_all else (review.OPENS, "allows")
+    if not old.allows_some:
+        return review.OPENS, "allows some requests of"
+    if old.allows_all:
+        return review.CLOSES, "allows only some requests of"
+    conditions = [rule and (rule.permissions, rule.jwt) for rule in (old.rule, new.rule)]
+    return None if conditions[0] == conditions[1] else (review.CHANGES, "allows other requests of")
+
+
+def _places(targets: set[str]) -> str:
+    names = ["the caller's own branch" if name == ALL_BRANCHES else name for name in targets]
+    return "" if "" in targets else f" in {some_names(sorted(names))}"
+
+
+def _exceptions(rules: RuleSet, denial: Intention) -> Steps[list[Remark]]:
+    """Names the allows that outrank a new denial. One for a certain service is likely to be meant."""
+    remarks = []
+    meant = []
+    for allow, common in rules.overlapping(denial):
+        yield
+        if allow.denies_everything or not rules.admits(allow, common):
+            continue
+        if contains(denial, allow, rules.branches) and not _are_namesakes(denial, allow):
+            meant.append(name_of(allow))
+        else:
+            remarks.append(_still_allows(rules, allow, common, f"outranks {name_of(denial)}"))
+    if meant:
+        text = f"The denial {name_of(denial)} has these exceptions: {some_names(meant)}."
+        remarks.append(Remark(review.STILL_ALLOWED, text))
+    return remarks
+
+
+def _remaining(rules: RuleSet, deleted: Intention) -> Iterator[Remark]:
+    """Says what else lets the calls of a deleted allow pass."""
+    for allow, common in rules.overlapping(deleted):
+        is_narrower = contains(deleted, allow, rules.branches)
+        if (_are_namesakes(deleted, allow) or not is_narrower) and rules.admits(allow, common):
+            yield _still_allows(rules, allow, common, "remains")
+    outcomes = map(rules.decide, sample_calls(deleted, rules.branches))
+    if any(outcome.allows_some and not outcome.rule for outcome in outcomes):
+        yield Remark(review.STILL_ALLOWED, f"The default policy allows {name_of(deleted)}.")
+
+
+def _still_allows(rules: RuleSet, allow: Intention, common: Intention, verb: str) -> Remark:
+    """The remedy deletes the allow only if it has no other calls than the common ones."""
+    remedy = deny_command([as_denial(common)])
+    if contains(common, allow, rules.branches):
+        remedy = f"proconsul intention delete {' '.join(map(command_word, sides_of(allow)))}"
+    text = f"{name_of(allow)} {verb}, and allows calls. To end those, run `{remedy}`."
+    return Remark(review.STILL_ALLOWED, text, is_warning=True)
+
+
+def _overridden(rules: RuleSet, allow: Intention) -> Steps[list[Remark]]:
+    """Names the denials that a new allow outranks."""
+    remarks = []
+    for denial, common in rules.overlapping(allow):
+        yield
+        if denial.denies_everything and rules.admits(allow, common):
+            text = f"{name_of(allow)} overrides the denial {name_of(denial)}."
+            is_breach = denial.names_site and not contains(denial, allow, rules.branches)
+            remarks.append(Remark(review.OVERRIDES, text, is_warning=is_breach))
+    return remarks
+
+
+def _are_namesakes(first: Intention, second: Intention) -> bool:
+    names = {(rule.source_name, rule.destination_name) for rule in (first, second)}
+    return len(names) == 1

@@ -1,0 +1,64 @@
+"""The request and the response of the review of a write. Consul has nothing like it."""
+
+from collections.abc import Iterable
+
+from msgspec import Raw
+
+from proconsul.domain.base import NIL, GoStruct, bytes_of, is_nil, raw_bytes
+from proconsul.domain.mesh.config_entries.transaction import EntryTransaction, TransactionChange
+from proconsul.domain.mesh.intentions.types import IntentionRequest
+
+OPENS = "opens"
+CLOSES = "closes"
+CHANGES = "changes"
+OVERRIDES = "overrides"
+STILL_ALLOWED = "still-allowed"
+UNMATCHED = "unmatched"
+GROUP = "group"
+BRANCHES = "branches"
+PROTOCOL = "protocol"
+INHERITED_PROTOCOL = "inherited-protocol"
+
+
+class ReviewRequest(GoStruct, frozen=True):
+    """The changes of one or more writes. Those of entries come first, and count as one transaction."""
+
+    datacenter: str = ""
+    token: str = ""
+    raw_entries: Raw = NIL
+    """The result of `packed_changes`."""
+    intentions: tuple[IntentionRequest, ...] = ()
+    is_preview: bool = False
+    """True if reading all entries may stand in for the permissions of the write."""
+
+    def entry_changes(self) -> tuple[TransactionChange, ...]:
+        """Returns the changes of entries. Raises `WireError`."""
+        if is_nil(self.raw_entries):
+            return ()
+        return EntryTransaction.from_wire(bytes_of(self.raw_entries)).changes
+
+
+def packed_changes(changes: Iterable[TransactionChange]) -> Raw:
+    """Encodes changes of entries as a transaction does."""
+    return raw_bytes(EntryTransaction(changes=tuple(changes)).to_wire())
+
+
+class Remark(GoStruct, frozen=True):
+    """One thing that the writer should know."""
+
+    kind: str = ""
+    """`opens`, `closes`, `changes`, `overrides`, `still-allowed`, `unmatched`, `group`, `branches`,
+    `protocol` or `inherited-protocol`."""
+    text: str = ""
+    is_warning: bool = False
+    """True if the write may not do what its writer means."""
+
+
+class Review(GoStruct, frozen=True):
+    """What the servers say about a write that has not happened."""
+
+    refusal: str = ""
+    """Why the write should not be made, or "". A refusal has no remarks."""
+    is_enforced: bool = False
+    """True if the write itself fails. Names that only match nothing are accepted, as in Consul."""
+    remarks: tuple[Remark, ...] = ()
