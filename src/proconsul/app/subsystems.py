@@ -11,6 +11,7 @@ from proconsul.app.server_parts.consensus import ConsensusParts
 from proconsul.app.server_parts.dispatch import routing_subsystems
 from proconsul.app.server_parts.features import FederationParts, PeeringParts, StateParts
 from proconsul.compat.capabilities import Capability
+from proconsul.diagnostics.review.endpoint import reviews
 from proconsul.diagnostics.sites.endpoints import site_findings
 from proconsul.diagnostics.sites.parts import SiteParts
 from proconsul.enrolment.agent_ca.endpoints import agent_ca
@@ -176,6 +177,7 @@ def _core_subsystems(
         gateway_statuses(context),
         datacenter_ranking(context, network.router, network.pings),
         intentions(context),
+        reviews(context),
         list_replication(context),
         acme_certificates(context),
         live_traffic(context, network.gossip.lan),

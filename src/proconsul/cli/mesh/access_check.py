@@ -7,9 +7,9 @@ from proconsul.cli.command import (
     err,
     out,
 )
-from proconsul.cli.mesh.intention_mistakes import refuse_mistakes_in_rule
 from proconsul.cli.mesh.intention_names import (
     parse_sides,
+    refuse_mistakes,
     refuse_report_names,
 )
 from proconsul.client import calls
@@ -39,8 +39,8 @@ def check(parsed: Parsed) -> int:
     call = calls.intention.check(source=source, destination=destination, source_type="consul")
     try:
         client = connect(parsed)
-        if "." in source + destination:
-            refuse_mistakes_in_rule(client, parse_sides(source, destination), unless_stored=False)
+        if not set(".@").isdisjoint(source + destination):
+            refuse_mistakes(client, parse_sides(source, destination))
         allowed = client.execute(call).allowed
     except CommandError as error:
         err(f"Error checking the connection: {error}")

@@ -13,26 +13,22 @@ from proconsul.cli.command import (
     out_result,
 )
 from proconsul.cli.mesh.config_entries import replicated_kind
-from proconsul.cli.mesh.intention_sites import describe_groups
 from proconsul.config.goflags import Parsed, bool_flag, string_flag
 from proconsul.util.command_errors import CommandError
 from proconsul.util.listing import some_names
 from proconsul.util.printable import printable
 lazy from proconsul.cli.mesh.directory.report import advise, announce, json_report, shown_changes
 lazy from proconsul.cli.mesh.directory.sides import (
-    changed_protocols,
     compare_sides,
-    entries_around,
     pruning_of_copy,
     read_sides,
 )
 lazy from proconsul.cli.mesh.directory.transaction import (
     commit_changes,
     record_commit,
+    review_changes,
     update_manifest,
 )
-lazy from proconsul.cli.mesh.directory.validation import validate_changes
-lazy from proconsul.cli.mesh.protocols import describe
 lazy from proconsul.gitops.changes import PlannedChange
 lazy from proconsul.gitops.export import export as export_to
 
@@ -112,7 +108,7 @@ def diff(parsed: Parsed) -> int:
     if sides.state.records is None:
         err(f"Warning: {_NO_RECORDS}, so it is unknown who has changed an entry")
     comparison = compare_sides(parsed, sides)
-    validate_changes(sides, comparison)
+    reviewed = review_changes(sides, comparison, is_preview=True)
     shown = shown_changes(comparison)
     for change in shown:
         announce(change)
@@ -127,10 +123,7 @@ def diff(parsed: Parsed) -> int:
             out(line)
     if effect := pruning_of_copy(sides, comparison):
         err(f"Warning: {effect}, so `apply` needs -yes")
-    for line in describe(changed_protocols(sides, comparison)):
-        err(line)
-    for line in describe_groups(sides.client, *entries_around(sides, comparison)):
-        out(printable(line))
+    reviewed.show()
     count = len(shown) + len(drift)
     summary = f"==> Entries that differ: {count}" if count else "==> No differences"
     if comparison.unpruned:

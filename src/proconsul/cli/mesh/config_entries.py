@@ -10,10 +10,8 @@ lazy from msgspec import UNSET
 
 from proconsul.cli import arrival
 from proconsul.cli.command import NAMESPACED_FLAGS, command, connect, err, load_file, out
-from proconsul.cli.mesh.disconnect import note_spared, restricted_sources
-from proconsul.cli.mesh.intention_mistakes import refuse_mistakes_in_write
-from proconsul.cli.mesh.intention_sites import note_groups_of
 from proconsul.cli.mesh.primary import in_primary
+from proconsul.cli.mesh.review import DRY_RUN, review
 from proconsul.client import Client, calls
 from proconsul.client.call import required
 from proconsul.config.goflags import Parsed, bool_flag, string_flag, uint_flag
@@ -21,7 +19,6 @@ from proconsul.domain.error_decoder import ProtocolConflictError
 from proconsul.util.command_errors import CommandError, error_prefix
 from proconsul.util.errors import ProconsulError
 from proconsul.util.printable import printable
-lazy from proconsul.cli.mesh.protocols import changes_by_write
 lazy from proconsul.config.entry_text import parse_entry_text
 lazy from proconsul.config.errors import SettingError
 lazy from proconsul.domain.codec.json_view import json_view
@@ -50,6 +47,7 @@ _NAME = string_flag("name", "The name of the config entry.")
         "modify-index",
         "The ModifyIndex that -cas compares with. 0 means that the entry must not exist.",
     ),
+    DRY_RUN,
     arrival.WAIT_FLAG,
     *NAMESPACED_FLAGS,
     usage="[options] FILE",
@@ -70,9 +68,10 @@ def write(parsed: Parsed) -> int:
     with error_prefix(f"Error writing config entry {named}"):
         client = connect(parsed)
         body = to_json(_view(entry))
-        refuse_mistakes_in_write(client, entry)
-        restricted = restricted_sources(client, json.loads(body))
-        warnings = changes_by_write(client, entry.KIND, entry.name, entry)
+        reviewed = review(client, [{"Entry": json.loads(body)}])
+    if parsed["dry-run"]:
+        return reviewed.end_dry_run(parsed)
+    with error_prefix(f"Error writing config entry {named}"):
         try:
             response = client.send(calls.config.put(body, cas=cas))
             is_written = response.result()
@@ -81,12 +80,9 @@ def write(parsed: Parsed) -> int:
     if not is_written:
         raise CommandError(f"Config entry not updated: {named}")
     out(f"Config entry written: {named}")
-    if warning := response.headers.get("x-proconsul-warning"):
+    reviewed.show()
+    if reviewed.missing and (warning := response.headers.get("x-proconsul-warning")):
         err(f"Warning: {printable(warning)}")
-    for line in warnings:
-        err(line)
-    note_groups_of(client, entry)
-    note_spared(restricted, entry.name)
     if entry.kind in ("http-route", "route-policy"):
         warn_of_open_paths(client, [entry.name])
     return arrival.await_on_request(parsed, client, replicated_kind([entry.kind]))
@@ -192,6 +188,7 @@ def list_all(parsed: Parsed) -> None:
     string_flag("filename", "A file with the entry, instead of -kind and -name."),
     bool_flag("cas", "Delete only if the entry has not changed since -modify-index."),
     uint_flag("modify-index", "The ModifyIndex that -cas compares with."),
+    DRY_RUN,
     arrival.WAIT_FLAG,
     *NAMESPACED_FLAGS,
     usage="[options] -kind KIND -name NAME",
@@ -213,8 +210,10 @@ def delete(parsed: Parsed) -> int:
         raise CommandError("Must specify -cas and a -modify-index greater than 0 together")
     with error_prefix(f"Error deleting config entry {kind}/{name}"):
         client = connect(parsed)
-        restricted = restricted_sources(client, {"Kind": kind, "Name": name})
-        warnings = changes_by_write(client, kind, name, None)
+        reviewed = review(client, [{"Op": "delete", "Entry": {"Kind": kind, "Name": name}}])
+    if parsed["dry-run"]:
+        return reviewed.end_dry_run(parsed)
+    with error_prefix(f"Error deleting config entry {kind}/{name}"):
         is_deleted = True
         if parsed["cas"]:
             is_deleted = client.config.delete_with_cas(kind, name, parsed["modify-index"])
@@ -223,7 +222,5 @@ def delete(parsed: Parsed) -> int:
     if not is_deleted:
         raise CommandError(f"Config entry not deleted: {kind}/{name}")
     out(f"Config entry deleted: {kind}/{name}")
-    for line in warnings:
-        err(line)
-    note_spared(restricted, name)
+    reviewed.show()
     return arrival.await_on_request(parsed, client, replicated_kind([kind]))

@@ -71,31 +71,3 @@ def followed_scope(client: Client, scope: Scope) -> Scope:
         raise CommandError(f"no datacenter {scope.datacenter} is known")
     is_everywhere = len(sites) == 1 and not {"*", *sites}.isdisjoint(members)
     return Scope() if is_everywhere else scope
-
-
-def note_spared(sources: list[str], destination: str) -> None:
-    """Tells the user what a restriction of these sources does to open connections, if there are any."""
-    note_spared_pairs([(source, destination) for source in sources])
-
-
-def note_spared_pairs(pairs: list[tuple[str, str]]) -> None:
-    """Prints that note once for several pairs of a source and a destination."""
-    if not pairs:
-        return
-    destinations = ", ".join(sorted({destination for _, destination in pairs}))
-    err(
-        "Note: The open connections of a caller that has lost all access are closed. Allowed callers of\n"
-        f"{printable(destinations)} may have to connect again once, if Envoy cannot tell them apart.\n"
-        "If a caller keeps some permissions, only `intention disconnect` ends its running requests."
-    )
-
-
-def restricted_sources(client: Client, document: dict[str, Any]) -> list[str]:
-    """Returns the sources that may lose access if a config entry of any kind replaces the stored one."""
-    entry = ServiceIntentionsConfigEntry.from_raw(document)
-    if entry.kind != "service-intentions" or not entry.name:
-        return []
-    stored = None
-    with suppress(CommandError):  # the write reports its own errors
-        stored = client.config.get(entry.kind, entry.name)
-    return losing_sources(stored or {}, document)

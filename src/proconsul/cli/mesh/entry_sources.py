@@ -17,28 +17,26 @@ lazy from proconsul.domain.federation.remedies import command_word
 _KIND = "service-intentions"
 
 
-def add(primary: Client, intention: Intention, *, may_replace: bool) -> str | None:
-    """Adds the source, and keeps all others. Returns the agent's warning, if any. Raises `CommandError`."""
+def add(primary: Client, intention: Intention, *, may_replace: bool) -> None:
+    """Adds the source, and keeps all others. Raises `CommandError`."""
     if intention.meta:
         place = "peer" if intention.source_peer else "datacenter"
         raise CommandError(f"an intention for a {place} cannot have metadata")
     entry, others = _read(primary, intention)
     if others != entry.sources and not may_replace:
         raise CommandError("it exists already: use -replace")
-    return _write(primary, entry, [*others, _source(intention)])
+    _write(primary, entry, [*others, _source(intention)])
 
 
-def remove(primary: Client, intention: Intention) -> SourceIntention:
-    """Removes and returns the source. The entry goes with its last one. Raises `CommandError`."""
+def remove(primary: Client, intention: Intention) -> None:
+    """Removes the source. The entry goes with its last one. Raises `CommandError`."""
     entry, others = _read(primary, intention)
     if others == entry.sources:
         raise CommandError("it does not exist. Write both sides as `intention list` shows them")
     # The entry is deleted with its last source, so a source that is added later would need no JWT.
     if not others and entry.jwt and entry.jwt.providers:
         raise CommandError("the entry would lose its JWT: if you want that, use `config delete`")
-    removed = next(source for source in entry.sources if source not in others)
     _write(primary, entry, others)
-    return removed
 
 
 def allow(primary: Client, intentions: list[Intention]) -> None:
@@ -111,16 +109,11 @@ def _read(
 
 def _write(
     primary: Client, entry: ServiceIntentionsConfigEntry, sources: list[SourceIntention]
-) -> str | None:
-    """Returns the agent's warning about the entry, if it has one."""
-    warning = None
+) -> None:
     if sources:
         entry.sources = sources
-        response = primary.send(calls.config.put(entry, cas=entry.modify_index))
-        is_done = response.result()
-        warning = response.headers.get("x-proconsul-warning")
+        is_done = primary.config.put(entry, cas=entry.modify_index)
     else:
         is_done = primary.config.delete_with_cas(_KIND, entry.name, entry.modify_index)
     if not is_done:
         raise changed_meanwhile(_KIND, entry.name)
-    return warning

@@ -5,7 +5,7 @@ It follows Consul's command/connect/expose. It has nothing to do with the `expos
 
 from proconsul.cli import arrival
 from proconsul.cli.command import API_FLAGS, command, connect, out
-from proconsul.cli.mesh.intention_mistakes import refuse_mistakes
+from proconsul.cli.mesh.intention_names import parse_sides, refuse_mistakes
 from proconsul.cli.mesh.intention_names import Finder
 from proconsul.cli.mesh.primary import in_primary
 from proconsul.client import Client
@@ -36,7 +36,7 @@ def run(flags: Parsed) -> int:
     if not flags["port"]:
         raise UsageError("A port must be provided via the -port flag.")
     client = connect(flags)
-    refuse_mistakes(client, [gateway], [service])
+    refuse_mistakes(client, Intention(source_name=gateway, destination_name=service))
     primary = in_primary(client)
     entry = IngressGatewayConfigEntry(kind=_KIND, name=gateway)
     entry.raw.update(primary.config.get(_KIND, gateway) or {})

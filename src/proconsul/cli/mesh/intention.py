@@ -1,6 +1,7 @@
 """The `intention` commands: which services may connect."""
 
 import json
+from itertools import batched, chain
 from contextlib import suppress
 from datetime import UTC, datetime
 from typing import Any
@@ -18,19 +19,19 @@ from proconsul.cli.command import (
     pairs,
 )
 from proconsul.cli.mesh import entry_sources
-from proconsul.cli.mesh.disconnect import followed_scope, note_spared, request_disconnect
-from proconsul.cli.mesh.intention_mistakes import refuse_mistakes_in_rule
+from proconsul.cli.mesh.disconnect import followed_scope, request_disconnect
 from proconsul.cli.mesh.intention_names import (
     Finder,
     destination_of,
     needs_entry,
     parse_sides,
+    refuse_mistakes,
     refuse_report_names,
     shown,
     source_of,
 )
-from proconsul.cli.mesh.intention_sites import note_exceptions, note_groups, sites_of, stored_for
 from proconsul.cli.mesh.primary import in_primary
+from proconsul.cli.mesh.review import DRY_RUN, Reviewed, review
 from proconsul.client import ApiCall, ApiError, Client, calls
 from proconsul.client.call import required
 from proconsul.client.models import Intention
@@ -55,6 +56,11 @@ def _action(intention: Intention) -> str:
     return intention.action
 
 
+def _sites(intention: Intention) -> str:
+    """Returns the datacenters in which the intention applies to calls."""
+    return (", ".join(intention.covered_datacenters) or "no datacenter") if scope_of(intention) else "all"
+
+
 def _read(client: Client, located: Intention) -> Intention:
     """Reads an intention by its ID, or by its names. Since Consul 1.9, some have no ID."""
     if located.id:
@@ -69,9 +75,10 @@ def _read(client: Client, located: Intention) -> Intention:
     bool_flag("file", "The arguments are files with intentions as JSON."),
     bool_flag("replace", "Replace an intention between the same services."),
     strings_flag("meta", "Metadata as key=value. May be repeated."),
+    DRY_RUN,
     arrival.WAIT_FLAG,
     *NAMESPACED_FLAGS,
-    usage="[options] SRC DST\n[options] -file FILE...",
+    usage="[options] SRC DST [SRC DST]...\n[options] -file FILE...",
 )
 def create(parsed: Parsed) -> int:
     """Allows or denies connections from the service SRC to the service DST. Either may
@@ -79,6 +86,7 @@ def create(parsed: Parsed) -> int:
     A service of one datacenter is dc:DATACENTER/SRC, and of any branch branches:SRC.
     Only these two forms let a branch call other datacenters. DST is that service in all
     datacenters, unless it is written as dc:DATACENTER/DST or group:GROUP/DST.
+    The servers review the change, and say what it opens and closes.
 
     $ proconsul intention create web db
     $ proconsul intention create peer:acme/web db
@@ -91,42 +99,39 @@ def create(parsed: Parsed) -> int:
     """
     if parsed["allow"] and parsed["deny"]:
         raise CommandError("Only one of -allow or -deny may be specified.")
-    wanted = _from_files(parsed.args) if parsed["file"] else [_from_args(parsed)]
+    wanted = _from_files(parsed.args) if parsed["file"] else _from_args(parsed)
     client = connect(parsed)
-    for intention in wanted:
-        refuse_mistakes_in_rule(client, intention)
+    op = "upsert" if parsed["replace"] else "create"
+    with error_prefix(f"Error creating intention {json.dumps(_describe(wanted[0]))}"):
+        reviewed = review(client, [{"Op": op, "Intention": row.raw | {"ID": ""}} for row in wanted])
+    if parsed["dry-run"]:
+        return reviewed.end_dry_run(parsed)
     for intention in wanted:
         if parsed["replace"] and not needs_entry(intention) and _replaced(client, intention):
             continue
-        warning = None
         with error_prefix(f"Error creating intention {json.dumps(_describe(intention))}"):
             if needs_entry(intention):
-                warning = entry_sources.add(
-                    in_primary(client), intention, may_replace=parsed["replace"]
-                )
+                entry_sources.add(in_primary(client), intention, may_replace=parsed["replace"])
             else:
                 client.intention.create(body=intention)
         out(f"Created: {_describe(intention)}")
-        note_groups(client, intention.destination_name, [intention.destination_group])
-        if warning:
-            err(f"Warning: {printable(warning)}")
-    for intention in wanted:
-        if _action(intention) != "allow":
-            note_exceptions(client, intention)
-            note_spared([source_of(intention)], destination_of(intention))
+    reviewed.show()
     return arrival.await_on_request(parsed, client, arrival.INTENTIONS)
 
 
-def _from_args(parsed: Parsed) -> Intention:
-    if len(parsed.args) != 2:
+def _from_args(parsed: Parsed) -> list[Intention]:
+    if not parsed.args or len(parsed.args) % 2:
         raise CommandError("Error: Must specify two arguments: source and destination")
-    refuse_report_names(*parsed.args)
-    intention = parse_sides(*parsed.args)
-    intention.source_type = "consul"
-    intention.action = "deny" if parsed["deny"] else "allow"
-    if meta := pairs(parsed["meta"], "meta"):
-        intention.meta = meta
-    return intention
+    found = []
+    for sides in batched(parsed.args, 2, strict=True):
+        refuse_report_names(*sides)
+        intention = parse_sides(*sides)
+        intention.source_type = "consul"
+        intention.action = "deny" if parsed["deny"] else "allow"
+        if meta := pairs(parsed["meta"], "meta"):
+            intention.meta = meta
+        found.append(intention)
+    return found
 
 
 def _from_files(paths: list[str]) -> list[Intention]:
@@ -189,7 +194,7 @@ def get(parsed: Parsed) -> None:
         ["ID:", intention.id],
     ]
     if scope_of(intention):
-        rows.append(["Sites:", sites_of(intention)])
+        rows.append(["Sites:", _sites(intention)])
     if intention.description:
         rows.append(["Description:", intention.description])
     rows += [[f"Meta[{key}]:", value] for key, value in sorted(intention.meta.items())]
@@ -227,7 +232,7 @@ def list_all(parsed: Parsed) -> int:
             [intention.id, source, _action(intention), destination, str(intention.precedence)]
         )
     if any(map(scope_of, intentions)):
-        sites = ["Sites", *map(sites_of, intentions)]
+        sites = ["Sites", *map(_sites, intentions)]
         rows = [[*row, cell] for row, cell in zip(rows, sites, strict=True)]
     out(columnize(rows))
     return 0
@@ -264,14 +269,16 @@ def match(parsed: Parsed) -> None:
             matches = [each for each in of_peer if go_lower(each.source_name) in names]
         else:
             matches = client.intention.match(by=by, name=[name]).get(name) or []
-            stored = [] if parsed["source"] else stored_for(client, name)
+            # A match has only those that one datacenter enforces, without their sites.
+            listed = [] if parsed["source"] else client.intention.list()
+            stored = [row for row in listed if row.destination_name in (name, "*")]
             if any(map(scope_of, stored)) and not name.startswith(SCOPE_PREFIXES):
                 matches = stored
     for intention in matches:
-        out(_describe(intention) + (f" in {sites_of(intention)}" if scope_of(intention) else ""))
+        out(_describe(intention) + (f" in {_sites(intention)}" if scope_of(intention) else ""))
 
 
-@command(arrival.WAIT_FLAG, *NAMESPACED_FLAGS, usage="[options] SRC DST\n[options] ID")
+@command(DRY_RUN, arrival.WAIT_FLAG, *NAMESPACED_FLAGS, usage="[options] SRC DST\n[options] ID")
 def delete(parsed: Parsed) -> int:
     """Deletes an intention.
 
@@ -280,43 +287,43 @@ def delete(parsed: Parsed) -> int:
     $ proconsul intention delete dc:main/contractor dc:factory1/plc
     """
     client = connect(parsed)
-    intention = None
-    if len(parsed.args) == 2 and "." in "".join(parsed.args):
-        refuse_mistakes_in_rule(client, parse_sides(*parsed.args))
-    if len(parsed.args) == 2 and (
-        parsed.args[0].startswith(("peer:", *DATACENTER_PREFIXES))
-        or parsed.args[1].startswith(SCOPE_PREFIXES)
-    ):
-        intention = parse_sides(*parsed.args)
+    primary = in_primary(client)
+    args = parsed.args
+    is_in_entry = len(args) == 2 and (
+        args[0].startswith(("peer:", *DATACENTER_PREFIXES)) or args[1].startswith(SCOPE_PREFIXES)
+    )
+    finder = Finder(primary)
+    intention = parse_sides(*args) if is_in_entry else _located(client, finder, args)
+    named = {"ID": intention.id} if intention.id else intention.raw
+    with error_prefix("Error deleting the intention"):
+        reviewed = review(client, [{"Op": "delete", "Intention": named}])
+    if parsed["dry-run"]:
+        return reviewed.end_dry_run(parsed)
+    if is_in_entry:
         with error_prefix("Error deleting the intention"):
-            intention.action = entry_sources.remove(in_primary(client), intention).action
+            entry_sources.remove(primary, intention)
     else:
-        intention = _delete_local(client, parsed.args)
+        finders = chain([finder], iter(lambda: Finder(primary), None))  # A retry reads again.
+        check_and_set(client, lambda: _deletion(next(finders).locate(args)), "Error reading the intention")
     out("Intention deleted.")
-    if intention and _action(intention) != "deny":
-        note_exceptions(client, intention, is_deleted=True)
-        note_spared([source_of(intention)], destination_of(intention))
+    reviewed.show()
     return arrival.await_on_request(parsed, client, arrival.INTENTIONS)
 
 
-def _delete_local(client: Client, args: list[str]) -> Intention | None:
-    """Deletes an intention by its ID or its names. Returns it, if the token may read it."""
-    primary = in_primary(client)
-    deleted = None
+def _located(client: Client, finder: Finder, args: list[str]) -> Intention:
+    """Finds an intention by its ID or its names. If there is none, a name may be the mistake."""
+    try:
+        return finder.locate(args)
+    except CommandError:
+        if len(args) == 2 and "." in "".join(args):
+            refuse_mistakes(client, parse_sides(*args))
+        raise
 
-    def prepare() -> ApiCall[bool]:
-        nonlocal deleted
-        located = Finder(primary).locate(args)
-        with suppress(CommandError):  # the deletion reports its own errors
-            deleted = _read(primary, located)
-        if located.id:  # Meanwhile, that ID may get another source.
-            return calls.intention.delete_by_id(located.id, cas=located.modify_index or None)
-        return calls.intention.delete(
-            source=source_of(located), destination=destination_of(located)
-        )
 
-    check_and_set(client, prepare, "Error reading the intention")
-    return deleted
+def _deletion(located: Intention) -> ApiCall[bool]:
+    if located.id:  # Meanwhile, that ID may get another source.
+        return calls.intention.delete_by_id(located.id, cas=located.modify_index or None)
+    return calls.intention.delete(source=source_of(located), destination=destination_of(located))
 
 
 @command(arrival.WAIT_FLAG, JSON_FLAG, *NAMESPACED_FLAGS, usage="[options] SRC DST")
@@ -344,7 +351,7 @@ def disconnect(parsed: Parsed) -> int:
     with error_prefix("Error requesting the disconnection"):
         place = intention.source_peer or with_datacenter(intention.source_datacenter, "")
         client = connect(parsed)
-        refuse_mistakes_in_rule(client, intention, unless_stored=False)
+        refuse_mistakes(client, intention)
         if scope := scope_of(intention):
             scope = followed_scope(client, scope)
         request_disconnect(client, place, *names, scope)

@@ -3,15 +3,17 @@
 import json
 import re
 
-from proconsul.client import Client
+from proconsul.client import ApiError, Client
 from proconsul.client.models import Intention
 from proconsul.domain.mesh.destination_names import scope_of, split_scope, with_scope
 from proconsul.domain.mesh.source_names import split_datacenter, with_datacenter
 from proconsul.domain.peering.report_names import split_imported_name
 from proconsul.util.command_errors import CommandError, error_prefix
-from proconsul.util.invisible import as_seen, quoted_visibly
+from proconsul.util.invisible import as_seen, hidden_characters, quoted_visibly
+from proconsul.util.printable import printable
 
 _DEFAULT_NAMESPACE = re.compile(r"^(peer:[^/]+/)?default/")
+_NOT_FOUND = 404
 _SITE = re.compile(r"^(dc|group):[^/]+/")
 
 
@@ -93,6 +95,24 @@ def refuse_report_names(source: str, destination: str) -> None:
         raise CommandError(f"Error: Write a service of a peer as peer:{peer}/{name}.")
     if peer := split_imported_name(destination)[1] or _split_peer(destination)[0]:
         raise CommandError(f"Error: Only the intentions of {peer} decide who calls {destination}.")
+
+
+def refuse_mistakes(client: Client, intention: Intention) -> None:
+    """Raises `CommandError` if the agent finds a name such as `plc.dc2`. It is for requests without a review."""
+    source = "" if intention.source_peer else intention.source_name
+    destination = intention.destination_name
+    if hidden := hidden_characters(intention.source_name) or hidden_characters(destination):
+        raise CommandError(f"Error: {hidden.reason}")
+    if set(".@").isdisjoint(source + destination):
+        return
+    try:
+        mistakes = client.intention.mistakes(source=[source], destination=[destination])
+    except ApiError as error:
+        if error.status == _NOT_FOUND:  # The agent is Consul.
+            return
+        raise
+    if mistakes:
+        raise CommandError("\n".join(printable(row.reason) for row in mistakes))
 
 
 class Finder:

@@ -1,4 +1,4 @@
-"""Finds the stored intentions that match nothing because of their names. Only the primary reports them."""
+"""Finds the stored intentions that match nothing, and the denials that do not hold, in the primary."""
 
 import asyncio
 from collections.abc import Iterable, Iterator
@@ -7,9 +7,12 @@ from typing import NamedTuple
 from proconsul.domain.diagnosis.causes import health
 from proconsul.domain.diagnosis.findings import Finding
 from proconsul.domain.diagnosis.site_report import SiteReport
+from proconsul.domain.mesh.called_sites import name_of
 from proconsul.domain.mesh.intentions.added_names import names_of
 from proconsul.domain.mesh.intentions.dotted_names import DottedName
-from proconsul.domain.mesh.intentions.types import Intention
+from proconsul.domain.mesh.intentions.types import WILDCARD, Intention
+from proconsul.domain.mesh.intentions.holding import Breach, breaches, describe_breaches
+from proconsul.mesh.config_entries.holding import denials_with_sites, rule_set
 from proconsul.runtime.scheduler import run_steps
 from proconsul.server.context import ServerContext
 from proconsul.state.tables import INTENTIONS_TO
@@ -32,6 +35,12 @@ class IntentionNames:
         self._version = -1
         self._suspects: dict[str, _Suspects] = {}
         """By the destination in lower case. It has only those with a suspect."""
+        self._denying: set[str] = set()
+        """The destinations that have a denial with a site."""
+        self._breaches: dict[str, list[Breach]] = {}
+        """By the destination of the denial."""
+        self._circumstances: object = None
+        """What `_breaches` depend on, apart from the intentions."""
         self._reading = asyncio.Lock()
 
     async def findings(self, reports: Iterable[SiteReport]) -> list[Finding]:
@@ -45,13 +54,34 @@ class IntentionNames:
         version = store.version
         changed = store.changed_since(self._version, INTENTIONS_TO)
         if changed is None:
-            changed = {*self._suspects, *store.intentions.destinations()}
+            changed = {*self._suspects, *self._denying, *store.intentions.destinations()}
         for name in changed:
             self._suspects[name] = _suspects(store.intentions.to(name).all)
             if not any(self._suspects[name]):
                 del self._suspects[name]
+            self._denying.discard(name)
+            self._breaches.pop(name, None)
+            if denials_with_sites(store.intentions.entry(name)):
+                self._denying.add(name)
             yield
+        yield from self._find_breaches(set(changed))
         self._version = version
+
+    def _find_breaches(self, changed: set[str]) -> Steps[None]:
+        """An allow for any service can outrank a denial for `*`, but only for its own service otherwise."""
+        context = self._context
+        rules = rule_set(context, {})
+        outdated = changed | {WILDCARD} if changed else set()
+        circumstances = rules.sites, rules.personal_identities, context.groups.stored()
+        for name in sorted(self._denying & outdated if circumstances == self._circumstances else self._denying):
+            found = []
+            entry = context.store.intentions.entry(name)
+            for source in {go_lower(row.name) for row in denials_with_sites(entry).values()}:
+                for rule in rules.between(source, name):
+                    if rule.names_site and rule.denies_everything:
+                        found += yield from breaches(rules, rule)
+            self._breaches[name] = found
+        self._circumstances = circumstances
 
     def _findings(self, reports: Iterable[SiteReport]) -> Iterator[Finding]:
         context = self._context
@@ -61,10 +91,14 @@ class IntentionNames:
                 " because of a space at one end or an invisible character"
             )
             yield health.INTENTION_PADDED.found(reason, datacenter=context.datacenter)
+        if found := [row for name in sorted(self._breaches) for row in self._breaches[name]]:
+            needed = some_names(list(dict.fromkeys(name_of(row.needed) for row in found)))
+            reason = f"the allow {describe_breaches(found)}, which also needs the denial {needed}"
+            yield health.DENIAL_OUTRANKED.found(reason, datacenter=context.datacenter)
         if dotted := self._unregistered(reports):
             reason = (
                 f"the intentions for {some_names([quoted_visibly(name) for name in dotted])} match"
-                " nothing, because no service has such a name, and a dot names no site there"
+                " nothing, because no service has such a name, and it names no site there"
             )
             yield health.INTENTION_DOTTED.found(reason, datacenter=context.datacenter)
 

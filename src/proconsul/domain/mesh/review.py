@@ -7,6 +7,10 @@ from msgspec import Raw
 from proconsul.domain.base import NIL, GoStruct, bytes_of, is_nil, raw_bytes
 from proconsul.domain.mesh.config_entries.transaction import EntryTransaction, TransactionChange
 from proconsul.domain.mesh.intentions.types import IntentionRequest
+from proconsul.domain.mesh.config_entries.kinds import DATACENTER_GROUP, SERVICE_INTENTIONS, WILDCARD, ConfigEntry
+from proconsul.domain.mesh.source_names import ALL_BRANCHES
+from proconsul.util.gocase import go_lower
+from proconsul.util.listing import some_names
 
 OPENS = "opens"
 CLOSES = "closes"
@@ -62,3 +66,15 @@ class Review(GoStruct, frozen=True):
     is_enforced: bool = False
     """True if the write itself fails. Names that only match nothing are accepted, as in Consul."""
     remarks: tuple[Remark, ...] = ()
+
+
+def unknown_sites_warning(entry: ConfigEntry, known: Iterable[str]) -> str | None:
+    """Warns if an intention or a group names an unknown datacenter. It is no mistake if that joins later."""
+    effects = {
+        SERVICE_INTENTIONS: "An intention that names it has no effect",
+        DATACENTER_GROUP: "It adds nothing to the group",
+    }
+    named = set(map(go_lower, entry.named_datacenters())) if entry.KIND in effects else set()
+    if unknown := sorted(named.difference(known, (ALL_BRANCHES, WILDCARD))):
+        return f"No datacenter {some_names(unknown)} is known. {effects[entry.KIND]} until it joins."
+    return None

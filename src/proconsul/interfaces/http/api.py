@@ -85,7 +85,7 @@ _NO_CONSOLE = (
 _UNKNOWN = "not a recognized HTTP API endpoint"
 _NO_VERSION = "if attempting to use the HTTP API, ensure the path starts with '/v1/'"
 _SPOOLED = (b"/v1/snapshot", b"/v1/snapshot/dry-run")
-_TRANSACTIONS = (b"/v1/txn", b"/v1/internal/config/transaction")
+_TRANSACTIONS = (b"/v1/txn", b"/v1/internal/config/transaction", b"/v1/internal/config/review")
 _READS = frozenset({"GET", "HEAD", "OPTIONS"})
 _LOGGED = frozenset({403, 405})
 """Refusals that are logged although they are `HttpError`s. Clients see to the others themselves."""

@@ -22,6 +22,7 @@ from proconsul.domain.mesh.config_entries.directories import DirectoryRecords
 from proconsul.domain.mesh.config_entries.transaction import EntryTransaction
 from proconsul.domain.mesh.discovery_chain import types as dc
 from proconsul.domain.mesh.intentions import types as ixn
+from proconsul.domain.mesh.review import Review, ReviewRequest
 from proconsul.rpc.table import (
     LARGE_REQUEST_BYTES_MAX,
     Access,
@@ -100,6 +101,8 @@ CONFIG_ENTRY_DELETE = write("ConfigEntry.Delete",
     is_local=ce.is_local_write, timer="consul.config_entry.delete")
 CONFIG_ENTRY_TRANSACT = write("ConfigEntry.Transact", EntryTransaction, bool, Routing.PRIMARY,
     owner=Owner.PRIMARY, request_bytes_max=LARGE_REQUEST_BYTES_MAX)
+CONFIG_ENTRY_REVIEW = Method("ConfigEntry.Review", ReviewRequest, Review, is_synchronous=False,
+    capability=Capability.CONFIG_TRANSACTIONS, request_bytes_max=LARGE_REQUEST_BYTES_MAX)
 CONFIG_ENTRY_DIRECTORIES = Method("ConfigEntry.Directories", o.DCSpecificRequest, DirectoryRecords)
 CONFIG_ENTRY_GET = Method("ConfigEntry.Get", mr.ConfigEntryQuery, ce.ConfigEntryResponse,
     timer="consul.config_entry.get")

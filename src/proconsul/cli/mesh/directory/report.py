@@ -7,10 +7,7 @@ from proconsul.cli.command import (
 )
 from proconsul.cli.mesh.config_entries import warn_of_open_paths
 from proconsul.cli.mesh.directory.sides import Sides
-from proconsul.cli.mesh.disconnect import note_spared_pairs
-from proconsul.cli.mesh.intention_sites import note_groups_of
 from proconsul.client import Client
-from proconsul.gitops.access import losing_sources
 from proconsul.gitops.changes import Comparison, PlannedChange
 from proconsul.util.printable import printable
 
@@ -24,19 +21,8 @@ def announce(change: PlannedChange) -> None:
 
 
 def advise(client: Client, changes: list[PlannedChange]) -> None:
-    """Prints what `config write` would, for all changes together."""
-    pairs = []
-    routes = []
-    for change in changes:
-        if change.wanted:
-            note_groups_of(client, change.wanted.entry)
-        if change.kind == "service-intentions":
-            old, new = (side.public if side else {} for side in (change.stored, change.wanted))
-            pairs += [(source, change.name) for source in losing_sources(old, new)]
-        elif change.kind in ("http-route", "route-policy"):
-            routes.append(change.name)
-    note_spared_pairs(pairs)
-    if routes:
+    """Warns of open paths as `config write` does, for all changes together."""
+    if routes := [row.name for row in changes if row.kind in ("http-route", "route-policy")]:
         warn_of_open_paths(client, routes)
 
 

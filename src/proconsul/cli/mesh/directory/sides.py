@@ -8,7 +8,6 @@ from proconsul.cli.command import (
     err,
 )
 from proconsul.cli.mesh.primary import in_primary
-from proconsul.cli.mesh.protocols import ProtocolChanges, protocol_changes
 from proconsul.client import ApiError, Client
 from proconsul.config.goflags import Parsed
 from proconsul.domain.mesh.config_entries.directories import (
@@ -143,14 +142,3 @@ def pruning_of_copy(sides: Sides, comparison: Comparison) -> str | None:
         f"-prune deletes the {some_names([pruned[key] for key in foreign])}, which came from"
         f" {ownership.seen[foreign[0]].origin}, but this is {ownership.origin}"
     )
-
-
-def changed_protocols(sides: Sides, comparison: Comparison) -> ProtocolChanges:
-    return protocol_changes(sides.client, *entries_around(sides, comparison))
-
-
-def entries_around(sides: Sides, comparison: Comparison) -> list[dict[EntryKey, ConfigEntry]]:
-    """Returns all entries before the changes, and all after them."""
-    old = sides.state.stored
-    new = old | {key: change.wanted for key, change in comparison.changes.items()}
-    return [{key: row.entry for key, row in side.items() if row} for side in (old, new)]

@@ -9,22 +9,37 @@ from proconsul.cli.command import (
 )
 from proconsul.cli.mesh.directory.sides import (
     Sides,
-    changed_protocols,
     pruned_titles,
     pruning_of_copy,
     read_sides,
 )
-from proconsul.cli.mesh.directory.validation import validate_changes
-from proconsul.cli.mesh.protocols import ProtocolChanges, describe
+from proconsul.cli.mesh.review import Reviewed, review
 from proconsul.config.goflags import Parsed
 from proconsul.domain.mesh.config_entries.directories import Checkout
 from proconsul.domain.mesh.config_entries.keys import EntryKey
 from proconsul.gitops.authors import last_authors
 from proconsul.gitops.changes import Comparison, PlannedChange, compare, kept
 from proconsul.gitops.directory import MANIFEST, write_manifest
-from proconsul.gitops.planner import commit
-from proconsul.util.command_errors import CommandError
+from proconsul.gitops.planner import commit, validate
+from proconsul.util.command_errors import CommandError, error_prefix
+from proconsul.domain.mesh.review import INHERITED_PROTOCOL
 from proconsul.util.printable import printable
+
+
+def review_changes(sides: Sides, comparison: Comparison, *, is_preview: bool) -> Reviewed:
+    """Raises `CommandError` that names the invalid files, or else has the servers' refusal."""
+    validate(sides.directory, sides.state, comparison.changes)
+    changes = [
+        {"Entry": row.wanted.body()}
+        if row.wanted
+        else {"Op": "delete", "Entry": {"Kind": row.kind, "Name": row.name}}
+        for row in comparison.changes.values()
+        if row.changes_entry
+    ]
+    with error_prefix("Nothing was changed"):
+        reviewed = review(sides.client, changes, is_preview=is_preview) if changes else Reviewed([])
+        reviewed.refuse()
+    return reviewed
 
 
 def commit_changes(parsed: Parsed, sides: Sides, comparison: Comparison) -> bool:
@@ -39,14 +54,17 @@ def commit_changes(parsed: Parsed, sides: Sides, comparison: Comparison) -> bool
         ]
         heading = "Nothing was changed, because this would undo other changes:"
         raise CommandError("\n".join([heading, *conflicts, *_ways_out(sides, conflicting)]))
-    validate_changes(sides, comparison)
+    reviewed = review_changes(sides, comparison, is_preview=False)
+    reviewed.show()
     if parsed["prune"] and _confirm_pruning(parsed, sides, comparison):
         changes = _with_new_origin(sides, comparison)
-    _confirm_protocols(parsed, changed_protocols(sides, comparison))
+    if any(remark.kind == INHERITED_PROTOCOL for remark in reviewed.remarks):
+        effect = "Services would get a protocol that they have not chosen"
+        _confirm(parsed, effect, "If you want that, add -yes")
     checkout = sides.files.checkout(changes)
     update_manifest(parsed, sides, checkout)
     result = commit(sides.client, sides.ownership, changes, checkout)
-    for warning in result.warnings:
+    for warning in result.warnings if reviewed.missing else ():
         err(f"Warning: {printable(warning)}")
     return result.applied
 
@@ -114,14 +132,6 @@ def _confirm_pruning(parsed: Parsed, sides: Sides, comparison: Comparison) -> bo
 def _with_new_origin(sides: Sides, comparison: Comparison) -> dict[EntryKey, PlannedChange]:
     moved = sides.ownership.moved_here()
     return compare(sides.directory.versions, sides.state.stored, moved, prunes=True).changes
-
-
-def _confirm_protocols(parsed: Parsed, changes: ProtocolChanges) -> None:
-    for line in describe(changes):
-        err(line)
-    if changes.inherited:
-        effect = "Services would get a protocol that they have not chosen"
-        _confirm(parsed, effect, "If you want that, add -yes")
 
 
 def update_manifest(parsed: Parsed, sides: Sides, checkout: Checkout | None) -> None:

@@ -309,6 +309,17 @@ INTENTION_DOTTED = Cause(
     + provided("a service will have that name", investigate("add it, which ends this warning")),
     is_upkeep=True,
 )
+DENIAL_OUTRANKED = Cause(
+    "denial-outranked",
+    Component.INTENTIONS,
+    Severity.WARNING,
+    "A denial that names a site does not hold, because an allow outranks it that is no exception inside it.",
+    investigate(
+        "add the needed denials with `proconsul intention create -deny`. If the calls are meant to pass,"
+        " delete the denial that does not hold"
+    ),
+    is_upkeep=True,
+)
 SINGLE_GATEWAY = PlainCause(
     "single-gateway",
     Component.GATEWAY,

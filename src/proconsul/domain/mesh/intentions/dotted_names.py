@@ -2,6 +2,7 @@
 
 In `connect dial`, `-upstream` and `mesh why`, that is the service `plc` in `factory2`. In an intention it is
 a service with a dot in its name, as in Consul. Unless such a service exists, the intention matches nothing.
+The same holds for `plc@factory2` and `factory2/plc`.
 """
 
 import re
@@ -10,11 +11,12 @@ from typing import NamedTuple, Self
 from proconsul.domain.mesh.destination_names import Scope, with_scope
 from proconsul.util.goquote import go_quote
 
-_DOTTED = re.compile(r"(.+)\.([\w-]{1,63})(?::\d{1,5})?", re.ASCII)
+_SITE_LAST = re.compile(r"(?P<service>.+)[.@](?P<site>[\w-]{1,63})(?::\d{1,5})?", re.ASCII)
+_SITE_FIRST = re.compile(r"(?P<site>[\w-]{1,63})/(?P<service>.+)", re.ASCII)
 
 
 class DottedName(NamedTuple):
-    """A name whose last part may be a datacenter or a group."""
+    """A name with a part that may be a datacenter or a group."""
 
     text: str
     service: str
@@ -22,21 +24,20 @@ class DottedName(NamedTuple):
 
     @classmethod
     def parse(cls, text: str) -> Self | None:
-        """Parses SERVICE.SITE, which may have an upstream's port. Returns None for any other name."""
-        match = _DOTTED.fullmatch(text)
-        return cls(text, match[1], match[2].lower()) if match else None
+        """Parses SITE/SERVICE, SERVICE@SITE and SERVICE.SITE with an optional port, and no other name."""
+        match = _SITE_FIRST.fullmatch(text) or _SITE_LAST.fullmatch(text)
+        return cls(text, match["service"], match["site"].lower()) if match else None
 
-    def spelling(self, *, is_source: bool, is_group: bool, in_entry: bool = False) -> str:
-        """Says what to write in a command, or in a `service-intentions` entry."""
+    def mistake(self, *, is_source: bool, is_group: bool, in_entry: bool) -> str:
+        """Says what to write in a command, or in a `service-intentions` entry, if no service has the name."""
+        scope = Scope(group=self.site) if is_group else Scope(self.site)
+        spelled = with_scope(Scope("MEMBER") if is_source and is_group else scope, self.service)
         if is_source and is_group:
-            member = self._replace(site="MEMBER")
-            spelled = member.spelling(is_source=True, is_group=False, in_entry=in_entry)
-            return f"{spelled} for each member of {self.site}, since a source cannot be a group"
-        if not in_entry:
-            scope = Scope(group=self.site) if is_group else Scope(self.site)
-            return with_scope(scope, self.service)
-        name = f"Name = {go_quote(self.service)}"
-        if is_source:
-            return f'{name} and Datacenter = "{self.site}" in the source'
-        field = "DestinationGroup" if is_group else "DestinationDatacenter"
-        return f'{name}, and {field} = "{self.site}" in its sources'
+            spelled += f" for each member of {self.site}, since a source cannot be a group"
+        elif in_entry and not is_source:
+            source = go_quote(f"{spelled} from CALLER")
+            spelled = f"Name = {go_quote(self.service)}, and name its sources like {source}"
+        return (
+            f"No service is named {go_quote(self.text)}, and an intention does not read a site in such a"
+            f" name. Write {spelled}. If a service will have that name, register it first."
+        )

@@ -4,11 +4,12 @@ from collections.abc import Iterable, Iterator
 
 from proconsul.domain.federation.remedies import command_word
 from proconsul.domain.mesh import review
+from proconsul.domain.mesh.call.access import Access, Decision
 from proconsul.domain.mesh.called_sites import name_of, sides_of
 from proconsul.domain.mesh.intentions.holding import deny_command
 from proconsul.domain.mesh.intentions.regions import contains, sample_calls
 from proconsul.domain.mesh.intentions.rivals import as_denial, as_ordinary
-from proconsul.domain.mesh.intentions.rule_set import Outcome, RuleSet
+from proconsul.domain.mesh.intentions.rule_set import RuleSet
 from proconsul.domain.mesh.intentions.types import Intention
 from proconsul.domain.mesh.review import Remark
 from proconsul.domain.mesh.source_names import ALL_BRANCHES
@@ -61,18 +62,20 @@ def _collect(
         yield
 
 
-def _effect(old: Outcome, new: Outcome) -> _Effect | None:
-    if not new.allows_some:
-        verb = "denies" if new.rule else "no longer allows"
-        return (review.CLOSES, verb) if old.allows_some else None
-    if new.allows_all:
-        return None if old.allows_all else (review.OPENS, "allows")
-    if not old.allows_some:
-        return review.OPENS, "allows some requests of"
-    if old.allows_all:
-        return review.CLOSES, "allows only some requests of"
-    conditions = [rule and (rule.permissions, rule.jwt) for rule in (old.rule, new.rule)]
-    return None if conditions[0] == conditions[1] else (review.CHANGES, "allows other requests of")
+def _effect(old: Decision, new: Decision) -> _Effect | None:
+    match old.access, new.access:
+        case Access.DEPENDS, Access.DEPENDS if old.rules != new.rules:
+            return review.CHANGES, "allows other requests of"
+        case _ if old.access is new.access:
+            return None
+        case _, Access.DENIED:
+            return review.CLOSES, "denies" if new.intention else "no longer allows"
+        case _, Access.ALLOWED:
+            return review.OPENS, "allows"
+        case Access.DENIED, _:
+            return review.OPENS, "allows some requests of"
+        case _:
+            return review.CLOSES, "allows only some requests of"
 
 
 def _places(targets: set[str]) -> str:
@@ -104,8 +107,8 @@ def _remaining(rules: RuleSet, deleted: Intention) -> Iterator[Remark]:
         is_narrower = contains(deleted, allow, rules.branches)
         if (_are_namesakes(deleted, allow) or not is_narrower) and rules.admits(allow, common):
             yield _still_allows(rules, allow, common, "remains")
-    outcomes = map(rules.decide, sample_calls(deleted, rules.branches))
-    if any(outcome.allows_some and not outcome.rule for outcome in outcomes):
+    decisions = map(rules.decide, sample_calls(deleted, rules.branches))
+    if any(row.is_allowed and not row.intention for row in decisions):
         yield Remark(review.STILL_ALLOWED, f"The default policy allows {name_of(deleted)}.")
 
 

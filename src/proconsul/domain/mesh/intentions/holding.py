@@ -37,10 +37,10 @@ def breaches(rules: RuleSet, denial: Intention) -> Steps[list[Breach]]:
         if allow.denies_everything or contains(denial, allow, rules.branches):
             continue
         if rules.admits(allow, common) and not _is_excepted(rules, common):
-            # The denial of a whole site outranks all callers without a site, so one for each service suffices.
-            if denial.shuts_out_datacenter and not allow.source_datacenter:
-                common = replace(common, source_name=ixn.WILDCARD)
-            found.append(Breach(denial, allow, common))
+            # The denial of a whole site outranks every caller without a site, and so stands for them all.
+            is_whole = denial.shuts_out_datacenter and not allow.source_datacenter
+            needed = replace(common, source_name=ixn.WILDCARD) if is_whole else common
+            found.append(Breach(denial, allow, needed))
     return found
 
 

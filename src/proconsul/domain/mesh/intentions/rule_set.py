@@ -3,12 +3,12 @@
 It converts only the sources that a question concerns, so that the cost follows the change.
 """
 
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
+from proconsul.domain.mesh.call.access import Access, Callee, Caller, Decision, Enforcer, Policy, decide
 from proconsul.domain.mesh.called_sites import FindGroup, enforced_in, name_of, with_coverage
-from proconsul.domain.mesh.caller_sites import CallerSite
 from proconsul.domain.mesh.config_entries.kinds import (
     ServiceIntentionsConfigEntry,
     SourceIntention,
@@ -17,16 +17,7 @@ from proconsul.domain.mesh.intentions import types as ixn
 from proconsul.domain.mesh.intentions.entries import intention_of
 from proconsul.domain.mesh.intentions.regions import SampleCall, intersection, sample_calls
 from proconsul.domain.mesh.intentions.types import WILDCARD, Intention
-from proconsul.domain.mesh.rules import allows_something, by_cluster, grant_of
 from proconsul.util.gocase import go_lower
-
-
-class Outcome(NamedTuple):
-    """What happens to a call. Without a `rule`, the default policy decides."""
-
-    allows_some: bool
-    allows_all: bool
-    rule: Intention | None
 
 
 class _Destination(NamedTuple):
@@ -48,6 +39,7 @@ class RuleSet:
     sites: Mapping[str, bool]
     """The known datacenters, with True for a branch."""
     default_allows: bool
+    personal_identities: Collection[str]
     branches: frozenset[str] = field(init=False)
     _read: dict[str, _Destination] = field(init=False, default_factory=dict)
 
@@ -83,7 +75,7 @@ class RuleSet:
                     if common and name_of(other) != name_of(rule):
                         yield other, common
 
-    def decide(self, call: SampleCall) -> Outcome:
+    def decide(self, call: SampleCall) -> Decision:
         """Returns what the called sidecar does."""
         rules = (
             rule
@@ -91,20 +83,22 @@ class RuleSet:
             for source in {go_lower(call.source), WILDCARD}
             for rule in self.between(source, service)
         )
-        rows = enforced_in(sorted(rules, key=ixn.rank), call.target)
-        site = CallerSite.of(call.origin, call.target, self.branches)
-        default = site.allows_by_default(self.default_allows)
-        if call.peer:
-            rule = ixn.BySource(by_cluster(rows).get(call.peer, ())).deciding(call.source)
-        else:
-            rule = site.deciding(rows, call.source)
-        grant = grant_of(rule, default_allows=default) if rule else default
-        return Outcome(allows_something(grant), grant is True, rule)
+        policy = Policy(
+            intentions=sorted(rules, key=ixn.rank),
+            default_allows=self.default_allows,
+            branches=self.branches,
+            removed_datacenters=(),  # Its rules apply again if it returns.
+            personal_identities=self.personal_identities,
+            jwt_providers=None,
+        )
+        callee = Callee(call.service, call.target, Enforcer.ENVOY_HTTP)
+        return decide(Caller(call.source, call.origin, call.peer), callee, policy)
 
     def admits(self, rule: Intention, region: Intention) -> bool:
         """Returns True if `rule`, which covers the region, lets any of its calls pass."""
-        outcomes = map(self.decide, sample_calls(region, self.branches))
-        return any(o.allows_some and o.rule and name_of(o.rule) == name_of(rule) for o in outcomes)
+        decisions = map(self.decide, sample_calls(region, self.branches))
+        admitting = (row.intention for row in decisions if row.access is not Access.DENIED)
+        return name_of(rule) in map(name_of, filter(None, admitting))
 
     def differences(
         self, later: RuleSet, service: str

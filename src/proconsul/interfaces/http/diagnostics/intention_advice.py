@@ -34,10 +34,7 @@ async def mistakes(api: HttpApi, req: ApiRequest) -> Response:
     rows = [
         NameMistake(
             name.text,
-            f"No service is named {go_quote(name.text)}, and an intention does not read a dot as a"
-            " site. Write "
-            + name.spelling(is_source=is_source, is_group=is_group, in_entry=req.has("entry"))
-            + ". If a service will have that name, register it first.",
+            name.mistake(is_source=is_source, is_group=is_group, in_entry=req.has("entry")),
         )
         for text, is_source in given
         for name, is_group in found.items()

@@ -19,7 +19,9 @@ from proconsul.interfaces.http.shapes.mesh import (
     DirectoryTransaction,
     DirectoryTransactionResult,
     DiscoveryChainResult,
+    ReviewedChanges,
 )
+from proconsul.domain.mesh.review import Review
 from proconsul.rpc.table import Cost
 
 OPERATIONS = (
@@ -126,13 +128,34 @@ OPERATIONS = (
         ),
     ),
     ApiOperation(
+        id="config.review",
+        route="POST /v1/internal/config/review",
+        handler=Deferred("proconsul.interfaces.http.review", "review"),
+        cost=Cost.ROWS,
+        description=(
+            "Has the servers review changes of config entries or intentions, and changes nothing. The "
+            "response has a `Refusal`, or `Remarks`: which calls they open and close, which denials they "
+            "override, and which names match nothing. Older agents respond with 404, and older servers "
+            "with 501."
+        ),
+        needs=["intention:write on the destination"],
+        acl_note="That is for the example: each change needs the permissions of its write.",
+        traits=Trait.OWN_BODY_LIMIT,
+        body=ReviewedChanges,
+        returns=Review,
+        statuses=[NOT_IMPLEMENTED],
+        example_body=(
+            '{"Changes": [{"Intention": {"SourceName": "shop", "DestinationName": "db", "Action": "deny"}}]}'
+        ),
+    ),
+    ApiOperation(
         id="config.protocols",
         route="GET /v1/internal/config/protocols",
         handler=Deferred("proconsul.interfaces.http.diagnostics.inventory", "protocols"),
         cost=Cost.ROWS,
         description=(
             "Lists the services of all datacenters whose protocol follows the primary's config "
-            "entries. `config write` and `config apply` name those that a change would affect."
+            "entries. A review names those that a change would affect."
         ),
         needs=["service:read on any service"],
         acl_note="It lists only the services that the token may read.",

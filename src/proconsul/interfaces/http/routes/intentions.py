@@ -116,8 +116,8 @@ OPERATIONS = (
         handler=Deferred(_ADVICE, "mistakes"),
         cost=Cost.ROWS,
         description=(
-            "Lists the names that end in a dot and a datacenter or group, although no service has such a "
-            "name. Commands and the console refuse these in a new intention."
+            "Lists the names that have a datacenter or group in them, such as `plc.dc1`, although no service "
+            "has such a name. `intention check` and `intention disconnect` refuse these."
         ),
         needs=[],
         acl_note="It looks up the services with the caller's token.",

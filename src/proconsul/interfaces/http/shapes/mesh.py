@@ -55,6 +55,25 @@ class DirectoryTransactionResult(GoStruct, frozen=True):
     """The written entries that branches do not get whole."""
 
 
+class ReviewedChange(GoStruct, frozen=True, forbid_unknown_fields=True):
+    """A write or a deletion of either a config entry or an intention."""
+
+    op: str = "upsert"
+    """`upsert` or `delete`, or `create` for an intention that must not exist."""
+    entry: dict[str, Any] | None = None
+    """The body of the write. A deletion needs only `Kind` and `Name`."""
+    intention: dict[str, Any] | None = None
+    """The body of the write, with both names. With an `ID`, it replaces or deletes that intention."""
+
+
+class ReviewedChanges(GoStruct, frozen=True, forbid_unknown_fields=True):
+    """The changes of entries count as one transaction. Those of intentions follow in their order."""
+
+    changes: tuple[ReviewedChange, ...] = ()
+    is_preview: bool = False
+    """With it, a token that reads all entries needs no permission to write, as for `config diff`."""
+
+
 class NameMistake(GoStruct, frozen=True):
     """A name with which an intention would match nothing."""
 

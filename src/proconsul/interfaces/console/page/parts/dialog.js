@@ -67,7 +67,7 @@ export function openResult(title, content) {
  * @param {string} thing
  * @param {string} consequence
  * @param {string} rights
- * @param {() => Promise<unknown>} remove
+ * @param {() => Promise<unknown>} remove It may return a list of remarks.
  */
 export function confirmDeletion(thing, consequence, rights, remove) {
   openDialog({
@@ -76,7 +76,7 @@ export function confirmDeletion(thing, consequence, rights, remove) {
     verb: "Delete",
     destroys: true,
     rights,
-    submit: () => remove().then(() => `Deleted ${thing}.`),
+    submit: () => remove().then((remarks) => [`Deleted ${thing}.`, ...(Array.isArray(remarks) ? remarks : [])].join(" ")),
   });
 }
 

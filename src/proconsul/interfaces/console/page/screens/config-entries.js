@@ -1,6 +1,6 @@
 /** The config entries of the mesh, as JSON. Writes name the version that the user saw. */
 
-import { path, request, send } from "../lib/api.js";
+import { path, send } from "../lib/api.js";
 import { askFirst, contentOf, indexIfUnchanged } from "../lib/doubts.js";
 import { number, title } from "../lib/format.js";
 import { html } from "../lib/html.js";
@@ -9,9 +9,9 @@ import { poll, watch } from "../lib/live.js";
 import { choose, linkWith, parameter } from "../lib/route.js";
 import { button, codeField, searchBox, searched, switcher } from "../parts/controls.js";
 import { confirmDeletion, openDialog, openResult } from "../parts/dialog.js";
-import { refuseMistakesInEntry } from "../parts/intention-names.js";
-import { card, heading } from "../parts/layout.js";
+import { card, heading, prose } from "../parts/layout.js";
 import { may, mayAny, primary, readsAll } from "../parts/permissions.js";
+import { reviewed } from "../parts/review.js";
 import { answered, chosenRow, empty, loading, missing } from "../parts/states.js";
 import { table } from "../parts/table.js";
 import { targetsCard } from "./chain-targets.js";
@@ -167,16 +167,17 @@ function edit(entry) {
       const changed = parseJson(text, "Entry");
       const isSame = entry.ModifyIndex && changed.Kind === entry.Kind && changed.Name === entry.Name;
       if (entry.ModifyIndex && !isSame) askFirst(`This creates another entry, and leaves ${entry.Name} as it is.`);
-      if (changed.Kind === "service-intentions") await refuseMistakesInEntry(changed, isSame ? entry : {});
+      const remarks = await reviewed({ Op: "upsert", Entry: changed });
       const cas = isSame ? await storedIndex(entry) : 0;
-      const response = await request("PUT", "config", { cas }, { body: JSON.stringify(changed) });
-      if (!JSON.parse(response.text)) throw new Error(isSame ? CHANGED : "This entry exists already.");
-      choose({ kind: changed.Kind, name: changed.Name });
-      const saved = `Saved ${changed.Kind} ${changed.Name}.`;
-      const warning = response.headers.get("X-Proconsul-Warning");
-      if (!warning || changed.Kind !== "datacenter-group") return `${saved} ${warning ?? ""}`.trim();
-      // It says which calls the new members open, and must not fade before it is read.
-      openResult(`The group ${changed.Name} has changed`, () => html`<p>${warning}</p>`);
+      if (!(await send("PUT", "config", { cas }, changed))) {
+        throw new Error(isSame ? CHANGED : "This entry exists already.");
+      }
+      // The API also takes the names of fields in lower case.
+      const [kind, name] = [changed.Kind ?? changed.kind, changed.Name ?? changed.name];
+      choose({ kind, name });
+      const saved = `Saved ${kind} ${name}.`;
+      // They say which calls have opened, and must not fade before they are read.
+      if (remarks.length) openResult(saved, () => remarks.map((remark) => html`<p>${prose(remark)}</p>`));
       return saved;
     },
   });
@@ -188,9 +189,11 @@ function remove(entry) {
     ? "Peers lose all services of this datacenter."
     : "Proxies in all datacenters follow at once.";
   confirmDeletion(`${entry.Kind} ${entry.Name}`, consequence, WRITE, async () => {
+    const remarks = await reviewed({ Op: "delete", Entry: { Kind: entry.Kind, Name: entry.Name } });
     const cas = await storedIndex(entry);
     if (!(await send("DELETE", path`config/${entry.Kind}/${entry.Name}`, { cas }))) throw new Error(CHANGED);
     choose({ name: "" });
+    return remarks;
   });
 }
 

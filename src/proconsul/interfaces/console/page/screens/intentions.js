@@ -8,10 +8,11 @@ import { link } from "../lib/route.js";
 import { button, codeField, searchBox, searched, selectField, textField } from "../parts/controls.js";
 import { confirmDeletion, openDialog, openResult } from "../parts/dialog.js";
 import { status, toneOf } from "../parts/icons.js";
-import { destinationOf, refuseMistakes, sourceOf, splitSide } from "../parts/intention-names.js";
+import { destinationOf, sourceOf, splitSide } from "../parts/intention-names.js";
 import { anchor, heading } from "../parts/layout.js";
 import { may, mayAny, primary } from "../parts/permissions.js";
 import { intentionsFeed } from "../parts/reads.js";
+import { reviewed } from "../parts/review.js";
 import { answered, empty } from "../parts/states.js";
 import { table } from "../parts/table.js";
 import { trial } from "./intention-trial.js";
@@ -112,9 +113,12 @@ function remove(intention) {
   const endpoint = intention.ID ? path`connect/intentions/${intention.ID}` : EXACT;
   const names = intention.ID ? {} : { source, destination };
   const consequence = `The next matching intention decides then, or the default policy. ${SPARED}`;
-  confirmDeletion(`the intention ${source} → ${destination}`, consequence, WRITE, async () =>
-    send("DELETE", endpoint, { ...names, cas: await unchangedIndex(endpoint, intention, primary(), names) }),
-  );
+  confirmDeletion(`the intention ${source} → ${destination}`, consequence, WRITE, async () => {
+    const named = intention.ID ? { ID: intention.ID } : { SourceName: source, DestinationName: destination };
+    const remarks = await reviewed({ Op: "delete", Intention: named });
+    await send("DELETE", endpoint, { ...names, cas: await unchangedIndex(endpoint, intention, primary(), names) });
+    return remarks;
+  });
 }
 
 /**
@@ -154,10 +158,15 @@ export function editIntention(intention) {
       const changed = {
         ...sides,
         ...fields,
+        Meta: intention.Meta,
         Permissions: fields.Action ? null : parseJson(fields.Permissions, "Permissions"),
       };
+      const remarks = await reviewed({
+        Op: intention.ModifyIndex ? "upsert" : "create",
+        Intention: { ...changed, ID: intention.ID },
+      });
       await save(intention, changed);
-      return `Saved the intention ${changed.SourceName} → ${changed.DestinationName}.`;
+      return [`Saved the intention ${changed.SourceName} → ${changed.DestinationName}.`, ...remarks].join(" ");
     },
   });
 }
@@ -168,13 +177,7 @@ export function editIntention(intention) {
  */
 async function save(seen, changed) {
   const { SourceName: source, DestinationName: destination, ...rule } = changed;
-  const [from, to] = [splitSide(source), splitSide(destination)];
-  const stored = seen.ModifyIndex ? seen : {};
-  await refuseMistakes({
-    source: from.name === stored.SourceName ? [] : [from.name],
-    destination: to.name === stored.DestinationName ? [] : [to.name],
-  });
-  if (from.site || to.site) {
+  if (splitSide(source).site || splitSide(destination).site) {
     if (seen.ID) throw new Error("An intention cannot get a site later. Create a new one, and delete this one.");
     const cas = seen.ModifyIndex ? await unchangedIndex(EXACT, seen, primary(), { source, destination }) : 0;
     await send("PUT", EXACT, { source, destination, cas }, rule).catch((error) => {

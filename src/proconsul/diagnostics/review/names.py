@@ -1,0 +1,123 @@
+"""Finds the names that a write adds to the intentions, and that no service has.
+
+It looks up only names that the token may read, and asks other datacenters only for those that ours lacks.
+"""
+
+import asyncio
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
+from typing import NamedTuple
+
+from proconsul.diagnostics.client import FAILURES
+from proconsul.diagnostics.inventory.client import PING_S, InventoryClient
+from proconsul.domain.acl.authorizer import Authorizer
+from proconsul.domain.catalog.types import SIDECAR_SUFFIX
+from proconsul.domain.mesh.config_entries import kinds as c
+from proconsul.domain.mesh.intentions.added_names import added_destination, added_sources
+from proconsul.domain.mesh.intentions.dotted_names import DottedName
+from proconsul.domain.mesh.intentions.types import DENY, WILDCARD, Intention
+from proconsul.domain.mesh.review import UNMATCHED, Remark, Review
+from proconsul.domain.options import DCSpecificRequest
+from proconsul.domain.peering.report_names import split_imported_name
+from proconsul.rpc import methods
+from proconsul.server.context import ServerContext
+from proconsul.util.gocase import go_lower
+from proconsul.util.goquote import go_quote
+
+
+class AddedName(NamedTuple):
+    """The name of a service of our own cluster in an intention."""
+
+    text: str
+    is_source: bool
+    is_denied: bool
+    in_entry: bool
+
+
+def names_in_entry(entry: c.ConfigEntry, stored: c.ConfigEntry | None) -> Iterator[AddedName]:
+    """Yields the names that an entry of any kind adds to its stored version."""
+    sources = added_sources(entry, stored)
+    if name := added_destination(entry, stored):
+        yield AddedName(name, False, any(row.action == DENY for row in sources), True)
+    yield from (AddedName(row.name, True, row.action == DENY, True) for row in sources if not row.peer)
+
+
+def names_in_intention(new: Intention, old: Intention | None) -> Iterator[AddedName]:
+    """Yields the names that an intention adds to the one that it replaces."""
+    if old is None:
+        yield AddedName(new.destination_name, False, new.denies_everything, False)
+    if not new.source_peer and (old is None or old.source_name != new.source_name):
+        yield AddedName(new.source_name, True, new.denies_everything, False)
+
+
+async def review_names(
+    context: ServerContext, client: InventoryClient, authorizer: Authorizer, added: Iterable[AddedName]
+) -> Review:
+    """Refuses an unregistered name that has a site or a peer in it. Any other may be registered later."""
+    names = [name for name in dict.fromkeys(added) if name.text != WILDCARD]
+    readable = [name for name in names if authorizer.service_read(name.text)]
+    absent = [name for name in readable if not _is_known_here(context, name.text)]
+    registered, silent = await _registered_elsewhere(context, client) if absent else (set(), [])
+    absent = [name for name in absent if go_lower(name.text) not in registered]
+    if mistakes := list(filter(None, (_mistake(context, name) for name in absent))):
+        return Review("\n".join(mistakes))
+    remarks = [_unregistered(name, silent) for name in absent]
+    for name in names:
+        if not authorizer.service_read(name.text) and _mistake(context, name):
+            text = f"{go_quote(name.text)} names no site or peer, and matches only a service with that whole name."
+            remarks.append(Remark(UNMATCHED, text, is_warning=True))
+    return Review(remarks=tuple(remarks))
+
+
+def _is_known_here(context: ServerContext, name: str) -> bool:
+    """A sidecar without its application counts, and so do a person and a destination outside the mesh."""
+    store = context.store
+    defaults = store.config_entries.find(c.SERVICE_DEFAULTS, name)
+    return (
+        any(map(store.catalog.has_service, (name, name + SIDECAR_SUFFIX)))
+        or name in context.membership.roles.personal_identities
+        or (isinstance(defaults, c.ServiceConfigEntry) and bool(defaults.destination))
+    )
+
+
+async def _registered_elsewhere(
+    context: ServerContext, client: InventoryClient
+) -> tuple[set[str], list[str]]:
+    """Returns the services of the other datacenters in lower case, and the datacenters that stay silent."""
+    silent = set(context.groups.sites()) - {context.datacenter}
+    names = set[str]()
+
+    async def collect(datacenter: str) -> None:
+        request = DCSpecificRequest(datacenter=datacenter)
+        for name in (await client.call(methods.CATALOG_LIST_SERVICES, request)).services or ():
+            names.update((go_lower(name), go_lower(name).removesuffix(SIDECAR_SUFFIX)))
+        silent.discard(datacenter)
+
+    if silent:
+        with suppress(*FAILURES):
+            async with asyncio.timeout(PING_S):  # An urgent denial must not wait for a failed site.
+                await client.everywhere(collect, skipped=context.datacenter)
+    return names, sorted(silent)
+
+
+def _mistake(context: ServerContext, name: AddedName) -> str | None:
+    """Returns the message for a name that is spelled as in reports, upstreams or addresses."""
+    service, peer = split_imported_name(name.text)
+    if peer and not name.is_source:
+        return f"Only the intentions of {peer} decide who calls {name.text}."
+    if peer:
+        spelled = f'Name = "{service}" and Peer = "{peer}"' if name.in_entry else f"peer:{peer}/{service}"
+        return f"Write a service of a peer as {spelled}."
+    if (dotted := DottedName.parse(name.text)) is None:
+        return None
+    is_group = context.groups.find(dotted.site) is not None
+    if is_group or dotted.site in context.groups.sites() or "/" in name.text:
+        return dotted.mistake(is_source=name.is_source, is_group=is_group, in_entry=name.in_entry)
+    return None
+
+
+def _unregistered(name: AddedName, silent: list[str]) -> Remark:
+    where = "in a datacenter that has responded" if silent else "in any datacenter"
+    rest = "a program or person that dials under that name" if name.is_source else "one that is added later"
+    text = f"No service {go_quote(name.text)} is registered {where}, so that name matches only {rest}."
+    return Remark(UNMATCHED, text, is_warning=name.is_denied)

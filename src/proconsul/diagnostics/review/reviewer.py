@@ -1,0 +1,159 @@
+"""Tries the changes of a review on the leader's state, and collects the remarks."""
+
+from copy import replace
+
+from proconsul.acl.filtering import require
+from proconsul.diagnostics.inventory.client import InventoryClient
+from proconsul.diagnostics.review.names import AddedName, names_in_entry, names_in_intention, review_names
+from proconsul.diagnostics.review.protocols import protocol_remarks
+from proconsul.domain.acl.authorizer import EVERYTHING, Authorizer
+from proconsul.domain.branch_config.withheld import write_warning
+from proconsul.domain.errors import AccessDeniedError, DomainError
+from proconsul.domain.mesh.config_entries import kinds as c
+from proconsul.domain.mesh.config_entries.entry import ConfigEntryError
+from proconsul.domain.mesh.config_entries.keys import EntryKey, entry_key
+from proconsul.domain.mesh.config_entries.transaction import TransactionChange
+from proconsul.domain.mesh.intentions import types as ixn
+from proconsul.domain.mesh.intentions.added_names import hidden_in_intention
+from proconsul.domain.mesh.intentions.effects import effects
+from proconsul.domain.mesh.intentions.entries import has_sites_of, intention_of
+from proconsul.domain.mesh.review import BRANCHES, UNMATCHED, Remark, Review, ReviewRequest, unknown_sites_warning
+from proconsul.mesh.config_entries.changes import check_final_state, rechecked, validated
+from proconsul.mesh.config_entries.destinations import checked_source, whole_policy, with_source
+from proconsul.mesh.config_entries.holding import denials_with_sites, require_holding, rule_set
+from proconsul.mesh.config_entries.intentions import require_kind
+from proconsul.runtime.scheduler import checkpoint, run_steps
+from proconsul.server.context import ServerContext
+from proconsul.server.reads import RequestError, refuse
+from proconsul.server.sites.groups import naming_group
+from proconsul.util.gocase import go_lower
+
+
+async def review(context: ServerContext, request: ReviewRequest, authorizer: Authorizer) -> Review:
+    """Raises `PermissionDeniedError` unless the caller may make the changes."""
+    reads_all = authorizer.reads_all("intention", "service") and authorizer.operator_read()
+    is_reader = request.is_preview and reads_all and authorizer.mesh_read()
+    trial = _Trial(context, EVERYTHING if is_reader else authorizer)
+    try:
+        await trial.change_entries(request.entry_changes())
+        for change in request.intentions:
+            await trial.change_intention(change.op, change.intention or ixn.Intention())
+    except AccessDeniedError:
+        raise
+    except (DomainError, ConfigEntryError) as error:
+        return Review(str(error), is_enforced=True)
+    client = InventoryClient(context.call, request.token)
+    of_names = await review_names(context, client, authorizer, trial.names)
+    if of_names.refusal:
+        return of_names
+    rules = rule_set(context, {}), rule_set(context, trial.changed)
+    readable = filter(authorizer.intention_read, trial.services())
+    remarks = (
+        *await run_steps(effects(*rules, map(go_lower, readable))),
+        *of_names.remarks,
+        *trial.remarks_on_sites(),
+        *await protocol_remarks(context, client, authorizer, trial.changed),
+    )
+    return Review(remarks=remarks)
+
+
+class _Trial:
+    """The entries as they would be after the changes so far. Its methods raise what the writes would."""
+
+    def __init__(self, context: ServerContext, authorizer: Authorizer) -> None:
+        self._context = context
+        self._authorizer = authorizer
+        self._written: list[c.ConfigEntry] = []
+        self.changed: dict[EntryKey, c.ConfigEntry | None] = {}
+        self.names: list[AddedName] = []
+
+    async def change_entries(self, given: tuple[TransactionChange, ...]) -> None:
+        context = self._context
+        changes = []
+        for unchecked in given:
+            change = await validated(context, unchecked, self._authorizer)
+            change = rechecked(context, change, self._authorizer)
+            changes.append(change)
+            self.changed[change.key] = change.entry
+            if change.entry:
+                require_kind(context, change.kind)
+                self._written.append(change.entry)
+                stored = context.store.config_entries.find(change.kind, change.name)
+                self.names += names_in_entry(change.entry, stored)
+        if changes:
+            await check_final_state(context, changes)
+
+    async def change_intention(self, op: str, given: ixn.Intention) -> None:
+        """Rows are tried as sources, which decide in the same way."""
+        context = self._context
+        new = ixn.completed(given)
+        old = self._existing(op, new)
+        if op == ixn.DELETE and old is None:  # Its name may be the mistake.
+            self.names += names_in_intention(new, None)
+            return
+        added = []
+        if op != ixn.DELETE:
+            if not (new.permissions or new.source_peer):
+                ixn.validate(new)
+            refuse(hidden_in_intention(new, old))
+            added.append(await checked_source(context, replace(new, id="")))
+            self.names += names_in_intention(new, old)
+        name = (old or new).destination_name
+        key = entry_key(c.SERVICE_INTENTIONS, name)
+        entry = with_source(context, self._entry(name), replace(old or new, id=""), added)
+        written = entry.with_sources(added)
+        context.groups.check_entries(self.changed | {key: written})
+        if denials_with_sites(written):
+            await require_holding(context, self.changed | {key: entry})
+        self.changed[key] = entry
+        self._written.append(written)
+        await checkpoint()
+
+    def _existing(self, op: str, new: ixn.Intention) -> ixn.Intention | None:
+        """Returns the intention that a change replaces, by its ID or else by its sides."""
+        if new.id:
+            if (old := self._context.store.intentions.find(new.id).value) is None:
+                raise RequestError("there is no intention with this ID")
+            require(ixn.can_write(old, self._authorizer), "intention:write")
+            if op != ixn.DELETE and new.destination_name != old.destination_name:
+                raise RequestError("an intention cannot get another destination: create a new one")
+            return old
+        require(ixn.can_write(new, self._authorizer), "intention:write")
+        entry = self._entry(new.destination_name)
+        for source in entry.sources or ():
+            if has_sites_of(source, new) and go_lower(source.name) == go_lower(new.source_name):
+                if op == ixn.CREATE:
+                    raise RequestError("this intention exists already")
+                return intention_of(entry, source)
+        return None
+
+    def _entry(self, name: str) -> c.ServiceIntentionsConfigEntry:
+        key = entry_key(c.SERVICE_INTENTIONS, name)
+        entry = self.changed[key] if key in self.changed else whole_policy(self._context, name)
+        is_present = isinstance(entry, c.ServiceIntentionsConfigEntry)
+        return entry if is_present else c.ServiceIntentionsConfigEntry(name=name)
+
+    def services(self) -> list[str]:
+        """Returns the services whose intentions change, or name a group that does."""
+        stored = self._context.store.tables.intention_entries
+        names = set[str]()
+        for (kind, name), entry in self.changed.items():
+            if kind == c.SERVICE_INTENTIONS:
+                names.add((entry or whole_policy(self._context, name)).name)
+            elif kind == c.DATACENTER_GROUP:
+                names.update(naming_group(name, stored()))
+        return sorted(names)
+
+    def remarks_on_sites(self) -> list[Remark]:
+        """Warns of datacenters that are unknown, and of what branches would not get."""
+        roles = self._context.membership.roles
+        known = {*self._context.groups.sites(), *roles.topology.spokes, *roles.topology.relays}
+        remarks = []
+        for entry in self._written:
+            title = f"{entry.KIND}/{entry.name}: " if len(self._written) > 1 else ""
+            warnings = {
+                UNMATCHED: unknown_sites_warning(entry, known),
+                BRANCHES: write_warning(entry, roles.branches),
+            }
+            remarks += [Remark(kind, title + text, True) for kind, text in warnings.items() if text]
+        return remarks
