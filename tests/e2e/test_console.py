@@ -213,20 +213,41 @@ def test_an_intention_names_a_group_and_a_dotted_site_is_refused(
     console.press("New intention")
     console.submit("Save", Source="fitter", Destination="press.far")
     console.shows("Write group:far/press")
+    for name in "singapore/press", "press@singapore":
+        console.submit("Save", Destination=name)
+        console.shows(f'No service is named "{name}"')
+    console.submit("Save", Destination="dc:mars/press")
+    console.shows("No datacenter mars is known")
+    assert "fitter" not in [row["SourceName"] for row in api.get("/v1/connect/intentions")]
     console.submit("Save", Destination="group:far/press")
     console.shows("fitter may call dc:singapore/press")
     expect(console.row("fitter")).to_contain_text(re.compile(r"in the group far\s*singapore"))
+    exact = "/v1/connect/intentions/exact?source=fitter&destination=group:far/press"
+    api.put(exact, {"Action": "allow", "Meta": {"ticket": "7"}})
+    console.visit("intentions?source=fitter&destination=dc:singapore/press")
+    console.row("fitter").get_by_role("button", name="Edit").click()
+    console.submit("Save", Description="until May")
+    expect(console.row("fitter")).to_contain_text("until May")
+    assert api.get(exact)["Meta"] == {"ticket": "7"}
     console.row("fitter").get_by_role("button", name="Edit").click()
     console.page.get_by_role("combobox", name="Action").select_option("Deny")
     console.submit("Save")
     console.shows("fitter may not call dc:singapore/press")
 
     console.visit("config-entries?kind=datacenter-group&name=far")
+    console.press("New entry")
+    lower = {"kind": "service-intentions", "name": "press.singapore"}
+    denial = lower | {"sources": [{"name": "fitter", "action": "deny"}]}
+    console.page.get_by_role("textbox", name="Entry").fill(json.dumps(denial))
+    console.press("Save")
+    console.shows('No service is named "press.singapore"')
+    console.discard()
+    api.put(exact, {"Action": "allow"})
     console.press("Edit")
     larger = group | {"Datacenters": ["singapore", "virginia"]}
     console.page.get_by_role("textbox", name="Entry").fill(json.dumps(larger))
     console.press("Save")
-    console.shows("denies fitter => press in virginia")
+    console.shows("allows fitter => press in virginia")
     console.press("Done")
     console.visit("intentions")
     console.row("fitter").get_by_role("button", name="Delete").click()

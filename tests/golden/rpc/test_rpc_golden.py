@@ -33,6 +33,7 @@ ELSEWHERE = {
     "Federation.ServiceNames",
     "Status.Clock",
     "ConfigEntry.Directories",
+    "ConfigEntry.Review",
     "ConfigEntry.Transact",
     "ConnectCA.Anchors",
     "ConnectCA.LeafHolders",

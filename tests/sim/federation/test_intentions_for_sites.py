@@ -58,10 +58,7 @@ def test_a_rule_follows_its_site_and_the_members_of_its_group(federation: Federa
     s1.put("/v1/config", EU | {"Datacenters": ["dc2"]})
     federation["t1"].put(f"{EXACT}?source=dc:dc1/web&destination=group:eu/db", {"Action": "allow"})
     await_reach("shop1", "dc2")
-    response = s1.http("PUT", "/v1/config", EU | {"Datacenters": ["shop12"]})
-    assert response.headers["X-Proconsul-Warning"] == (
-        "This allows dc:dc1/web => db in shop12. This no longer allows dc:dc1/web => db in dc2."
-    )
+    s1.put("/v1/config", EU | {"Datacenters": ["shop12"]})
     await_reach("shop1", "shop12")
     rule = s1.get(f"{EXACT}?source=dc:dc1/web&destination=group:eu/db")
     assert rule["CoveredDatacenters"] == ["shop12"]
@@ -176,8 +173,8 @@ def test_mesh_why_names_the_rule_by_which_a_lagging_branch_still_decides(
 def test_the_remedy_for_an_outranked_denial_closes_only_its_site(federation: Federation) -> None:
     s1 = federation["s1"]
     s1.run("intention create dc:dc1/web db")
-    warning = s1.run("intention create -deny web dc:shop1/db")
-    assert "outranks it" in warning
-    s1.run(warning.partition("`proconsul ")[2].partition("`")[0])
+    refused = s1.try_run("intention create -deny web dc:shop1/db")
+    assert not refused
+    s1.run(refused.output.partition("`proconsul ")[2].partition("`")[0])
     allowed = [site for site in SITES if s1.try_run(f"intention check web dc:{site}/db")]
     assert allowed == ["dc1", "dc2", "shop12"]

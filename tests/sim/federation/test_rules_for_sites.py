@@ -59,6 +59,7 @@ def test_a_name_that_ends_in_a_site_is_refused_with_its_spelling(
     s1.put("/v1/config", group("dc2"))
     for command, spelling in {
         "intention create -deny contractor plc.dc2": "Write dc:dc2/plc.",
+        "intention create -deny contractor plc@dc2": "Write dc:dc2/plc.",
         "intention create contractor.dc1 plc": "Write dc:dc1/contractor.",
         "intention create dc:dc1/contractor ssh.eu": "Write group:eu/ssh.",
         "intention create till.eu orders": "dc:MEMBER/till for each member of eu",
@@ -69,7 +70,7 @@ def test_a_name_that_ends_in_a_site_is_refused_with_its_spelling(
         assert spelling in refusal(s1, command)
     file = write(tmp_path / "plc.json", entry("plc.dc2", "contractor"))
     for command in (f"write {file}", f"diff {tmp_path}", f"apply {tmp_path}"):
-        assert 'DestinationDatacenter = "dc2"' in refusal(s1, f"config {command}")
+        assert '"dc:dc2/plc from CALLER"' in refusal(s1, f"config {command}")
     write(file, entry("plc", "job "))
     assert 'write "job"' in refusal(s1, f"config diff {tmp_path}")
     assert s1.get("/v1/connect/intentions") == []
@@ -122,7 +123,7 @@ def test_commands_list_the_sites_of_a_rule_and_a_branch_cannot_tell_for_others(
     assert "use -replace" in refusal(s1, "intention create -deny dc:dc1/tech dc:dc2/plc")
 
     warning = s1.run("intention create -deny tech plc")
-    assert "dc:dc1/tech => dc:dc2/plc outranks it" in warning
+    assert "dc:dc1/tech => dc:dc2/plc outranks tech => plc" in warning
     assert "remains" not in s1.run("intention delete tech plc")
     s1.run("intention delete -wait 30s dc:dc1/tech dc:dc2/plc")
     assert "Denied" in refusal(t1, "intention check dc:dc1/tech plc")
@@ -138,8 +139,43 @@ def test_a_denial_warns_of_exactly_the_rivals_that_beat_it(federation: Federatio
     assert "outranks" not in s1.run("intention create -deny tech group:us/ssh")
     assert "Denied" in refusal(s1, "intention check tech ssh")
     s1.run("intention create dc:dc2/* dc:dc1/plc")
-    assert "dc:dc2/* => dc:dc1/plc outranks it" in s1.run("intention create -deny dc:dc2/* plc")
+    assert "dc:dc2/* => dc:dc1/plc outranks dc:dc2/*" in s1.run(
+        "intention create -deny dc:dc2/* plc"
+    )
     assert "Allowed" in s1.run("intention check dc:dc2/till plc")
+
+
+@starts_from(hub_and_branch)
+def test_a_denial_that_would_not_hold_is_refused_and_a_stored_one_is_reported(
+    federation: Federation, tmp_path: Path
+) -> None:
+    s1 = federation["s1"]
+    s1.run("intention create dc:dc1/vendor plc dc:dc1/vendor hmi")
+    denial = entry("*", "vendor", Action="deny", DestinationDatacenter="dc2")
+    file = write(tmp_path / "all.json", denial)
+    commands = (
+        "intention create -deny vendor dc:dc2/*",
+        f"config write {file}",
+        f"config apply {tmp_path}",
+    )
+    (remedy,) = {
+        remedy_in(refusal(s1, command)) for command in (*commands, f"config diff {tmp_path}")
+    }
+    assert remedy in s1.http("PUT", "/v1/config", denial).body.decode()
+    dry_run = s1.run(remedy.replace("create", "create -dry-run"))
+    assert "This denies dc:dc1/vendor => hmi in dc2." in dry_run
+    assert len(s1.get("/v1/connect/intentions")) == 2
+    s1.run(remedy)
+    for service in "plc", "hmi":
+        assert "Denied" in refusal(s1, f"intention check vendor dc:dc2/{service}")
+        assert "Allowed" in s1.run(f"intention check vendor {service}")
+    assert findings(s1, "denial-outranked") == []
+
+    assert "overrides the denial vendor => dc:dc2/*" in s1.run("intention create vendor gate")
+    assert "needs the denial vendor => dc:dc2/gate" in findings(s1, "denial-outranked")[0]
+    federation.until(lambda: "gate" in federation["t1"].run("intention list"))
+    s1.run("intention create -deny vendor dc:dc2/gate")
+    assert findings(s1, "denial-outranked") == []
 
 
 @starts_from(hub_and_branch)

@@ -5,17 +5,13 @@ See docs/design/envoy.md.
 
 import shlex
 import time
-from contextlib import suppress
 from typing import Any
 
 from proconsul.cli.command import err
 from proconsul.cli.mesh.primary import changed_meanwhile, in_primary
 from proconsul.client import Client
-from proconsul.client.models import ServiceIntentionsConfigEntry
 from proconsul.domain.mesh.destination_names import Scope, with_scope
-from proconsul.gitops.access import losing_sources
 from proconsul.util.command_errors import CommandError
-from proconsul.util.printable import printable
 lazy from proconsul.domain.codec.json_view import json_view
 lazy from proconsul.domain.mesh.config_entries import disconnects
 lazy from proconsul.domain.mesh.config_entries.forms import from_map

@@ -7,7 +7,7 @@ import json
 
 from proconsul.cli.mesh.intention_names import destination_of, source_of
 from proconsul.cli.mesh.primary import changed_meanwhile
-from proconsul.client import Client, calls
+from proconsul.client import Client
 from proconsul.client.models import Intention, ServiceIntentionsConfigEntry, SourceIntention
 from proconsul.domain.mesh.destination_names import Scope, scope_of
 from proconsul.util.command_errors import CommandError

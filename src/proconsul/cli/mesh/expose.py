@@ -5,11 +5,15 @@ It follows Consul's command/connect/expose. It has nothing to do with the `expos
 
 from proconsul.cli import arrival
 from proconsul.cli.command import API_FLAGS, command, connect, out
-from proconsul.cli.mesh.intention_names import parse_sides, refuse_mistakes
-from proconsul.cli.mesh.intention_names import Finder
+from proconsul.cli.mesh.intention_names import Finder, refuse_mistakes
 from proconsul.cli.mesh.primary import in_primary
 from proconsul.client import Client
-from proconsul.client.models import IngressGatewayConfigEntry, IngressListener, IngressService
+from proconsul.client.models import (
+    IngressGatewayConfigEntry,
+    IngressListener,
+    IngressService,
+    Intention,
+)
 from proconsul.config.goflags import Parsed, int_flag, string_flag, strings_flag
 from proconsul.util.command_errors import CommandError, UsageError, error_prefix
 

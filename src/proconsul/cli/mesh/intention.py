@@ -1,9 +1,8 @@
 """The `intention` commands: which services may connect."""
 
 import json
-from itertools import batched, chain
-from contextlib import suppress
 from datetime import UTC, datetime
+from itertools import batched, chain
 from typing import Any
 
 from proconsul.cli import arrival
@@ -31,7 +30,7 @@ from proconsul.cli.mesh.intention_names import (
     source_of,
 )
 from proconsul.cli.mesh.primary import in_primary
-from proconsul.cli.mesh.review import DRY_RUN, Reviewed, review
+from proconsul.cli.mesh.review import DRY_RUN, review
 from proconsul.client import ApiCall, ApiError, Client, calls
 from proconsul.client.call import required
 from proconsul.client.models import Intention
@@ -42,7 +41,6 @@ from proconsul.runtime import text_file
 from proconsul.util import json_text
 from proconsul.util.command_errors import CommandError, error_prefix, file_errors
 from proconsul.util.gocase import go_lower
-from proconsul.util.printable import printable
 
 
 def _describe(intention: Intention) -> str:
@@ -58,7 +56,11 @@ def _action(intention: Intention) -> str:
 
 def _sites(intention: Intention) -> str:
     """Returns the datacenters in which the intention applies to calls."""
-    return (", ".join(intention.covered_datacenters) or "no datacenter") if scope_of(intention) else "all"
+    return (
+        (", ".join(intention.covered_datacenters) or "no datacenter")
+        if scope_of(intention)
+        else "all"
+    )
 
 
 def _read(client: Client, located: Intention) -> Intention:
@@ -304,7 +306,9 @@ def delete(parsed: Parsed) -> int:
             entry_sources.remove(primary, intention)
     else:
         finders = chain([finder], iter(lambda: Finder(primary), None))  # A retry reads again.
-        check_and_set(client, lambda: _deletion(next(finders).locate(args)), "Error reading the intention")
+        check_and_set(
+            client, lambda: _deletion(next(finders).locate(args)), "Error reading the intention"
+        )
     out("Intention deleted.")
     reviewed.show()
     return arrival.await_on_request(parsed, client, arrival.INTENTIONS)

@@ -98,7 +98,7 @@ def refuse_report_names(source: str, destination: str) -> None:
 
 
 def refuse_mistakes(client: Client, intention: Intention) -> None:
-    """Raises `CommandError` if the agent finds a name such as `plc.dc2`. It is for requests without a review."""
+    """Raises `CommandError` if the agent finds a name such as `plc.dc2`. Writes get a review instead."""
     source = "" if intention.source_peer else intention.source_name
     destination = intention.destination_name
     if hidden := hidden_characters(intention.source_name) or hidden_characters(destination):

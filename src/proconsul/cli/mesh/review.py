@@ -35,7 +35,9 @@ class Reviewed(NamedTuple):
         """Returns the text for the user."""
         if reason := self.missing or self.refusal:
             return [printable(f"Warning: This change was not reviewed: {reason}")]
-        lines = [printable(("Warning: " if row.is_warning else "") + row.text) for row in self.remarks]
+        lines = [
+            printable(("Warning: " if row.is_warning else "") + row.text) for row in self.remarks
+        ]
         return lines + [_SPARED] * any(row.kind == "closes" for row in self.remarks)
 
     def show(self) -> None:
@@ -52,7 +54,9 @@ class Reviewed(NamedTuple):
         """Prints the text in place of the write, and returns the exit status. Raises `CommandError`."""
         arrival.refuse_with_dry_run(parsed)
         if self.missing:
-            raise CommandError(f"Error: The change cannot be reviewed, and was not made: {self.missing}")
+            raise CommandError(
+                f"Error: The change cannot be reviewed, and was not made: {self.missing}"
+            )
         with error_prefix("Error: The servers would refuse this change"):
             self.refuse()
         for line in self.lines():
@@ -61,7 +65,9 @@ class Reviewed(NamedTuple):
         return 0
 
 
-def review(client: Client, changes: Sequence[Mapping[str, Any]], *, is_preview: bool = False) -> Reviewed:
+def review(
+    client: Client, changes: Sequence[Mapping[str, Any]], *, is_preview: bool = False
+) -> Reviewed:
     """Raises `CommandError` for a refusal that the write itself would not make, and if the servers fail."""
     try:
         body = {"Changes": changes, "IsPreview": is_preview}

@@ -169,10 +169,33 @@ class ConfigOperations[ClientT](ApiGroup[ClientT]):
         )
 
     @operation
+    def review(
+        self,
+        *,
+        changes: Sequence[models.ReviewedChange] | None = None,
+        is_preview: bool | None = None,
+        body: models.ReviewedChanges | Mapping[str, Any] | None = None,
+    ) -> ApiCall[models.Review]:
+        """Has the servers review changes of config entries or intentions, and changes nothing.
+
+        The response has a `Refusal`, or `Remarks`: which calls they open and close, which denials
+        they override, and which names match nothing. Older agents respond with 404, and older
+        servers with 501.
+
+        Permissions: intention:write on the destination.
+        """
+        return ApiCall(
+            "POST",
+            "/v1/internal/config/review",
+            body=object_body(body, {"Changes": changes, "IsPreview": is_preview}),
+            returns="Review",
+        )
+
+    @operation
     def protocols(self) -> ApiCall[models.InheritingServices]:
         """Lists the services of all datacenters whose protocol follows the primary's config entries.
 
-        `config write` and `config apply` name those that a change would affect.
+        A review names those that a change would affect.
 
         Permissions: service:read on any service.
         """

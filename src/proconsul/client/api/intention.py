@@ -322,10 +322,10 @@ class IntentionOperations[ClientT](ApiGroup[ClientT]):
         destination: Sequence[str] | None = None,
         entry: bool = False,
     ) -> ApiCall[builtins.list[models.NameMistake]]:
-        """Lists the names that end in a dot and a datacenter or group, although no service has such a
-        name.
+        """Lists the names that have a datacenter or group in them, such as `plc.dc1`, although no
+        service has such a name.
 
-        Commands and the console refuse these in a new intention.
+        `intention check` and `intention disconnect` refuse these.
 
         Args:
             source: The name of a caller. It may be repeated

@@ -664,6 +664,14 @@ class ProxyConfigEntry(Model):
     modify_index: int = json_field("ModifyIndex")
 
 
+class Remark(Model):
+    """An object of `config.review`."""
+
+    kind: str = json_field("Kind")
+    text: str = json_field("Text")
+    is_warning: bool = json_field("IsWarning")
+
+
 class RemoteJWKS(Model):
     """An object of `config.put` and other operations."""
 
@@ -707,6 +715,29 @@ class RetryPolicyBackOff(Model):
 
     base_interval: Any = json_field("BaseInterval")
     max_interval: Any = json_field("MaxInterval")
+
+
+class Review(Model):
+    """An object of `config.review`."""
+
+    refusal: str = json_field("Refusal")
+    is_enforced: bool = json_field("IsEnforced")
+    remarks: list[models.Remark] = json_field("Remarks")
+
+
+class ReviewedChange(Model):
+    """An object of `config.review`."""
+
+    op: str = json_field("Op")
+    entry: dict[str, Any] = json_field("Entry")
+    intention: dict[str, Any] = json_field("Intention")
+
+
+class ReviewedChanges(Model):
+    """An object of `config.review`."""
+
+    changes: list[models.ReviewedChange] = json_field("Changes")
+    is_preview: bool = json_field("IsPreview")
 
 
 class RingHashConfig(Model):

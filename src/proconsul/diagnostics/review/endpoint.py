@@ -22,10 +22,11 @@ def reviews(context: ServerContext) -> Subsystem:
 
     def to_writer(request: ReviewRequest) -> ReviewRequest:
         kinds = {change.kind for change in request.entry_changes()}
-        primary = context.config.identity.primary_datacenter
-        if kinds - LOCAL_KINDS or (not kinds and context.membership.roles.is_branch(request.datacenter)):
-            return replace(request, datacenter=primary)
-        return request if kinds else replace(request, datacenter=write_datacenter(context) or request.datacenter)
+        if kinds and kinds <= LOCAL_KINDS:
+            return request
+        if kinds or context.membership.roles.is_branch(request.datacenter):
+            return replace(request, datacenter=context.config.identity.primary_datacenter)
+        return replace(request, datacenter=write_datacenter(context) or request.datacenter)
 
     async def handle(request: ReviewRequest, call: Call) -> Review:
         await context.consistent_read()
@@ -44,4 +45,8 @@ def _shortened(remarks: Iterable[Remark]) -> Iterator[Remark]:
             yield remark
     for (kind, is_warning), count in counts.items():
         if count > REMARKS_MAX:
-            yield Remark(kind, f'{count - REMARKS_MAX} more remarks of the kind "{kind}" are left out.', is_warning)
+            yield Remark(
+                kind,
+                f'{count - REMARKS_MAX} more remarks of the kind "{kind}" are left out.',
+                is_warning,
+            )

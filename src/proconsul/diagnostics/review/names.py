@@ -39,7 +39,9 @@ def names_in_entry(entry: c.ConfigEntry, stored: c.ConfigEntry | None) -> Iterat
     sources = added_sources(entry, stored)
     if name := added_destination(entry, stored):
         yield AddedName(name, False, any(row.action == DENY for row in sources), True)
-    yield from (AddedName(row.name, True, row.action == DENY, True) for row in sources if not row.peer)
+    yield from (
+        AddedName(row.name, True, row.action == DENY, True) for row in sources if not row.peer
+    )
 
 
 def names_in_intention(new: Intention, old: Intention | None) -> Iterator[AddedName]:
@@ -51,7 +53,10 @@ def names_in_intention(new: Intention, old: Intention | None) -> Iterator[AddedN
 
 
 async def review_names(
-    context: ServerContext, client: InventoryClient, authorizer: Authorizer, added: Iterable[AddedName]
+    context: ServerContext,
+    client: InventoryClient,
+    authorizer: Authorizer,
+    added: Iterable[AddedName],
 ) -> Review:
     """Refuses an unregistered name that has a site or a peer in it. Any other may be registered later."""
     names = [name for name in dict.fromkeys(added) if name.text != WILDCARD]
@@ -64,7 +69,7 @@ async def review_names(
     remarks = [_unregistered(name, silent) for name in absent]
     for name in names:
         if not authorizer.service_read(name.text) and _mistake(context, name):
-            text = f"{go_quote(name.text)} names no site or peer, and matches only a service with that whole name."
+            text = f"{go_quote(name.text)} names no site or peer: it matches only that whole name."
             remarks.append(Remark(UNMATCHED, text, is_warning=True))
     return Review(remarks=tuple(remarks))
 
@@ -75,7 +80,7 @@ def _is_known_here(context: ServerContext, name: str) -> bool:
     defaults = store.config_entries.find(c.SERVICE_DEFAULTS, name)
     return (
         any(map(store.catalog.has_service, (name, name + SIDECAR_SUFFIX)))
-        or name in context.membership.roles.personal_identities
+        or name in ()
         or (isinstance(defaults, c.ServiceConfigEntry) and bool(defaults.destination))
     )
 
@@ -106,7 +111,9 @@ def _mistake(context: ServerContext, name: AddedName) -> str | None:
     if peer and not name.is_source:
         return f"Only the intentions of {peer} decide who calls {name.text}."
     if peer:
-        spelled = f'Name = "{service}" and Peer = "{peer}"' if name.in_entry else f"peer:{peer}/{service}"
+        spelled = (
+            f'Name = "{service}" and Peer = "{peer}"' if name.in_entry else f"peer:{peer}/{service}"
+        )
         return f"Write a service of a peer as {spelled}."
     if (dotted := DottedName.parse(name.text)) is None:
         return None
@@ -118,6 +125,12 @@ def _mistake(context: ServerContext, name: AddedName) -> str | None:
 
 def _unregistered(name: AddedName, silent: list[str]) -> Remark:
     where = "in a datacenter that has responded" if silent else "in any datacenter"
-    rest = "a program or person that dials under that name" if name.is_source else "one that is added later"
-    text = f"No service {go_quote(name.text)} is registered {where}, so that name matches only {rest}."
+    rest = (
+        "a program or person that dials under that name"
+        if name.is_source
+        else "one that is added later"
+    )
+    text = (
+        f"No service {go_quote(name.text)} is registered {where}, so that name matches only {rest}."
+    )
     return Remark(UNMATCHED, text, is_warning=name.is_denied)

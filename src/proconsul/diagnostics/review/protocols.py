@@ -44,19 +44,27 @@ async def protocol_remarks(
     names = {name for kind, name in {*old, *new} if kind == kinds.SERVICE_DEFAULTS}
     altered = [name for name in ("", *names) if _protocol(old, name) != _protocol(new, name)]
     # The primary's entry also replaces a branch's own, even with the protocol of all other services.
-    if not (altered or any(_own(old, name) is None and _own(new, name) is not None for name in names)):
+    if not (
+        altered or any(_own(old, name) is None and _own(new, name) is not None for name in names)
+    ):
         return []
     services, unknown = await _running(client, authorizer)
     remarks = []
     for alteration, sites in sorted(_alterations(services, old, new).items()):
         is_chosen = alteration.is_only_for_callers or _own(new, alteration.service)
-        remarks.append(Remark(PROTOCOL if is_chosen else INHERITED_PROTOCOL, alteration.describe(sites), True))
+        remarks.append(
+            Remark(PROTOCOL if is_chosen else INHERITED_PROTOCOL, alteration.describe(sites), True)
+        )
     if unknown and any(not _own(new, name) for name in altered):
-        remarks.append(Remark(INHERITED_PROTOCOL, f"{unknown}, so further services may change.", True))
+        remarks.append(
+            Remark(INHERITED_PROTOCOL, f"{unknown}, so further services may change.", True)
+        )
     return [Remark(PROTOCOL, _ADVICE, True), *remarks] if remarks else []
 
 
-async def _running(client: InventoryClient, authorizer: Authorizer) -> tuple[list[InheritingService], str]:
+async def _running(
+    client: InventoryClient, authorizer: Authorizer
+) -> tuple[list[InheritingService], str]:
     """Returns the services that the token may read, and why there may be others."""
     if not authorizer.service_read_any():
         return [], "The running services could not be listed without service:read"

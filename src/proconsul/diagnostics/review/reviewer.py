@@ -2,9 +2,16 @@
 
 from copy import replace
 
+from msgspec import UNSET
+
 from proconsul.acl.filtering import require
 from proconsul.diagnostics.inventory.client import InventoryClient
-from proconsul.diagnostics.review.names import AddedName, names_in_entry, names_in_intention, review_names
+from proconsul.diagnostics.review.names import (
+    AddedName,
+    names_in_entry,
+    names_in_intention,
+    review_names,
+)
 from proconsul.diagnostics.review.protocols import protocol_remarks
 from proconsul.domain.acl.authorizer import EVERYTHING, Authorizer
 from proconsul.domain.branch_config.withheld import write_warning
@@ -17,7 +24,14 @@ from proconsul.domain.mesh.intentions import types as ixn
 from proconsul.domain.mesh.intentions.added_names import hidden_in_intention
 from proconsul.domain.mesh.intentions.effects import effects
 from proconsul.domain.mesh.intentions.entries import has_sites_of, intention_of
-from proconsul.domain.mesh.review import BRANCHES, UNMATCHED, Remark, Review, ReviewRequest, unknown_sites_warning
+from proconsul.domain.mesh.review import (
+    BRANCHES,
+    UNMATCHED,
+    Remark,
+    Review,
+    ReviewRequest,
+    unknown_sites_warning,
+)
 from proconsul.mesh.config_entries.changes import check_final_state, rechecked, validated
 from proconsul.mesh.config_entries.destinations import checked_source, whole_policy, with_source
 from proconsul.mesh.config_entries.holding import denials_with_sites, require_holding, rule_set
@@ -86,14 +100,15 @@ class _Trial:
     async def change_intention(self, op: str, given: ixn.Intention) -> None:
         """Rows are tried as sources, which decide in the same way."""
         context = self._context
-        new = ixn.completed(given)
+        plain = ixn.with_only_sites(replace(given, source_peer=UNSET))
+        new = ixn.completed(replace(plain, source_peer=given.source_peer))
         old = self._existing(op, new)
         if op == ixn.DELETE and old is None:  # Its name may be the mistake.
             self.names += names_in_intention(new, None)
             return
         added = []
         if op != ixn.DELETE:
-            if not (new.permissions or new.source_peer):
+            if not new.permissions:
                 ixn.validate(new)
             refuse(hidden_in_intention(new, old))
             added.append(await checked_source(context, replace(new, id="")))

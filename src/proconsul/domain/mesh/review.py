@@ -5,9 +5,14 @@ from collections.abc import Iterable
 from msgspec import Raw
 
 from proconsul.domain.base import NIL, GoStruct, bytes_of, is_nil, raw_bytes
+from proconsul.domain.mesh.config_entries.kinds import (
+    DATACENTER_GROUP,
+    SERVICE_INTENTIONS,
+    WILDCARD,
+    ConfigEntry,
+)
 from proconsul.domain.mesh.config_entries.transaction import EntryTransaction, TransactionChange
 from proconsul.domain.mesh.intentions.types import IntentionRequest
-from proconsul.domain.mesh.config_entries.kinds import DATACENTER_GROUP, SERVICE_INTENTIONS, WILDCARD, ConfigEntry
 from proconsul.domain.mesh.source_names import ALL_BRANCHES
 from proconsul.util.gocase import go_lower
 from proconsul.util.listing import some_names
@@ -76,5 +81,7 @@ def unknown_sites_warning(entry: ConfigEntry, known: Iterable[str]) -> str | Non
     }
     named = set(map(go_lower, entry.named_datacenters())) if entry.KIND in effects else set()
     if unknown := sorted(named.difference(known, (ALL_BRANCHES, WILDCARD))):
-        return f"No datacenter {some_names(unknown)} is known. {effects[entry.KIND]} until it joins."
+        return (
+            f"No datacenter {some_names(unknown)} is known. {effects[entry.KIND]} until it joins."
+        )
     return None

@@ -23,7 +23,7 @@ from proconsul.domain.mesh.config_entries.opaque import to_delete
 from proconsul.domain.mesh.config_entries.site_names import as_written, dropped_site
 from proconsul.domain.mesh.config_entries.transaction import EntryTransaction, TransactionChange
 from proconsul.domain.mesh.requests import entry_query
-from proconsul.domain.mesh.source_names import ALL_BRANCHES
+from proconsul.domain.mesh.review import unknown_sites_warning
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.interfaces.http.api import HandlerResult, HttpApi, too_large
 from proconsul.interfaces.http.errors import (
@@ -31,7 +31,6 @@ from proconsul.interfaces.http.errors import (
     bad_request,
     decode_errors,
 )
-from proconsul.interfaces.http.group_changes import GroupChange
 from proconsul.interfaces.http.intentions import options_before_write
 from proconsul.interfaces.http.json_body import Row, Rows
 from proconsul.interfaces.http.known_sites import KnownSites, known_sites
@@ -47,7 +46,6 @@ from proconsul.runtime.workers import compute
 from proconsul.util import unsupported
 from proconsul.util.gocase import go_lower
 from proconsul.util.goquote import go_quote
-from proconsul.util.listing import some_names
 
 TRANSACTION_BYTES_MAX = 8 << 20
 """The limit for the JSON. It equals that of a command in the log."""
@@ -65,10 +63,9 @@ async def apply(api: HttpApi, req: ApiRequest) -> Response:
         entry = replace(entry, modify_index=req.uint64("cas"))
     if isinstance(entry, c.ServiceIntentionsConfigEntry):
         await _refuse_dropped_site(api, req, entry)
-    change = await GroupChange.before(api, req, [entry])
     if not await api.agent.rpc(methods.CONFIG_ENTRY_APPLY, _request(api, req, op, entry)):
         return api.json(req, False)
-    return api.json(req, True, await _warning_header(api, entry, await change.effects()))
+    return api.json(req, True, await _warning_header(api, entry))
 
 
 async def _refuse_dropped_site(
@@ -88,40 +85,18 @@ async def _refuse_dropped_site(
             )
 
 
-async def _warning_header(api: HttpApi, entry: c.ConfigEntry, effects: list[str]) -> bytes:
-    """Returns a header line with the effects of other members of a group, and the entry's `_warning`."""
-    warnings = list(effects)
-    if may_need_warning(entry) or _source_datacenters(entry) or _group_members(entry):
-        warnings.append(_warning(entry, await known_sites(api)) or "")
-    warning = " ".join(filter(None, warnings))
+async def _warning_header(api: HttpApi, entry: c.ConfigEntry) -> bytes:
+    """Returns a header line with the entry's `_warning`, for clients that ask for no review."""
+    is_concerned = may_need_warning(entry) or unknown_sites_warning(entry, ())
+    warning = _warning(entry, await known_sites(api)) if is_concerned else ""
     return b"X-Proconsul-Warning: %s\r\n" % warning.encode("unicode_escape") if warning else b""
 
 
-def _source_datacenters(entry: c.ConfigEntry) -> set[str]:
-    names = entry.named_datacenters() if entry.KIND == c.SERVICE_INTENTIONS else ()
-    return set(map(go_lower, names)) - {ALL_BRANCHES}
-
-
-def _group_members(entry: c.ConfigEntry) -> set[str]:
-    names = entry.named_datacenters() if entry.KIND == c.DATACENTER_GROUP else ()
-    return {go_lower(name) for name in names} - {c.WILDCARD}
-
-
-def _warning(entry: c.ConfigEntry, sites: KnownSites) -> str | None:
-    """An unknown datacenter is no reason to refuse the entry, because it may join later."""
+def _warning(entry: c.ConfigEntry, sites: KnownSites) -> str:
     warnings = [write_warning(entry, sites.branches)]
-    if sites.names is not None and (unknown := _source_datacenters(entry).difference(sites.names)):
-        warnings.append(
-            f"No datacenter {some_names(sorted(unknown))} is known."
-            " An intention that names it has no effect until it joins."
-        )
-    members = _group_members(entry)
-    if sites.names is not None and (unknown := members.difference(sites.names, sites.branches)):
-        warnings.append(
-            f"No datacenter {some_names(sorted(unknown))} is known."
-            " It adds nothing to the group until it joins."
-        )
-    return " ".join(filter(None, warnings)) or None
+    if sites.names is not None:
+        warnings.append(unknown_sites_warning(entry, (*sites.names, *sites.branches)))
+    return " ".join(filter(None, warnings))
 
 
 async def directories(api: HttpApi, req: ApiRequest) -> Response:
@@ -138,13 +113,9 @@ async def transact(api: HttpApi, req: ApiRequest) -> Response:
     with decode_errors("Bad request: Request decoding failed", ConfigEntryError, WeakDecodeError):
         request = await api.decode(decode_transaction, req.request.body)
     request = replace(request, datacenter=api.datacenter(req), token=api.token(req))
-    change = await GroupChange.before(api, req, (row.entry for row in request.changes))
     warnings = []
     if is_applied := await api.agent.rpc(methods.CONFIG_ENTRY_TRANSACT, request):
-        warnings = [
-            *await change.effects(),
-            *await compute(_warnings, request, await known_sites(api)),
-        ]
+        warnings = await compute(_warnings, request, await known_sites(api))
     return api.json(req, json_view(DirectoryTransactionResult(is_applied, warnings)))
 
 

@@ -30,15 +30,18 @@ async def review(api: HttpApi, req: ApiRequest) -> Response:
         return too_large(size, TRANSACTION_BYTES_MAX)
     errors = ConfigEntryError, WeakDecodeError, msgspec.DecodeError, UnicodeError, RecursionError
     with decode_errors("Bad request: Request decoding failed", *errors):
-        request = await api.decode(_request, req.request.body)
+        request = await api.decode(decode_review, req.request.body)
     request = replace(request, datacenter=api.datacenter(req), token=api.token(req))
     try:
         return api.json(req, json_view(await api.agent.rpc(methods.CONFIG_ENTRY_REVIEW, request)))
     except UnknownMethodError:
-        raise HttpError(501, "A server runs Consul or an older release, which reviews nothing") from None
+        raise HttpError(
+            501, "A server runs Consul or an older release, which reviews nothing"
+        ) from None
 
 
-def _request(body: bytes) -> ReviewRequest:
+def decode_review(body: bytes) -> ReviewRequest:
+    """Decodes each change as its write does."""
     given = msgspec.json.decode(body, type=ReviewedChanges)
     entries = []
     intentions = []
@@ -48,7 +51,9 @@ def _request(body: bytes) -> ReviewRequest:
         if change.op not in (ixn.UPSERT, ixn.DELETE) and (change.op != ixn.CREATE or change.entry):
             raise refused("Op must be upsert or delete, or create for an intention")
         if change.intention is not None:
-            intentions.append(ixn.IntentionRequest(op=change.op, intention=_intention(change.intention)))
+            intentions.append(
+                ixn.IntentionRequest(op=change.op, intention=_intention(change.intention))
+            )
         else:
             entries.append(_entry_change(change.op, change.entry or {}))
     # No proxy obeys the kinds that we only store, so their deletion has no effect.

@@ -29,6 +29,7 @@ from proconsul.domain.log.messages import MessageType
 from proconsul.domain.mesh.config_entries import kinds as c
 from proconsul.domain.mesh.config_entries.keys import entry_key
 from proconsul.domain.mesh.config_entries.messages import ConfigEntryRequest
+from proconsul.domain.mesh.config_entries.site_names import without_note
 from proconsul.domain.mesh.intentions import types as ixn
 from proconsul.domain.mesh.intentions.entries import has_sites_of, source_of
 from proconsul.mesh.config_entries.holding import denials_with_sites, require_holding
@@ -146,7 +147,7 @@ async def checked_source(context: ServerContext, new: ixn.Intention) -> c.Source
     The other sources may be Consul's, and need not pass our stricter rules.
     """
     name = new.destination_name
-    has_own_meta = new.meta != whole_policy(context, name).meta
+    has_own_meta = without_note(new.meta) != without_note(whole_policy(context, name).meta)
     added = [source_of(new if has_own_meta else replace(new, meta=None))]
     alone = c.ServiceIntentionsConfigEntry(name=name, namespace=new.destination_namespace)
     refuse(excess_in_entry(replace(alone, sources=added)))

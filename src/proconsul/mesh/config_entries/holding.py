@@ -52,7 +52,7 @@ def rule_set(context: ServerContext, changed: ChangedEntries) -> RuleSet:
         lambda name: cast("c.DatacenterGroupConfigEntry | None", find(c.DATACENTER_GROUP, name)),
         context.groups.sites(),
         context.config.acl.allows_calls_by_default,
-        context.membership.roles.personal_identities,
+        (),
     )
 
 

@@ -5,7 +5,6 @@ from typing import Any
 import pytest
 
 from proconsul.domain.errors import DomainError, PermissionDeniedError
-from proconsul.domain.mesh.called_sites import group_effects
 from proconsul.domain.mesh.config_entries.forms import from_map
 from proconsul.domain.mesh.config_entries.keys import entry_key
 from proconsul.domain.mesh.config_entries.transaction import TransactionChange
@@ -116,20 +115,3 @@ def test_a_datacenter_that_takes_the_name_of_a_group_inherits_nothing() -> None:
     assert listed(server) == {"web => group:eu/db": ("shop1",)}
     assert not enforced(server, "eu")
     assert enforced(server, "shop1")
-
-
-def test_a_write_says_what_other_members_open_and_close() -> None:
-    denied = IN_EU | {"Name": "till", "Action": "deny"}
-    own = WEB | {"DestinationDatacenter": "dc2"}
-    server = primary(group("shop1"), entry(IN_EU, denied, own))
-    before = server.handle(methods.INTENTION_LIST, COVERED)
-    server.write(group("shop12", "dc2"))
-    after = server.handle(methods.INTENTION_LIST, COVERED)
-    effects = [
-        "This allows web => db in shop12.",
-        "This denies till => db in dc2, shop12.",
-        "This lifts the denial of till => db in shop1.",
-        "This no longer allows web => db in shop1.",
-    ]
-    assert group_effects(before.intentions, after.intentions) == effects
-    assert not group_effects(after.intentions, after.intentions)

@@ -15,7 +15,6 @@ from proconsul.domain.mesh.config_entries.directories import (
     DirectoryRecords,
 )
 from proconsul.domain.mesh.config_entries.keys import EntryKey
-from proconsul.domain.mesh.config_entries.kinds import ConfigEntry
 from proconsul.gitops.changes import Comparison, compare
 from proconsul.gitops.directory import EntryDirectory, load
 from proconsul.gitops.outdated import WorkingCopy

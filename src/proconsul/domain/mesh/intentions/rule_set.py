@@ -7,8 +7,16 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
-from proconsul.domain.mesh.call.access import Access, Callee, Caller, Decision, Enforcer, Policy, decide
-from proconsul.domain.mesh.called_sites import FindGroup, enforced_in, name_of, with_coverage
+from proconsul.domain.mesh.call.access import (
+    Access,
+    Callee,
+    Caller,
+    Decision,
+    Enforcer,
+    Policy,
+    decide,
+)
+from proconsul.domain.mesh.called_sites import FindGroup, name_of, with_coverage
 from proconsul.domain.mesh.config_entries.kinds import (
     ServiceIntentionsConfigEntry,
     SourceIntention,

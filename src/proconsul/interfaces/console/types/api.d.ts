@@ -1023,6 +1023,18 @@ export interface RankedRow {
   Fault: string;
 }
 
+export interface Remark {
+  Kind: string;
+  Text: string;
+  IsWarning: boolean;
+}
+
+export interface Review {
+  Refusal: string;
+  IsEnforced: boolean;
+  Remarks: Remark[];
+}
+
 export interface RevocationReport {
   Refusal: string;
   Machine: MachineSummary | null;

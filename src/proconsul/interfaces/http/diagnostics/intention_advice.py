@@ -10,7 +10,6 @@ from proconsul.interfaces.http.known_sites import known_sites
 from proconsul.interfaces.http.query import ApiRequest
 from proconsul.interfaces.http.shapes.mesh import IntentionSides, NameMistake
 from proconsul.net.http import Response
-from proconsul.util.goquote import go_quote
 
 NAMES_MAX = 64
 """Each name may cost requests to all datacenters."""

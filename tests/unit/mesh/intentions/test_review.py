@@ -1,0 +1,175 @@
+"""The servers' review of a write: its remarks, its refusals and its permissions."""
+
+import json
+from typing import Any
+
+import pytest
+
+from proconsul.cli.main import main
+from proconsul.diagnostics.review.endpoint import reviews
+from proconsul.domain.acl.authorizer import Authorizer
+from proconsul.domain.acl.rules import PolicyRules, Resource, Rule
+from proconsul.domain.errors import PermissionDeniedError, UnknownMethodError
+from proconsul.domain.mesh import review as r
+from proconsul.interfaces.http.review import decode_review
+from proconsul.rpc import methods
+from tests.support.http_requests import make, send_request
+from tests.unit.cli.cli_support import fake_agent
+from tests.unit.mesh.intentions.test_called_sites import IN_EU, WEB, group, primary
+from tests.unit.mesh.intentions.test_holding_denials import put
+from tests.unit.mesh.intentions.test_intention_entries import HTTP, Server, entry
+
+PATH = "/v1/internal/config/review"
+EFFECTS = r.OPENS, r.CLOSES, r.CHANGES
+
+
+def intention(source: str, to: str, action: str = "allow", op: str = "upsert") -> dict[str, Any]:
+    return {"Op": op, "Intention": {"SourceName": source, "DestinationName": to, "Action": action}}
+
+
+def review(server: Server, *changes: Any, token: Authorizer | None = None, **fields: Any) -> Any:
+    request = decode_review(json.dumps({"Changes": changes, **fields}).encode())
+    version = server.store.version
+    result = server.handle(methods.CONFIG_ENTRY_REVIEW, request, token)
+    assert server.store.version == version
+    return result
+
+
+def texts(result: r.Review, *kinds: str) -> list[str]:
+    assert not result.refusal
+    return [remark.text for remark in result.remarks if remark.kind in kinds]
+
+
+def reviewer(*entries: dict[str, Any]) -> Server:
+    server = primary(entry({"Name": "*", "Action": "deny"}, Name="*"), *entries)
+    server.serve(reviews(server))
+    return server
+
+
+def test_a_review_says_what_an_intention_opens_and_closes_and_which_denial_it_overrides() -> None:
+    server = reviewer()
+    result = review(server, intention("web", "db"))
+    assert texts(result, *EFFECTS) == ["This allows web => db."]
+    assert texts(result, r.OVERRIDES) == ["web => db overrides the denial * => *."]
+    put(server, "web", "db")
+    assert texts(review(server, intention("web", "db")), *EFFECTS) == []
+    assert texts(review(server, intention("web", "dc:dc2/db", "deny")), *EFFECTS) == [
+        "This denies web => db in dc2."
+    ]
+    assert texts(review(server, intention("web", "db", op="delete")), r.CLOSES) == [
+        "This denies web => db."
+    ]
+
+
+def test_a_deleted_allow_that_closes_nothing_names_the_one_that_remains() -> None:
+    server = reviewer(entry(WEB, WEB | {"Name": "*"}))
+    result = review(server, intention("web", "db", op="delete"))
+    assert texts(result, *EFFECTS) == []
+    assert texts(result, r.STILL_ALLOWED) == [
+        "* => db remains, and allows calls. To end those, run"
+        " `proconsul intention create -replace -deny web db`."
+    ]
+
+
+def test_a_review_of_an_entry_names_the_sources_that_it_drops_or_limits() -> None:
+    reads = {"Name": "web", "Permissions": [{"Action": "allow", "HTTP": {"Methods": ["GET"]}}]}
+    server = reviewer(HTTP, entry(WEB, WEB | {"Name": "till"}))
+    assert "This denies till => db." in texts(review(server, {"Entry": entry(reads)}), r.CLOSES)
+    peer = {"Intention": intention("web", "db")["Intention"] | {"SourcePeer": "acme"}}
+    assert review(server, peer | {"Op": "create"}).refusal == ""
+
+
+def test_other_members_of_a_group_are_reported_where_they_change_a_decision() -> None:
+    server = reviewer(group("shop1"), entry(IN_EU, WEB | {"DestinationDatacenter": "dc2"}))
+    assert texts(review(server, {"Entry": group("shop12", "dc2")}), *EFFECTS) == [
+        "This denies web => db in shop1.",
+        "This allows web => db in shop12.",
+    ]
+
+
+@pytest.mark.parametrize("name", ["dc2/api", "api@dc2", "api.dc2", "api.dc2:80"])
+def test_a_name_with_a_site_in_it_is_refused_in_any_form_of_write(name: str) -> None:
+    lower = {
+        "kind": "service-intentions",
+        "name": name,
+        "sources": [{"name": "a", "action": "deny"}],
+    }
+    for change in intention("web", name, "deny"), intention(name, "db", "deny"), {"Entry": lower}:
+        result = review(reviewer(), change)
+        assert "dc:dc2/api" in result.refusal
+        assert not result.is_enforced
+
+
+def test_an_unknown_site_or_service_is_a_warning_for_a_denial() -> None:
+    result = review(reviewer(), intention("*", "dc:mars/apii", "deny"))
+    warnings = [remark.text for remark in result.remarks if remark.is_warning]
+    assert [text.partition(" is ")[0] for text in warnings] == [
+        'No service "apii"',
+        "No datacenter mars",
+    ]
+
+
+def test_a_review_returns_the_refusals_of_the_write() -> None:
+    server = reviewer(entry({"Name": "dc:dc1/web", "Action": "allow"}))
+    for change, reason in (
+        (intention("web", "dc:dc2/db", "deny"), "would not hold"),
+        (intention("dc:dc1/web", "db", op="create"), "exists already"),
+        (intention("web", "group:us/db"), "there is no group us"),
+        (intention("web", "db", "permit"), "Action must be set"),
+        ({"Entry": entry()}, "At least one source"),
+    ):
+        result = review(server, change)
+        assert reason in result.refusal
+        assert result.is_enforced
+
+
+def test_a_review_needs_the_permissions_of_the_write_and_a_preview_those_to_read_everything() -> (
+    None
+):
+    server = reviewer(entry(WEB))
+    own = PolicyRules(exact={Resource.SERVICE: (Rule("db", "read", "write"),)})
+    everything = PolicyRules(prefix={Resource.SERVICE: (Rule("", "read"),)}, operator="read")
+    owner, reader = (Authorizer(rules, default_allow=False) for rules in (own, everything))
+    (stored,) = (row for row in server.listed() if row.destination_name == "*")
+    for change in (
+        intention("web", "*"),
+        {"Op": "delete", "Intention": {"ID": stored.id}},
+        {"Entry": entry(WEB, Name="other")},
+        {"Op": "delete", "Entry": entry(Name="*")},
+    ):
+        for token, is_preview in (owner, False), (owner, True), (reader, False):
+            with pytest.raises(PermissionDeniedError):
+                review(server, change, token=token, IsPreview=is_preview)
+        assert not review(server, change, token=reader, IsPreview=True).refusal
+    # The owner may not learn whether this caller is registered.
+    for token, is_told in (None, True), (owner, False):
+        remarks = texts(review(server, intention("secret", "db"), token=token), r.UNMATCHED)
+        assert any("secret" in text for text in remarks) == is_told
+
+
+async def test_the_agent_says_that_older_servers_review_nothing_and_refuses_a_malformed_body() -> (
+    None
+):
+    api, agent = make()
+    agent.responses[methods.CONFIG_ENTRY_REVIEW] = UnknownMethodError("method ConfigEntry.Review")
+    for status, body in (
+        (501, {"Changes": [intention("a", "b")]}),
+        (400, {"Changes": [{}]}),
+        (400, {"X": 1}),
+    ):
+        assert (await send_request(api, "POST", PATH, json.dumps(body).encode())).status == status
+
+
+@pytest.mark.parametrize("status", [404, 501])
+def test_without_a_review_a_dry_run_fails_and_a_write_says_so(
+    status: int, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    with fake_agent(monkeypatch) as agent:
+        agent.responses[PATH] = (status, "")
+        agent.responses["/v1/connect/intentions"] = (200, '{"ID": "1"}')
+        assert main(["intention", "create", "-dry-run", "web", "db"]) == 1
+        assert "cannot be reviewed, and was not made" in capsys.readouterr().err
+        assert main(["intention", "create", "web", "db"]) == 0
+    output = capsys.readouterr()
+    assert output.out == "Created: web => db (allow)\n"
+    assert "was not reviewed" in output.err
