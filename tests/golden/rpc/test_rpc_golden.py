@@ -102,6 +102,7 @@ ELSEWHERE = {
     "People.Add",
     "People.List",
     "People.Remove",
+    "People.Restrict",
     "People.Certified",
     "Federation.Arrival",
     "Federation.Confine",

@@ -80,7 +80,7 @@ def _is_known_here(context: ServerContext, name: str) -> bool:
     defaults = store.config_entries.find(c.SERVICE_DEFAULTS, name)
     return (
         any(map(store.catalog.has_service, (name, name + SIDECAR_SUFFIX)))
-        or name in ()
+        or name in store.metadata.personal_identities().value
         or (isinstance(defaults, c.ServiceConfigEntry) and bool(defaults.destination))
     )
 

@@ -14,6 +14,7 @@ from proconsul.domain.mesh.config_entries.kinds import (
 from proconsul.domain.mesh.config_entries.transaction import EntryTransaction, TransactionChange
 from proconsul.domain.mesh.intentions.types import IntentionRequest
 from proconsul.domain.mesh.source_names import ALL_BRANCHES
+from proconsul.domain.options import QueryOptions
 from proconsul.util.gocase import go_lower
 from proconsul.util.listing import some_names
 
@@ -29,11 +30,10 @@ PROTOCOL = "protocol"
 INHERITED_PROTOCOL = "inherited-protocol"
 
 
-class ReviewRequest(GoStruct, frozen=True):
+class ReviewRequest(QueryOptions, frozen=True):
     """The changes of one or more writes. Those of entries come first, and count as one transaction."""
 
     datacenter: str = ""
-    token: str = ""
     raw_entries: Raw = NIL
     """The result of `packed_changes`."""
     intentions: tuple[IntentionRequest, ...] = ()

@@ -20,7 +20,7 @@ from proconsul.interfaces.http.routes.parameters import (
     DESTINATION,
     SOURCE,
 )
-from proconsul.interfaces.http.shapes.operator import FederationStateResult
+from proconsul.interfaces.http.shapes.operator import FederationStateResult, MeshBarriers
 from proconsul.rpc.table import Cost
 
 OPERATIONS = (
@@ -97,7 +97,7 @@ OPERATIONS = (
             QueryParameter("from", str, "The start of the path", is_required=True),
             QueryParameter("to", str, "Its end", is_required=True),
         ],
-        returns=Deferred("proconsul.diagnostics.explanation.report", "Report"),
+        returns=Deferred("proconsul.diagnostics.calls.report", "Report"),
         example_query="from=dc1&to=dc2",
     ),
     ApiOperation(
@@ -309,8 +309,17 @@ OPERATIONS = (
                 "dial", PRESENCE, "The caller uses `connect dial`, even if it has a sidecar"
             ),
         ],
-        returns=Deferred("proconsul.diagnostics.explanation.report", "Report"),
+        returns=Deferred("proconsul.diagnostics.calls.report", "Report"),
         example_query="source=web&destination=db",
+    ),
+    ApiOperation(
+        id="mesh.barriers",
+        route="GET /v1/internal/mesh/barriers",
+        handler=federation.barriers,
+        cost=Cost.ROWS,
+        description="Says which calls must take this datacenter's gateways. `connect dial` asks it.",
+        needs=[],
+        returns=MeshBarriers,
     ),
     ApiOperation(
         id="mesh.edge",
@@ -346,7 +355,7 @@ OPERATIONS = (
             QueryParameter("header", list[str], "One of its headers, as `Name: value`"),
             QueryParameter("gateway", str, "The only gateway to consider"),
         ],
-        returns=Deferred("proconsul.diagnostics.explanation.report", "Report"),
+        returns=Deferred("proconsul.diagnostics.calls.report", "Report"),
         example_query="url=https://shop.example.com/cart",
     ),
     ApiOperation(
