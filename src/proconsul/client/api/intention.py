@@ -83,7 +83,8 @@ class IntentionOperations[ClientT](ApiGroup[ClientT]):
     ) -> ApiCall[models.WrittenID]:
         """Creates an intention with an ID, as older clients do.
 
-        It returns the `ID`. The body may also have `Description` and `Meta`.
+        It returns the `ID`. The body may also have `Description` and `Meta`. The names may include
+        sites, as in `dc:DATACENTER/SERVICE`.
 
         Permissions: intention:write on the destination.
         """
