@@ -179,17 +179,16 @@ def test_a_denial_that_would_not_hold_is_refused_and_a_stored_one_is_reported(
 
 
 @starts_from(hub_and_branch)
-def test_the_spelling_of_commands_is_refused_as_a_name(
+def test_the_spelling_of_commands_is_refused_where_it_would_stay_a_name(
     federation: Federation, tmp_path: Path
 ) -> None:
     s1 = federation["s1"]
-    callers = "dc:dc1/tech", "branches:tech", "peer:acme/tech"
     documents = [entry(name, "tech") for name in ("dc:dc2/plc", "group:eu/plc")]
-    for document in (*documents, *(entry("plc", name) for name in callers)):
+    for document in (*documents, entry("plc", "peer:acme/tech")):
         file = write(tmp_path / "plc.json", document)
         for command in f"write {file}", f"apply {tmp_path}":
             assert "would match nothing" in refusal(s1, f"config {command}")
-    denial = {"SourceName": "a", "DestinationName": "group:eu/plc"}
+    denial = {"SourceName": "group:eu/a", "DestinationName": "plc"}
     file = write(tmp_path / "plc.json", denial | {"Action": "deny"})
     assert "would match nothing" in refusal(s1, f"intention create -file {file}")
     assert s1.get("/v1/connect/intentions") == []

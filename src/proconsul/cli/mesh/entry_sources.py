@@ -104,6 +104,7 @@ def _read(
     entry = ServiceIntentionsConfigEntry(kind=_KIND, name=name)
     if stored := primary.config.get(_KIND, name):
         entry.raw.update(json_view(from_map(stored)))  # Its names may include sites.
+        entry.modify_index = stored.get("ModifyIndex", 0)
     if entry.name != name:
         raise CommandError(f"spell the destination {json.dumps(entry.name)}, as its entry does")
     key = _key(_source(intention))
