@@ -5,8 +5,8 @@ from typing import Any
 
 from cryptography.hazmat.primitives.asymmetric import ec
 
-from proconsul.diagnostics.explanation import collector, facts
-from proconsul.diagnostics.explanation.report import Report
+from proconsul.diagnostics.calls import collector, facts
+from proconsul.diagnostics.calls.report import Report
 from proconsul.domain.acl import enforce
 from proconsul.domain.acl.authorizer import AllowAll, Authorizer
 from proconsul.domain.catalog import types as catalog
@@ -127,6 +127,8 @@ class TwoDatacenters:
 
     async def rpc(self, method: Method, request: Any) -> Any:
         assert request.token == "secret"
+        if method == methods.CATALOG_LIST_DATACENTERS:
+            return ["dc1", "dc2"]
         server = {"dc1": self.dc1, "dc2": self.dc2}.get(request.datacenter)
         if server is None:
             raise NoPathToDatacenterError

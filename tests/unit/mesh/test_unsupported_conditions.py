@@ -12,14 +12,15 @@ from proconsul.domain.acl.authorizer import AllowAll
 from proconsul.domain.base import decode, encode
 from proconsul.domain.log.messages import MessageType
 from proconsul.domain.mesh import requests as m
+from proconsul.domain.mesh.ca.spiffe import SpiffeServiceId
 from proconsul.domain.mesh.config_entries.kinds import ServiceIntentionsConfigEntry, SourceIntention
 from proconsul.domain.mesh.intentions import types as ixn
 from proconsul.domain.mesh.intentions.entries import as_rows
 from proconsul.mesh.builtin_proxy.inbound import InboundListener
 from proconsul.mesh.connect import AgentConnect
-from proconsul.mesh.envoy.access import access_of
 from proconsul.rpc import methods
 from proconsul.telemetry.metrics import Metrics
+from tests.support.access import envoy_access
 from tests.support.blocking import run_blocking
 from tests.support.http_requests import get, make, send_request
 from tests.support.server_support import identity
@@ -61,7 +62,7 @@ def _authorize(rows: list[ixn.Intention], namespace: str = "default") -> bool:
 def _decisions(*rows: ixn.Intention) -> dict[str, bool]:
     """Returns whether web may call api if the servers send these intentions, by who evaluates them."""
     matches = ixn.IndexedIntentionMatches(matches=[list(rows)])
-    access = access_of(rows, default_allows=False)
+    access = envoy_access(rows, default_allows=False)
     grant = access.sources.get("web", access.others)
     mesh = TwoDatacenters()
     mesh.dc1.configure("service-defaults", "api", Protocol="http")
@@ -81,7 +82,7 @@ def _decisions(*rows: ixn.Intention) -> dict[str, bool]:
         "check": b"true"
         in get(api, "/v1/connect/intentions/check?source=web&destination=api").body,
         "why": mesh.outcome() != "fails at intention: denied",
-        "built-in proxy": proxy._allows("web"),
+        "built-in proxy": proxy._allows(SpiffeServiceId("t.consul", "default", "dc1", "web")),
     }
 
 

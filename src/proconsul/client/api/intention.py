@@ -83,7 +83,8 @@ class IntentionOperations[ClientT](ApiGroup[ClientT]):
     ) -> ApiCall[models.WrittenID]:
         """Creates an intention with an ID, as older clients do.
 
-        It returns the `ID`. The body may also have `Description` and `Meta`.
+        It returns the `ID`. The body may also have `Description` and `Meta`. The names may include
+        sites, as in `dc:DATACENTER/SERVICE`.
 
         Permissions: intention:write on the destination.
         """
@@ -278,6 +279,7 @@ class IntentionOperations[ClientT](ApiGroup[ClientT]):
         source: str,
         destination: str,
         source_type: str | None = None,
+        requests: bool = False,
         dc: str | None = None,
         stale: bool = False,
         consistent: bool = False,
@@ -297,6 +299,7 @@ class IntentionOperations[ClientT](ApiGroup[ClientT]):
             source: The calling service
             destination: The called service
             source_type: Only `consul`, the default
+            requests: Adds `Access`, the decision about HTTP requests
         """
         return ApiCall(
             "GET",
@@ -305,6 +308,7 @@ class IntentionOperations[ClientT](ApiGroup[ClientT]):
                 "source": source,
                 "destination": destination,
                 "source-type": source_type or None,
+                "requests": requests or None,
                 "dc": dc or None,
                 "stale": flag(stale),
                 "consistent": flag(consistent),
@@ -322,10 +326,10 @@ class IntentionOperations[ClientT](ApiGroup[ClientT]):
         destination: Sequence[str] | None = None,
         entry: bool = False,
     ) -> ApiCall[builtins.list[models.NameMistake]]:
-        """Lists the names that end in a dot and a datacenter or group, although no service has such a
-        name.
+        """Lists the names that have a datacenter or group in them, such as `plc.dc1`, although no
+        service has such a name.
 
-        Commands and the console refuse these in a new intention.
+        `intention check` and `intention disconnect` refuse these.
 
         Args:
             source: The name of a caller. It may be repeated

@@ -206,6 +206,7 @@ export interface ChangedRoute {
   Outcome: string;
   Before: Place;
   After: Place | null;
+  DependsOnRequest: boolean;
 }
 
 export interface ChangedService {
@@ -1021,6 +1022,18 @@ export interface RankedRow {
   Steps: Step[];
   Suspects: string[];
   Fault: string;
+}
+
+export interface Remark {
+  Kind: string;
+  Text: string;
+  IsWarning: boolean;
+}
+
+export interface Review {
+  Refusal: string;
+  IsEnforced: boolean;
+  Remarks: Remark[];
 }
 
 export interface RevocationReport {

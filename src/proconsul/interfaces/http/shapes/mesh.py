@@ -3,9 +3,12 @@
 from datetime import datetime
 from typing import Any
 
+from msgspec import UNSET, UnsetType
+
 from proconsul.domain.base import GoStruct, Uint64
 from proconsul.domain.catalog.types import ServiceName
 from proconsul.domain.mesh.ca.called import CalledCutoffs
+from proconsul.domain.mesh.call.access import Access
 from proconsul.domain.mesh.config_entries.directories import Checkout, EntryClaim
 from proconsul.domain.mesh.discovery_chain.types import CompiledDiscoveryChain
 
@@ -55,6 +58,25 @@ class DirectoryTransactionResult(GoStruct, frozen=True):
     """The written entries that branches do not get whole."""
 
 
+class ReviewedChange(GoStruct, frozen=True, forbid_unknown_fields=True):
+    """A write or a deletion of either a config entry or an intention."""
+
+    op: str = "upsert"
+    """`upsert` or `delete`, or `create` for an intention that must not exist."""
+    entry: dict[str, Any] | None = None
+    """The body of the write. A deletion needs only `Kind` and `Name`."""
+    intention: dict[str, Any] | None = None
+    """The body of the write, with both names. With an `ID`, it replaces or deletes that intention."""
+
+
+class ReviewedChanges(GoStruct, frozen=True, forbid_unknown_fields=True):
+    """The changes of entries count as one transaction. Those of intentions follow in their order."""
+
+    changes: tuple[ReviewedChange, ...] = ()
+    is_preview: bool = False
+    """With it, a token that reads all entries needs no permission to write, as for `config diff`."""
+
+
 class NameMistake(GoStruct, frozen=True):
     """A name with which an intention would match nothing."""
 
@@ -74,6 +96,8 @@ class IntentionCheckResult(GoStruct, frozen=True):
     """The decision of the intentions about a connection."""
 
     allowed: bool
+    access: Access | UnsetType = UNSET
+    """With `requests`: `allow`, `deny`, or `depends` if only some HTTP requests are allowed."""
 
 
 class ConnectAuthorization(GoStruct, frozen=True):
@@ -121,6 +145,10 @@ class TrustAnchorBundle(GoStruct, frozen=True):
     """The anchors (PEM) of each other branch. Trust them only for that branch, which can sign any name."""
     called: dict[str, CalledCutoffs]
     """By datacenter. When these counts rise, open connections may lead to an excluded machine."""
+    in_branch: bool
+    """True if this datacenter is a branch."""
+    personal_identities: list[str]
+    """Hashes of the identities of people, which `*` does not admit."""
 
 
 class VirtualIPOwner(GoStruct, frozen=True):
