@@ -40,7 +40,7 @@ class Policy(NamedTuple):
         return cls(rules, {name: random.sample(members, random.randint(1, 3)) for name in _GROUPS})
 
     def entries(self) -> list[dict[str, Any]]:
-        """Returns the config entries as JSON, beginning with the groups."""
+        """Returns the writes of config entries as JSON, in order."""
         groups = [
             {
                 "Kind": "datacenter-group",
@@ -58,9 +58,15 @@ class Policy(NamedTuple):
             )
             effect = _READS if action == callers.READS else {"Action": action}
             sources.setdefault(destination, []).append(source | effect)
+        # The servers refuse a denial that an allow outranks, but accept that allow afterwards.
+        denials = {
+            name: [row for row in rows if row.get("Action") == "deny"]
+            for name, rows in sources.items()
+        }
         return groups + [
             {"Kind": "service-intentions", "Name": name, "Sources": rows}
-            for name, rows in sources.items()
+            for name, rows in (*denials.items(), *sources.items())
+            if rows
         ]
 
     def allows(

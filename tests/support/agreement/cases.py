@@ -81,7 +81,9 @@ class Failure(NamedTuple):
     @property
     def stopped_nodes(self) -> set[str]:
         site = self.site
-        return {"machine": {site.node}, "datacenter": {site.node, site.gateway}}.get(self.kind, set())
+        return {"machine": {site.node}, "datacenter": {site.node, site.gateway}}.get(
+            self.kind, set()
+        )
 
 
 KINDS = (

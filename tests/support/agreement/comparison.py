@@ -114,7 +114,9 @@ class Comparison:
         return self._deployment.settled(lambda: [*compare()], after_failure=False)
 
     def _after_failure(self, failure: Failure) -> list[str]:
-        self._calls = [call for call in self._calls if call.origin.node not in failure.stopped_nodes]
+        self._calls = [
+            call for call in self._calls if call.origin.node not in failure.stopped_nodes
+        ]
         predicted = self._predict(failure.loss) if failure.loss else {}
         self._failure = failure
         self._deployment.fail(failure)
@@ -201,7 +203,9 @@ class Comparison:
 
     def _cannot_know(self, report: Any, call: Call, asked: Site) -> bool:
         """Returns True if the asked site lacks a fact, so that "unknown" is the honest verdict."""
-        involved = {call.origin.name, *_used_sites(report)} & {s.name for s in self._deployment.sites}
+        involved = {call.origin.name, *_used_sites(report)} & {
+            s.name for s in self._deployment.sites
+        }
         if asked.is_branch and involved != {asked.name}:
             return True  # A branch has only the rules for its own services.
         if self._case.mode == "none" and report["Problem"]["Cause"] == "gateways-unused":
@@ -227,7 +231,8 @@ class Comparison:
                 changes = [
                     (row["After"] or {}).get("Datacenter", "")
                     for row in rows
-                    if (row["Datacenter"], row["Before"]["Datacenter"]) == (call.origin.name, before)
+                    if (row["Datacenter"], row["Before"]["Datacenter"])
+                    == (call.origin.name, before)
                     and call.source in row["Callers"]
                 ]
                 predicted[call] = changes or [before]

@@ -9,7 +9,8 @@ from proconsul.cli.mesh.intention_names import destination_of, source_of
 from proconsul.cli.mesh.primary import changed_meanwhile
 from proconsul.client import Client
 from proconsul.client.models import Intention, ServiceIntentionsConfigEntry, SourceIntention
-from proconsul.domain.mesh.destination_names import Scope, scope_of
+from proconsul.domain.mesh.destination_names import SCOPE_PREFIXES, Scope, scope_of
+from proconsul.domain.mesh.source_names import DATACENTER_PREFIXES
 from proconsul.util.command_errors import CommandError
 from proconsul.util.gocase import go_lower
 lazy from proconsul.domain.codec.json_view import json_view
@@ -102,9 +103,11 @@ def _read(
         raise CommandError("namespaces need Consul Enterprise. For a site, write dc:SITE/SERVICE")
     name = intention.destination_name
     entry = ServiceIntentionsConfigEntry(kind=_KIND, name=name)
-    if stored := primary.config.get(_KIND, name):
-        entry.raw.update(json_view(from_map(stored)))  # Its names may include sites.
-        entry.modify_index = stored.get("ModifyIndex", 0)
+    entry.raw.update(primary.config.get(_KIND, name) or {})
+    if any(
+        source.name.startswith((*DATACENTER_PREFIXES, *SCOPE_PREFIXES)) for source in entry.sources
+    ):
+        entry.raw.update(json_view(from_map(entry.raw)), ModifyIndex=entry.modify_index)
     if entry.name != name:
         raise CommandError(f"spell the destination {json.dumps(entry.name)}, as its entry does")
     key = _key(_source(intention))

@@ -74,10 +74,11 @@ def test_an_intention_for_a_peer_is_not_written_if_something_would_be_lost(
             {"Sources": [source], "JWT": jwt, "ModifyIndex": 7},
         ),
         "/v1/config": (200, False),
+        "/v1/internal/config/review": (404, ""),
     }
     assert main(["intention", *line.split()]) == 1
     assert error in capsys.readouterr().err
-    writes = [target for method, target, _, _ in agent.requests if method != "GET"]
+    writes = [target for method, target, _, _ in agent.requests if method in ("PUT", "DELETE")]
     assert writes == (["/v1/config?cas=7"] if error == "changed meanwhile" else [])
 
 
