@@ -35,6 +35,7 @@ def test_a_slip_is_refused_with_the_right_spelling(
     with fake_agent(monkeypatch) as agent:
         agent.responses["/v1/agent/self"] = 200, {"Config": {}}
         agent.responses["/v1/acl/replication"] = 200, {}
+        agent.responses["/v1/internal/config/review"] = 400, "namespaces"
         agent.responses["/v1/acl/policy"] = 500, "Failed to parse ACL rules"
         assert main(line.split()) == 1
     assert advice in capsys.readouterr().err
