@@ -403,7 +403,7 @@ def test_local_tokens_are_written_only_in_their_datacenter(
 
 @pytest.mark.nightly
 def test_mistakes_in_json_are_explained(console: Console) -> None:
-    console.expected_400.add("config")
+    console.expected_400.add("internal/config/review")
     console.visit("config-entries?kind=service-defaults")
     console.press("New entry")
     for text, reason in {

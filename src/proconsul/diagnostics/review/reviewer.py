@@ -16,6 +16,7 @@ from proconsul.diagnostics.review.protocols import protocol_remarks
 from proconsul.domain.acl.authorizer import EVERYTHING, Authorizer
 from proconsul.domain.branch_config.withheld import write_warning
 from proconsul.domain.errors import AccessDeniedError, DomainError
+from proconsul.domain.mesh.called_sites import name_of
 from proconsul.domain.mesh.config_entries import kinds as c
 from proconsul.domain.mesh.config_entries.entry import ConfigEntryError
 from proconsul.domain.mesh.config_entries.keys import EntryKey, entry_key
@@ -64,6 +65,7 @@ async def review(context: ServerContext, request: ReviewRequest, authorizer: Aut
     readable = filter(authorizer.intention_read, trial.services())
     remarks = (
         *await run_steps(effects(*rules, map(go_lower, readable))),
+        *trial.remarks,
         *of_names.remarks,
         *trial.remarks_on_sites(),
         *await protocol_remarks(context, client, authorizer, trial.changed),
@@ -80,6 +82,7 @@ class _Trial:
         self._written: list[c.ConfigEntry] = []
         self.changed: dict[EntryKey, c.ConfigEntry | None] = {}
         self.names: list[AddedName] = []
+        self.remarks: list[Remark] = []
 
     async def change_entries(self, given: tuple[TransactionChange, ...]) -> None:
         context = self._context
@@ -105,6 +108,7 @@ class _Trial:
         old = self._existing(op, new)
         if op == ixn.DELETE and old is None:  # Its name may be the mistake.
             self.names += names_in_intention(new, None)
+            self.remarks.append(Remark(UNMATCHED, f"There is no intention {name_of(new)}.", True))
             return
         added = []
         if op != ixn.DELETE:
@@ -138,7 +142,7 @@ class _Trial:
         for source in entry.sources or ():
             if has_sites_of(source, new) and go_lower(source.name) == go_lower(new.source_name):
                 if op == ixn.CREATE:
-                    raise RequestError("this intention exists already")
+                    raise RequestError("This intention exists already. Replace or delete it.")
                 return intention_of(entry, source)
         return None
 

@@ -51,6 +51,8 @@ def test_a_review_says_what_an_intention_opens_and_closes_and_which_denial_it_ov
     result = review(server, intention("web", "db"))
     assert texts(result, *EFFECTS) == ["This allows web => db."]
     assert texts(result, r.OVERRIDES) == ["web => db overrides the denial * => *."]
+    missing = review(server, intention("web", "db", op="delete"))
+    assert "There is no intention web => db." in texts(missing, r.UNMATCHED)
     put(server, "web", "db")
     assert texts(review(server, intention("web", "db")), *EFFECTS) == []
     assert texts(review(server, intention("web", "dc:dc2/db", "deny")), *EFFECTS) == [

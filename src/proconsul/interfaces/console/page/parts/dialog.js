@@ -76,7 +76,8 @@ export function confirmDeletion(thing, consequence, rights, remove) {
     verb: "Delete",
     destroys: true,
     rights,
-    submit: () => remove().then((remarks) => [`Deleted ${thing}.`, ...(Array.isArray(remarks) ? remarks : [])].join(" ")),
+    submit: () =>
+      remove().then((remarks) => [`Deleted ${thing}.`, ...(Array.isArray(remarks) ? remarks : [])].join(" ")),
   });
 }
 
