@@ -44,7 +44,7 @@ def test_writing_inviting_and_confining_name_what_is_withheld(federation: Federa
     assert "Warning" not in _write(federation, HTTP)
     for names in "", "*", "dc2":
         assert "Warning" not in _write(federation, ROUTER | {"Meta": {"branches": names}})
-    assert "dc\\r\\n9, but there is no such branch" in _write(
+    assert "dc??9, but there is no such branch" in _write(
         federation, ROUTER | {"Meta": {"branches": "dc\r\n9"}}
     )
     assert "Branches skip the header changes" in _write(federation, ROUTER)
