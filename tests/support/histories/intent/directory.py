@@ -80,7 +80,7 @@ class Directory:
         unowned = policy.entries.keys() - {*self.files, *self._seen(policy), *foreign}
         has_drift = self.exported and unowned
         if has_drift or foreign & self.files.keys() or self._changes(policy, prunes=prunes):
-            raise Refused("Entries that differ|overlap")
+            raise Refused("Entries that differ|overlap|would not hold")
 
     def clone(self, policy: Policy, step: int) -> None:
         precondition(bool(self.exported) or self.name in policy.records, "it has no ID yet")

@@ -10,8 +10,10 @@ An entry is known by its name alone. Its content is a small dictionary:
 
 from collections.abc import Iterator
 from dataclasses import dataclass, field
-from itertools import permutations
+from itertools import permutations, product
 from typing import NamedTuple
+
+from tests.support.histories.preconditions import precondition
 
 Content = dict[str, str]
 type Entries = dict[str, Content]
@@ -116,6 +118,9 @@ class Policy:
 
     def allows(self, caller: Caller, destination: str) -> bool:
         """Decides a call by the precedence in docs/how-to/branches.md. The default is to deny."""
+        return self._admitting(caller, destination) is not None
+
+    def _admitting(self, caller: Caller, destination: str) -> Source | None:
         for name in (destination, "*"):
             actions = self.entries.get(name, {})
             ranked = [*caller.sources(caller.service), *caller.sources("*")]
@@ -123,10 +128,28 @@ class Policy:
                 ranked.insert(1, whole_site)
             for source in ranked:
                 if actions.get(source) == "deny":
-                    return False
+                    return None
                 if source in actions and (":" in source or not caller.is_confined):
-                    return True
-        return False
+                    return name, source
+        return None
+
+    def _is_outranked(self, denial: Source, *, are_branches: bool) -> bool:
+        """Returns True if an allow admits a call of the denial, and also has calls outside of it."""
+        places = [source.rpartition("/") for _, source in self.sources()]
+        sites = {place.removeprefix("dc:"): are_branches for place, _, _ in places if place}
+        services = {service.removeprefix("branches:") for _, _, service in places} | {"*"}
+        calls = [
+            (Caller(service, site, is_branch, is_local), called)
+            for site, is_branch in (*sites.items(), ("a branch", True), ("a member", False))
+            for service, is_local, called in product(services, (True, False), DESTINATIONS)
+        ]
+
+        def calls_of(name: str, source: str) -> set[tuple[Caller, str]]:
+            return {row for row in calls if name in (row[1], "*") and row[0].is_meant_by(source)}
+
+        denied = calls_of(*denial)
+        allows = filter(None, (self._admitting(*call) for call in denied))
+        return any(not calls_of(*allow) <= denied for allow in allows)
 
     def change(self, changes: Entries) -> None:
         """Writes all these entries or none. An empty content deletes one."""
@@ -134,6 +157,16 @@ class Policy:
         prefixes = [entries[name]["prefix"] for name in SHARES if name in entries]
         if any(first.startswith(second) for first, second in permutations(prefixes, 2)):
             raise Refused("overlap")
+        changed = Policy(entries)
+        added = changed.sources().items() - self.sources().items()
+        denials = [source for source, action in added if action == "deny" and ":" in source[1]]
+        verdicts = {
+            any(changed._is_outranked(denial, are_branches=guess) for denial in denials)
+            for guess in (True, False)
+        }
+        precondition(len(verdicts) == 1, "the policy does not know which sites are branches")
+        if any(verdicts):
+            raise Refused("would not hold")
         self.entries = entries
 
     def owner_of(self, name: str) -> str:
