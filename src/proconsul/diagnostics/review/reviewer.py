@@ -149,8 +149,9 @@ class _Trial:
     def _entry(self, name: str) -> c.ServiceIntentionsConfigEntry:
         key = entry_key(c.SERVICE_INTENTIONS, name)
         entry = self.changed[key] if key in self.changed else whole_policy(self._context, name)
-        is_present = isinstance(entry, c.ServiceIntentionsConfigEntry)
-        return entry if is_present else c.ServiceIntentionsConfigEntry(name=name)
+        if isinstance(entry, c.ServiceIntentionsConfigEntry):
+            return entry
+        return c.ServiceIntentionsConfigEntry(name=name)
 
     def services(self) -> list[str]:
         """Returns the services whose intentions change, or name a group that does."""
