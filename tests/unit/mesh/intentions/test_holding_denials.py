@@ -118,7 +118,13 @@ def test_after_a_denial_or_its_printed_command_only_exceptions_inside_it_allow_i
         after = admitting(server)
         assert before.keys() - denied == after.keys() - denied, seed
         for call in denied & after.keys() if rule(*sides).names_site else ():
-            assert calls_of(after[call]) <= denied, (seed, call)
+            # An exception for a called site takes the place of a whole site's denial there. A wider allow
+            # may then decide the exception's calls.
+            lifting = [rule(*allow) for allow in allows if allow[0] == sides[0]]
+            exceptions = [
+                calls for calls in map(calls_of, (after[call], *lifting)) if calls <= denied
+            ]
+            assert any(call in calls for calls in exceptions), (seed, call)
     assert len(seeds) / 5 < refusals < len(seeds) * 0.7
 
 
