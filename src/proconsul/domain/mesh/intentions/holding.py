@@ -11,8 +11,10 @@ from typing import NamedTuple
 
 from proconsul.domain.federation.remedies import command_word
 from proconsul.domain.mesh.called_sites import name_of, sides_of
+from proconsul.domain.mesh.destination_names import scope_of
 from proconsul.domain.mesh.intentions import types as ixn
 from proconsul.domain.mesh.intentions.regions import contains
+from proconsul.domain.mesh.intentions.rivals import key_of_intention
 from proconsul.domain.mesh.intentions.rule_set import RuleSet
 from proconsul.domain.mesh.intentions.types import Intention
 from proconsul.util.gocase import go_lower
@@ -32,16 +34,30 @@ class Breach(NamedTuple):
 def breaches(rules: RuleSet, denial: Intention) -> Steps[list[Breach]]:
     """Returns the breaches of one of the `rules`."""
     found = []
+    lifted = _lifted_sites(rules, denial)
     for allow, common in rules.overlapping(denial):
         yield
         if allow.denies_everything or contains(denial, allow, rules.branches):
             continue
-        if rules.admits(allow, common) and not _is_excepted(rules, common):
+        if rules.admits(allow, common, lifted) and not _is_excepted(rules, common):
             # The denial of a whole site outranks every caller without a site, and so stands for them all.
             is_whole = denial.shuts_out_datacenter and not allow.source_datacenter
             needed = replace(common, source_name=ixn.WILDCARD) if is_whole else common
             found.append(Breach(denial, allow, needed))
     return found
+
+
+def _lifted_sites(rules: RuleSet, denial: Intention) -> set[str]:
+    """Returns the called sites in which an exception for the same callers takes the denial's place."""
+    same = rules.between(go_lower(denial.source_name), go_lower(denial.destination_name))
+    return {
+        site
+        for rule in same
+        if key_of_intention(rule) == key_of_intention(denial)
+        and scope_of(rule).breadth < scope_of(denial).breadth
+        and not rule.denies_everything
+        for site in rule.covered_datacenters or ()
+    }
 
 
 def _is_excepted(rules: RuleSet, region: Intention) -> bool:

@@ -102,9 +102,10 @@ class RuleSet:
         callee = Callee(call.service, call.target, Enforcer.ENVOY_HTTP)
         return decide(Caller(call.source, call.origin, call.peer), callee, policy)
 
-    def admits(self, rule: Intention, region: Intention) -> bool:
-        """Returns True if `rule`, which covers the region, lets any of its calls pass."""
-        decisions = map(self.decide, sample_calls(region, self.branches))
+    def admits(self, rule: Intention, region: Intention, skipped: Collection[str] = ()) -> bool:
+        """Returns True if `rule`, which covers the region, lets a call pass to a site that is not `skipped`."""
+        calls = sample_calls(region, self.branches)
+        decisions = (self.decide(call) for call in calls if call.target not in skipped)
         admitting = (row.intention for row in decisions if row.access is not Access.DENIED)
         return name_of(rule) in map(name_of, filter(None, admitting))
 
