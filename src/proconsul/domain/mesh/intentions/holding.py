@@ -40,11 +40,16 @@ def breaches(rules: RuleSet, denial: Intention) -> Steps[list[Breach]]:
         if allow.denies_everything or contains(denial, allow, rules.branches):
             continue
         if rules.admits(allow, common, lifted) and not _is_excepted(rules, common):
-            # The denial of a whole site outranks every caller without a site, and so stands for them all.
-            is_whole = denial.shuts_out_datacenter and not allow.source_datacenter
-            needed = replace(common, source_name=ixn.WILDCARD) if is_whole else common
-            found.append(Breach(denial, allow, needed))
+            found.append(Breach(denial, allow, _needed(rules, denial, allow, common)))
     return found
+
+
+def _needed(rules: RuleSet, denial: Intention, allow: Intention, common: Intention) -> Intention:
+    """The denial of a whole site outranks every caller without a site, unless it has exceptions itself."""
+    whole = replace(common, source_name=ixn.WILDCARD)
+    if not denial.shuts_out_datacenter or allow.source_datacenter:
+        return common
+    return common if _lifted_sites(rules, whole) or _is_excepted(rules, whole) else whole
 
 
 def _lifted_sites(rules: RuleSet, denial: Intention) -> set[str]:

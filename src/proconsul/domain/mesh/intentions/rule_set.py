@@ -103,7 +103,7 @@ class RuleSet:
         return decide(Caller(call.source, call.origin, call.peer), callee, policy)
 
     def admits(self, rule: Intention, region: Intention, skipped: Collection[str] = ()) -> bool:
-        """Returns True if `rule`, which covers the region, lets a call pass to a site that is not `skipped`."""
+        """Returns True if `rule`, which covers the region, admits a call to a site that is not `skipped`."""
         calls = sample_calls(region, self.branches)
         decisions = (self.decide(call) for call in calls if call.target not in skipped)
         admitting = (row.intention for row in decisions if row.access is not Access.DENIED)
