@@ -7,38 +7,39 @@ import json
 
 from proconsul.cli.mesh.intention_names import destination_of, source_of
 from proconsul.cli.mesh.primary import changed_meanwhile
-from proconsul.client import Client, calls
+from proconsul.client import Client
 from proconsul.client.models import Intention, ServiceIntentionsConfigEntry, SourceIntention
-from proconsul.domain.mesh.destination_names import Scope, scope_of
+from proconsul.domain.mesh.destination_names import SCOPE_PREFIXES, Scope, scope_of
+from proconsul.domain.mesh.source_names import DATACENTER_PREFIXES
 from proconsul.util.command_errors import CommandError
 from proconsul.util.gocase import go_lower
+lazy from proconsul.domain.codec.json_view import json_view
 lazy from proconsul.domain.federation.remedies import command_word
+lazy from proconsul.domain.mesh.config_entries.forms import from_map
 
 _KIND = "service-intentions"
 
 
-def add(primary: Client, intention: Intention, *, may_replace: bool) -> str | None:
-    """Adds the source, and keeps all others. Returns the agent's warning, if any. Raises `CommandError`."""
+def add(primary: Client, intention: Intention, *, may_replace: bool) -> None:
+    """Adds the source, and keeps all others. Raises `CommandError`."""
     if intention.meta:
         place = "peer" if intention.source_peer else "datacenter"
         raise CommandError(f"an intention for a {place} cannot have metadata")
     entry, others = _read(primary, intention)
     if others != entry.sources and not may_replace:
         raise CommandError("it exists already: use -replace")
-    return _write(primary, entry, [*others, _source(intention)])
+    _write(primary, entry, [*others, _source(intention)])
 
 
-def remove(primary: Client, intention: Intention) -> SourceIntention:
-    """Removes and returns the source. The entry goes with its last one. Raises `CommandError`."""
+def remove(primary: Client, intention: Intention) -> None:
+    """Removes the source. The entry goes with its last one. Raises `CommandError`."""
     entry, others = _read(primary, intention)
     if others == entry.sources:
         raise CommandError("it does not exist. Write both sides as `intention list` shows them")
     # The entry is deleted with its last source, so a source that is added later would need no JWT.
     if not others and entry.jwt and entry.jwt.providers:
         raise CommandError("the entry would lose its JWT: if you want that, use `config delete`")
-    removed = next(source for source in entry.sources if source not in others)
     _write(primary, entry, others)
-    return removed
 
 
 def allow(primary: Client, intentions: list[Intention]) -> None:
@@ -103,6 +104,10 @@ def _read(
     name = intention.destination_name
     entry = ServiceIntentionsConfigEntry(kind=_KIND, name=name)
     entry.raw.update(primary.config.get(_KIND, name) or {})
+    if any(
+        source.name.startswith((*DATACENTER_PREFIXES, *SCOPE_PREFIXES)) for source in entry.sources
+    ):
+        entry.raw.update(json_view(from_map(entry.raw)), ModifyIndex=entry.modify_index)
     if entry.name != name:
         raise CommandError(f"spell the destination {json.dumps(entry.name)}, as its entry does")
     key = _key(_source(intention))
@@ -111,16 +116,11 @@ def _read(
 
 def _write(
     primary: Client, entry: ServiceIntentionsConfigEntry, sources: list[SourceIntention]
-) -> str | None:
-    """Returns the agent's warning about the entry, if it has one."""
-    warning = None
+) -> None:
     if sources:
         entry.sources = sources
-        response = primary.send(calls.config.put(entry, cas=entry.modify_index))
-        is_done = response.result()
-        warning = response.headers.get("x-proconsul-warning")
+        is_done = primary.config.put(entry, cas=entry.modify_index)
     else:
         is_done = primary.config.delete_with_cas(_KIND, entry.name, entry.modify_index)
     if not is_done:
         raise changed_meanwhile(_KIND, entry.name)
-    return warning

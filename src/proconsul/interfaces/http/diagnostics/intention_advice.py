@@ -10,7 +10,6 @@ from proconsul.interfaces.http.known_sites import known_sites
 from proconsul.interfaces.http.query import ApiRequest
 from proconsul.interfaces.http.shapes.mesh import IntentionSides, NameMistake
 from proconsul.net.http import Response
-from proconsul.util.goquote import go_quote
 
 NAMES_MAX = 64
 """Each name may cost requests to all datacenters."""
@@ -34,10 +33,7 @@ async def mistakes(api: HttpApi, req: ApiRequest) -> Response:
     rows = [
         NameMistake(
             name.text,
-            f"No service is named {go_quote(name.text)}, and an intention does not read a dot as a"
-            " site. Write "
-            + name.spelling(is_source=is_source, is_group=is_group, in_entry=req.has("entry"))
-            + ". If a service will have that name, register it first.",
+            name.mistake(is_source=is_source, is_group=is_group, in_entry=req.has("entry")),
         )
         for text, is_source in given
         for name, is_group in found.items()
