@@ -215,10 +215,11 @@ class Comparison:
         }
         if asked.is_branch and involved != {asked.name}:
             return True  # A branch has only the rules for its own services.
-        if self._case.mode == "none" and report["Problem"]["Cause"] == "gateways-unused":
-            return True  # Nobody measures whether the networks are routed.
+        cause = report["Problem"]["Cause"]
+        if (self._case.mode, cause) in (("none", "gateways-unused"), ("remote", "no-relay")):
+            return True  # Only the operator knows whether the networks and firewalls allow a direct call.
         failure = self._failure
-        if failure and failure.site != call.origin and report["Problem"]["Cause"] == "drained":
+        if failure and failure.site != call.origin and cause == "drained":
             # Gateways still try what is in maintenance. Only a sidecar avoids such an instance.
             return failure.kind == "critical-gateway" or call.source == PERSON
         return any((asked, name) in self._silent for name in involved)
