@@ -41,6 +41,18 @@ SITES = (
 )
 PORTS = {site.name: 5000 + number for number, site in enumerate(SITES)}
 _IN_MAINTENANCE = {"critical-gateway": "mesh-gateway", "critical-instance": CALLEE}
+_RUN_COMMANDS = """python -c '
+import contextlib, io, json, shlex, sys
+from proconsul.cli.main import main
+outputs = []
+for command in sys.argv[1:]:
+    out, err = (io.TextIOWrapper(io.BytesIO(), write_through=True) for _ in range(2))
+    with contextlib.redirect_stdout(out), contextlib.redirect_stderr(err):
+        main(shlex.split(command))
+    outputs.append((out.buffer.getvalue() or err.buffer.getvalue()).decode())
+print(json.dumps(outputs))
+'"""
+"""Runs its arguments in one process, since the start of Python takes longer than most commands."""
 _WRITTEN = (
     *(("service-intentions", name) for name in (CALLEE, "*")),
     *((kind, CALLEE) for kind in ("service-resolver", "service-failover")),
@@ -60,11 +72,15 @@ class RealDeployment:
         self._secret = self._hub.run(f"proconsul people add -identity {PERSON} carl 2> people.log")
 
     def run(self, commands: Sequence[tuple[Site, str]]) -> list[str]:
-        script = 'output=$(proconsul {} 2> error); echo "${{output:-$(cat error)}}"'
-        return [self._nodes[site.name].run(script.format(command)) for site, command in commands]
+        outputs = {}
+        for site in dict.fromkeys(site for site, _ in commands):
+            own = [command for where, command in commands if where == site]
+            printed = self._nodes[site.name].run(f"{_RUN_COMMANDS} {shlex.join(own)}")
+            outputs[site] = iter(json.loads(printed))
+        return [next(outputs[site]) for site, _ in commands]
 
     def write(self, entry: Entry) -> None:
-        self._hub.run(f"proconsul config write -wait 50s - <<< {shlex.quote(json.dumps(entry))}")
+        self._hub.run(f"{GET}/config -fX PUT -d {shlex.quote(json.dumps(entry))}")
 
     def request(self, calls: Sequence[Call], path: str) -> list[str]:
         return [self._send(call, path) for call in calls]
@@ -100,16 +116,24 @@ class RealDeployment:
                 _start_sidecar(node)
         for name, node in self._nodes.items():
             node.until(f"{GET}/health/state/critical | grep -qv CheckID")
-            self._hub.until(f"proconsul catalog nodes -datacenter {name}")
+            self._hub.until(f"{GET}/catalog/nodes?dc={name} -f")
         for kind, name in _WRITTEN:
-            self._hub.run(f"proconsul config delete -kind {kind} -name {shlex.quote(name)}")
+            self._hub.run(f"{GET}/config/{kind}/{shlex.quote(name)} -fX DELETE")
         self.write(proxy_defaults("local"))
 
     def settled(self, compare: Callable[[], list[str]], *, after_failure: bool) -> list[str]:
+        """Envoys follow within moments of the servers, so a disagreement counts only if it lasts."""
+        if not after_failure:
+            self._await_replication()
         deadline = time.monotonic() + HEAL_S
         while (found := compare()) and time.monotonic() < deadline:
             print(*found, sep="\n")
         return found
+
+    def _await_replication(self) -> None:
+        """Changes an entry that every site gets. A site that has it also has the earlier changes."""
+        entry = json.dumps({"Kind": "mesh", "Meta": {"written": str(time.time())}})
+        self._hub.run(f"proconsul config write -wait 50s - <<< {shlex.quote(entry)}")
 
 
 def _add_services(site: Site, node: Node) -> None:
