@@ -8,6 +8,7 @@ import re
 import shlex
 import time
 from collections.abc import Callable, Sequence
+from itertools import count
 from pathlib import Path
 
 import pytest
@@ -126,7 +127,8 @@ class RealDeployment:
         if not after_failure:
             self._await_replication()
         deadline = time.monotonic() + HEAL_S
-        while (found := compare()) and time.monotonic() < deadline:
+        attempts = count(1)
+        while (found := compare()) and (next(attempts) < 3 or time.monotonic() < deadline):
             print(*found, sep="\n")
         return found
 
