@@ -1,7 +1,8 @@
 # An image with the conventions of Consul's image: see docs/tutorials/install.md#containers.
-ARG BASE=docker.io/library/python:3.15-slim-trixie
+ARG BASE=docker.io/library/debian:trixie-slim
 
 FROM $BASE AS build
+RUN apt-get update && apt-get install -y --no-install-recommends ca-certificates python3-pip
 COPY . /source
 RUN python3 /source/packaging/build.py /dist --formats deb --bytecode
 

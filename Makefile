@@ -36,7 +36,7 @@ help:
 	@echo "make lint, format   check or correct the code"
 	@echo "make coverage       branch coverage of the tests and their agents, into build/coverage"
 	@echo "make docs           the searchable documentation, into build/site"
-	@echo "make dist           the wheel, .deb and .rpm, into dist"
+	@echo "make dist           the wheel, .deb and .rpm, into dist. APT=directory KEY=name adds a signed apt repository"
 	@echo "make client, proto, references, screenshots, lock   rewrite generated files"
 	@echo "make setup, peers, clean   install or remove .venv and the programs that tests run against"
 
@@ -108,7 +108,7 @@ screenshots: setup peers
 
 dist:
 	$(if $(DIST),,rm -rf dist)
-	$(or $(PYTHON),python3.15) packaging/build.py $(DIST) $(DIST_ARGS)
+	$(or $(PYTHON),python3) -B packaging/build.py $(DIST) $(if $(APT),--apt="$(APT)" $(if $(KEY),--key="$(KEY)")) $(DIST_ARGS)
 
 lock:
 	scripts/lock

@@ -18,9 +18,10 @@ Recommends: ca-certificates, iproute, iptables, nftables
 Suggests: proconsul-envoy, proconsul-consul
 
 %description
-The agent and the command line, with the versions of all Python libraries
+The agent and the command line, with the Python and the libraries
 that they were tested with. Run "proconsul setup" to start an agent.
-The libraries' licenses are in /usr/lib/proconsul/site-packages/*.dist-info.
+Their licenses are in /usr/lib/proconsul/runtime/licenses and
+/usr/lib/proconsul/site-packages/*.dist-info.
 
 %package envoy
 Summary: Envoy $envoy for the gateways and sidecars of proconsul
@@ -43,7 +44,7 @@ has another program named "consul".
 %install
 mkdir -p %{buildroot}
 for tree in %{_sourcedir}/proconsul*; do
-  cp -al "$$tree/usr" %{buildroot}
+  cp -al "$$tree"/* %{buildroot}
 done
 mv %{buildroot}/usr/share/zsh/vendor-completions %{buildroot}/usr/share/zsh/site-functions
 
@@ -78,6 +79,7 @@ set -- install
 $proconsul_consul_preinst
 
 %files
+%config(noreplace) /etc/needrestart/conf.d/proconsul.conf
 /usr/bin/proconsul
 /usr/lib/proconsul
 %exclude /usr/lib/proconsul/bin/envoy

@@ -7,6 +7,7 @@ import sys
 import tempfile
 import tomllib
 from collections.abc import Iterable
+from importlib.util import find_spec
 from pathlib import Path
 from zipfile import ZipFile
 
@@ -18,9 +19,9 @@ GLIBC_MINOR = 34
 _PIP_OPTIONS = ("--quiet", "--disable-pip-version-check", "--no-input", "--no-deps")
 
 
-def run(*command: str | Path) -> str:
+def run(*command: str | Path, directory: Path | None = None) -> str:
     """Returns the output of a command, or exits if it fails."""
-    done = subprocess.run(command, stdout=subprocess.PIPE, text=True, check=False)
+    done = subprocess.run(command, cwd=directory, stdout=subprocess.PIPE, text=True, check=False)
     if done.returncode:
         sys.exit(f"{done.stdout}dist: this failed: {' '.join(map(str, command))}")
     return done.stdout
@@ -55,19 +56,29 @@ def runtime_requirements() -> dict[str, str]:
     return locked([*project["dependencies"], *optional])
 
 
-def build_wheel(work: Path, output: Path) -> Path:
+def install_tools(work: Path) -> Path:
+    """Returns the interpreter of a new environment that has the build backend and tools.lock."""
+    if not find_spec("pip"):
+        sys.exit(f"dist: {sys.executable} has no pip. On Debian, install python3-pip")
+    run(sys.executable, "-m", "venv", "--without-pip", work / "tools")
+    write(work / "tools.txt", "".join(locked(["setuptools"]).values()))
+    files = ["-r", work / "tools.txt", "-r", ROOT / "packaging/tools.lock"]
+    _pip(python := work / "tools/bin/python", "install", "--require-hashes", "--no-compile", *files)
+    return python
+
+
+def _pip(python: Path, command: str, *arguments: str | Path) -> None:
+    run(sys.executable, "-m", "pip", "--python", python, command, *_PIP_OPTIONS, *arguments)
+
+
+def build_wheel(tools: Path, work: Path, output: Path) -> Path:
     # In the checkout, setuptools would also pack deleted modules that an earlier build has left.
     ignore = shutil.ignore_patterns("__pycache__", "*.egg-info")
     shutil.copytree(ROOT / "src", work / "source/src", ignore=ignore)
     for name in ("pyproject.toml", "README.md", "LICENSE"):
         shutil.copy(ROOT / name, work / "source")
-    run(sys.executable, "-m", "venv", "--without-pip", work / "tools")
-    write(work / "tools.txt", "".join(locked(["setuptools"]).values()))
-    pip = [sys.executable, "-m", "pip", "--python", str(work / "tools")]
-    run(
-        *pip, "install", *_PIP_OPTIONS, "--require-hashes", "--no-compile", "-r", work / "tools.txt"
-    )
-    run(*pip, "wheel", *_PIP_OPTIONS, "--no-build-isolation", "-w", output, work / "source")
+    options = ["--no-build-isolation", "--ignore-requires-python"]
+    _pip(tools, "wheel", *options, "-w", output, work / "source")
     return next(output.glob("*.whl"))
 
 

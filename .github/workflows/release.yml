@@ -21,9 +21,9 @@ jobs:
   build:
     runs-on: ubuntu-24.04
     timeout-minutes: 20
-    container: python:3.15-slim-bookworm
+    container: debian:bookworm-slim
     steps:
-      - run: apt-get update && apt-get install -y --no-install-recommends make rpm
+      - run: apt-get update && apt-get install -y --no-install-recommends ca-certificates make python3-pip rpm
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
@@ -40,7 +40,7 @@ jobs:
       fail-fast: false
       matrix:
         runner: [ubuntu-24.04, ubuntu-24.04-arm]
-        system: ["python:3.15-slim-bookworm", "python:3.15-slim-trixie", "fedora:44"]
+        system: ["debian:bookworm-slim", "debian:trixie-slim", "fedora:44"]
     runs-on: ${{ matrix.runner }}
     timeout-minutes: 20
     container: ${{ matrix.system }}
@@ -53,7 +53,7 @@ jobs:
       - name: Check that the packages install, have the tag's version, and federate
         run: |
           if command -v dnf; then
-            dnf install -y python3.15 util-linux
+            dnf install -y util-linux
             dnf install -y ./*."$(uname -m)".rpm ./*.noarch.rpm
           else
             apt-get update
