@@ -20,7 +20,9 @@ def check_signing(key: str) -> None:
         sys.exit(f"dist: install {' and '.join(missing)} to write an apt repository")
     listing = ["gpg", "--list-secret-keys", "--", key]
     if subprocess.run(listing, capture_output=True, check=False).returncode:
-        sys.exit(f"dist: gpg has no secret key for {key!r}. `gpg --list-secret-keys` shows its keys")
+        sys.exit(
+            f"dist: gpg has no secret key for {key!r}. `gpg --list-secret-keys` shows its keys"
+        )
 
 
 def publish(packages: Iterable[Path], directory: Path, key: str, work: Path) -> None:

@@ -3,10 +3,10 @@
 It needs pip, and neither root nor .venv. Every download has a hash in a lock file. The scripts of this
 directory run on Python 3.11, so that a plain Debian 12 can build the packages that bring it Python 3.15.
 
-pip would resolve dependencies anew, and Debian's Python and libraries are too old or missing. So the packages
-have their own runtime (runtime.py) and the locked wheels. The build runs no code of the target, so one machine
-builds for amd64 and arm64. nFPM and dh-virtualenv would be further tools to install. Both formats have the
-same scripts, and the container image installs the same packages.
+pip would resolve dependencies anew, and Debian's Python and libraries are too old or missing. So the
+packages have their own runtime (runtime.py) and the locked wheels. The build runs no code of the target, so
+one machine builds for amd64 and arm64. nFPM and dh-virtualenv would be further tools to install. Both formats
+have the same scripts, and the container image installs the same packages.
 
 - A security fix in Python, OpenSSL, a library or Envoy needs new packages.
 - Bytecode is compiled during the installation.

@@ -31,7 +31,10 @@ async def lock() -> None:
         )
         for name, version in {"__glibc": f"2.{GLIBC_MINOR}", "__unix": "0"}.items()
     ]
-    lines = ["# The Python of the packages. `make lock` writes this file.", f'channel = "{CHANNEL}"']
+    lines = [
+        "# The Python of the packages. `make lock` writes this file.",
+        f'channel = "{CHANNEL}"',
+    ]
     for platform in PLATFORMS.values():
         records = await rattler.solve(
             [channel(CHANNEL)],

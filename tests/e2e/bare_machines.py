@@ -11,6 +11,7 @@ import shlex
 import shutil
 import subprocess
 import sys
+import tempfile
 from pathlib import Path
 
 import pytest
@@ -50,7 +51,7 @@ def run(*argv: str | Path) -> str:
     done = subprocess.run(
         argv, stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False
     )
-    if done.returncode and "NewConnectionError" in done.stderr:
+    if done.returncode and re.search("NewConnectionError|dist: cannot download", done.stderr):
         peers.missing(f"the package registry cannot be reached: {done.stderr.strip()[-200:]}")
     assert done.returncode == 0, f"{argv}\n{done.stdout}\n{done.stderr}"
     return done.stdout
@@ -62,10 +63,12 @@ def add_layer(state: Path, script: str, *volumes: str, root: Path | None = None)
     run("unshare", "--net", IN_ROOT, state, root, *volumes, "--", "sh", "-ec", script)
 
 
-def build(dist: Path, options: str) -> None:
-    """Runs the tutorial's build command, with options of packaging/build.py."""
+def build(dist: Path, options: str, *variables: str, python: str = sys.executable) -> None:
+    """Runs the tutorial's build command, with options of packaging/build.py and variables of make."""
     command = steps_of("tutorials/install.md")["build"].split()
-    run(*command, "-C", ROOT, f"DIST={dist}", f"DIST_ARGS={options}", f"PYTHON={sys.executable}")
+    run(
+        *command, "-C", ROOT, f"DIST={dist}", f"DIST_ARGS={options}", f"PYTHON={python}", *variables
+    )
 
 
 @pytest.fixture(scope="session")
@@ -98,15 +101,37 @@ def packages_in(parent: Path) -> Path:
     return directory
 
 
-def install_oldest(directory: Path) -> Path:
-    """Builds the packages with that release's own script, and returns a layer that has them installed."""
+def previous_packages(packages: Path) -> Path:
+    """Returns the packages of the oldest supported release, which its own script builds."""
+    if not (dist := packages / "previous").exists():
+        with tempfile.TemporaryDirectory() as directory:
+            source = extract_previous(Path(directory), ".")
+            run(sys.executable, source / "packaging/build.py", dist, "--formats=deb", "--bytecode")
+    return dist
+
+
+def install_oldest(directory: Path, packages: Path) -> Path:
+    """Returns a layer that has that release, and the Python that it needs from the machine."""
+    volumes = [
+        f"{previous_packages(packages)}:/mnt:ro",
+        f"{packages}/installed/upper/usr/lib/proconsul/runtime:/srv:ro",
+    ]
+    script = """
+        cp -a /srv /opt/python3.15 && ln -s /opt/python3.15/bin/python3.15 /usr/local/bin
+        apt-get install -y /mnt/proconsul_*.deb /mnt/proconsul-envoy_*.deb"""
+    add_layer(directory, script, *volumes)
+    return directory / "upper"
+
+
+def repack_with_broken_runtime(packages: Path, directory: Path) -> None:
+    """Writes the packages of `new` into the directory, with a damaged OpenSSL."""
     directory.mkdir()
-    source = extract_previous(directory, ".")
-    dist = directory / "packages"
-    run(sys.executable, source / "packaging/build.py", dist, "--formats=deb")
-    script = "apt-get install -y /mnt/proconsul_*.deb /mnt/proconsul-envoy_*.deb"
-    add_layer(directory / "installed", script, f"{dist}:/mnt:ro")
-    return directory / "installed/upper"
+    run("cp", "-al", packages / "tree", tree := packages / f"broken-{os.getpid()}")
+    (tree / "usr/lib/proconsul/runtime/lib/libssl.so.3").unlink()
+    (tree / "usr/lib/proconsul/runtime/lib/libssl.so.3").write_text("damaged")
+    run("dpkg-deb", "-Znone", "--build", tree, directory)
+    shutil.rmtree(tree)
+    shutil.copy(*packages.glob("new/proconsul-envoy_*.deb"), directory)
 
 
 def _repack_as_new(directory: Path) -> None:

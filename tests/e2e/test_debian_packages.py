@@ -1,12 +1,24 @@
 """The packages of `make dist` under real dpkg and systemd, in a fresh Debian without a network."""
 
 import re
+import tomllib
 from pathlib import Path
 
 import pytest
 
-from tests.e2e.bare_machines import NEW, OLD, ROOT, SLOW_S, install, package_steps, packages
+from tests.e2e.bare_machines import (
+    NEW,
+    OLD,
+    ROOT,
+    SLOW_S,
+    add_layer,
+    install,
+    package_steps,
+    packages,
+    repack_with_broken_runtime,
+)
 from tests.e2e.typed_machines import Machine, some_machines, until_seen
+from tests.support import peers
 
 __all__ = ["packages"]
 
@@ -16,6 +28,37 @@ STEPS = package_steps()
 STATES = "systemctl is-active proconsul proconsul-gateway | xargs"
 ENVOY_PID = "systemctl show -P MainPID proconsul-gateway"
 CONTENTS = "tar -c --sort=name -C / etc/proconsul var/lib/proconsul | sha256sum"
+TRUST_ON_DEBIAN = "cp company.crt /usr/local/share/ca-certificates && update-ca-certificates"
+TRUST_ON_FEDORA = (
+    "rm -r /etc/ssl; install -D company.crt /etc/pki/ca-trust/extracted/pem/tls-ca-bundle.pem"
+)
+CLIENTS = """
+import http.server, ssl, sys, threading, urllib.request
+import botocore.awsrequest, botocore.httpsession, requests
+from proconsul.net import trust
+
+class Page(http.server.BaseHTTPRequestHandler):
+    def do_GET(self):
+        self.send_response(200)
+        self.end_headers()
+
+server = http.server.HTTPSServer(("127.0.0.1", 443), Page, certfile="company.crt", keyfile="key")
+threading.Thread(target=server.serve_forever, daemon=True).start()
+url = "https://localhost"
+for name, call in {
+    "ours": lambda: urllib.request.urlopen(url, context=trust.client_context()),
+    "OpenSSL's default, as for mail": lambda: urllib.request.urlopen(url),
+    "alerts": lambda: requests.get(url),
+    "credentials of AWS": lambda: botocore.httpsession.URLLib3Session().send(
+        botocore.awsrequest.AWSRequest("GET", url).prepare()
+    ),
+}.items():
+    try:
+        call()
+        assert sys.argv[1] == "trusted", name
+    except Exception as error:
+        assert sys.argv[1] == "refused" and "CERTIFICATE_VERIFY_FAILED" in str(error), name
+"""
 
 
 def test_only_the_locked_runtime_dependencies_are_installed(packages: Path) -> None:
@@ -37,6 +80,49 @@ def test_the_pages_that_messages_name_are_installed(packages: Path) -> None:
     installed = packages / "installed/upper/usr/share/doc/proconsul"
     assert "docs/how-to/snapshots.md" in named
     assert [page for page in named if not (installed / page).is_file()] == []
+
+
+def test_everything_has_its_licence_and_no_path_of_the_build(packages: Path) -> None:
+    prefix = packages / "installed/upper/usr/lib/proconsul"
+    locked = tomllib.loads((ROOT / "packaging/runtime.lock").read_text())["linux-64"]
+    assert {path.parent.name for path in prefix.glob("runtime/licenses/*/*")} == locked.keys()
+    unlicensed = {
+        library.name.partition("-")[0]
+        for library in prefix.glob("site-packages/*.dist-info")
+        if not any(re.search("(?i)licen[cs]e|copying", path.name) for path in library.rglob("*"))
+    }
+    assert unlicensed == set()
+    paths = re.compile(b"_placehold_|/tmp/tmp\\w{8}/|" + re.escape(bytes(ROOT)))
+    files = [path for path in prefix.glob("[rs][ui]*/**/*") if not path.is_symlink()]
+    assert [path for path in files if path.is_file() and paths.search(path.read_bytes())] == []
+
+
+def test_a_failed_installation_leaves_apt_usable(tmp_path: Path, packages: Path) -> None:
+    repack_with_broken_runtime(packages, tmp_path / "broken")
+    script = """
+        apt-get install -y /mnt/*.deb > failure 2>&1 && exit 1
+        grep 'libssl.so.3' failure && grep 'this release cannot run here' failure
+        apt-get remove -y jq && apt-get check
+        test -z "$(dpkg --audit; ls /usr/lib/proconsul/releases)"
+        apt-get install -y --reinstall /srv/*.deb && proconsul version"""
+    volumes = f"{tmp_path}/broken:/mnt:ro", f"{packages}/new:/srv:ro"
+    add_layer(tmp_path / "layer", script, *volumes)
+
+
+@pytest.mark.parametrize("trust", [TRUST_ON_DEBIAN, TRUST_ON_FEDORA], ids=["debian", "fedora"])
+def test_all_libraries_trust_a_ca_that_the_system_gains_after_the_installation(
+    tmp_path: Path, packages: Path, trust: str
+) -> None:
+    (tmp_path / "clients.py").write_text(CLIENTS)
+    script = f"""
+        ip link set lo up
+        openssl req -x509 -newkey rsa:2048 -nodes -keyout key -out company.crt -subj /CN=company \\
+          -addext subjectAltName=DNS:localhost
+        /usr/lib/proconsul/bin/python /mnt/clients.py refused
+        {trust}
+        /usr/lib/proconsul/bin/python /mnt/clients.py trusted"""
+    root = Path(f"{packages}/installed/upper:{peers.debian_root()}")
+    add_layer(tmp_path / "layer", script, f"{tmp_path}:/mnt:ro", root=root)
 
 
 def test_auto_join_reaches_ec2_from_the_package(tmp_path: Path, packages: Path) -> None:

@@ -2,6 +2,7 @@
 
 import re
 import shlex
+import shutil
 import sys
 from graphlib import TopologicalSorter
 from pathlib import Path
@@ -73,9 +74,15 @@ def test_the_wheel_is_installed_with_locked_versions(tmp_path: Path, packages: P
     lists = ["-r", "requirements.txt", "-r", "requirements-envoy.txt"]
     download = [sys.executable, "-m", "pip", "download", "--no-deps", "-d", cache]
     run("env", "-C", packages / "dist", *download, *lists)
+    # The wheel needs a whole Python, which the Debian root lacks. This machine's may be in a home directory.
+    layer = tmp_path / "python"
+    ignored = shutil.ignore_patterns("site-packages", "test")
+    for part in ("bin", "lib"):
+        source = Path(sys.base_prefix, part)
+        shutil.copytree(source, layer / "usr/local" / part, symlinks=True, ignore=ignored)
     with some_machines(tmp_path, [1]) as [machine]:
-        boot([machine], packages)
-        machine.types("export PIP_NO_INDEX=1 PIP_FIND_LINKS=/mnt/machines/cache")
+        boot([machine], packages, layer)
+        machine.types("ldconfig; export PIP_NO_INDEX=1 PIP_FIND_LINKS=/mnt/machines/cache")
         assert f"proconsul v{OLD}," in machine.types(
             steps_of("tutorials/install.md")["wheel"], SLOW_S
         )

@@ -41,7 +41,7 @@ WITHOUT_FIREWALL = "systemctl stop proconsul-firewall; nft flush table inet proc
 APPLICATION = """mkdir -p /srv/www && echo {text} > /srv/www/health
 cat > /etc/systemd/system/application.service <<END
 [Service]
-ExecStart=/usr/bin/python3 -m http.server -b 127.0.0.1 -d /srv/www {port}
+ExecStart=/usr/lib/proconsul/bin/python -Bm http.server -b 127.0.0.1 -d /srv/www {port}
 [Install]
 WantedBy=multi-user.target
 END

@@ -6,12 +6,20 @@ The test types only at the hub.
 
 import re
 from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
 
 from proconsul.compat.releases import BASELINE_VERSION
-from tests.e2e.bare_machines import NEW, SLOW_S, install_oldest, packages, steps_of
+from tests.e2e.bare_machines import (
+    NEW,
+    SLOW_S,
+    install_oldest,
+    packages,
+    repack_with_broken_runtime,
+    steps_of,
+)
 from tests.e2e.test_shops_tutorial import Retailer
 from tests.e2e.typed_machines import Machine, until_seen
 
@@ -29,14 +37,14 @@ NEW_AGENT_FAILS = f'[Service]\nExecStartPre=sh -c "! proconsul version | grep {N
 
 @pytest.fixture
 def retailer(tmp_path: Path, packages: Path) -> Iterator[Retailer]:
-    oldest = install_oldest(tmp_path / "oldest")
+    oldest = install_oldest(tmp_path / "oldest", packages)
     with Retailer(tmp_path, packages, oldest) as found:
         found.start()
         yield found
 
 
 def test_old_shops_are_reached_after_rotations_and_upgraded_from_the_hub(
-    retailer: Retailer,
+    retailer: Retailer, tmp_path: Path, packages: Path
 ) -> None:
     hub = retailer.hub
     for step in ("hub", "policy", "enrol", "ssh_config"):
@@ -55,8 +63,26 @@ def test_old_shops_are_reached_after_rotations_and_upgraded_from_the_hub(
     hub.types("cd $(mktemp -d) && mkdir new && cp ~/new/*.deb new")
     _stop_at_a_shop_that_does_not_respond(hub)
     hub.types("echo 'shop[1:2]' > shops.ini")
-    _stop_at_a_shop_whose_new_agent_fails(hub)
+    repack_with_broken_runtime(packages, tmp_path / "broken")
+    with _under_calls(hub, "shop1"):
+        _stop_at_a_shop_whose_new_runtime_is_broken(hub)
+        _stop_at_a_shop_whose_new_agent_fails(hub)
     _upgrade_all(hub)
+    assert hub.types("proconsul machines list -detailed").count(" 3.15.") == 1 + len(SHOPS)
+
+
+@contextmanager
+def _under_calls(hub: Machine, shop: str) -> Iterator[None]:
+    """One connection stays open, and new ones keep coming. None of them may fail."""
+    hub.types(f"ssh -n {shop} sleep infinity & held=$!")
+    hub.types(
+        f"while sleep 2; do ssh -n {shop} echo answered || echo FAILED; done &> calls & loop=$!"
+    )
+    yield
+    calls = hub.types("kill $held && kill $loop && cat calls")
+    print(calls.count("answered"), "calls were answered")
+    assert "answered" in calls
+    assert "FAILED" not in calls
 
 
 def _wait_for_release(hub: Machine, shop: str, release: str) -> None:
@@ -84,6 +110,16 @@ def _stop_at_a_shop_that_does_not_respond(hub: Machine) -> None:
     assert re.search(r"shop1 +: ok=0 +changed=0", output)
 
 
+def _stop_at_a_shop_whose_new_runtime_is_broken(hub: Machine) -> None:
+    envoys = _processes(hub, "shop1")[1:]
+    output, status = hub.tries(UPGRADE.replace("$PWD/new", "/mnt/machines/broken"), SLOW_S * 2)
+    print(output)
+    assert status != 0
+    assert "this release cannot run here" in output
+    _wait_for_release(hub, "shop1", OLDEST)
+    assert _processes(hub, "shop1")[1:] == envoys
+
+
 def _stop_at_a_shop_whose_new_agent_fails(hub: Machine) -> None:
     hub.types(f"echo '{NEW_AGENT_FAILS}' | ssh shop1 'cat > {DROP_IN}'")
     first, second = (_processes(hub, shop) for shop in SHOPS)
@@ -95,6 +131,8 @@ def _stop_at_a_shop_whose_new_agent_fails(hub: Machine) -> None:
     _wait_for_release(hub, "shop1", OLDEST)
     assert _processes(hub, "shop1")[1:] == first[1:]
     assert _processes(hub, "shop2") == second
+    runtime = hub.types(f"ssh -n shop1 readlink /proc/{_processes(hub, 'shop1')[0]}/exe")
+    assert runtime == "/opt/python3.15/bin/python3.15"
     hub.types(f"ssh -n shop1 rm {DROP_IN}")
 
 

@@ -1,16 +1,28 @@
-"""The packages on Debian 13, after an upgrade, on arm64, and under RPM."""
+"""The packages without a Python, after an upgrade, from a repository, on arm64, and under RPM."""
 
+import re
 import shutil
 import sys
 from pathlib import Path
 
 import pytest
 
-from tests.e2e.bare_machines import SLOW_S, add_layer, boot, build, package_steps, packages, run
+from tests.e2e.bare_machines import (
+    NEW,
+    OLD,
+    SLOW_S,
+    add_layer,
+    boot,
+    build,
+    install_oldest,
+    package_steps,
+    packages,
+    previous_packages,
+    run,
+)
 from tests.e2e.test_life_cycle import AS_NOBODY, HEAL_S, follow_readme
 from tests.e2e.typed_machines import Machine, only_gateways, some_machines, until_seen
 from tests.support import peers
-from tests.support.previous_build import extract_previous
 
 __all__ = ["packages"]
 
@@ -19,6 +31,9 @@ pytestmark = [pytest.mark.peer, pytest.mark.timeout(1500), pytest.mark.nightly]
 STEPS = package_steps()
 AGENT_PID = "systemctl show -P MainPID proconsul"
 ENVOY_PID = "systemctl show -P MainPID proconsul-gateway"
+RELEASES = "/usr/lib/proconsul/releases"
+SPLICER = "grep -ls 'splicer[.]main' /proc/[0-9]*/cmdline"
+WITHOUT_PYTHON = "apt-get purge -y '?name(python)?installed'; rm -rf /opt/* /usr/local/bin/*"
 IMPORTS = (
     "import _cffi_backend, acme.client, botocore.session, charset_normalizer, cryptography.x509,"
     " google._upb._message, libcloud.compute.providers, lmdb.cpython, msgpack._cmsgpack, msgspec, re2,"
@@ -44,15 +59,6 @@ def release(packages: Path) -> Path:
     if not (packages / "release").exists():
         build(packages / "release", "--architectures amd64 arm64 --formats deb rpm")
     return packages / "release"
-
-
-@pytest.fixture(scope="module")
-def previous(tmp_path_factory: pytest.TempPathFactory, packages: Path) -> Path:
-    """A directory with the packages of the oldest supported release."""
-    if not (dist := packages / "previous").exists():
-        source = extract_previous(tmp_path_factory.mktemp("source"), ".")
-        run("make", "dist", "-C", source, f"DIST={dist}", f"PYTHON={sys.executable}")
-    return dist
 
 
 def _download(directory: Path, package: str) -> None:
@@ -94,50 +100,93 @@ def _check_only_the_agent_restarts(machine: Machine, command: str) -> None:
 
 
 def _check_python(machine: Machine) -> None:
-    """The agent runs with Python 3.15, and there is bytecode for it."""
-    until_seen(machine, f"readlink /proc/$({AGENT_PID})/exe", "python3.15$", HEAL_S)
+    """The agent runs with the Python of its release, and there is bytecode for both."""
+    release = machine.types(f"readlink {RELEASES}/current")
+    until_seen(machine, f"readlink /proc/$({AGENT_PID})/exe", f"^{release}/runtime/", HEAL_S)
     machine.types(f"/usr/lib/proconsul/bin/python -Bc '{IMPORTS}'", SLOW_S)
-    bytecode = "cli/__pycache__/main.cpython-315.pyc"
-    trace = "/usr/lib/proconsul/bin/python -IBv /usr/bin/proconsul version"
-    machine.types(f"{AS_NOBODY} {trace} 2>&1 | grep 'code object from.*{bytecode}'")
+    trace = f"{AS_NOBODY} /usr/lib/proconsul/bin/python -IBSv /usr/bin/proconsul version 2>&1"
+    loaded = machine.types(f"{trace} | grep 'code object from'").splitlines()
+    assert [line for line in loaded if not re.search(rf"from '{release}/.*\.pyc'", line)] == []
+    assert any("/runtime/" in line for line in loaded)
 
 
-def _check_refusal_without_python(machine: Machine, command: str) -> None:
-    machine.types("mv /usr/local/bin/python3.15 /root/link")
-    assert "install Python 3.15 first" in machine.tries(command, SLOW_S)[0]
-    machine.types("cp /bin/true /root/python && ln -s /root/python /usr/local/bin/python3.15")
-    assert "leads into a home directory" in machine.tries(command, SLOW_S)[0]
-    machine.types("mv /root/link /usr/local/bin/python3.15")
-
-
-def test_the_readme_leads_to_a_call_on_debian_13(tmp_path: Path, packages: Path) -> None:
-    debian_13 = peers.nightly_directory("debian-trixie")
-    script = f"cd /mnt\n{STEPS['install']}"
-    add_layer(tmp_path / "installed", script, f"{packages}/dist:/mnt/dist:ro", root=debian_13)
+@pytest.mark.parametrize("debian", ["debian", "debian-trixie"])
+def test_the_readme_leads_to_a_call_on_a_debian_without_python(
+    tmp_path: Path, packages: Path, debian: str
+) -> None:
+    root = peers.nightly_directory(debian)
+    script = f"{WITHOUT_PYTHON}\ncd /mnt\n{STEPS['install']}"
+    add_layer(tmp_path / "installed", script, f"{packages}/dist:/mnt/dist:ro", root=root)
     with some_machines(tmp_path, (1, 2), only_gateways((1,), (2,))) as machines:
-        boot(machines, packages, tmp_path / "installed/upper", root=debian_13)
+        boot(machines, packages, tmp_path / "installed/upper", root=root)
+        assert not machines[0].tries("compgen -c python")[0]
         follow_readme(machines)
         _check_python(machines[0])
 
 
-def test_the_previous_package_is_upgraded_and_restored(
-    tmp_path: Path, previous: Path, packages: Path
-) -> None:
-    shutil.copytree(previous, tmp_path / "previous")
-    # Between two releases, both packages have the same version.
-    install = "apt-get install -y --reinstall --allow-downgrades"
-    old = f"{install} /mnt/machines/previous/*.deb"
+def test_the_previous_package_is_upgraded_and_restored(tmp_path: Path, packages: Path) -> None:
+    shutil.copytree(previous_packages(packages), tmp_path / "previous")
     with some_machines(tmp_path, [1]) as [machine]:
-        boot([machine], packages)
-        machine.types(old, SLOW_S)
+        boot([machine], packages, install_oldest(tmp_path / "oldest", packages))
         _set_up(machine)
-        _check_refusal_without_python(machine, f"{install} ./dist/proconsul_*.deb")
-        until_seen(machine, "proconsul kv get kept", "^yes$", HEAL_S)
-        _check_only_the_agent_restarts(machine, f"{install} ./dist/*.deb")
+        splicer = machine.types(SPLICER)
+        oldest = machine.types(f"readlink {RELEASES}/current")
+        _check_only_the_agent_restarts(machine, "apt-get install -y ./dist/*.deb")
         _check_python(machine)
+        _check_needrestart_spares_the_envoys(machine, tmp_path)
+
+        fallback = f"ln -sfT {oldest} {RELEASES}/current && systemctl restart proconsul"
+        _check_only_the_agent_restarts(machine, fallback)
+        assert machine.types(f"readlink /proc/$({AGENT_PID})/exe").startswith("/opt/python3.15/")
+        _check_only_the_agent_restarts(machine, STEPS["upgrade"])
+        old = "apt-get install -y --allow-downgrades /mnt/machines/previous/*.deb"
         _check_only_the_agent_restarts(machine, old)
+        assert machine.types(SPLICER) == splicer
+        machine.types(f"test -d {oldest}")  # The splicer still runs from it.
         machine.types(STEPS["remove"], SLOW_S)
         assert not machine.types("find /usr -name '*consul*'")
+
+
+def _check_needrestart_spares_the_envoys(machine: Machine, directory: Path) -> None:
+    """The upgrade has replaced Envoy's file. Ubuntu runs needrestart in this mode after apt."""
+    _download(directory / "needrestart", "needrestart")
+    _install_downloads(machine, "needrestart")
+    envoy = machine.types(ENVOY_PID)
+    output = machine.types("needrestart -l -r a < /dev/null", SLOW_S)
+    assert re.search(r"(?s)deferred:.*proconsul-gateway", output)
+    assert machine.types(ENVOY_PID) == envoy
+    machine.types("dpkg --purge needrestart")
+
+
+def test_apt_installs_and_upgrades_from_a_signed_repository(
+    tmp_path: Path, packages: Path, monkeypatch: pytest.MonkeyPatch, request: pytest.FixtureRequest
+) -> None:
+    """The repository has the next version already, so the build must keep what it finds there."""
+    monkeypatch.setenv("GNUPGHOME", str(tmp_path))
+    request.addfinalizer(lambda: run("gpgconf", "--homedir", tmp_path, "--kill", "gpg-agent"))
+    run("gpg", "--batch", "--passphrase=", "--quick-generate-key", "ops@example.com")
+    shutil.copytree(packages / "new", repository := tmp_path / "www")
+    # The Python of Debian 12 builds the packages, too.
+    python = "/usr/bin/python3" if Path("/usr/bin/pip3").exists() else sys.executable
+    variables = f"APT={repository}", "KEY=ops@example.com"
+    build(tmp_path / "dist", "--formats deb --bytecode", *variables, python=python)
+    with some_machines(tmp_path, [1]) as [machine]:
+        boot([machine], packages, root=peers.image_root())
+        machine.types("rm /etc/apt/sources.list; URL=http://127.0.0.1:8000")
+        machine.types("systemd-run python3 -m http.server -b 127.0.0.1 -d /mnt/machines/www")
+        until_seen(machine, "curl -s $URL/InRelease", "SIGNED")
+        machine.types(
+            STEPS["channel"].replace("proconsul proconsul-", f"proconsul={OLD}-* proconsul-"),
+            SLOW_S,
+        )
+        _set_up(machine)
+        _check_only_the_agent_restarts(machine, "apt-get upgrade -y")
+        assert f"proconsul v{NEW}," in machine.types("proconsul version")
+
+        index = repository / "InRelease"
+        index.write_text(index.read_text().replace("Origin: proconsul", "Origin: other"))
+        output, status = machine.tries("rm -r /var/lib/apt/lists; apt-get update")
+        assert (status, "is not signed" in output) == (100, True)
 
 
 def test_the_arm64_package_serves_a_key_and_configures_envoy_under_qemu(
@@ -150,11 +199,10 @@ def test_the_arm64_package_serves_a_key_and_configures_envoy_under_qemu(
         run("dpkg-deb", "--extract", package, tmp_path)
     # Without a binfmt handler, each program has to be started through QEMU, and so outside of its root.
     prefix = tmp_path / "usr/lib/proconsul"
-    (prefix / "bin/python").symlink_to(root / "opt/python3.15/bin/python3.15")
     (envoy := tmp_path / "envoy").write_text(f'#!/bin/sh\nexec {qemu} {prefix}/bin/envoy "$@"\n')
     envoy.chmod(0o755)
-    python = f"{qemu} {prefix}/bin/python -I -X pycache_prefix={tmp_path}/bytecode"
-    proconsul = f"{python} {tmp_path}/usr/bin/proconsul"
+    python = f"PYTHONPATH={prefix}/site-packages {qemu} {prefix}/runtime/bin/python"
+    proconsul = f"{python} -m proconsul"
     with some_machines(tmp_path, [1]) as [machine]:
         assert "aarch64" in machine.types(f"{python} -c '{IMPORTS}; print(uvloop.loop)'", SLOW_S)
         machine.types(f"{proconsul} agent -dev &> agent.log &")
@@ -179,7 +227,6 @@ def test_rpm_installs_replaces_and_erases_the_packages(
         _install_downloads(machine, "rpm")
         machine.types('cd /mnt/machines; rpm() { command rpm --force-debian "$@" < /dev/null; }')
         machine.types("rpm -U RPMS/*/system-*", SLOW_S)
-        _check_refusal_without_python(machine, "rpm -U new/proconsul-[0-9]*.rpm")
         machine.types("rpm -U new/*.rpm", SLOW_S)
         _set_up(machine)
         _check_only_the_agent_restarts(machine, "rpm --reinstall new/*.rpm")

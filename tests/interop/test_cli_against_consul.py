@@ -97,9 +97,8 @@ def test_the_intended_differences_from_consul_remain(agent: str, tmp_path: Path)
     """docs/reference/divergence.md has those that users notice."""
     os.chdir(_ROOT)
     output, says = (done[1].decode().splitlines() for done in _both(["version"], agent))
-    assert output[0] == "Consul v1.22.0"
-    assert output[2:] == says[1:]
-    assert len(output) == len(says) + 1
+    assert output[0].endswith("which has the API of Consul v1.22.0")
+    assert output[1:] == says[1:]
 
     for command in (["kv"], ["kv", "get", "-h"]):
         helps = [b"".join(done[1:]).decode() for done in _both(command, agent)]

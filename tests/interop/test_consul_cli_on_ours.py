@@ -51,7 +51,7 @@ def shown(agent: AgentProcess, line: str) -> tuple[int, str, str]:
         text = in_words_of_1_8(text).replace(agent.address, "ADDRESS")
         text = re.sub(r"[0-9a-f]{8}-[0-9a-f]{4}-[0-9a-f-]{22}", "ID", text)
         text = re.sub(
-            r",(proconsul|ft_si|caps|cluster|client_of|grpc_tls_port)=[^,]+", "", text
+            r",(proconsul|py|ft_si|caps|cluster|client_of|grpc_tls_port)=[^,]+", "", text
         )  # who runs what: Consul ignores it
         text = re.sub(r"^vm +[0-9a-f]{8} ", "vm ID ", text, flags=re.MULTILINE)
         return re.sub(r"(CreateIndex|ModifyIndex)(\W+)[0-9]+", r"\1\2N", text)

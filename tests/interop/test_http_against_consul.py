@@ -301,7 +301,7 @@ _VOLATILE = (
     (re.compile(rb'("(?:port|wan_join_port)"): "[0-9]+"'), rb"\1: 1"),
     (re.compile(rb'("ContentHash"): "[0-9a-f]+"'), rb"\1: 1"),
     (
-        re.compile(rb'\s*"(proconsul|ft_si|caps|cluster|client_of)": ?"[0-9a-f.]+",'),
+        re.compile(rb'\s*"(proconsul|py|ft_si|caps|cluster|client_of)": ?"[0-9a-z./+]+",'),
         b"",
     ),  # the tags that Consul 1.8 lacks
     (re.compile(rb'("(?:Vec)"): \[[^]]*\]'), rb"\1: []"),

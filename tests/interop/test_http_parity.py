@@ -60,7 +60,7 @@ VOLATILE = frozenset(
     ]
 )
 """Fields whose values say nothing; whether they are there does."""
-OUR_TAGS = ("proconsul", "ft_si", "caps", "cluster", "client_of")
+OUR_TAGS = ("proconsul", "py", "ft_si", "caps", "cluster", "client_of")
 """A member's version and a later feature, which Consul 1.8 lacks."""
 BROKEN_OFF: tuple[int, dict[str, str], Any] = (0, {}, "the agent broke off")
 UUID = re.compile(r"[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}")

@@ -1,7 +1,7 @@
 """The entry point: finds the command, imports only its module, and returns the exit status.
 
 The statuses are Consul's: 0 for success or help, 1 for a failure, 127 for an unknown command. The
-program's name (`proconsul`, or `consul` through a link) makes no difference.
+program's name (`proconsul`, or `consul` through a link) changes only the first line of `version`.
 """
 
 import atexit

@@ -3,7 +3,9 @@
 Other agents, including Consul's, recognise a server by them (agent/consul/server_serf.go, merge.go).
 """
 
+import platform
 from collections.abc import Callable, Iterable, Sequence
+lazy import ssl
 
 from proconsul import VERSION
 from proconsul.cluster.identity import Identity
@@ -18,6 +20,9 @@ from proconsul.util.refusal import Refusal
 PROTOCOL_VERSION = 2
 PROTOCOL_MIN = 2
 PROTOCOL_MAX = 3
+
+RUNTIME_TAG = "py"
+"""The versions of Python and its OpenSSL, as in `3.15.1/3.6.5`. It is short, as all tags share 512 bytes."""
 
 NEW_LEADER_EVENT = "consul:new-leader"
 """The user event with which a new leader informs every agent of its datacenter."""
@@ -41,9 +46,14 @@ def agent_tags(identity: Identity) -> dict[str, str]:
     }
 
 
+def runtime_versions() -> str:
+    """Returns the value of `RUNTIME_TAG`, which only the LAN pool has."""
+    return f"{platform.python_version()}/{ssl.OPENSSL_VERSION.split()[1]}"
+
+
 def client_tags(identity: Identity, reconnect_timeout_s: float = 0.0) -> dict[str, str]:
     """Returns the tags of a client agent in its LAN pool."""
-    tags = {**agent_tags(identity), "role": "node"}
+    tags = {**agent_tags(identity), "role": "node", RUNTIME_TAG: runtime_versions()}
     if reconnect_timeout_s:
         tags[RECONNECT_TAG] = format_duration(reconnect_timeout_s)
     return tags

@@ -1,5 +1,7 @@
 """The address, version and last contact in `machines list`."""
 
+import platform
+import ssl
 from datetime import datetime
 from typing import Any
 
@@ -28,15 +30,22 @@ def test_a_contact_needs_permission_to_read_the_node(federation: Federation) -> 
         "Version": "",
         "LastSeen": "",
         "Restart": None,
+        "Python": "",
+        "OpenSSL": "",
     }
     shown = hidden | {
         "Restart": [],
         "Status": "connected",
         "Address": federation["c2"].address,
         "Version": VERSION,
+        "Python": platform.python_version(),
+        "OpenSSL": ssl.OPENSSL_VERSION.split()[1],
     }
     expected = {"s1": hidden, "c1": hidden, "t1": hidden, "c2": shown}
     federation.until(lambda: contacts(client, secret) == expected)
+    head, *rows = (line.split()[-2:] for line in client.run("machines list -detailed").splitlines())
+    assert head == ["Python", "OpenSSL"]
+    assert rows == [[shown["Python"], shown["OpenSSL"]]] * len(expected)
 
 
 @pytest.mark.ci

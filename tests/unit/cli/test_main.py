@@ -124,7 +124,15 @@ def test_unknown_command(capsys: Output) -> None:
     assert main([]) == 127
     assert "Every day:" in capsys.readouterr().err
     assert main(["--version"]) == 0
-    assert capsys.readouterr().out.startswith("Consul v1.22.0\n")
+    assert capsys.readouterr().out.startswith(f"proconsul v{proconsul.VERSION}, ")
+
+
+def test_under_the_name_consul_the_version_begins_with_the_line_that_nomad_reads(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.setattr(sys, "argv", ["/usr/bin/consul", "version"])
+    assert main(["version"]) == 0
+    assert capsys.readouterr().out.startswith(f"Consul v1.22.0\nproconsul v{proconsul.VERSION}, ")
 
 
 def test_the_package_runs_as_a_module_and_knows_its_version() -> None:

@@ -34,6 +34,7 @@ POLL_S = 1.0
 RESPONSE_S = 10.0
 """How long a revocation is repeated while it gets no response."""
 _BRANCH_FLAG = bool_flag("branch", "The first argument is a branch, and not a machine.")
+_DETAILED_FLAG = bool_flag("detailed", "Also show the Python and the OpenSSL that each agent runs.")
 _KEEP_FLAG = bool_flag(
     "keep-connections", "Close no open connections, because the machine is not stolen."
 )
@@ -52,7 +53,7 @@ _REVOKE_FLAGS = (
 )
 
 
-@command(JSON_FLAG, *API_FLAGS)
+@command(_DETAILED_FLAG, JSON_FLAG, *API_FLAGS)
 def list_all(parsed: Parsed) -> None:
     """Lists the enrolled machines of all datacenters, including those that were revoked, replaced,
     retired or removed in the last days. With -stale, it works without a leader. It needs
@@ -90,7 +91,9 @@ def list_all(parsed: Parsed) -> None:
             "Ended",
             "Services",
         ]
-        out("".join(table(head, map(_cells, listed.machines))) or "No machine is listed.")
+        head += ["Python", "OpenSSL"] * parsed["detailed"]
+        rows = (_cells(row)[: len(head)] for row in listed.machines)
+        out("".join(table(head, rows)) or "No machine is listed.")
         for branch, services in listed.branch_services.items():
             out(_describe_names(branch, services, is_branch=True))
 
@@ -114,6 +117,8 @@ def _cells(row: MachineSummary) -> list[str]:
         row.enrolled,
         row.revoked,
         ",".join(row.services),
+        contact.python,
+        contact.openssl,
     ]
 
 

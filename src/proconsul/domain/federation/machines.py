@@ -45,6 +45,9 @@ class MachineContact(GoStruct, frozen=True):
     """When the machine, or its unreachable datacenter, went away: in RFC 3339, or empty."""
     restart: tuple[str, ...] | None = None
     """The `RESTART_REASONS` that apply. None unless it is connected, and its release reports them."""
+    python: str = ""
+    openssl: str = field(name="OpenSSL", default="")
+    """The agent's TLS library. Both versions are empty unless its release reports them."""
 
 
 class MachineContacts(GoStruct, frozen=True):

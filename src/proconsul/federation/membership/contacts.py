@@ -3,6 +3,7 @@
 See docs/design/gossip.md.
 """
 
+from proconsul.cluster.tags import RUNTIME_TAG
 from proconsul.cluster.versions import version_in
 from proconsul.compat.capabilities import TAG, Capability
 from proconsul.domain.federation import machines as m
@@ -49,10 +50,17 @@ def _contact(member: Member | None, gone_s: int, restart: str) -> m.MachineConta
     announced = Capability.from_tag(member.tags.get(TAG, "")) or Capability.NONE
     reports = Capability.SITE_FINDINGS in announced
     reasons = tuple(reason for reason in m.RESTART_REASONS if reason in restart.split(","))
+    python, _, openssl = member.tags.get(RUNTIME_TAG, "").partition("/")
     return m.MachineContact(
         status=_STATUSES.get(member.status, m.LEFT),
         address=member.address[0],
-        version=ascii(version)[1:-1][:VERSION_CHARS_MAX],  # A tag may have any bytes.
+        version=_plain(version),
         last_seen="" if member.status is MemberStatus.ALIVE else m.format_seconds(gone_s),
         restart=reasons if reports and member.status is MemberStatus.ALIVE else None,
+        python=_plain(python),
+        openssl=_plain(openssl),
     )
+
+
+def _plain(version: str) -> str:
+    return ascii(version)[1:-1][:VERSION_CHARS_MAX]  # A tag may have any bytes.

@@ -95,6 +95,8 @@ def _checked_contacts(response: MachineContacts) -> MachineContacts:
             plain_name(contact.last_seen),
             contact.restart
             and tuple(reason for reason in RESTART_REASONS if reason in contact.restart),
+            plain_text(contact.python)[:NAME_CHARS_MAX],
+            plain_text(contact.openssl)[:NAME_CHARS_MAX],
         )
 
     return MachineContacts({node: checked(row) for node, row in response.by_node.items()})

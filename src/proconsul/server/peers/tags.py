@@ -1,6 +1,6 @@
 """The Serf tags of a server. Other agents, also of real Consul, recognise it by them."""
 
-from proconsul.cluster.tags import agent_tags
+from proconsul.cluster.tags import RUNTIME_TAG, agent_tags, runtime_versions
 from proconsul.domain.catalog.kubernetes import NAMESPACE_TAG, namespace_of_server
 from proconsul.server.config import ServerConfig
 
@@ -21,6 +21,8 @@ def server_tags(config: ServerConfig, *, wan: bool) -> dict[str, str]:
         FEDERATION_STATES_FLAG: "1",
         INTENTION_ENTRIES_FLAG: "1",
     }
+    if not wan:
+        tags[RUNTIME_TAG] = runtime_versions()
     if not wan and config.wan is not None:
         tags["wan_join_port"] = str(config.wan.memberlist.advertise[1])
     if not wan and config.peering_port:  # `grpc_port` would invite peers to a port without TLS
