@@ -117,7 +117,8 @@ def install_oldest(directory: Path, packages: Path) -> Path:
         f"{packages}/installed/upper/usr/lib/proconsul/runtime:/srv:ro",
     ]
     script = """
-        cp -a /srv /opt/python3.15 && ln -s /opt/python3.15/bin/python3.15 /usr/local/bin
+        rm -rf /opt/python3.15 && cp -a /srv /opt/python3.15
+        ln -sf /opt/python3.15/bin/python3.15 /usr/local/bin
         apt-get install -y /mnt/proconsul_*.deb /mnt/proconsul-envoy_*.deb"""
     add_layer(directory, script, *volumes)
     return directory / "upper"
