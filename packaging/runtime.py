@@ -86,12 +86,14 @@ def _copy_package(package: Path, patterns: list[str], target: Path) -> None:
         if source.is_symlink():
             copy.symlink_to(source.readlink())
         else:
-            copy.write_bytes(_relocate(without_debug_sections(source.read_bytes()), entries[name]))
+            content = _relocate(without_debug_sections(source.read_bytes()), entries[name])
+            # Python also looks for its source tree, which a user named conda could supply.
+            copy.write_bytes(content.replace(b"/home/conda/", b"/usr/src/cf/"))  # of equal length
             copy.chmod(0o755 if name.startswith("bin/") else 0o644)
 
 
 def _relocate(content: bytes, entry: dict[str, Any]) -> bytes:
-    """Replaces the directory in which conda-forge has built a file. It is a path below /home."""
+    """Replaces the placeholder that a file has for the directory of its installation."""
     if not (placeholder := entry.get("prefix_placeholder", "").encode()):
         return content
     if entry["file_mode"] == "text":

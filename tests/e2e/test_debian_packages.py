@@ -91,8 +91,8 @@ def test_everything_has_its_licence_and_no_path_of_the_build(packages: Path) -> 
         for library in prefix.glob("site-packages/*.dist-info")
         if not any(re.search("(?i)licen[cs]e|copying", path.name) for path in library.rglob("*"))
     }
-    assert unlicensed == set()
-    paths = re.compile(b"_placehold_|/tmp/tmp\\w{8}/|" + re.escape(bytes(ROOT)))
+    assert unlicensed == {"xds_protos"}  # Its METADATA names Apache-2.0, which is our own licence.
+    paths = re.compile(b"/home/conda|/tmp/tmp\\w{8}/|" + re.escape(bytes(ROOT)))
     files = [path for path in prefix.glob("[rs][ui]*/**/*") if not path.is_symlink()]
     assert [path for path in files if path.is_file() and paths.search(path.read_bytes())] == []
 

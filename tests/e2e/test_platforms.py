@@ -9,7 +9,6 @@ import pytest
 
 from tests.e2e.bare_machines import (
     NEW,
-    OLD,
     SLOW_S,
     add_layer,
     boot,
@@ -175,10 +174,8 @@ def test_apt_installs_and_upgrades_from_a_signed_repository(
         machine.types("rm /etc/apt/sources.list; URL=http://127.0.0.1:8000")
         machine.types("systemd-run python3 -m http.server -b 127.0.0.1 -d /mnt/machines/www")
         until_seen(machine, "curl -s $URL/InRelease", "SIGNED")
-        machine.types(
-            STEPS["channel"].replace("proconsul proconsul-", f"proconsul={OLD}-* proconsul-"),
-            SLOW_S,
-        )
+        earlier = run("dpkg-deb", "--field", *tmp_path.glob("dist/proconsul_*"), "Version").strip()
+        machine.types(STEPS["channel"].replace("-y proconsul", f"-y proconsul={earlier}"), SLOW_S)
         _set_up(machine)
         _check_only_the_agent_restarts(machine, "apt-get upgrade -y")
         assert f"proconsul v{NEW}," in machine.types("proconsul version")
