@@ -31,6 +31,8 @@ class MachineContact(Model):
     version: str = json_field("Version")
     last_seen: str = json_field("LastSeen")
     restart: list[str] = json_field("Restart")
+    python: str = json_field("Python")
+    openssl: str = json_field("OpenSSL")
 
 
 class MachineList(Model):

@@ -742,6 +742,8 @@ export interface MachineContact {
   Version: string;
   LastSeen: string;
   Restart: string[] | null;
+  Python: string;
+  OpenSSL: string;
 }
 
 export interface MachineList {
