@@ -74,7 +74,7 @@ def test_old_shops_are_reached_after_rotations_and_upgraded_from_the_hub(
 @contextmanager
 def _under_calls(hub: Machine, shop: str) -> Iterator[None]:
     """One connection stays open, and new ones keep coming. None of them may fail."""
-    hub.types(f"ssh -n {shop} sleep infinity & held=$!")
+    hub.types(f"ssh -n {shop} sleep infinity &> /dev/null & held=$!")
     hub.types(
         f"while sleep 2; do ssh -n {shop} echo answered || echo FAILED; done &> calls & loop=$!"
     )
