@@ -138,10 +138,13 @@ def test_the_previous_package_is_upgraded_and_restored(tmp_path: Path, packages:
         _check_only_the_agent_restarts(machine, fallback)
         assert machine.types(f"readlink /proc/$({AGENT_PID})/exe").startswith("/opt/python3.15/")
         _check_only_the_agent_restarts(machine, STEPS["upgrade"])
+        # After a further release, the oldest stays only because the splicer runs from it.
+        machine.types("/var/lib/dpkg/info/proconsul.postinst configure", SLOW_S)
+        kept = machine.types(f"find {RELEASES}/* -maxdepth 0 -type d").split()
+        assert (oldest in kept, len(kept)) == (True, 3)
         old = "apt-get install -y --allow-downgrades /mnt/machines/previous/*.deb"
         _check_only_the_agent_restarts(machine, old)
         assert machine.types(SPLICER) == splicer
-        machine.types(f"test -d {oldest}")  # The splicer still runs from it.
         machine.types(STEPS["remove"], SLOW_S)
         assert not machine.types("find /usr -name '*consul*'")
 
