@@ -743,6 +743,8 @@ export interface MachineContact {
   Version: string;
   LastSeen: string;
   Restart: string[] | null;
+  Python: string;
+  OpenSSL: string;
 }
 
 export interface MachineList {
