@@ -87,7 +87,7 @@ class RealDeployment:
         return [self._send(call, path) for call in calls]
 
     def _send(self, call: Call, path: str) -> str:
-        command = f"curl -sm 20 localhost:{PORTS[call.target]}{path}"
+        command = f"curl -sm 10 localhost:{PORTS[call.target]}{path}"
         if call.source == PERSON:
             request = f"GET {path} HTTP/1.1\\r\\nHost: db\\r\\nConnection: close\\r\\n\\r\\n"
             command = (
