@@ -79,10 +79,11 @@ def _under_calls(hub: Machine, shop: str) -> Iterator[None]:
         f"while sleep 2; do ssh -n {shop} echo answered || echo FAILED; done &> calls & loop=$!"
     )
     yield
-    calls = hub.types("kill $held && kill $loop && cat calls")
+    # The shell's notice of the ended job quotes both words, so only whole lines count.
+    calls = hub.types("kill $held && kill $loop && cat calls").splitlines()
     print(calls.count("answered"), "calls were answered")
     assert "answered" in calls
-    assert "FAILED" not in calls
+    assert "FAILED" not in calls, calls
 
 
 def _wait_for_release(hub: Machine, shop: str, release: str) -> None:
