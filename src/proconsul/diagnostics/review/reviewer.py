@@ -139,11 +139,14 @@ class _Trial:
             return old
         require(ixn.can_write(new, self._authorizer), "intention:write")
         entry = self._entry(new.destination_name)
+        if entry.name != new.destination_name:  # The permission is only for the given spelling.
+            return None
         for source in entry.sources or ():
             if has_sites_of(source, new) and go_lower(source.name) == go_lower(new.source_name):
                 if op == ixn.CREATE:
                     raise RequestError("This intention exists already. Replace or delete it.")
-                return intention_of(entry, source)
+                if op != ixn.DELETE or source.name == new.source_name:
+                    return intention_of(entry, source)
         return None
 
     def _entry(self, name: str) -> c.ServiceIntentionsConfigEntry:

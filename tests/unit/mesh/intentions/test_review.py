@@ -175,3 +175,17 @@ def test_without_a_review_a_dry_run_fails_and_a_write_says_so(
     output = capsys.readouterr()
     assert output.out == "Created: web => db (allow)\n"
     assert "was not reviewed" in output.err
+
+
+def test_a_name_with_other_capitals_neither_finds_an_intention_nor_reveals_it() -> None:
+    server = reviewer(entry(WEB))
+    rules = PolicyRules(exact={Resource.SERVICE: (Rule("DB", "read", "write"),)})
+    token = Authorizer(rules, default_allow=False)
+    for op in "create", "upsert", "delete":
+        stored, absent = (
+            str(review(server, intention(source, "DB", op=op), token=token)).replace(source, "")
+            for source in ("web", "till")
+        )
+        assert stored == absent
+    # The write would delete nothing.
+    assert texts(review(server, intention("Web", "db", op="delete")), *EFFECTS) == []
