@@ -183,7 +183,7 @@ def _in_place_of(
     wanted = file if own_part is stored else generated.with_generated(file, stored)
     if wanted is None and stored.entry.KIND == kinds.MESH and stored.requests:
         wanted = EntryVersion.of({"Kind": kinds.MESH})
-    return wanted and EntryVersion(wanted.entry, stored.requests)
+    return wanted and EntryVersion(wanted.entry, stored.requests | wanted.spelling)
 
 
 def _conflict(seen: EntryClaim | None, own_part: EntryVersion | None, ownership: Ownership) -> str:

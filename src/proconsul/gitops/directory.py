@@ -206,9 +206,10 @@ def write_entry(directory: EntryDirectory, version: EntryVersion, *, with_keys: 
         path = directory.root / kind / f"{stem}.json"
     while path != known and os.path.lexists(path):  # It has another entry.
         path = path.with_name(f"{path.stem}_.json")
-    document = version.document if with_keys else version.public
+    spelled = version.for_file()
+    document = spelled.document if with_keys else spelled.public
     text = json.dumps(document, indent=2, ensure_ascii=False)
-    _write(path, f"{text}\n", is_secret=document != version.public)
+    _write(path, f"{text}\n", is_secret=document != spelled.public)
     return path
 
 

@@ -23,6 +23,7 @@ from proconsul.domain.mesh.config_entries.forms import from_map
 from proconsul.domain.mesh.config_entries.intention_permissions import source_type
 from proconsul.domain.mesh.config_entries.jwt_provider import LocalJWKS
 from proconsul.domain.mesh.config_entries.keys import EntryKey, key_of
+from proconsul.domain.mesh.config_entries.site_names import SPELLING_NOTE, as_written
 from proconsul.domain.mesh.destination_names import scope_of
 from proconsul.util.command_errors import CommandError, error_prefix
 
@@ -105,7 +106,18 @@ class EntryVersion:
     @property
     def requests(self) -> dict[str, str]:
         """The notes that must outlast a write, such as those of `intention disconnect`."""
-        return {key: value for key, value in self.notes.items() if key != APPLIED_NOTE}
+        others = APPLIED_NOTE, SPELLING_NOTE
+        return {key: value for key, value in self.notes.items() if key not in others}
+
+    @property
+    def spelling(self) -> dict[str, str]:
+        """The note that its sites were written in the names of its sources, if they were."""
+        return {key: value for key, value in self.notes.items() if key == SPELLING_NOTE}
+
+    def for_file(self) -> EntryVersion:
+        """Returns the version with its sites as they were written. It is not for comparisons."""
+        meta = (self.entry.meta or {}) | self.spelling
+        return EntryVersion(as_written(replace(self.entry, meta=meta)))
 
     def body(self) -> View:
         """Returns the JSON to write, which is the document with the notes."""

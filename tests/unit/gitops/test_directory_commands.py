@@ -261,3 +261,17 @@ async def test_another_export_updates_the_files_but_keeps_unapplied_edits(desk: 
     assert files(desk)["team/same.hcl"] == commented
     assert len(files(desk)) == 3
     await desk.run("diff -prune")
+
+
+async def test_sites_keep_the_spelling_of_the_file_through_apply_and_export(desk: Desk) -> None:
+    path = desk.root / "db.json"
+    in_name = {"Name": "dc:dc1/web", "Action": "allow"}
+    fields = {"Name": "till", "Action": "allow", "Datacenter": "dc1"}
+    for source in {"Name": "web", "Action": "allow"}, in_name, fields:
+        entry = {"Kind": "service-intentions", "Name": "db", "Sources": [source]}
+        path.write_text(json.dumps(entry))
+        await desk.run("apply")
+        path.write_text(json.dumps(entry | {"Meta": {"is": "edited"}}))
+        await desk.run("export -force")
+        assert json.loads(path.read_text()) == entry
+        await desk.run("diff")
