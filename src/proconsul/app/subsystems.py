@@ -83,13 +83,15 @@ def subsystems(
         exchange=federation.role_exchange,
         recorder=federation.recorder,
     )
-    sites = OtherSites(federation.sites.others, federation.sites.absence, lambda: names.lists)
+    publisher = ChangePublisher(context)
+    sites = OtherSites(
+        federation.sites.others, federation.sites.absence, lambda: names.lists, publisher.has_stated
+    )
     core = [
         access_control(context, cluster.acl, sites),
         *_core_subsystems(consensus, cluster, federation, peers, state),
     ]
     replicators = replicators_of(core)
-    publisher = ChangePublisher(context)
     relay = ReportRelay(context, network.router, cluster.routes)
     return [
         _promotion(consensus, cluster, federation, replicators),

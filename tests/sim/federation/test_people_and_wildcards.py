@@ -6,7 +6,10 @@ import pytest
 
 from proconsul.client import ApiError
 from proconsul.client.api.operator import OperatorOperations
+from proconsul.compat.releases import BASELINE
 from proconsul.domain.mesh import requests as m
+from proconsul.federation.sync import publisher
+from proconsul.mesh.ca.branch import BranchCa
 from proconsul.mesh.envoy.names import datacenter_hint, source_hint
 from proconsul.rpc import methods
 from proconsul.server.capabilities.replicas import ReplicaTracker
@@ -116,3 +119,24 @@ def test_only_new_identities_are_restricted_and_never_a_service(federation: Fede
     found = s1.wait(s1.agent.rpc(methods.INTENTION_MATCH, request))
     rules = [(row.source_name, row.action) for row in found.matches[0]]
     assert rules == [("people", "deny"), ("support", "deny"), ("*", "allow")]
+
+
+@starts_from(hub_and_branch)
+def test_a_current_branch_is_not_called_outdated_and_is_awaited(federation: Federation) -> None:
+    s1 = federation["s1"]
+    federation.sleep(SETTLED_S)
+    with mock.patch.object(BranchCa, "commit"):
+        added = s1.run("people add -identity contractor carl")
+        assert "Arrived in 1 of 2" in s1.try_run("people restrict -wait 3s contractor").output
+    assert "are upgraded" not in added
+
+
+@pytest.mark.ci
+@starts_from(hub_and_branch)
+def test_a_branch_that_states_older_capabilities_is_named(federation: Federation) -> None:
+    s1 = federation["s1"]
+    with mock.patch.object(publisher, "as_release", return_value=BASELINE.capabilities):
+        for identity in "first", "second":  # A change makes the branch report again.
+            s1.run(f"intention create {identity} db")
+            federation.sleep(SETTLED_S)
+        assert "servers in dc2 are upgraded" in s1.run("people add -identity contractor carl")

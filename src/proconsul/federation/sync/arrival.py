@@ -98,13 +98,12 @@ class _Arrivals:
         record = self._context.membership.refresh()
         markers = {marker for row in latest_removed(record) for marker in row.excluded_markers}
 
-        outdated = self._context.replicas.datacenters_without(Capability.PERSONAL_IDENTITIES)
-
         async def check(name: str) -> PendingSite | None:
             progress = await self._publisher.progress(name, mark)
             if progress is not SiteProgress.ARRIVED:
                 return self._describe(name, progress, mark.kind)
-            personal = PersonalIdentities() if name in outdated else record.personal
+            is_upgraded = self._publisher.has_stated(name, Capability.PERSONAL_IDENTITIES)
+            personal = record.personal if is_upgraded else PersonalIdentities()
             return await self._without_exclusions(name, markers, personal)
 
         others = self._sites.others()

@@ -343,6 +343,15 @@ class ChangePublisher:
         self.progressed.fire()
         return position
 
+    def has_stated(self, datacenter: str, needed: Capability) -> bool:
+        """Returns True if a site has told this leader that all its servers have a capability.
+
+        A branch announces none in gossip, so this is all that the primary knows of its release.
+        """
+        site = _site(self._context, datacenter)
+        known = [row for unit in (self._config, self._acls) if (row := unit.positions.get(site))]
+        return bool(known) and all(needed in row.readable for row in known)
+
     async def mark(self, kind: RowKind) -> Mark:
         """Returns the present state of a kind. Raises `ProconsulError` except on the primary's leader."""
         await self._context.consistent_read()

@@ -45,7 +45,12 @@ async def _restrict(system: AclSystem, request: IdentityRequest, call: Call) -> 
         if after != before:
             await context.membership.commit(after)
     restricted = tuple(name for name in request.identities if name in after.names)
-    outdated = context.replicas.datacenters_without(Capability.PERSONAL_IDENTITIES)
+    needed = Capability.PERSONAL_IDENTITIES
+    outdated = tuple(
+        name
+        for name in context.replicas.datacenters_without(needed)
+        if not (context.membership.roles.is_branch(name) and system.sites.has_stated(name, needed))
+    )
     return IdentityReport(restricted, outdated if restricted else ())
 
 

@@ -9,6 +9,7 @@ from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 
+from proconsul.compat.capabilities import Capability
 from proconsul.domain.federation.history import NameList
 from proconsul.domain.mesh.ca.people import CertifiedRequest
 from proconsul.domain.options import DCSpecificRequest
@@ -31,6 +32,8 @@ class OtherSites:
     absence: Callable[[str], str | None] = lambda _site: None
     """Describes a site that is known to be away. Such a site is not asked."""
     service_lists: Callable[[], Mapping[str, NameList]] = dict
+    has_stated: Callable[[str, Capability], bool] = lambda _site, _needed: False
+    """True if a site has stated a capability when it replicated. Branches announce none in gossip."""
 
 
 async def knowledge_of(
