@@ -14,6 +14,8 @@ from proconsul.diagnostics.calls.dial import (
     dial_caveat,
     dial_of,
     has_connect_proxy,
+    may_hide_connect_proxy,
+    with_unseen_proxy,
 )
 from proconsul.diagnostics.calls.facts import Dial, Fact, Facts
 from proconsul.diagnostics.calls.handshake import shake_hands
@@ -53,21 +55,29 @@ async def explain(
     may_be_indirect = by_any_upstream or call.destination.lower() != given.destination.lower()
     if may_be_indirect and _has_problem(report, callers.NO_UPSTREAM):
         report = await _by_other_upstream(facts, token, rpc) or report
-    if _has_problem(report, callers.NO_UPSTREAM) and has_connect_proxy(facts):
+    lacks_upstream = _has_problem(report, callers.NO_UPSTREAM)
+    if lacks_upstream and has_connect_proxy(facts):
         facts.call = call._replace(dial=Dial.PROXY)
         report = await diagnose_and_measure(facts, token, rpc)
     if facts.call.dial:
         return await _as_dialled(report, facts, token, rpc)
-    if _lacks_upstream(report) and (unknown := await collect(misspelling_hop, facts, token, rpc)):
+    if _is_stuck(report) and (unknown := await collect(misspelling_hop, facts, token, rpc)):
         path = Path(call.destination, unknown.verdict, (unknown,))
         return replace(report, problem=unknown, paths=(path,))
+    if lacks_upstream and report.verdict is Verdict.FAILS and may_hide_connect_proxy(facts):
+        places = await _places(facts, token, rpc)
+        if reachable := await _reachable(places, facts, token, rpc):
+            return with_unseen_proxy(report, reachable[0])
     return report
 
 
-def _lacks_upstream(report: Report) -> bool:
+def _is_stuck(report: Report) -> bool:
     """Returns True if no call leaves the source. Intentions give a transparent sidecar its upstreams."""
-    is_stuck = report.verdict is Verdict.FAILS and all(len(path.hops) == 1 for path in report.paths)
-    return is_stuck and _has_problem(report, callers.NO_UPSTREAM, intentions.DENIED)
+    return (
+        report.verdict is Verdict.FAILS
+        and all(len(path.hops) == 1 for path in report.paths)
+        and _has_problem(report, callers.NO_UPSTREAM, intentions.DENIED)
+    )
 
 
 def _has_problem(report: Report, *causes: Cause) -> bool:
@@ -85,16 +95,44 @@ async def _by_other_upstream(facts: Facts, token: str, rpc: RpcCaller) -> Report
 
 
 async def _as_dialled(report: Report, facts: Facts, token: str, rpc: RpcCaller) -> Report:
-    """Only the flags of a `connect proxy` name the datacenter of its upstream, so the nearest is assumed."""
+    """Only its flags say which datacenter a `connect proxy` calls, so it may be another than the source's."""
     call = facts.call
-    is_anywhere = call.dial is Dial.PROXY and not call.upstream_datacenter
-    if is_anywhere and _has_problem(report, calls.NOT_REGISTERED):
-        locate = partial(places_of, service=call.destination, first=call.datacenter)
-        if (places := await collect(locate, facts, token, rpc)) and places != [call.datacenter]:
-            facts.call = call._replace(upstream_datacenter=places[0])
+    may_be_elsewhere = call.dial is not Dial.GIVEN and not call.upstream_datacenter
+    is_absent = report.verdict is Verdict.FAILS and _has_problem(report, calls.NOT_REGISTERED)
+    if may_be_elsewhere and is_absent and (others := (await _places(facts, token, rpc))[1:]):
+        reachable = await _reachable(others, facts, token, rpc)
+        if call.dial is Dial.PROXY:
+            facts.call = call._replace(upstream_datacenter=(reachable or others)[0])
             report = await diagnose_and_measure(facts, token, rpc)
+        elif reachable:
+            report = with_unseen_proxy(report, reachable[0])
     caveat = dial_caveat(facts.call) if report.verdict is Verdict.WORKS else ""
     return replace(report, caveat=caveat, assumption=dial_assumption(facts))
+
+
+async def _places(facts: Facts, token: str, rpc: RpcCaller) -> list[str]:
+    """Returns the datacenter that the call names, or else the source's and those with the destination."""
+    call = facts.call
+    if call.upstream_datacenter:
+        return [call.upstream_datacenter]
+    locate = partial(places_of, service=call.destination, first=call.datacenter)
+    return list(dict.fromkeys((call.datacenter, *await collect(locate, facts, token, rpc))))
+
+
+async def _reachable(places: list[str], facts: Facts, token: str, rpc: RpcCaller) -> list[str]:
+    """Returns the datacenters to which a call through a `connect proxy` is not known to fail."""
+    call = facts.call
+
+    def may_work(known: Facts, place: str) -> bool:
+        # A call that names no datacenter begins in the source's, and follows its redirects.
+        named = call.upstream_datacenter if place == call.datacenter else place
+        dialled = call._replace(dial=Dial.GIVEN, upstream_datacenter=named)
+        report = diagnose(replace(known, call=dialled, can_measure=False))
+        return report.verdict is not Verdict.FAILS
+
+    return await collect(
+        lambda known: [at for at in places if may_work(known, at)], facts, token, rpc
+    )
 
 
 async def diagnose_and_measure(facts: Facts, token: str, rpc: RpcCaller) -> Report:

@@ -5,14 +5,13 @@ splitters. See docs/design/calls.md.
 """
 
 from collections.abc import Sequence
+from copy import replace
 
 from proconsul.diagnostics.calls.evaluator import is_connect_proxy
 from proconsul.diagnostics.calls.facts import Dial, Facts, MeshCall
 from proconsul.diagnostics.calls.instances import are_pods
-from proconsul.diagnostics.calls.report import Hop, Verdict
-from proconsul.domain.catalog.types import (
-    CRITICAL,
-)
+from proconsul.diagnostics.calls.report import Hop, Report, Verdict, worst
+from proconsul.domain.catalog.types import CONNECT_PROXY, CRITICAL
 from proconsul.domain.diagnosis.causes import callers
 from proconsul.domain.federation.remedies import investigate
 from proconsul.domain.mesh.call.route import built_in_targets
@@ -46,6 +45,33 @@ def has_connect_proxy(facts: Facts) -> bool:
     call = facts.call
     proxies = facts.instances(call.source, call.datacenter, connect=True).rows
     return not call.upstream_peer and any(map(is_connect_proxy, proxies))
+
+
+def may_hide_connect_proxy(facts: Facts) -> bool:
+    """Returns True if the call may use a `connect proxy` that runs beside the source's sidecars.
+
+    Without `-register`, no server knows of it. Pods have none, it calls no peer, and a port names a sidecar.
+    """
+    call = facts.call
+    proxies = facts.instances(call.source, call.datacenter, connect=True).rows
+    has_sidecar = any(row.service.kind == CONNECT_PROXY for row in proxies)
+    return has_sidecar and not (call.upstream_peer or call.upstream_port or are_pods(proxies))
+
+
+def with_unseen_proxy(report: Report, place: str) -> Report:
+    """Turns a failure into `unknown`, because an unregistered proxy could call the destination in `place`."""
+    failure = report.problem
+    assert failure
+    reason = (
+        f"{failure.reason} The call works only if {report.source} uses an unregistered connect proxy"
+        f" for {report.destination}.{place}."
+    )
+    problem = replace(failure, verdict=Verdict.UNKNOWN, reason=reason)
+    paths = []
+    for path in report.paths:
+        hops = tuple(problem if hop == failure else hop for hop in path.hops)
+        paths.append(replace(path, hops=hops, verdict=worst(hop.verdict for hop in hops)))
+    return replace(report, verdict=Verdict.UNKNOWN, problem=problem, paths=tuple(paths))
 
 
 def dial_hop(facts: Facts) -> Hop:

@@ -110,10 +110,34 @@ def test_a_registered_connect_proxy_needs_no_upstream_in_the_catalog(
 
 def test_a_service_with_a_sidecar_needs_no_upstream_to_dial(mesh: TwoDatacenters) -> None:
     mesh.dc1.sidecar("office")
-    assert mesh.outcome("office", upstream="dc2") == "fails at source: no-upstream"
     report = explain(mesh, MeshCall("office", "api.dc2", "dc1", dial=Dial.GIVEN))
     assert report.verdict == "works"
     assert report.paths[0].target == "api in dc2"
+
+
+@pytest.mark.parametrize("upstream", ["", "dc2"])
+def test_beside_a_sidecar_without_the_upstream_an_unregistered_proxy_may_make_the_call(
+    mesh: TwoDatacenters, upstream: str
+) -> None:
+    mesh.dc1.sidecar("office")
+    assert mesh.outcome("office", upstream=upstream) == "unknown at source: no-upstream"
+    assert "connect proxy for api.dc2" in "".join(render(mesh.why("office", upstream=upstream)))
+    mesh.dc2.intend("office", "api", "deny")
+    assert mesh.outcome("office", upstream=upstream) == "fails at source: no-upstream"
+
+
+def test_a_port_names_the_sidecar_so_a_missing_upstream_fails(mesh: TwoDatacenters) -> None:
+    mesh.dc1.sidecar("office")
+    assert explain(mesh, MeshCall("office", "api.dc2:9000", "dc1")).verdict == "fails"
+
+
+def test_an_unregistered_proxy_may_name_the_datacenter_that_the_user_left_out(
+    mesh: TwoDatacenters,
+) -> None:
+    assert mesh.outcome("admin") == "unknown at destination: not-registered"
+    assert explain(mesh, MeshCall("admin", "api", "dc1", dial=Dial.GIVEN)).verdict == "fails"
+    mesh.dc2.intend("admin", "api", "deny")
+    assert mesh.outcome("admin") == "fails at destination: not-registered"
 
 
 def test_a_sidecar_that_the_catalog_lacks_or_hides_is_not_taken_for_a_dial(

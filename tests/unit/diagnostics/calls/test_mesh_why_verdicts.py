@@ -82,7 +82,7 @@ def test_the_source_needs_a_running_sidecar_with_the_upstream(mesh: TwoDatacente
     mesh.dc2.register("web")
     assert mesh.outcome(datacenter="dc2") == "depends at source: no-sidecar"
     mesh.dc2.sidecar("web")
-    assert mesh.outcome(datacenter="dc2") == "fails at source: no-upstream"
+    assert mesh.outcome(datacenter="dc2") == "unknown at source: no-upstream"
     mesh.dc2.sidecar("web", to_api(), status="critical")
     assert mesh.outcome(datacenter="dc2") == "fails at source: proxy-down"
     mesh.dc2.sidecar("web", to_api(), node="n2", status="critical", check="alias")
