@@ -32,6 +32,7 @@ from proconsul.diagnostics.calls.situation import Loss, Situation
 from proconsul.domain.acl.authorizer import EVERYTHING
 from proconsul.domain.catalog import types as catalog
 from proconsul.domain.diagnosis.site_report import CallPath, DownService, FailedPart, SiteReport
+from proconsul.domain.mesh.call.arrival import arrive
 from proconsul.domain.mesh.config_entries.kinds import WILDCARD
 from proconsul.mesh.envoy.external_target import device_of
 from proconsul.util.gocase import go_lower
@@ -243,7 +244,8 @@ class _Evaluation:
             facts.note(FactTopic.INTENTIONS_TO, name)
             if name in self._allowed or rows[0].service.kind in _ENTRANCES:
                 calls.append(_Call(Wanted(down.name, facts.name), ("down",)))
-        is_serving = not (down or name == WILDCARD or all(row.is_critical for row in in_mesh))
+        takes_calls = bool(arrive(in_mesh, only_passing=False).healthy)
+        is_serving = takes_calls and not down and name != WILDCARD
         return _Service(down, weakened, is_serving, tuple(calls))
 
     def _calls(self, name: str, rows: InstanceList) -> Iterator[_Call]:

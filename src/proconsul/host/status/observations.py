@@ -131,6 +131,7 @@ class ObservedTarget:
     instances: Sequence[ServiceEntry] = ()
     peer: str = ""
     has_subset: bool = False
+    only_passing: bool = False
 
 
 @dataclass(frozen=True, slots=True)

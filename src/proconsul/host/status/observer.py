@@ -270,6 +270,7 @@ class _AgentObserver:
                 health.connect(name, dc=datacenter, peer=peer, stale=True, filter=subset),
                 health.service(name, dc=datacenter, peer=peer, stale=True),
                 has_subset=bool(subset),
+                only_passing=target.subset.only_passing,
             )
         except ApiError as error:
             return observed(Unobserved(f"the request to {datacenter} fails: {error.body or error}"))

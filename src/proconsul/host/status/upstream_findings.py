@@ -4,7 +4,7 @@ from collections.abc import Sequence
 from copy import replace
 
 from proconsul.client.models import ServiceEntry
-from proconsul.domain.catalog.types import CRITICAL
+from proconsul.domain.catalog import types as catalog
 from proconsul.domain.diagnosis.catalog import received_finding
 from proconsul.domain.diagnosis.causes import calls, intentions, peering, services
 from proconsul.domain.diagnosis.findings import Finding
@@ -13,7 +13,7 @@ from proconsul.domain.diagnosis.site_report import FindingsReport
 from proconsul.domain.error_decoder import is_error
 from proconsul.domain.errors import NoPathToDatacenterError
 from proconsul.domain.federation.remedies import at_centre, investigate, provided
-from proconsul.domain.mesh.local_listeners import is_outbound_only
+from proconsul.domain.mesh.call.arrival import Arrival, ArrivalReason, arrive
 from proconsul.host.services.definition import DeclaredUpstream, Definition
 from proconsul.host.status.advice import explain_call
 from proconsul.host.status.links import cut_datacenters
@@ -71,15 +71,27 @@ def upstream_finding(
 
 def takes_calls(target: ObservedTarget) -> bool:
     """Returns True if a proxy is healthy. A peer's proxies are its gateways, so its instances count too."""
-    if isinstance(target.proxies, Unobserved) or not any(map(_is_healthy, target.proxies)):
+    if isinstance(target.proxies, Unobserved) or _is_unhealthy_at_peer(target):
         return False
-    return not (target.peer and target.instances) or any(map(_is_healthy, target.instances))
+    return bool(_arrival(target.proxies, target).healthy)
 
 
-def _is_healthy(instance: ServiceEntry) -> bool:
-    if is_outbound_only(instance.service.meta):
-        return False
-    return all(check.status != CRITICAL for check in instance.checks)
+def _is_unhealthy_at_peer(target: ObservedTarget) -> bool:
+    return bool(target.peer and target.instances) and not _arrival(target.instances, target).healthy
+
+
+def _arrival(entries: Sequence[ServiceEntry], target: ObservedTarget) -> Arrival:
+    """Asks the model which of the instances get calls. It needs only these fields."""
+    rows = []
+    for entry in entries:
+        given = entry.service
+        weights = None
+        if given.weights is not None:
+            weights = catalog.Weights(given.weights.passing, given.weights.warning)
+        service = catalog.NodeService(given.kind, meta=given.meta, weights=weights)
+        checks = [catalog.HealthCheck(status=check.status) for check in entry.checks]
+        rows.append(catalog.CheckServiceNode(service=service, checks=checks))
+    return arrive(rows, only_passing=target.only_passing)
 
 
 def _as_reported(observed: MachineObservations, target: ObservedTarget) -> Finding:
@@ -109,10 +121,10 @@ def _without_instance(target: ObservedTarget, here: str) -> Finding:
         return finding
     if target.peer:
         cause = peering.NO_PEER_GATEWAY if proxies or target.instances else peering.NOT_IMPORTED
-        if target.instances and not any(map(_is_healthy, target.instances)):
+        if _is_unhealthy_at_peer(target):
             cause = calls.UNHEALTHY_AT_PEER
         return cause.found("no healthy instance is imported", peer=target.peer, service=name)
-    if proxies and all(is_outbound_only(proxy.service.meta) for proxy in proxies):
+    if _arrival(proxies, target).reason is ArrivalReason.ONLY_CALLERS:
         return calls.OUTBOUND_ONLY.found(f"{name} in {there} only makes calls")
     if proxies:
         planned = [_maintenance(proxy, target) for proxy in proxies]

@@ -20,6 +20,7 @@ from proconsul.domain.diagnosis import site_report as sr
 from proconsul.domain.diagnosis.catalog import CAUSES
 from proconsul.domain.diagnosis.findings import FindingRow, Severity
 from proconsul.domain.federation.remedies import Action, run
+from proconsul.domain.mesh.local_listeners import OUTBOUND_ONLY
 from proconsul.rpc import methods
 from proconsul.rpc.to_branch.findings import checked_site_report
 from proconsul.rpc.to_branch.responses import checked_response
@@ -100,6 +101,19 @@ def test_a_finding_is_critical_exactly_if_a_call_arrives_nowhere(
     assert any(cause in ("service-down", "service-missing") for cause, _, _ in found) == fails
     dead = {site for site, status in states.items() if status == "critical"}
     assert {site for cause, site, _ in found if cause != "service-missing"} == dead
+
+
+def test_a_site_in_which_the_service_only_makes_calls_is_no_failover() -> None:
+    federation = Federation()
+    add(federation, "dc1", "till", "critical")
+    federation.service("dc1", "office", catalog.Upstream(destination_name="till"))
+    federation.configure("service-resolver", "till", Failover={"*": {"Datacenters": ["dc2"]}})
+    proxy = catalog.ConnectProxyConfig("till", "till")
+    meta = {OUTBOUND_ONLY: "true"}
+    federation.register(
+        "dc2", "till-proxy", "n1", "passing", kind=catalog.CONNECT_PROXY, proxy=proxy, meta=meta
+    )
+    assert outages(federation) == {("service-down", "dc1", "till")}
 
 
 def test_an_intention_counts_as_a_call_unless_it_denies() -> None:

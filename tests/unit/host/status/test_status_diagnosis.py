@@ -188,6 +188,17 @@ def test_there_is_no_advice_while_calls_can_work(changes: Changes) -> None:
     assert advised_causes(changes) == []
 
 
+def test_a_warning_stops_the_calls_to_an_instance_whose_weight_is_then_0() -> None:
+    weightless = proxy(status="warning")
+    weightless.raw["Service"] = SIDECAR | {"Weights": {"Passing": 1, "Warning": 0}}
+    assert advised_causes(upstream([weightless])) == [calls.UNHEALTHY]
+
+
+def test_a_warning_stops_the_calls_to_a_subset_with_only_passing() -> None:
+    changes = upstream([proxy(status="warning")], only_passing=True)
+    assert advised_causes(changes) == [calls.UNHEALTHY]
+
+
 def test_every_cause_that_cuts_a_link_explains_a_missing_upstream() -> None:
     for cause in set(routes.CUTS) - {routes.NO_LEADER}:
         for seen in (GAP, []):
