@@ -3,8 +3,7 @@
 from typing import Any
 
 from proconsul.client.models import ServiceIntentionsConfigEntry
-from proconsul.domain.mesh.destination_names import Scope, scope_of
-from proconsul.domain.mesh.source_names import with_datacenter
+from proconsul.domain.mesh.destination_names import scope_of
 
 _ONLY_ROUTING = {"service-failover", "service-resolver", "service-router", "service-splitter"}
 """Wherever these send a call, the intentions of that destination decide."""
@@ -20,7 +19,7 @@ _ONLY_GRANTING = {
 def may_give_access(kind: str, stored: dict[str, Any], wanted: dict[str, Any]) -> bool:
     """Compares the JSON of two versions, which is empty for no entry. In doubt, it returns True."""
     if kind == "service-intentions":
-        return bool(losing_sources(wanted, stored))
+        return _may_admit_more(stored, wanted)
     if kind == "exported-services":
         return not _exports(wanted) <= _exports(stored)
     if kind in _DEFAULTS:
@@ -36,22 +35,20 @@ def _exports(entry: dict[str, Any]) -> set[tuple[object, ...]]:
     }
 
 
-def losing_sources(stored: dict[str, Any], wanted: dict[str, Any]) -> list[str]:
-    """Returns the sources that may lose access between two versions of a `service-intentions` entry."""
+def _may_admit_more(stored: dict[str, Any], wanted: dict[str, Any]) -> bool:
+    """Returns True if a source may gain access between two versions of a `service-intentions` entry."""
     before = _rules(ServiceIntentionsConfigEntry.from_raw(stored))
     after = _rules(ServiceIntentionsConfigEntry.from_raw(wanted))
-    changed = [key for key in before | after if before.get(key) != after.get(key)]
-    return [key[0] for key in changed if before.get(key) != "deny" and after.get(key) != "allow"]
+    changed = (key for key in before | after if before.get(key) != after.get(key))
+    return any(before.get(key) != "allow" and after.get(key) != "deny" for key in changed)
 
 
-def _rules(entry: ServiceIntentionsConfigEntry) -> dict[tuple[str, Scope], object]:
-    """Returns "allow", "deny" or the conditions of each source, by its name in commands and its scope."""
-    rules: dict[tuple[str, Scope], object] = {}
+def _rules(entry: ServiceIntentionsConfigEntry) -> dict[object, object]:
+    """Returns "allow", "deny" or the conditions of each source, by the calls that it matches."""
+    rules: dict[object, object] = {}
     for source in entry.sources:
-        name = (f"peer:{source.peer}/" if source.peer else "") + with_datacenter(
-            source.datacenter or "", source.name
-        )
+        key = source.peer, source.datacenter or "", source.name, scope_of(source)
         conditions = source.permissions, entry.jwt.providers if entry.jwt else []
         is_plain = source.action == "deny" or not any(conditions)
-        rules[name, scope_of(source)] = source.action if is_plain else conditions
+        rules[key] = source.action if is_plain else conditions
     return rules
