@@ -20,14 +20,16 @@ from proconsul.rpc import methods
 async def mistaken_names(
     client: InventoryClient, names: Iterable[str], datacenters: Collection[str]
 ) -> dict[DottedName, bool]:
-    """Returns the names that end in a site and that no datacenter has registered. True marks a group.
+    """Returns the unregistered names that contain a site or a peer. True marks a group.
 
     A datacenter that does not respond counts as having no such service.
     """
     dotted = set(filter(None, map(DottedName.parse, names)))
-    others = {name.site for name in dotted}.difference(datacenters)
+    others = {name.site for name in dotted if name.site}.difference(datacenters)
     groups = {site for site in sorted(others) if await _is_group(client, site)}
-    suspects = {name for name in dotted if name.site in datacenters or name.site in groups}
+    suspects = {
+        name for name in dotted if name.means_place(datacenters, is_group=name.site in groups)
+    }
 
     async def registered(datacenter: str) -> list[DottedName]:
         return [name for name in suspects if await _is_registered(client, name.text, datacenter)]

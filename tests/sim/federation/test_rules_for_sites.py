@@ -64,6 +64,10 @@ def test_a_name_that_ends_in_a_site_is_refused_with_its_spelling(
         "intention create dc:dc1/contractor ssh.eu": "Write group:eu/ssh.",
         "intention create till.eu orders": "dc:MEMBER/till for each member of eu",
         "intention check dc:dc1/contractor plc.DC2": "Write dc:dc2/plc.",
+        "intention create -deny web.acme.peer api": "peer:acme/web",
+        "intention create -deny web api.acme.peer": "Only the intentions of acme decide",
+        "intention disconnect web.acme.peer api": "peer:acme/web",
+        "intention check web peer:acme/api": "Only the intentions of acme decide",
         "intention disconnect contractor plc.dc2": "Write dc:dc2/plc.",
         "intention delete contractor plc.dc2": "Write dc:dc2/plc.",
     }.items():
@@ -79,6 +83,9 @@ def test_a_name_that_ends_in_a_site_is_refused_with_its_spelling(
     s1.run("intention create peer:acme/web.dc2 db")
     register(federation["t1"], "plc.dc2")
     s1.run("intention create contractor plc.dc2")
+    register(s1, "web.acme.peer")
+    s1.run("intention create web.acme.peer api")
+    assert s1.run("intention check web.acme.peer api").strip() == "Allowed"
 
 
 @starts_from(hub_and_branch)

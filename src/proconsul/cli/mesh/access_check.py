@@ -7,11 +7,7 @@ from proconsul.cli.command import (
     err,
     out,
 )
-from proconsul.cli.mesh.intention_names import (
-    parse_sides,
-    refuse_mistakes,
-    refuse_report_names,
-)
+from proconsul.cli.mesh.intention_names import parse_sides, refuse_mistakes
 from proconsul.client import calls
 from proconsul.client.access import access_in
 from proconsul.config.goflags import Parsed
@@ -39,17 +35,12 @@ def check(parsed: Parsed) -> int:
         err("Error: command requires exactly two arguments: src and dst")
         return 2
     source, destination = parsed.args
-    try:
-        refuse_report_names(source, destination)
-    except CommandError as error:
-        err(str(error))
-        return 2
     call = calls.intention.check(
         source=source, destination=destination, source_type="consul", requests=True
     )
     try:
         client = connect(parsed)
-        if not set(".@").isdisjoint(source + destination):
+        if destination.startswith("peer:") or not set(".@").isdisjoint(source + destination):
             refuse_mistakes(client, parse_sides(source, destination))
         access = access_in(client.execute(call))
     except CommandError as error:

@@ -25,7 +25,6 @@ from proconsul.cli.mesh.intention_names import (
     needs_entry,
     parse_sides,
     refuse_mistakes,
-    refuse_report_names,
     shown,
     source_of,
 )
@@ -126,7 +125,6 @@ def _from_args(parsed: Parsed) -> list[Intention]:
         raise CommandError("Error: Must specify two arguments: source and destination")
     found = []
     for sides in batched(parsed.args, 2, strict=True):
-        refuse_report_names(*sides)
         intention = parse_sides(*sides)
         intention.source_type = "consul"
         intention.action = "deny" if parsed["deny"] else "allow"
@@ -345,7 +343,6 @@ def disconnect(parsed: Parsed) -> int:
     """
     if len(parsed.args) != 2:
         raise CommandError("Error: Must specify two arguments: source and destination")
-    refuse_report_names(*parsed.args)
     intention = parse_sides(*parsed.args)
     if {intention.source_namespace, intention.destination_namespace} - {"", "default", "*"}:
         raise CommandError("Error: Namespaces need Consul Enterprise.")

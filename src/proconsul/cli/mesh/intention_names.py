@@ -7,7 +7,6 @@ from proconsul.client import ApiError, Client
 from proconsul.client.models import Intention
 from proconsul.domain.mesh.destination_names import scope_of, split_scope, with_scope
 from proconsul.domain.mesh.source_names import split_datacenter, with_datacenter
-from proconsul.domain.peering.report_names import split_imported_name
 from proconsul.util.command_errors import CommandError, error_prefix
 from proconsul.util.invisible import as_seen, hidden_characters, quoted_visibly
 from proconsul.util.printable import printable
@@ -51,6 +50,8 @@ def parse_sides(source: str, destination: str) -> Intention:
         raise CommandError(
             "Error: A source cannot be a group: name each member, as dc:SITE/SERVICE."
         )
+    if peer := _split_peer(destination)[0]:
+        raise CommandError(f"Error: Only the intentions of {peer} decide who calls {destination}.")
     peer, source = _split_peer(source)
     intention = Intention(source_peer=peer) if peer else Intention()
     with error_prefix("Error: Invalid intention source", ValueError):
@@ -86,15 +87,6 @@ def _split_peer(text: str) -> tuple[str, str]:
     if not (peer and rest):
         raise CommandError(f"Error: {json.dumps(text)} must look like peer:PEER/SERVICE")
     return peer, rest
-
-
-def refuse_report_names(source: str, destination: str) -> None:
-    """Raises `CommandError` for `web.shop.peer`, which the API would store as a service of ours."""
-    name, peer = split_imported_name(source)
-    if peer:
-        raise CommandError(f"Error: Write a service of a peer as peer:{peer}/{name}.")
-    if peer := split_imported_name(destination)[1] or _split_peer(destination)[0]:
-        raise CommandError(f"Error: Only the intentions of {peer} decide who calls {destination}.")
 
 
 def refuse_mistakes(client: Client, intention: Intention) -> None:

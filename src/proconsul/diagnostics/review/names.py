@@ -18,7 +18,6 @@ from proconsul.domain.mesh.intentions.dotted_names import DottedName
 from proconsul.domain.mesh.intentions.types import DENY, WILDCARD, Intention
 from proconsul.domain.mesh.review import UNMATCHED, Remark, Review
 from proconsul.domain.options import DCSpecificRequest
-from proconsul.domain.peering.report_names import split_imported_name
 from proconsul.rpc import methods
 from proconsul.server.context import ServerContext
 from proconsul.util.gocase import go_lower
@@ -107,18 +106,10 @@ async def _registered_elsewhere(
 
 def _mistake(context: ServerContext, name: AddedName) -> str | None:
     """Returns the message for a name that is spelled as in reports, upstreams or addresses."""
-    service, peer = split_imported_name(name.text)
-    if peer and not name.is_source:
-        return f"Only the intentions of {peer} decide who calls {name.text}."
-    if peer:
-        spelled = (
-            f'Name = "{service}" and Peer = "{peer}"' if name.in_entry else f"peer:{peer}/{service}"
-        )
-        return f"Write a service of a peer as {spelled}."
     if (dotted := DottedName.parse(name.text)) is None:
         return None
     is_group = context.groups.find(dotted.site) is not None
-    if is_group or dotted.site in context.groups.sites() or "/" in name.text:
+    if dotted.means_place(context.groups.sites(), is_group=is_group):
         return dotted.mistake(is_source=name.is_source, is_group=is_group, in_entry=name.in_entry)
     return None
 

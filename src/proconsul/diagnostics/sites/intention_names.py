@@ -100,7 +100,7 @@ class IntentionNames:
         if dotted := self._unregistered(reports):
             reason = (
                 f"the intentions for {some_names([quoted_visibly(name) for name in dotted])} match"
-                " nothing, because no service has such a name, and it names no site there"
+                " nothing, because no service has such a name, and an intention reads no site in it"
             )
             yield health.INTENTION_DOTTED.found(reason, datacenter=context.datacenter)
 
@@ -110,7 +110,7 @@ class IntentionNames:
             go_lower(name.text): name.text
             for row in self._suspects.values()
             for name in row.dotted
-            if (name.site in groups.datacenters() or groups.find(name.site))
+            if name.means_place(groups.datacenters(), is_group=groups.find(name.site) is not None)
             and not self._context.store.catalog.has_service(name.text)
         }
         for report in reports if names else ():

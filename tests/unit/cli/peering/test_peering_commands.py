@@ -35,14 +35,12 @@ def test_a_token_is_read_from_a_file_and_sent_to_the_chosen_datacenter(
 @pytest.mark.parametrize(
     ("names", "advice"),
     [
-        ("web.acme.peer api", "peer:acme/web"),
         ("peer:acme api", "must look like peer:PEER/SERVICE"),
         ("peer:/web api", "must look like peer:PEER/SERVICE"),
         ("web peer:acme/api", "Only the intentions of acme decide"),
-        ("web api.acme.peer", "Only the intentions of acme decide"),
     ],
 )
-def test_an_intention_is_not_created_under_the_name_that_reports_give_a_peers_service(
+def test_an_intention_needs_the_whole_name_of_a_peer_and_only_as_its_source(
     agent: Agent, capsys: Output, names: str, advice: str
 ) -> None:
     assert main(["intention", "create", "-deny", *names.split()]) == 1

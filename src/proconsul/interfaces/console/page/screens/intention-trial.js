@@ -27,7 +27,7 @@ export function trial() {
 /** @param {string} source @param {string} destination */
 function verdict(source, destination) {
   const [from, to] = [splitSide(source), splitSide(destination)];
-  if (`${from.name}${to.name}`.includes(".")) {
+  if (/[.@]/.test(from.name + to.name)) {
     /** @type {Feed<NameMistake[]>} */
     const mistakes = poll("internal/intentions/mistakes", { source: from.name, destination: to.name });
     if (mistakes.value?.length) return notice("warn", "No such service", mistakes.value[0].Reason);
