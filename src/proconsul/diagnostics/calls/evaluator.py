@@ -82,7 +82,7 @@ class Stage(NamedTuple):
 
 
 class Leg(NamedTuple):
-    """The way of a call to one target."""
+    """The stages of a call to one target."""
 
     target: DiscoveryTarget
     route: MeshRoute
@@ -194,7 +194,7 @@ def destination(
     there = target.datacenter
     strict = target.subset.only_passing
     listed = selected or facts.instances(
-        name, there, connect=True, subset=proxy_filter(target.subset)
+        name, there, connect=True, subset=proxy_filter(target.subset.filter)
     )
     proxies = stage_of("destination", there, listed, only_passing=strict)
     others = [row for row in proxies.arrival.healthy if not is_terminating(row)]

@@ -15,7 +15,6 @@ from proconsul.domain.catalog.types import (
 )
 from proconsul.domain.federation.remedies import command_word
 from proconsul.domain.mesh.call.arrival import proxy_filter
-from proconsul.domain.mesh.config_entries.service_resolver import ServiceResolverSubset
 from proconsul.domain.mesh.local_listeners import is_outbound_only
 from proconsul.util.address import reachable_host
 from proconsul.util.command_errors import CommandError
@@ -166,7 +165,7 @@ class ProxiedInstance(NamedTuple):
 
     def _instances(self, target: models.DiscoveryTarget) -> list[models.ServiceEntry]:
         """Returns the proxies of a discovery chain's target."""
-        expression = proxy_filter(ServiceResolverSubset(filter=target.subset.filter))
+        expression = proxy_filter(target.subset.filter)
         reader = self.client.using(stale=True, datacenter=target.datacenter)
         return reader.health.connect(
             target.service, filter=expression or None, peer=target.peer or None

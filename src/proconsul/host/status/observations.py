@@ -12,6 +12,7 @@ from proconsul.domain.diagnosis.findings import Cause, Finding
 from proconsul.domain.diagnosis.site_report import FindingsReport
 from proconsul.domain.enrolment.declarations import ServiceDeclaration
 from proconsul.domain.federation.remedies import Clause
+from proconsul.domain.mesh.call.access import Access
 from proconsul.federation.status.reports import ProbeSummary
 from proconsul.host.services.callers import AllowedUsers
 from proconsul.host.services.definition import DeclaredUpstream, Definition
@@ -137,13 +138,13 @@ class ObservedTarget:
 @dataclass(frozen=True, slots=True)
 class ObservedUpstream:
     targets: Sequence[ObservedTarget]
-    is_allowed: bool | None = True
+    access: Access | None = Access.ALLOWED
     """None if the calls leave a branch, which lacks the intentions of other datacenters."""
     protocol: str = "tcp"
     leaves_branch: bool = False
     """True if this is a branch, and only other datacenters can take the calls."""
     allowing_rule: tuple[str, str] = ("", "")
-    """Unless `is_allowed`: the source and the destination of the intention that would allow the calls."""
+    """The source and the destination of the intention that would allow the calls, if none does."""
 
 
 @dataclass(frozen=True, slots=True)

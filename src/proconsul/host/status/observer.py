@@ -17,7 +17,6 @@ from proconsul.domain.catalog.types import API_GATEWAY
 from proconsul.domain.diagnosis.site_report import FindingsReport
 from proconsul.domain.mesh.call.access import Access
 from proconsul.domain.mesh.call.arrival import proxy_filter
-from proconsul.domain.mesh.config_entries.service_resolver import ServiceResolverSubset
 from proconsul.domain.mesh.source_names import with_datacenter
 from proconsul.domain.operator.scheduled_snapshots import parse_name
 from proconsul.federation.status.reports import ProbeReport
@@ -246,12 +245,12 @@ class _AgentObserver:
         is_local = called.datacenter == here
         leaves_branch = not is_local and self._machine.is_in_branch()
         destination = with_datacenter("" if is_local else called.datacenter, called.service)
-        is_allowed = None
+        access = None
         if not leaves_branch:
             result = client.intention.check(source=source, destination=destination, requests=True)
-            is_allowed = access_in(result) is Access.ALLOWED
-        route = ObservedUpstream(targets, is_allowed, chain.protocol, leaves_branch)
-        if is_allowed:
+            access = access_in(result)
+        route = ObservedUpstream(targets, access, chain.protocol, leaves_branch)
+        if access is Access.ALLOWED:
             return route
         rule = client.intention.narrowest(source=source, destination=destination)
         return replace(route, allowing_rule=(rule.source, rule.destination))
@@ -264,7 +263,7 @@ class _AgentObserver:
         if datacenter in cut:
             return observed(Unobserved(f"the link to {datacenter} fails"))
         health = self._reader().health
-        subset = proxy_filter(ServiceResolverSubset(filter=target.subset.filter)) or None
+        subset = proxy_filter(target.subset.filter) or None
         try:  # Proxies accept stale responses, too.
             return observed(
                 health.connect(name, dc=datacenter, peer=peer, stale=True, filter=subset),

@@ -13,6 +13,7 @@ from proconsul.domain.diagnosis.site_report import FindingsReport
 from proconsul.domain.error_decoder import is_error
 from proconsul.domain.errors import NoPathToDatacenterError
 from proconsul.domain.federation.remedies import at_centre, investigate, provided
+from proconsul.domain.mesh.call.access import Access
 from proconsul.domain.mesh.call.arrival import Arrival, ArrivalReason, arrive
 from proconsul.host.services.definition import DeclaredUpstream, Definition
 from proconsul.host.status.advice import explain_call
@@ -32,16 +33,10 @@ def upstream_finding(
     upstream: DeclaredUpstream,
     route: ObservedUpstream,
 ) -> Finding | None:
-    """Returns why no call can work, or None if some can.
-
-    An intention that denies the calls is certain to stop them only for TCP. With HTTP, it may allow some
-    requests, and a peer applies its own intentions.
-    """
+    """Returns why no call can work, or None if some can."""
     here = observed.machine.datacenter
     usable = list(filter(takes_calls, route.targets))
-    is_denied = route.is_allowed is False
-    may_pass = not is_denied or route.protocol != "tcp" or all(target.peer for target in usable)
-    if usable and may_pass:
+    if usable and not _denies_all(route, usable):
         return None
     # A branch sees no instances of a service that it may not call.
     is_hidden = route.leaves_branch and all(
@@ -67,6 +62,14 @@ def upstream_finding(
             finding, remedy=explain_call(observed.machine, caller, upstream) + finding.remedy
         )
     return finding
+
+
+def _denies_all(route: ObservedUpstream, usable: Sequence[ObservedTarget]) -> bool:
+    """`route.access` concerns one target. An HTTP router may lead to others, and a peer decides itself."""
+    if route.access in (None, Access.ALLOWED) or all(target.peer for target in usable):
+        return False
+    called = {(target.service, target.datacenter, target.peer) for target in usable}
+    return route.protocol == "tcp" or (route.access is Access.DENIED and len(called) == 1)
 
 
 def takes_calls(target: ObservedTarget) -> bool:

@@ -4,6 +4,7 @@ from collections.abc import Iterator
 from statistics import multimode
 
 from proconsul.domain.diagnosis.causes.machine import UPSTREAM_NAME
+from proconsul.domain.mesh.call.access import Access
 from proconsul.domain.mesh.local_listeners import declared_port
 from proconsul.host.services import names, sidecar
 from proconsul.host.services.definition import DeclaredUpstream
@@ -66,6 +67,6 @@ def _reservation(route: ObservedUpstream) -> str:
     peers = sorted({target.peer for target in route.targets if takes_calls(target)})
     if all(peers):
         return f", if the intentions of {' and '.join(peers)} allow it"
-    if route.is_allowed is None:
+    if route.access is None:
         return ", if an intention allows it, which a branch cannot tell"
-    return "" if route.is_allowed else ", but intentions deny some or all requests"
+    return "" if route.access is Access.ALLOWED else ", but intentions deny some requests"

@@ -18,6 +18,7 @@ from typing import NamedTuple, Protocol, Self
 
 from proconsul.client import ApiCall, ApiError, calls
 from proconsul.client.models import DiscoveryTarget, MeshBarriers, MeshGatewayConfig, ServiceEntry
+from proconsul.domain.mesh.call.arrival import proxy_filter
 from proconsul.domain.mesh.call.route import (
     CallingProxy,
     CallTopology,
@@ -226,9 +227,7 @@ def is_critical(entry: ServiceEntry) -> bool:
 
 
 def _instances(target: DiscoveryTarget, *, passing: bool) -> ApiCall[list[ServiceEntry]]:
-    # A terminating gateway applies the subset to the instances behind it.
-    subset = target.subset.filter
-    selected = subset and f'Service.Kind == "terminating-gateway" or {subset}'
+    selected = proxy_filter(target.subset.filter)
     return calls.health.connect(
         target.service, passing=passing, dc=target.datacenter, stale=True, filter=selected
     )

@@ -309,7 +309,7 @@ async def instances(
         datacenter=datacenter,
         service_name=service,
         connect=connect,
-        filter=proxy_filter(subset) if connect else subset.filter,
+        filter=proxy_filter(subset.filter) if connect else subset.filter,
     )
     response = await query.next(methods.HEALTH_SERVICE_NODES, request)
     nodes = response.nodes or ()

@@ -309,7 +309,7 @@ def _subset(
     if not groups or (len(groups) == 1 and subset is _ALL):
         return groups[0].endpoints if groups else ()
     try:
-        wanted = compile_filter(proxy_filter(subset), CheckServiceNode)
+        wanted = compile_filter(proxy_filter(subset.filter), CheckServiceNode)
         rows = yield from wanted.select([row for group in groups for row in group.rows])
     except FilterError:  # the agents of its callers log the error
         return ()

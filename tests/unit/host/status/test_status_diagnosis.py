@@ -23,6 +23,7 @@ from proconsul.domain.diagnosis.causes import (
 from proconsul.domain.diagnosis.findings import Cause, FindingRow
 from proconsul.domain.enrolment.declarations import ServiceDeclaration
 from proconsul.domain.federation.remedies import investigate
+from proconsul.domain.mesh.call.access import Access
 from proconsul.domain.operator.scheduled_snapshots import SavedSnapshot, SnapshotsReport
 from proconsul.federation.status.completion import of_health
 from proconsul.federation.status.probed_route import ProbedRoute, ProbeFinding
@@ -97,7 +98,8 @@ def proxy(check_id: str = "up", status: str = "critical") -> ServiceEntry:
 def upstream(proxies: Any, *, is_allowed: bool = True, **fields: Any) -> Changes:
     """`api` is absent in our datacenter, and fails over to these proxies."""
     targets = [ObservedTarget("api", "dc2", []), ObservedTarget("api", "dc1", proxies, **fields)]
-    route = ObservedUpstream(targets, is_allowed, allowing_rule=("dc:dc2/web", "dc:dc1/api"))
+    access = Access.ALLOWED if is_allowed else Access.DENIED
+    route = ObservedUpstream(targets, access, allowing_rule=("dc:dc2/web", "dc:dc1/api"))
     return {"services": [ObservedService(WEB, upstreams={API: route})]}
 
 
@@ -197,6 +199,22 @@ def test_a_warning_stops_the_calls_to_an_instance_whose_weight_is_then_0() -> No
 def test_a_warning_stops_the_calls_to_a_subset_with_only_passing() -> None:
     changes = upstream([proxy(status="warning")], only_passing=True)
     assert advised_causes(changes) == [calls.UNHEALTHY]
+
+
+@pytest.mark.parametrize(
+    ("access", "services", "expected"),
+    [
+        (Access.DENIED, ["api"], [intentions.DENIED]),
+        (Access.DENIED, ["api", "admin"], []),
+        (Access.DEPENDS, ["api"], []),
+    ],
+)
+def test_http_calls_are_denied_unless_some_request_may_pass(
+    access: Access, services: list[str], expected: list[Cause]
+) -> None:
+    targets = [ObservedTarget(name, "dc2", [UP]) for name in services]
+    route = ObservedUpstream(targets, access, "http", allowing_rule=("web", "api"))
+    assert advised_causes({"services": [ObservedService(WEB, upstreams={API: route})]}) == expected
 
 
 def test_every_cause_that_cuts_a_link_explains_a_missing_upstream() -> None:

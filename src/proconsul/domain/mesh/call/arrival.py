@@ -1,17 +1,21 @@
-"""Decides which instances receive a call: health and failover."""
+"""Decides which instances receive a call: health and failover.
+
+`connect dial` imports this module, so it must load quickly.
+"""
 
 from collections.abc import Callable, Iterable, Sequence
 from copy import replace
 from enum import Enum, auto
 from typing import NamedTuple
 
-from proconsul.domain.catalog.types import CRITICAL, TERMINATING_GATEWAY, WARNING, CheckServiceNode
-from proconsul.domain.mesh.config_entries import kinds
-from proconsul.domain.mesh.discovery_chain.types import (
-    DiscoveryFailover,
-    DiscoveryResolver,
+lazy from proconsul.domain.catalog.types import (
+    CRITICAL,
+    TERMINATING_GATEWAY,
+    WARNING,
+    CheckServiceNode,
 )
-from proconsul.domain.mesh.local_listeners import is_outbound_only
+lazy from proconsul.domain.mesh.discovery_chain.types import DiscoveryFailover, DiscoveryResolver
+lazy from proconsul.domain.mesh.local_listeners import is_outbound_only
 
 type InstanceRows = Sequence[CheckServiceNode]
 
@@ -91,13 +95,13 @@ def is_terminating(node: CheckServiceNode) -> bool:
     return node.service.kind == TERMINATING_GATEWAY
 
 
-def proxy_filter(subset: kinds.ServiceResolverSubset) -> str:
+def proxy_filter(subset_filter: str) -> str:
     """Returns the filter for the proxies that accept calls for a subset.
 
     Every terminating gateway passes, because it applies the subset to the instances behind it. `or` has the
     lowest precedence, so the subset's filter needs no parentheses.
     """
-    return subset.filter and f'Service.Kind == "{TERMINATING_GATEWAY}" or {subset.filter}'
+    return subset_filter and f'Service.Kind == "{TERMINATING_GATEWAY}" or {subset_filter}'
 
 
 def without_ignored_checks(selected: Iterable[CheckServiceNode]) -> list[CheckServiceNode]:
