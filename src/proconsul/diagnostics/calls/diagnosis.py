@@ -220,6 +220,7 @@ def _follow(facts: Facts, branch: _Branch) -> tuple[Verdict, list[Path]]:
     legs = [_target_hops(facts, target, branch) for target in branch.targets]
     used = fail_over(range(len(legs)), lambda at: legs[at].state)
     outcomes = {_all(legs[at].serving) for at in used}
+    # Unless the last used target is known to accept connections, the calls may also find no target at all.
     is_taken = bool(used) and _all(legs[used[-1]].connecting) is Verdict.WORKS
     if not is_taken:
         outcomes.add(Verdict.FAILS)
@@ -228,11 +229,14 @@ def _follow(facts: Facts, branch: _Branch) -> tuple[Verdict, list[Path]]:
     vacancies = intended_vacancies(branch.targets, [leg.vacancy for leg in legs])
     paths = []
     for at, (target, leg) in enumerate(zip(branch.targets, legs, strict=True)):
-        unused = vacancies[at] or ("standby" if is_taken and at > used[-1] else "skipped")
+        if at in used:
+            role = "used"
+        elif vacancy := vacancies[at]:
+            role = vacancy.value
+        else:
+            role = "standby" if is_taken and at > used[-1] else "skipped"
         hops = (*branch.hops, *leg.connecting, *leg.serving)
-        paths.append(
-            Path(target_name(target), _all(hops), hops, "used" if at in used else str(unused))
-        )
+        paths.append(Path(target_name(target), _all(hops), hops, role))
     outcome = outcomes.pop() if len(outcomes) == 1 else Verdict.UNKNOWN
     return worst((_all(branch.hops), outcome)), paths
 

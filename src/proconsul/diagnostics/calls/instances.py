@@ -1,4 +1,4 @@
-"""Puts the stages of a call into words: mesh gateways, the destination's proxies, and external services."""
+"""Describes the stages of a call: mesh gateways, the destination's proxies, and external services."""
 
 from collections.abc import Callable
 from copy import replace

@@ -1,4 +1,4 @@
-"""Puts into words whether the destination lets the source in, and how to allow a call that it denies."""
+"""Explains whether the destination lets the source in, and how to allow a call that it denies."""
 
 from collections.abc import Sequence
 from copy import replace
@@ -61,11 +61,10 @@ def intention_hop(
     access, decision = admit(
         facts, caller, service, datacenter, policy=policy, proxies=lambda: proxies
     )
-    if (
-        decision.reason is Reason.NEEDS_HTTP
-        and (settings := facts.settings(service, datacenter)).error
-    ):
-        return settings.unknown_hop(hop, f"service:read on {quoted_string(service)}")
+    if decision.reason is Reason.NEEDS_HTTP:  # This verdict depends on the service's protocol.
+        settings = facts.settings(service, datacenter)
+        if settings.error:
+            return settings.unknown_hop(hop, f"service:read on {quoted_string(service)}")
     if datacenter in branches and facts.home not in ("", datacenter):
         decision = _with_scope(
             facts, decision, caller, Callee(service, datacenter, Enforcer.ENVOY_HTTP)
@@ -187,9 +186,8 @@ def _with_scope(facts: Facts, decision: Decision, caller: Caller, callee: Callee
     if not (copy and original and copy.sides == original.sides):
         return decision
     # A branch that lags behind may still decide by another intention between the same services.
-    if not (
-        copy.action == original.action or copy.description == WITHHELD or copy.unsupported_condition
-    ):
+    is_reduced = copy.description == WITHHELD or copy.unsupported_condition
+    if copy.action != original.action and not is_reduced:
         return decision
     scoped = replace(
         copy,

@@ -110,9 +110,8 @@ def misspelling_hop(facts: Facts) -> Hop | None:
     found = facts.get(methods.DISCOVERY_CHAIN_GET, request).response
     if not found or not facts.authorizer.reads_whole_catalog():
         return None
-    if any(row.peer or row.service != name for row in found.chain.targets.values()) or places_of(
-        facts, name, here
-    ):
+    leads_elsewhere = any(row.peer or row.service != name for row in found.chain.targets.values())
+    if leads_elsewhere or places_of(facts, name, here):
         return None
     sidecars = facts.instances(call.source, here, connect=True).rows
     known = {up.destination_name for row in sidecars for up in row.service.proxy.upstreams or ()}

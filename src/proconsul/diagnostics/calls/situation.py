@@ -188,7 +188,7 @@ class Situation:
             ).healthy
         elif selected:  # A lookup by DNS or HTTP passes no proxy.
             healthy = None if selected.error else len(selected.rows)
-        else:  # Without a caller, the way does not matter.
+        else:  # Without a caller, the route does not matter.
             near = replace(target, mesh_gateway=catalog.MeshGatewayConfig())
             caller = CallingProxy(target.datacenter or route.origin, is_built_in=False)
             healthy = follow(self, caller, near, None).healthy

@@ -68,14 +68,14 @@ class IntentionNames:
         self._version = version
 
     def _find_breaches(self, changed: set[str]) -> Steps[None]:
-        """An allow for any service can outrank a denial for `*`, but only for its own service otherwise."""
+        """Evaluates the changed destinations, and `*`, whose denials an allow for any service can outrank."""
         context = self._context
         rules = rule_set(context, {})
-        outdated = changed | {WILDCARD} if changed else set()
         circumstances = rules.sites, rules.personal_identities, context.groups.stored()
-        for name in sorted(
-            self._denying & outdated if circumstances == self._circumstances else self._denying
-        ):
+        outdated = self._denying
+        if circumstances == self._circumstances:
+            outdated = self._denying & (changed | {WILDCARD}) if changed else set()
+        for name in sorted(outdated):
             found = []
             entry = context.store.intentions.entry(name)
             for source in {go_lower(row.name) for row in denials_with_sites(entry).values()}:

@@ -205,10 +205,10 @@ def admits_branch(intentions: Sequence[Intention], branch: str) -> bool:
 
 
 def allowed_destinations(caller: Caller, services: Iterable[str], policy: Policy) -> list[str]:
-    """Returns the names to which a caller may send some request: of its intentions, and of `services`.
+    """Returns the services to which a caller may send some request.
 
     The policy must have only the intentions that match the caller's name. Their scopes are ignored.
-    `services` is read only if the caller may call services that no intention names.
+    If the caller may also call services that no intention names, those in `services` are added.
     """
     site = CallerSite.of(caller.datacenter, caller.datacenter, policy.branches)
     intentions = site.select(policy.intentions)
@@ -267,7 +267,7 @@ class _Callers:
             return (
                 ordinary if is_open else Decision(Reason.UNNAMED_PERSON, ordinary.intention, False)
             )
-        # `* => db` outranks `contractor => *`, which still says that the contractor may call db.
+        # Although `* => db` outranks `contractor => *`, the latter names the contractor, and admits her.
         own = self._named_only.deciding(name)
         if own is None or own.source_name == WILDCARD:
             return Decision(Reason.UNNAMED_PERSON, ordinary.intention, False)

@@ -1,4 +1,4 @@
-"""Expresses personal identities as intentions, for the proxies of agents that do not know them, as in Consul.
+"""Expresses personal identities as denials, for agents that know only intentions, such as Consul's.
 
 The result may deny more than the model: such a denial can outrank an allowance for all services of one site.
 """
@@ -20,7 +20,7 @@ def with_personal_denials(
     opening = [row for row in ours if row.source_name == WILDCARD and not row.denies_everything]
     if not (identities and (opening or default_allows)):
         return intentions
-    # A denial needs the precedence of the first of them. With more, it would hide her own intentions.
+    # A denial must just outrank the first of them. A stronger one would hide the identity's own intentions.
     destination = opening[0].destination_name if opening else WILDCARD
     decided = {
         row.source_name

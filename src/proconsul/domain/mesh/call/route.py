@@ -73,7 +73,7 @@ class FirstHop(Enum):
 
 
 class RouteReason(Enum):
-    """The rule that has decided. A value completes the sentence "The call takes this route, because"."""
+    """The rule that applies. Each value completes the sentence "The call takes this route, because"."""
 
     SAME_DATACENTER = "it stays in its datacenter"
     MODE = "the gateway mode selects it"

@@ -2,7 +2,7 @@
 
 In `connect dial`, `-upstream` and `mesh why`, that is the service `plc` in `factory2`. In an intention it is
 a service with a dot in its name, as in Consul. Unless such a service exists, the intention matches nothing.
-The same holds for `plc@factory2`, `factory2/plc` and `plc.acme.peer`, the name of a peer's service in reports.
+The same holds for `plc@factory2`, `factory2/plc` and `plc.acme.peer`, as reports name a peer's service.
 """
 
 import re
