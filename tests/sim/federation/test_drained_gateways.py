@@ -92,6 +92,12 @@ def test_only_an_instance_that_callers_would_choose_is_a_replacement(
     assert has_replacement("v1", ServiceSubset="v2")
     assert has_replacement("v1", Datacenters=["dc2"])
 
+    sidecar = {"Check": {"TTL": "1h", "Status": "warning"}, "Weights": {"Passing": 1, "Warning": 0}}
+    weightless = {"Name": "api", "Port": 80, "Connect": {"SidecarService": sidecar}}
+    federation["g1"].put("/v1/agent/service/register", weightless)
+    federation.sleep(5)
+    assert not has_replacement("")
+
 
 def test_the_check_of_a_stop_expires_even_after_a_reboot_and_maintenance_does_not(
     federation: Federation,

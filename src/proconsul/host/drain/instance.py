@@ -10,12 +10,11 @@ from proconsul.domain.catalog.types import (
     CONNECT_PROXY,
     CRITICAL,
     META_WAN_FEDERATION,
-    PASSING,
-    WARNING,
 )
 from proconsul.domain.federation.remedies import command_word
 from proconsul.domain.mesh.call.arrival import proxy_filter
 from proconsul.domain.mesh.local_listeners import is_outbound_only
+from proconsul.host.health import arrival_at
 from proconsul.util.address import reachable_host
 from proconsul.util.command_errors import CommandError
 from proconsul.util.goduration import parse_duration
@@ -184,14 +183,12 @@ class ProxiedInstance(NamedTuple):
     def _has_other(
         self, entries: list[models.ServiceEntry], node: str, *, only_passing: bool = False
     ) -> bool:
-        usable = {PASSING} if only_passing else {PASSING, WARNING}
-        return any(
-            {check.status for check in entry.checks} <= usable
+        others = (
+            entry
             for entry in entries
-            if not is_outbound_only(entry.service.meta)
-            and not self._is_own(entry, node)
-            and self._can_replace(entry.service)
+            if not self._is_own(entry, node) and self._can_replace(entry.service)
         )
+        return bool(arrival_at(others, only_passing=only_passing).healthy)
 
     def _can_replace(self, other: models.NodeService) -> bool:
         """A gateway that exposes the servers needs another one that does."""

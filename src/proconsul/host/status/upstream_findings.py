@@ -4,7 +4,6 @@ from collections.abc import Sequence
 from copy import replace
 
 from proconsul.client.models import ServiceEntry
-from proconsul.domain.catalog import types as catalog
 from proconsul.domain.diagnosis.catalog import received_finding
 from proconsul.domain.diagnosis.causes import calls, intentions, peering, services
 from proconsul.domain.diagnosis.findings import Finding
@@ -14,7 +13,8 @@ from proconsul.domain.error_decoder import is_error
 from proconsul.domain.errors import NoPathToDatacenterError
 from proconsul.domain.federation.remedies import at_centre, investigate, provided
 from proconsul.domain.mesh.call.access import Access
-from proconsul.domain.mesh.call.arrival import Arrival, ArrivalReason, arrive
+from proconsul.domain.mesh.call.arrival import ArrivalReason
+from proconsul.host.health import arrival_at
 from proconsul.host.services.definition import DeclaredUpstream, Definition
 from proconsul.host.status.advice import explain_call
 from proconsul.host.status.links import cut_datacenters
@@ -76,25 +76,12 @@ def takes_calls(target: ObservedTarget) -> bool:
     """Returns True if a proxy is healthy. A peer's proxies are its gateways, so its instances count too."""
     if isinstance(target.proxies, Unobserved) or _is_unhealthy_at_peer(target):
         return False
-    return bool(_arrival(target.proxies, target).healthy)
+    return bool(arrival_at(target.proxies, only_passing=target.only_passing).healthy)
 
 
 def _is_unhealthy_at_peer(target: ObservedTarget) -> bool:
-    return bool(target.peer and target.instances) and not _arrival(target.instances, target).healthy
-
-
-def _arrival(entries: Sequence[ServiceEntry], target: ObservedTarget) -> Arrival:
-    """Asks the model which of the instances get calls. It needs only these fields."""
-    rows = []
-    for entry in entries:
-        given = entry.service
-        weights = None
-        if given.weights is not None:
-            weights = catalog.Weights(given.weights.passing, given.weights.warning)
-        service = catalog.NodeService(given.kind, meta=given.meta, weights=weights)
-        checks = [catalog.HealthCheck(status=check.status) for check in entry.checks]
-        rows.append(catalog.CheckServiceNode(service=service, checks=checks))
-    return arrive(rows, only_passing=target.only_passing)
+    arrival = arrival_at(target.instances, only_passing=target.only_passing)
+    return bool(target.peer and target.instances) and not arrival.healthy
 
 
 def _as_reported(observed: MachineObservations, target: ObservedTarget) -> Finding:
@@ -127,7 +114,7 @@ def _without_instance(target: ObservedTarget, here: str) -> Finding:
         if _is_unhealthy_at_peer(target):
             cause = calls.UNHEALTHY_AT_PEER
         return cause.found("no healthy instance is imported", peer=target.peer, service=name)
-    if _arrival(proxies, target).reason is ArrivalReason.ONLY_CALLERS:
+    if arrival_at(proxies, only_passing=target.only_passing).reason is ArrivalReason.ONLY_CALLERS:
         return calls.OUTBOUND_ONLY.found(f"{name} in {there} only makes calls")
     if proxies:
         planned = [_maintenance(proxy, target) for proxy in proxies]
