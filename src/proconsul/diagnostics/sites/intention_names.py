@@ -68,14 +68,14 @@ class IntentionNames:
         self._version = version
 
     def _find_breaches(self, changed: set[str]) -> Steps[None]:
-        """An allow for any service can outrank a denial for `*`, but only for its own service otherwise."""
+        """Evaluates the changed destinations, and `*`, whose denials an allow for any service can outrank."""
         context = self._context
         rules = rule_set(context, {})
-        outdated = changed | {WILDCARD} if changed else set()
         circumstances = rules.sites, rules.personal_identities, context.groups.stored()
-        for name in sorted(
-            self._denying & outdated if circumstances == self._circumstances else self._denying
-        ):
+        outdated = self._denying
+        if circumstances == self._circumstances:
+            outdated = self._denying & (changed | {WILDCARD}) if changed else set()
+        for name in sorted(outdated):
             found = []
             entry = context.store.intentions.entry(name)
             for source in {go_lower(row.name) for row in denials_with_sites(entry).values()}:
@@ -100,7 +100,7 @@ class IntentionNames:
         if dotted := self._unregistered(reports):
             reason = (
                 f"the intentions for {some_names([quoted_visibly(name) for name in dotted])} match"
-                " nothing, because no service has such a name, and it names no site there"
+                " nothing, because no service has such a name, and an intention reads no site in it"
             )
             yield health.INTENTION_DOTTED.found(reason, datacenter=context.datacenter)
 
@@ -110,7 +110,7 @@ class IntentionNames:
             go_lower(name.text): name.text
             for row in self._suspects.values()
             for name in row.dotted
-            if (name.site in groups.datacenters() or groups.find(name.site))
+            if name.means_place(groups.datacenters(), is_group=groups.find(name.site) is not None)
             and not self._context.store.catalog.has_service(name.text)
         }
         for report in reports if names else ():
