@@ -8,11 +8,12 @@ The lock names a channel, and rattler knows its address. CONDA_CHANNEL_ALIAS sel
 import asyncio
 import os
 import sys
+import time
 from pathlib import Path
 
 import rattler
 from rattler.package_streaming import download_and_extract
-from runtime import LOCK, PACKAGES, PLATFORMS, read_lock
+from runtime import LOCK, PACKAGES, PLATFORMS, read_lock, write_lock
 from wheels import GLIBC_MINOR, PYTHON
 
 CHANNEL = "conda-forge"
@@ -31,10 +32,7 @@ async def lock() -> None:
         )
         for name, version in {"__glibc": f"2.{GLIBC_MINOR}", "__unix": "0"}.items()
     ]
-    lines = [
-        "# The Python of the packages. `make lock` writes this file.",
-        f'channel = "{CHANNEL}"',
-    ]
+    lines: list[str] = []
     for platform in PLATFORMS.values():
         records = await rattler.solve(
             [channel(CHANNEL)],
@@ -51,7 +49,7 @@ async def lock() -> None:
                 f'file = "{record.subdir}/{record.file_name}"',
                 f'sha256 = "{record.sha256.hex()}"',
             ]
-    LOCK.write_text("\n".join(lines) + "\n", encoding="utf-8")
+    write_lock(CHANNEL, "\n".join(lines) + "\n", time.strftime("%Y%m%d%H%M", time.gmtime()))
 
 
 async def fetch(platform: str, directory: Path) -> None:
