@@ -8,6 +8,7 @@ import pytest
 from proconsul.domain.acl.authorizer import AllowAll
 from proconsul.domain.base import decode, encode
 from proconsul.domain.kv.session import id_problem
+from proconsul.domain.mesh.call.access import Callee, Caller, Enforcer, Policy, decide
 from proconsul.domain.mesh.intentions.types import (
     Intention,
     InvalidIntentionError,
@@ -15,7 +16,6 @@ from proconsul.domain.mesh.intentions.types import (
     can_read,
     can_write,
     completed,
-    deciding,
     validate,
     with_hash,
 )
@@ -54,11 +54,19 @@ def test_order_and_matches() -> None:
     assert {intention.source_name for intention in found} == {"*"}
 
 
-def test_decisions() -> None:
-    assert deciding([ixn("a", "b")], "default", "a").allows_everything is True
-    assert deciding([ixn("*", "b", "deny")], "default", "a").allows_everything is False
-    assert deciding([ixn("x", "b")], "default", "a") is None
-    assert deciding([ixn("a", "b", source_namespace="n")], "default", "a") is None
+@pytest.mark.parametrize(
+    ("row", "decides"),
+    [
+        (ixn("a", "b"), True),
+        (ixn("*", "b", "deny"), True),
+        (ixn("x", "b"), False),
+        (ixn("a", "b", source_namespace="n"), False),
+    ],
+)
+def test_an_intention_decides_only_for_its_source(row: Intention, decides: bool) -> None:
+    policy = replace(Policy.for_branch("shop", [row]), branches=())
+    decision = decide(Caller("a", "dc1", ""), Callee("b", "dc1", Enforcer.OTHER), policy)
+    assert decision.intention == (row if decides else None)
 
 
 @pytest.mark.parametrize(
