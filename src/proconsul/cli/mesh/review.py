@@ -77,10 +77,16 @@ def review(
             return Reviewed([], "the agent or a server runs Consul or an older release")
         if error.status in _REFUSED:
             return Reviewed([], error.body)
+        if error.status and _only_denies(changes):  # A denial may be urgent.
+            return Reviewed([], error.body)
         raise
     if result.refusal and not result.is_enforced:
         raise CommandError(_lines(result.refusal))
     return Reviewed(result.remarks, refusal=result.refusal)
+
+
+def _only_denies(changes: Sequence[Mapping[str, Any]]) -> bool:
+    return all(change.get("Intention", {}).get("Action") == "deny" for change in changes)
 
 
 def _lines(message: str) -> str:

@@ -70,7 +70,8 @@ class InboundListener:
             personal_identities=(),
             jwt_providers=None,
         )
-        self._personal_tags: frozenset[str] = frozenset()
+        self._personal_tags: frozenset[str] | None = frozenset()
+        """None while the anchors cannot be read."""
         self._sources: dict[asyncio.Task[Any], SpiffeServiceId] = {}
         self._disconnect_generation = 0
         self._cutoffs = 0
@@ -125,6 +126,10 @@ class InboundListener:
                 log.info("closing a connection on request: source=%s", source.service)
                 task.cancel()
 
+    def expect_anchors(self) -> None:
+        """Admits only named callers until `take_anchors`, because any other could be a person."""
+        self._personal_tags = None
+
     async def take_anchors(self, anchors: models.TrustAnchorBundle) -> None:
         """Trusts these anchors. After a removal or a revocation, all callers have to connect again."""
         self._certificates.take_anchors(anchors.certificates, anchors.branches)
@@ -173,8 +178,9 @@ class InboundListener:
 
     def _allows(self, source: SpiffeServiceId) -> bool:
         policy = self._policy
+        name = folded(source.service)
         # The anchors are public, so they have only hashes of these names.
-        if person_tag(name := folded(source.service)) in self._personal_tags:
+        if self._personal_tags is None or person_tag(name) in self._personal_tags:
             policy = replace(policy, personal_identities=(name,))
         return self._decide(Caller(source.service, source.datacenter, peer=""), policy).is_allowed
 

@@ -86,7 +86,9 @@ class Proxy:
             await self._take_anchors(await self._agent.execute(calls.agent.ca_anchors()))
         except ApiError as error:
             log.info("trusting the plain roots, because there are no trust anchors: %s", error)
-            return error.status != 404
+            if error.status == 404:
+                return False
+            self._inbound.expect_anchors()
         return True
 
     async def _take_anchors(self, anchors: TrustAnchorBundle) -> None:

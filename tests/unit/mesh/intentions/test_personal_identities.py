@@ -114,7 +114,9 @@ def test_an_older_agent_keeps_what_she_is_allowed_by_name(default: bool) -> None
         assert decide(TILL, DB, policy_of(older, default_allows=default)).is_allowed
 
 
-async def built_in_proxy(rules: model.Rules, *, personal: str = "", in_branch: bool = False) -> Any:
+async def built_in_proxy(
+    rules: model.Rules, *, personal: str = "", in_branch: bool = False, has_anchors: bool = True
+) -> Any:
     """Returns the function that says whether the proxy of db in dc1 admits a caller."""
     agent = Mock(execute=AsyncMock(return_value=Mock(reason="Default", authorized=False)))
     certificates = Mock(datacenter="dc1", trust_domain="t.consul", ready=AsyncMock())
@@ -123,7 +125,9 @@ async def built_in_proxy(rules: model.Rules, *, personal: str = "", in_branch: b
         {"db": [models.Intention.from_raw(view(row)) for row in rows_of(rules)]}
     )
     anchors = {"InBranch": in_branch, "PersonalIdentities": [person_tag(personal)]}
-    await proxy.take_anchors(models.TrustAnchorBundle.from_raw(anchors))
+    proxy.expect_anchors()
+    if has_anchors:
+        await proxy.take_anchors(models.TrustAnchorBundle.from_raw(anchors))
     return lambda origin, name: proxy._allows(
         spiffe.SpiffeServiceId("t.consul", "default", origin, name)
     )
@@ -141,6 +145,12 @@ async def test_the_built_in_proxy_and_a_native_service_refuse_her() -> None:
     is_allowed, reason, _ = await connect.authorize("db", uri_of("dc1", "till"), "")
     assert not is_allowed
     assert "identity of people" in reason
+
+
+async def test_the_built_in_proxy_admits_only_named_callers_until_it_has_the_anchors() -> None:
+    rules = {("db", "", "*"): "allow", ("db", "", "web"): "allow"}
+    admits = await built_in_proxy(rules, has_anchors=False)
+    assert (admits("dc1", "till"), admits("dc1", "web")) == (False, True)
 
 
 async def test_the_built_in_proxy_tells_the_sites_of_callers_apart() -> None:

@@ -177,6 +177,20 @@ def test_without_a_review_a_dry_run_fails_and_a_write_says_so(
     assert "was not reviewed" in output.err
 
 
+@pytest.mark.parametrize("status", [429, 500])
+def test_a_failed_review_stops_an_allow_but_no_denial(
+    status: int, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    with fake_agent(monkeypatch) as agent:
+        agent.responses[PATH] = (status, "too busy")
+        agent.responses["/v1/connect/intentions"] = (200, '{"ID": "1"}')
+        assert main(["intention", "create", "web", "db"]) == 1
+        assert main(["intention", "create", "-deny", "web", "db"]) == 0
+    output = capsys.readouterr()
+    assert output.out == "Created: web => db (deny)\n"
+    assert "was not reviewed: too busy" in output.err
+
+
 def test_a_name_with_other_capitals_neither_finds_an_intention_nor_reveals_it() -> None:
     server = reviewer(entry(WEB))
     rules = PolicyRules(exact={Resource.SERVICE: (Rule("DB", "read", "write"),)})
