@@ -1,18 +1,21 @@
 """Says which calls a change of intentions or groups opens and closes, and which rules get in its way."""
 
+from collections import defaultdict
 from collections.abc import Iterable, Iterator
+from dataclasses import dataclass, field
 
 from proconsul.domain.federation.remedies import command_word
 from proconsul.domain.mesh import review
 from proconsul.domain.mesh.call.access import Access, Decision
 from proconsul.domain.mesh.called_sites import name_of, sides_of
 from proconsul.domain.mesh.intentions.holding import deny_command
-from proconsul.domain.mesh.intentions.regions import contains, sample_calls
+from proconsul.domain.mesh.intentions.regions import SampleCall, contains, sample_calls
 from proconsul.domain.mesh.intentions.rivals import as_denial, as_ordinary
 from proconsul.domain.mesh.intentions.rule_set import RuleSet
-from proconsul.domain.mesh.intentions.types import Intention
+from proconsul.domain.mesh.intentions.types import WILDCARD, Intention
 from proconsul.domain.mesh.review import Remark
 from proconsul.domain.mesh.source_names import ALL_BRANCHES
+from proconsul.util.gocase import go_lower
 from proconsul.util.listing import some_names
 from proconsul.util.steps import Steps
 
@@ -20,9 +23,22 @@ type _Effect = tuple[str, str]
 """The kind of a remark, and its verb."""
 
 
+@dataclass
+class _Sites:
+    """The called sites of an effect. "" stands for all sites but those in `excepted`."""
+
+    affected: set[str] = field(default_factory=set)
+    excepted: set[str] = field(default_factory=set)
+
+    def __str__(self) -> str:
+        if "" not in self.affected:
+            return f" in {_site_names(self.affected)}"
+        return f", except in {_site_names(self.excepted)}" if self.excepted else ""
+
+
 def effects(before: RuleSet, after: RuleSet, services: Iterable[str]) -> Steps[list[Remark]]:
     """Returns the remarks about all differences in the intentions for these services."""
-    sites: dict[tuple[_Effect, str], set[str]] = {}
+    sites = defaultdict[tuple[_Effect, str], _Sites](_Sites)
     remarks: list[Remark] = []
     for service in services:
         for old, new in before.differences(after, service):
@@ -33,20 +49,23 @@ def effects(before: RuleSet, after: RuleSet, services: Iterable[str]) -> Steps[l
             elif new:
                 remarks += yield from _overridden(after, new)
             elif old and not old.denies_everything:
-                remarks += _remaining(after, old)
+                remarks += _remaining(before, after, old)
             if new and new.destination_group:
                 members = ", ".join(new.covered_datacenters or ()) or "no datacenter"
                 text = f"The group {new.destination_group} covers {members}."
                 remarks.append(Remark(review.GROUP, text))
     changes = (
-        Remark(kind, f"This {verb} {calls}{_places(targets)}.")
+        Remark(kind, f"This {verb} {calls}{targets}.")
         for ((kind, verb), calls), targets in sorted(sites.items())
     )
     return [*changes, *remarks]
 
 
 def _collect(
-    before: RuleSet, after: RuleSet, rule: Intention, sites: dict[tuple[_Effect, str], set[str]]
+    before: RuleSet,
+    after: RuleSet,
+    rule: Intention,
+    sites: defaultdict[tuple[_Effect, str], _Sites],
 ) -> Steps[None]:
     """Adds the called sites of each effect. A part of the rule is named only if it differs from the whole."""
     parts = [common for rules in (before, after) for _, common in rules.overlapping(rule)]
@@ -56,7 +75,10 @@ def _collect(
             effect = _effect(before.decide(call), after.decide(call))
             if not effect or of_whole & {(effect, ""), (effect, call.target)}:
                 continue
-            sites.setdefault((effect, name_of(as_ordinary(region))), set()).add(call.target)
+            reported = sites[effect, name_of(as_ordinary(region))]
+            reported.affected.add(call.target)
+            if not call.target:
+                reported.excepted.update(_sites_that_differ(after, call))
             if region is rule:
                 of_whole.add((effect, call.target))
         yield
@@ -78,9 +100,22 @@ def _effect(old: Decision, new: Decision) -> _Effect | None:
             return review.CLOSES, "allows only some requests of"
 
 
-def _places(targets: set[str]) -> str:
+def _sites_that_differ(rules: RuleSet, call: SampleCall) -> Iterator[str]:
+    """Returns the called sites whose own intentions give the call another access than it has elsewhere."""
+    named = {
+        site
+        for source in {go_lower(call.source), WILDCARD}
+        for service in {go_lower(call.service), WILDCARD}
+        for rule in rules.between(source, service)
+        for site in rule.covered_datacenters or ()
+    }
+    access = rules.decide(call).access
+    return (site for site in named if rules.decide(call._replace(target=site)).access is not access)
+
+
+def _site_names(targets: set[str]) -> str:
     names = ["the caller's own branch" if name == ALL_BRANCHES else name for name in targets]
-    return "" if "" in targets else f" in {some_names(sorted(names))}"
+    return some_names(sorted(names))
 
 
 def _exceptions(rules: RuleSet, denial: Intention) -> Steps[list[Remark]]:
@@ -101,10 +136,13 @@ def _exceptions(rules: RuleSet, denial: Intention) -> Steps[list[Remark]]:
     return remarks
 
 
-def _remaining(rules: RuleSet, deleted: Intention) -> Iterator[Remark]:
-    """Says what else lets the calls of a deleted allow pass."""
+def _remaining(before: RuleSet, rules: RuleSet, deleted: Intention) -> Iterator[Remark]:
+    """Says what else lets the calls of a deleted allow pass, except a narrower one that replaces it."""
+    earlier = {name_of(rule) for rule, _ in before.overlapping(deleted)}
     for allow, common in rules.overlapping(deleted):
         is_narrower = contains(deleted, allow, rules.branches)
+        if is_narrower and name_of(allow) not in earlier:
+            continue
         if (_are_namesakes(deleted, allow) or not is_narrower) and rules.admits(allow, common):
             yield _still_allows(rules, allow, common, "remains")
     decisions = map(rules.decide, sample_calls(deleted, rules.branches))
