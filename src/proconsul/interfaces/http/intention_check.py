@@ -38,6 +38,7 @@ from proconsul.interfaces.http.shapes.mesh import IntentionCheckResult
 from proconsul.net.http import Response
 from proconsul.rpc import methods
 from proconsul.util.goquote import go_quote
+from proconsul.util.unsupported import names_other_tenant
 
 _SITE_PREFIXES = (*DATACENTER_PREFIXES, *SCOPE_PREFIXES)
 
@@ -51,6 +52,8 @@ async def check(api: HttpApi, req: ApiRequest) -> Response:
         values = req.params.get(side, [])
         if len(values) != 1:
             raise HttpError(500, f"required query parameter '{side}' not set")
+        if is_set(req, "requests"):  # Consul's clients get a denial, as from Consul.
+            _refuse_namespace(side, values[0])
         sides.append(values[0])
     source, destination = sides
     # The servers' check takes neither a peer nor a site.
@@ -63,6 +66,13 @@ async def check(api: HttpApi, req: ApiRequest) -> Response:
     return api.json(
         req, result if is_set(req, "requests") else IntentionCheckResult(result.allowed)
     )
+
+
+def _refuse_namespace(parameter: str, text: str) -> None:
+    """Raises `HttpError` for a name such as `dc2/api`, which no intention matches."""
+    first, slash, _ = text.partition("/")
+    if slash and ":" not in first and names_other_tenant("SourceNS", first):
+        raise refused(f"{parameter} {go_quote(text)} is invalid: for a site, write dc:{text}")
 
 
 async def _ask_servers(

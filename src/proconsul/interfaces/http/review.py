@@ -22,6 +22,7 @@ from proconsul.interfaces.http.query import ApiRequest
 from proconsul.interfaces.http.shapes.mesh import ReviewedChanges
 from proconsul.net.http import Response
 from proconsul.rpc import methods
+from proconsul.util.unsupported import names_other_tenant
 
 
 async def review(api: HttpApi, req: ApiRequest) -> Response:
@@ -74,6 +75,11 @@ def _entry_change(op: str, document: dict[str, Any]) -> TransactionChange:
 def _intention(document: dict[str, Any]) -> ixn.Intention:
     """Commands write the source of a peer through its entry, so only the review takes one by itself."""
     peer = document.pop("SourcePeer", None)
+    for side in "Source", "Destination":
+        # Commands read `dc2/api` as a namespace and a name. The servers say how to write a site.
+        if names_other_tenant(f"{side}NS", document.get(f"{side}NS")):
+            name = document.get(f"{side}Name", "")
+            document[f"{side}Name"] = f"{document.pop(f'{side}NS')}/{name}"
     row = decode_intention(msgspec.json.encode(document), may_name_sites=True)
     if row.permissions and row.action:
         raise refused("Action must be omitted if Permissions are specified")
