@@ -37,6 +37,8 @@
           current=/usr/lib/proconsul/releases/current
           previous=$(readlink -f $current)
           export DEBIAN_FRONTEND=noninteractive
+          # Completing an earlier attempt must not restart the agent: its release would then be deleted.
+          rm -f /run/proconsul.replaced-by-dpkg
           # The package begins the agent's restart, and `start` waits for it. The catalog needs a leader.
           if ! {
             dpkg --configure --pending &&

@@ -109,6 +109,27 @@ def test_a_failed_installation_leaves_apt_usable(tmp_path: Path, packages: Path)
     add_layer(tmp_path / "layer", script, *volumes)
 
 
+def test_the_agent_restarts_only_when_an_upgrade_has_succeeded(
+    tmp_path: Path, packages: Path
+) -> None:
+    releases = "/usr/lib/proconsul/releases"
+    # The identifier stays, unless a restart is pending or has happened.
+    state = "systemctl show -P InvocationID -P ActiveState -P Job proconsul"
+    with some_machines(tmp_path, [1]) as [machine]:
+        install([machine], packages)
+        machine.types("proconsul setup -node s1", SLOW_S)
+        before = machine.types(state)
+        machine.types("head -c 10M new/proconsul_*.deb > cut.deb && ! dpkg -i cut.deb", SLOW_S)
+        assert machine.types(state) == before
+        machine.types(f"mount -o bind,ro {releases} {releases}")
+        failure, _ = machine.tries(STEPS["upgrade"], SLOW_S)
+        assert machine.types(state) == before
+        machine.types(f"umount {releases}")
+        [remedy] = re.findall(r"cannot run here.* run: (.*\S)", failure)
+        machine.types(remedy, SLOW_S)
+        until_seen(machine, "proconsul members -detailed", f"proconsul={NEW}", SLOW_S)
+
+
 @pytest.mark.parametrize("trust", [TRUST_ON_DEBIAN, TRUST_ON_FEDORA], ids=["debian", "fedora"])
 def test_all_libraries_trust_a_ca_that_the_system_gains_after_the_installation(
     tmp_path: Path, packages: Path, trust: str

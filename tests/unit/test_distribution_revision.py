@@ -1,4 +1,4 @@
-"""apt upgrades a package only if its version grows, so every renewal of its contents must raise the revision."""
+"""apt upgrades a package only if its version grows, so each renewal must raise the revision."""
 
 import shutil
 import subprocess
