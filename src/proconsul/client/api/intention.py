@@ -326,7 +326,7 @@ class IntentionOperations[ClientT](ApiGroup[ClientT]):
         destination: Sequence[str] | None = None,
         entry: bool = False,
     ) -> ApiCall[builtins.list[models.NameMistake]]:
-        """Lists the names that have a datacenter or group in them, such as `plc.dc1`, although no
+        """Lists the names that contain a datacenter, group or peer, such as `plc.dc1`, although no
         service has such a name.
 
         `intention check` and `intention disconnect` refuse these.

@@ -117,7 +117,7 @@ OPERATIONS = (
         handler=Deferred(_ADVICE, "mistakes"),
         cost=Cost.ROWS,
         description=(
-            "Lists the names that have a datacenter or group in them, such as `plc.dc1`, although no service "
+            "Lists the names that contain a datacenter, group or peer, such as `plc.dc1`, although no service "
             "has such a name. `intention check` and `intention disconnect` refuse these."
         ),
         needs=[],
