@@ -117,8 +117,8 @@ OPERATIONS = (
         handler=Deferred(_ADVICE, "mistakes"),
         cost=Cost.ROWS,
         description=(
-            "Lists the names that contain a datacenter, group or peer, such as `plc.dc1`, although no service "
-            "has such a name. `intention check` and `intention disconnect` refuse these."
+            "Lists the names that contain a datacenter, group or peer, such as `plc.dc1`, although no "
+            "service has such a name. `intention check` and `intention disconnect` refuse these."
         ),
         needs=[],
         acl_note="It looks up the services with the caller's token.",
