@@ -33,7 +33,7 @@ async def _restrict(system: AclSystem, request: IdentityRequest, call: Call) -> 
         raise RequestError(
             "people cannot dial without agent_ca.enabled, so they have no identities"
         )
-    names = set(request.identities) if request.undo else await _restrictable(system, request)
+    names = _known(system, request) if request.undo else await _restrictable(system, request)
     async with context.exclusively("personal identities"):
         before = context.membership.refresh().personal
         after = before.switched(names, is_personal=not request.undo)
@@ -52,6 +52,14 @@ async def _restrict(system: AclSystem, request: IdentityRequest, call: Call) -> 
         if not (context.membership.roles.is_branch(name) and system.sites.has_stated(name, needed))
     )
     return IdentityReport(restricted, outdated if restricted else ())
+
+
+def _known(system: AclSystem, request: IdentityRequest) -> set[str]:
+    """Returns the identities to release. Raises `RequestError` for one that was never restricted."""
+    ever = dict(system.context.membership.refresh().personal.changes)
+    for name in sorted(set(request.identities) - ever.keys()):
+        raise RequestError(f"{name} was never restricted: see `proconsul people list`")
+    return set(request.identities)
 
 
 async def _restrictable(system: AclSystem, request: IdentityRequest) -> set[str]:
