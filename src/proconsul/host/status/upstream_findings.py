@@ -4,7 +4,6 @@ from collections.abc import Sequence
 from copy import replace
 
 from proconsul.client.models import ServiceEntry
-from proconsul.domain.catalog.types import CRITICAL
 from proconsul.domain.diagnosis.catalog import received_finding
 from proconsul.domain.diagnosis.causes import calls, intentions, peering, services
 from proconsul.domain.diagnosis.findings import Finding
@@ -13,7 +12,9 @@ from proconsul.domain.diagnosis.site_report import FindingsReport
 from proconsul.domain.error_decoder import is_error
 from proconsul.domain.errors import NoPathToDatacenterError
 from proconsul.domain.federation.remedies import at_centre, investigate, provided
-from proconsul.domain.mesh.local_listeners import is_outbound_only
+from proconsul.domain.mesh.call.access import Access
+from proconsul.domain.mesh.call.arrival import ArrivalReason
+from proconsul.host.health import arrival_at
 from proconsul.host.services.definition import DeclaredUpstream, Definition
 from proconsul.host.status.advice import explain_call
 from proconsul.host.status.links import cut_datacenters
@@ -32,16 +33,10 @@ def upstream_finding(
     upstream: DeclaredUpstream,
     route: ObservedUpstream,
 ) -> Finding | None:
-    """Returns why no call can work, or None if some can.
-
-    An intention that denies the calls is certain to stop them only for TCP. With HTTP, it may allow some
-    requests, and a peer applies its own intentions.
-    """
+    """Returns why no call can work, or None if some can."""
     here = observed.machine.datacenter
     usable = list(filter(takes_calls, route.targets))
-    is_denied = route.is_allowed is False
-    may_pass = not is_denied or route.protocol != "tcp" or all(target.peer for target in usable)
-    if usable and may_pass:
+    if usable and not _denies_all(route, usable):
         return None
     # A branch sees no instances of a service that it may not call.
     is_hidden = route.leaves_branch and all(
@@ -69,17 +64,24 @@ def upstream_finding(
     return finding
 
 
+def _denies_all(route: ObservedUpstream, usable: Sequence[ObservedTarget]) -> bool:
+    """`route.access` concerns one target. An HTTP router may lead to others, and a peer decides itself."""
+    if route.access in (None, Access.ALLOWED) or all(target.peer for target in usable):
+        return False
+    called = {(target.service, target.datacenter, target.peer) for target in usable}
+    return route.protocol == "tcp" or (route.access is Access.DENIED and len(called) == 1)
+
+
 def takes_calls(target: ObservedTarget) -> bool:
     """Returns True if a proxy is healthy. A peer's proxies are its gateways, so its instances count too."""
-    if isinstance(target.proxies, Unobserved) or not any(map(_is_healthy, target.proxies)):
+    if isinstance(target.proxies, Unobserved) or _is_unhealthy_at_peer(target):
         return False
-    return not (target.peer and target.instances) or any(map(_is_healthy, target.instances))
+    return bool(arrival_at(target.proxies, only_passing=target.only_passing).healthy)
 
 
-def _is_healthy(instance: ServiceEntry) -> bool:
-    if is_outbound_only(instance.service.meta):
-        return False
-    return all(check.status != CRITICAL for check in instance.checks)
+def _is_unhealthy_at_peer(target: ObservedTarget) -> bool:
+    arrival = arrival_at(target.instances, only_passing=target.only_passing)
+    return bool(target.peer and target.instances) and not arrival.healthy
 
 
 def _as_reported(observed: MachineObservations, target: ObservedTarget) -> Finding:
@@ -109,10 +111,10 @@ def _without_instance(target: ObservedTarget, here: str) -> Finding:
         return finding
     if target.peer:
         cause = peering.NO_PEER_GATEWAY if proxies or target.instances else peering.NOT_IMPORTED
-        if target.instances and not any(map(_is_healthy, target.instances)):
+        if _is_unhealthy_at_peer(target):
             cause = calls.UNHEALTHY_AT_PEER
         return cause.found("no healthy instance is imported", peer=target.peer, service=name)
-    if proxies and all(is_outbound_only(proxy.service.meta) for proxy in proxies):
+    if arrival_at(proxies, only_passing=target.only_passing).reason is ArrivalReason.ONLY_CALLERS:
         return calls.OUTBOUND_ONLY.found(f"{name} in {there} only makes calls")
     if proxies:
         planned = [_maintenance(proxy, target) for proxy in proxies]
