@@ -220,7 +220,8 @@ def test_a_secondary_replicates_nothing_from_a_superseded_primary(federation: Fe
     t1 = federation["t1"]
     s1.agent.core.server.standing.set_aside = lambda _reason: None
     learn(t1, next_generation(s1, signer=s1))
-    s1.run("intention create web api")
+    # The command's review would ask dc2 about the names, and so tell s1 of the recovery.
+    s1.put("/v1/connect/intentions/exact?source=web&destination=api", b'{"Action": "allow"}')
     federation.sleep(3)
     assert not context_of(t1).store.config_entries.get("service-intentions", "api").value
     with pytest.raises(NoLeaderError, match="from before dc1 was recovered"):

@@ -16,7 +16,7 @@ class Agent:
     """
 
     def __init__(self) -> None:
-        self.responses: dict[str, tuple[int, object]] = {}
+        self.responses: dict[str, tuple[int, object]] = {"/v1/internal/config/review": (404, "")}
         self.requests: list[tuple[str, str, bytes, str]] = []
         """Method, target, body, token."""
         agent = self

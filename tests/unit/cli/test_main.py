@@ -83,7 +83,6 @@ def test_a_conflict_of_protocols_names_the_remedy(
 ) -> None:
     """Consul #22921"""
     (entry := tmp_path / "web.hcl").write_text('Kind = "service-defaults" Name = "web"')
-    agent.responses["/v1/internal/config/review"] = (404, "")
     agent.responses["/v1/config"] = (500, 'discovery chain "web" uses inconsistent protocols')
     agent.responses["/v1/config/proxy-defaults/global"] = (403, "Permission denied")
     assert main(["config", "write", str(entry)]) == 1

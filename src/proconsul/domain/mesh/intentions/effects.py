@@ -3,6 +3,7 @@
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
+from typing import override
 
 from proconsul.domain.federation.remedies import command_word
 from proconsul.domain.mesh import review
@@ -30,6 +31,7 @@ class _Sites:
     affected: set[str] = field(default_factory=set)
     excepted: set[str] = field(default_factory=set)
 
+    @override
     def __str__(self) -> str:
         if "" not in self.affected:
             return f" in {_site_names(self.affected)}"
