@@ -107,6 +107,9 @@ def create(parsed: Parsed) -> int:
         reviewed = review(client, [{"Op": op, "Intention": row.raw | {"ID": ""}} for row in wanted])
     if parsed["dry-run"]:
         return reviewed.end_dry_run(parsed)
+    if len(wanted) > 1 and not parsed["file"]:  # Consul writes the files before a refused one.
+        with error_prefix("Error: No intention was created"):
+            reviewed.refuse()
     for intention in wanted:
         if parsed["replace"] and not needs_entry(intention) and _replaced(client, intention):
             continue

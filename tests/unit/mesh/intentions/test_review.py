@@ -191,6 +191,16 @@ def test_a_failed_review_stops_an_allow_but_no_denial(
     assert "was not reviewed: too busy" in output.err
 
 
+def test_no_pair_is_written_if_a_later_one_would_be_refused(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    with fake_agent(monkeypatch) as agent:
+        agent.responses[PATH] = (200, {"Refusal": "it would not hold", "IsEnforced": True})
+        assert main(["intention", "create", "-deny", "a", "b", "c", "d"]) == 1
+        assert [request[1] for request in agent.requests] == [PATH]
+    assert "No intention was created: it would not hold" in capsys.readouterr().err
+
+
 def test_a_name_with_other_capitals_neither_finds_an_intention_nor_reveals_it() -> None:
     server = reviewer(entry(WEB))
     rules = PolicyRules(exact={Resource.SERVICE: (Rule("DB", "read", "write"),)})
