@@ -337,6 +337,11 @@ FILES = {
 }
 
 
+UNREVIEWED = (
+    "Warning: This change was not reviewed: the agent or a server runs Consul or an older release"
+)
+
+
 def test_commands(pair: Pair, tmp_path: Path) -> None:
     """`config` and `intention`: ours on a real agent and the real one on ours are as both real."""
     for name, text in FILES.items():
@@ -345,15 +350,16 @@ def test_commands(pair: Pair, tmp_path: Path) -> None:
         pair[0].cli(THEIRS, "intention", "create", "-deny", "-meta", "k=v", "cli-a", "cli-b")[0]
         == 0
     )
-    assert (
-        pair[1].cli(OURS, "intention", "create", "-deny", "-meta", "k=v", "cli-a", "cli-b")[0] == 0
-    )
+    create = "intention", "create", "-deny", "-meta", "k=v"
+    assert pair[1].cli(OURS, *create, "-dry-run", "cli-a", "cli-b")[0] == 1
+    status, _, warning = pair[1].cli(OURS, *create, "cli-a", "cli-b")
+    assert (status, warning.strip()) == (0, UNREVIEWED)
     for agent in pair:
         agent.put(CONFIG, {"Kind": "service-defaults", "Name": "cli-tcp", "Protocol": "tcp"})
     for args in COMMANDS:
         args = tuple(arg.format(tmp_path) for arg in args)  # noqa: PLW2901
         found = [
-            (status, plain(out).rstrip(), plain(err).strip())
+            (status, plain(out).rstrip(), plain(err).replace(UNREVIEWED, "").strip())
             for status, out, err in (
                 pair[1].cli(THEIRS, *args),
                 pair[1].cli(OURS, *args),

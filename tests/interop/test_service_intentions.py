@@ -90,7 +90,7 @@ def test_commands_and_http_see_and_change_sources(agents: Agents, tmp_path: Path
     assert entry["Sources"][0]["Permissions"] == PERMISSIONS
     for command in ("list", "get web api", "match api"):
         assert "1 permission" in run(f"intention {command}")
-    assert "Denied" in run("intention check web api")
+    assert "Allowed" in run("intention check web api")  # The default allows the other requests.
     run("intention create -replace web api")
     assert server.get(f"{ENTRIES}/api")["Sources"][0]["Action"] == "allow"
     run("intention delete web api")

@@ -3,12 +3,12 @@
 from collections.abc import Collection, Iterable
 from contextlib import suppress
 
+from proconsul.diagnostics.calls.intentions import matches_request
 from proconsul.diagnostics.client import FAILURES
 from proconsul.diagnostics.inventory.client import PING_S, InventoryClient
 from proconsul.domain.error_decoder import GroupNameError, is_error
 from proconsul.domain.errors import AccessDeniedError
-from proconsul.domain.mesh import requests as m
-from proconsul.domain.mesh.call.access import Callee, Caller, Enforcer, Policy, decide
+from proconsul.domain.mesh.call.access import CalledSide, Caller, Enforcer, Policy, decide
 from proconsul.domain.mesh.caller_sites import CallerSite
 from proconsul.domain.mesh.intentions import types as ixn
 from proconsul.domain.mesh.intentions.dotted_names import DottedName
@@ -73,18 +73,7 @@ async def narrowest_rule(client: InventoryClient, call: DeniedCall, here: str) -
     call = call._replace(leaves_branch=site.is_confined)
     decision = decide(
         Caller(call.source, call.origin, peer=""),
-        Callee(call.service, call.target, Enforcer.ENVOY_HTTP),
+        CalledSide(call.service, call.target, Enforcer.ENVOY_HTTP),
         Policy.of_match(found, default_allows=False),
     )
     return call.narrowest_rule(found.nameable_sides or (), decision.intention)
-
-
-def matches_request(datacenter: str, *services: str) -> m.IntentionQueryRequest:
-    """Asks for the stored intentions of some destinations, with their sites."""
-    entries = [m.IntentionMatchEntry(ixn.DEFAULT_NAMESPACE, name) for name in services]
-    return m.IntentionQueryRequest(
-        datacenter=datacenter,
-        match=m.IntentionQueryMatch(ixn.MATCH_DESTINATION, entries),
-        with_datacenters=True,
-        with_destinations=True,
-    )

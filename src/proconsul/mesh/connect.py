@@ -14,7 +14,7 @@ from proconsul.domain.mesh import requests as mr
 from proconsul.domain.mesh.ca import spiffe
 from proconsul.domain.mesh.ca.anchors import PERSON_SUFFIX, serial_tags
 from proconsul.domain.mesh.call.access import (
-    Callee,
+    CalledSide,
     Caller,
     Decision,
     Enforcer,
@@ -120,7 +120,7 @@ class AgentConnect:
             default_allows = (await self._authorizer("")).intention_default_allow()
         decision = decide(
             Caller(client.service, client.datacenter, peer=""),
-            Callee(target, self._identity.datacenter, Enforcer.OTHER),
+            CalledSide(target, self._identity.datacenter, Enforcer.OTHER),
             Policy.of_match(found, default_allows=default_allows).for_service(target),
         )
         return decision.is_allowed, self._explain(decision, client), meta

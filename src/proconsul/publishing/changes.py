@@ -11,7 +11,7 @@ from proconsul.client.access import access_in
 from proconsul.client.models import Intention, IntentionPermission
 from proconsul.domain.codec.json_view import View, json_view
 from proconsul.domain.enrolment.machines import EDGE_SERVICE
-from proconsul.domain.mesh.call.access import Access
+from proconsul.domain.mesh.call.access import CallAccess
 from proconsul.domain.mesh.config_entries import kinds
 from proconsul.domain.mesh.config_entries.forms import from_map
 from proconsul.domain.mesh.destination_names import scope_of
@@ -83,7 +83,7 @@ class StoredEntries:
         result = self._primary.intention.check(
             source=source, destination=destination, requests=True
         )
-        return access_in(result) is not Access.DENIED
+        return access_in(result) is not CallAccess.DENIED
 
 
 def _decode(body: View) -> kinds.ConfigEntry:

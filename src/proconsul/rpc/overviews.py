@@ -15,8 +15,8 @@ from msgspec.structs import replace
 from proconsul.domain.catalog import types as c
 from proconsul.domain.mesh import requests as mesh
 from proconsul.domain.mesh.call.access import (
-    Access,
-    Callee,
+    CallAccess,
+    CalledSide,
     Caller,
     Decision,
     Enforcer,
@@ -139,7 +139,7 @@ class _Side(NamedTuple):
 
     def decide(self, other: str) -> Decision:
         source, to = (self.service, other) if self.role == "source" else (other, self.service)
-        callee = Callee(to, self.datacenter, Enforcer.ENVOY_HTTP)
+        callee = CalledSide(to, self.datacenter, Enforcer.ENVOY_HTTP)
         return decide(Caller(source, self.datacenter, peer=""), callee, self.policy)
 
     def _other_side(self, row: Intention) -> str:
@@ -151,14 +151,14 @@ class _Side(NamedTuple):
         for other in set(map(self._other_side, self.policy.by_peer[""])) - {WILDCARD}:
             decision = self.decide(other)
             is_named = decision.intention and self._other_side(decision.intention) == other
-            if is_named and decision.access is not Access.DENIED:
+            if is_named and decision.access is not CallAccess.DENIED:
                 sources[other] = "specific-intention"
             yield
         return sources | dict.fromkeys(self.declared, "proxy-registration")
 
     def is_open(self) -> bool:
         """Returns True if calls are allowed without being named, so that any service may be a neighbour."""
-        return self.decide(WILDCARD).access is not Access.DENIED
+        return self.decide(WILDCARD).access is not CallAccess.DENIED
 
     def edges(
         self, named: dict[str, str], instances: dict[str, list[c.CheckServiceNode]]
@@ -169,7 +169,7 @@ class _Side(NamedTuple):
         edges = []
         for other in sorted(others & instances.keys()):
             decision = self.decide(other)
-            if other in named or decision.access is not Access.DENIED:
+            if other in named or decision.access is not CallAccess.DENIED:
                 inferred = "wildcard-intention" if decision.intention else "default-allow"
                 shown = _shown(decision, default=self.policy.default_allows)
                 edges.append(Edge(other, instances[other], named.get(other, inferred), shown))

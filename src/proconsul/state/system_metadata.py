@@ -2,7 +2,7 @@
 
 from collections.abc import Callable
 
-from proconsul.domain.federation.personal_identities import (
+from proconsul.domain.mesh.ca.personal_identities import (
     PERSONAL_IDENTITIES,
 )
 from proconsul.domain.system_metadata import (

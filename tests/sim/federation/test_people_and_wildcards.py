@@ -52,7 +52,7 @@ def test_she_reaches_only_what_names_her_also_in_a_branch_and_after_a_restore(
 
     s1.run(f"snapshot restore -access=restore {snapshot}")
     assert reached() == [False, False]
-    assert "was never restricted" in s1.try_run("people restrict -undo contracter").output
+    assert "was never restricted" in s1.try_run("people restrict -undo vendor").output
     assert "Arrived in 2 of 2" in s1.run("people restrict -undo -wait 10s contractor")
     assert reached() == [True, True]
 

@@ -11,13 +11,13 @@ from proconsul.cli.mesh.intention_names import parse_sides, refuse_mistakes
 from proconsul.client import calls
 from proconsul.client.access import access_in
 from proconsul.config.goflags import Parsed
-from proconsul.domain.mesh.call.access import Access
+from proconsul.domain.mesh.call.access import CallAccess
 from proconsul.util.command_errors import CommandError
 
 _TEXTS = {
-    Access.ALLOWED: "Allowed",
-    Access.DENIED: "Denied",
-    Access.DEPENDS: "Depends on the request",
+    CallAccess.ALLOWED: "Allowed",
+    CallAccess.DENIED: "Denied",
+    CallAccess.DEPENDS: "Depends on the request",
 }
 
 
@@ -47,4 +47,4 @@ def check(parsed: Parsed) -> int:
         err(f"Error checking the connection: {error}")
         return 2
     out(_TEXTS[access])
-    return 0 if access is Access.ALLOWED else 1
+    return 0 if access is CallAccess.ALLOWED else 1

@@ -25,9 +25,9 @@ from proconsul.client.access import access_in
 from proconsul.client.models import Intention
 from proconsul.config.goflags import Parsed, string_flag, strings_flag
 from proconsul.domain.federation.remedies import command_word
-from proconsul.domain.mesh.call.access import Access
+from proconsul.domain.mesh.call.access import CallAccess
 from proconsul.domain.mesh.destination_names import SCOPE_PREFIXES
-from proconsul.domain.peering.report_names import split_imported_name
+from proconsul.domain.mesh.report_names import split_imported_name
 from proconsul.util.command_errors import CommandError, error_prefix
 from proconsul.util.unsupported import PARTITIONS
 
@@ -134,7 +134,7 @@ def _allow(client: Client, service: str, peers: list[str], callers: list[str]) -
         others = f"peer:{peer}/*"
         with suppress(ApiError):  # Consul cannot check a peer's service
             result = primary.intention.check(source=others, destination=called, requests=True)
-            if access_in(result) is not Access.DENIED:
+            if access_in(result) is not CallAccess.DENIED:
                 err(
                     f"Warning: The other services of {peer} may call it too. To prevent that, run"
                     " `proconsul intention create -replace -deny"

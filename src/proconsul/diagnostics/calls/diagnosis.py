@@ -45,8 +45,8 @@ from proconsul.domain.mesh.call.arrival import (
 )
 from proconsul.domain.mesh.call.route import CallingProxy, gateway_mode_of, query_gateway_mode
 from proconsul.domain.mesh.discovery_chain import types as chains
+from proconsul.domain.mesh.report_names import imported_name
 from proconsul.domain.mesh.requests import ConfigEntryQuery, DiscoveryChainRequest
-from proconsul.domain.peering.report_names import imported_name
 from proconsul.domain.queries.types import PreparedQueryExecuteRequest, PreparedQueryExecuteResponse
 from proconsul.rpc import methods
 from proconsul.util.quoting import quoted_string

@@ -11,8 +11,8 @@ from proconsul.diagnostics.calls.facts import Listed
 from proconsul.diagnostics.calls.report import Verdict
 from proconsul.domain.catalog import types as catalog
 from proconsul.domain.mesh.call.access import (
-    Access,
-    Callee,
+    CallAccess,
+    CalledSide,
     Caller,
     Decision,
     Enforcer,
@@ -31,8 +31,8 @@ from proconsul.domain.mesh.call.arrival import (
 from proconsul.domain.mesh.call.route import CallingProxy, CallTopology, MeshRoute, route
 from proconsul.domain.mesh.discovery_chain.graph import HTTP_PROTOCOLS
 from proconsul.domain.mesh.discovery_chain.types import DiscoveryTarget
+from proconsul.domain.peering.imported_names import names_of
 from proconsul.mesh.envoy.settings import Settings
-from proconsul.peering.status.facts import names_of
 
 
 class CallFacts(Protocol):
@@ -106,7 +106,7 @@ class Leg(NamedTuple):
 class ProxyVerdict(NamedTuple):
     """Whether the proxies of a service let a caller in. `decision` is that of the strictest one."""
 
-    access: Access
+    access: CallAccess
     decision: Decision
 
 
@@ -221,7 +221,7 @@ def admit(
     """Decides a call at each of a service's healthy `proxies`. Without any, it assumes an Envoy."""
 
     def decided_by(enforcer: Enforcer) -> Decision:
-        return decide(caller, Callee(service, datacenter, enforcer), policy)
+        return decide(caller, CalledSide(service, datacenter, enforcer), policy)
 
     strictest = decided_by(Enforcer.OTHER)
     if strictest.reason not in (Reason.NEEDS_HTTP, Reason.NEEDS_ENVOY):  # All proxies agree.
@@ -230,7 +230,7 @@ def admit(
     enforcers = {_enforcer(row, central) for row in proxies()} or {_envoy(central)}
     decisions = [decided_by(enforcer) for enforcer in reversed(Enforcer) if enforcer in enforcers]
     is_mixed = len({decision.access for decision in decisions}) > 1
-    return ProxyVerdict(Access.DEPENDS if is_mixed else decisions[0].access, decisions[0])
+    return ProxyVerdict(CallAccess.DEPENDS if is_mixed else decisions[0].access, decisions[0])
 
 
 def _enforcer(proxy: catalog.CheckServiceNode, central: str) -> Enforcer:

@@ -9,16 +9,16 @@ from proconsul.diagnostics.calls.conditions import conditions
 from proconsul.diagnostics.calls.evaluator import admit
 from proconsul.diagnostics.calls.facts import Fact, Facts
 from proconsul.diagnostics.calls.report import DETAILS_MAX, Hop
-from proconsul.diagnostics.intention_advice import matches_request
 from proconsul.domain.branch_config.entries import WITHHELD
 from proconsul.domain.diagnosis.causes import intentions
 from proconsul.domain.diagnosis.findings import Finding
 from proconsul.domain.federation.remedies import Remedy, at_centre, investigate
+from proconsul.domain.mesh import requests as m
 from proconsul.domain.mesh import requests as mesh_requests
 from proconsul.domain.mesh.call.access import (
     REQUIRE_JWT,
-    Access,
-    Callee,
+    CallAccess,
+    CalledSide,
     Caller,
     Decision,
     Enforcer,
@@ -36,9 +36,9 @@ from proconsul.domain.mesh.config_entries.intention_permissions import (
 from proconsul.domain.mesh.destination_names import scope_of, with_scope
 from proconsul.domain.mesh.intentions import types as ixn
 from proconsul.domain.mesh.intentions.repair import DeniedCall
+from proconsul.domain.mesh.report_names import imported_name
 from proconsul.domain.mesh.source_names import with_datacenter
 from proconsul.domain.peering import remedies
-from proconsul.domain.peering.report_names import imported_name
 from proconsul.rpc import methods
 from proconsul.util.quoting import quoted_string
 
@@ -67,7 +67,7 @@ def intention_hop(
             return settings.unknown_hop(hop, f"service:read on {quoted_string(service)}")
     if datacenter in branches and facts.home not in ("", datacenter):
         decision = _with_scope(
-            facts, decision, caller, Callee(service, datacenter, Enforcer.ENVOY_HTTP)
+            facts, decision, caller, CalledSide(service, datacenter, Enforcer.ENVOY_HTTP)
         )
     remedy = allowing_remedy(facts, service, datacenter, decision.intention)
     if decision.reason is Reason.DEFAULT:
@@ -78,9 +78,9 @@ def intention_hop(
         )
     if decision.reason is Reason.PERMISSIONS:
         return _by_permissions(hop, _name(facts, decision), decision, call.path)
-    if access is Access.ALLOWED:
+    if access is CallAccess.ALLOWED:
         return hop.works(f"{_name(facts, decision)} allows the call.")
-    conclude = hop.fails if access is Access.DENIED else hop.depends
+    conclude = hop.fails if access is CallAccess.DENIED else hop.depends
     return conclude(_denial(facts, decision, service, datacenter, remedy))
 
 
@@ -176,7 +176,7 @@ def _matches(facts: Facts, service: str, datacenter: str) -> Fact:
     return facts.get(methods.INTENTION_MATCH, replace(request, with_peers=with_peers))
 
 
-def _with_scope(facts: Facts, decision: Decision, caller: Caller, callee: Callee) -> Decision:
+def _with_scope(facts: Facts, decision: Decision, caller: Caller, callee: CalledSide) -> Decision:
     """Gives a branch's intention the scope of its original, by which users know it."""
     copy = decision.intention
     if not (of_centre := _matches(facts, callee.service, facts.home).response):
@@ -228,15 +228,15 @@ def _by_permissions(hop: Hop, name: str, decision: Decision, path: str) -> Hop:
     rules = decision.rules
     hop = hop.with_details([_describe(rule) for rule in rules[:DETAILS_MAX]], len(rules))
     match decision.for_request(path, "").access:
-        case Access.ALLOWED:
+        case CallAccess.ALLOWED:
             allows = (
                 "allows this path" if path else "and the default policy together deny no request"
             )
             return hop.works(f"{name} {allows}.")
-        case Access.DENIED:
+        case CallAccess.DENIED:
             denies = "denies this path" if path else "allows no request"
             return hop.fails(intentions.NO_REQUEST_ALLOWED.found(f"{name} {denies}."))
-        case Access.DEPENDS:
+        case CallAccess.DEPENDS:
             reason = f"It depends on the request. {name} decides by the first rule that matches."
             return hop.depends(intentions.PERMISSIONS.found(reason))
 
@@ -246,3 +246,14 @@ def _describe(rule: IntentionPermission) -> str:
     if rule.action == REQUIRE_JWT:
         return f"{line}: {conditions(rule.jwt)}"
     return f"{line}, because its jwt-provider is missing" if rule.jwt else line
+
+
+def matches_request(datacenter: str, *services: str) -> m.IntentionQueryRequest:
+    """Asks for the stored intentions of some destinations, with their sites."""
+    entries = [m.IntentionMatchEntry(ixn.DEFAULT_NAMESPACE, name) for name in services]
+    return m.IntentionQueryRequest(
+        datacenter=datacenter,
+        match=m.IntentionQueryMatch(ixn.MATCH_DESTINATION, entries),
+        with_datacenters=True,
+        with_destinations=True,
+    )

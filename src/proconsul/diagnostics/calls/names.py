@@ -13,10 +13,10 @@ from proconsul.diagnostics.calls.report import Hop
 from proconsul.domain.diagnosis.causes import calls
 from proconsul.domain.federation.remedies import investigate
 from proconsul.domain.mesh.call.arrival import InstanceRows
+from proconsul.domain.mesh.report_names import split_imported_name
 from proconsul.domain.mesh.requests import DiscoveryChainRequest
 from proconsul.domain.mesh.upstream_names import UpstreamName
 from proconsul.domain.options import DatacentersRequest, DCSpecificRequest
-from proconsul.domain.peering.report_names import split_imported_name
 from proconsul.rpc import methods
 from proconsul.util.gocase import go_lower
 

@@ -23,7 +23,7 @@ from proconsul.domain.diagnosis.findings import FindingRow
 from proconsul.domain.error_decoder import is_error
 from proconsul.domain.errors import AclNotFoundError
 from proconsul.domain.federation.remedies import investigate
-from proconsul.domain.peering.report_names import peer_label
+from proconsul.domain.mesh.report_names import peer_label
 from proconsul.federation.status.coverage import Coverage
 from proconsul.federation.status.probed_route import FoundBy, Probe, ProbedRoute
 

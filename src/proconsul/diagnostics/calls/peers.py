@@ -25,13 +25,13 @@ from proconsul.domain.federation.remedies import (
     provided,
 )
 from proconsul.domain.mesh.call.arrival import InstanceRows
+from proconsul.domain.mesh.report_names import peer_label
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.domain.peering import remedies
-from proconsul.domain.peering.report_names import peer_label
+from proconsul.domain.peering.imported_names import names_of
 from proconsul.domain.peering.requests import PeeringQuery
 from proconsul.net.local_addresses import is_routable
 from proconsul.peering.status import diagnosis
-from proconsul.peering.status.facts import names_of
 from proconsul.peering.status.report import PeeringReport, PeerRow, quoted
 from proconsul.rpc import methods
 from proconsul.util.address import host_port, is_ip

@@ -30,7 +30,7 @@ from proconsul.domain.mesh.discovery_chain.types import (
     DiscoveryTarget,
 )
 from proconsul.domain.mesh.gateways import services_behind
-from proconsul.domain.peering.report_names import imported_name
+from proconsul.domain.mesh.report_names import imported_name
 from proconsul.domain.queries.template import CompiledTemplate, compile_template
 from proconsul.domain.queries.types import PreparedQuery, QueryFailoverTarget, ServiceQuery
 from proconsul.mesh.proxycfg.overrides import PREPARED_QUERY, overrides_of

@@ -32,8 +32,8 @@ from proconsul.domain.mesh.call.arrival import (
 from proconsul.domain.mesh.call.route import CallingProxy, CallTopology, OwnGateways
 from proconsul.domain.mesh.config_entries.resolve import resolve
 from proconsul.domain.mesh.discovery_chain.types import DiscoveryTarget
+from proconsul.domain.mesh.report_names import imported_name, peer_label
 from proconsul.domain.mesh.requests import ServiceConfigRequest
-from proconsul.domain.peering.report_names import imported_name, peer_label
 from proconsul.domain.queries.selector import Selector
 from proconsul.domain.queries.types import ServiceQuery
 from proconsul.mesh.envoy.settings import Settings

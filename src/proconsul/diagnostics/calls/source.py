@@ -19,10 +19,10 @@ from proconsul.domain.diagnosis.edge_summary import EdgeQuery
 from proconsul.domain.diagnosis.findings import Finding
 from proconsul.domain.mesh.call.arrival import InstanceRows
 from proconsul.domain.mesh.local_listeners import ALIASES
+from proconsul.domain.mesh.report_names import imported_name
 from proconsul.domain.mesh.requests import DiscoveryChainRequest
 from proconsul.domain.mesh.virtual_ips import ImplicitUpstreamsRequest
 from proconsul.domain.options import ServiceSpecificRequest
-from proconsul.domain.peering.report_names import imported_name
 from proconsul.mesh.envoy.settings import Settings
 from proconsul.mesh.proxycfg.overrides import PREPARED_QUERY, overrides_of
 from proconsul.rpc import methods

@@ -9,9 +9,9 @@ from typing import NamedTuple
 
 import msgspec
 
+from proconsul.diagnostics.calls.intentions import matches_request
 from proconsul.diagnostics.calls.site_facts import DatacenterFacts
 from proconsul.diagnostics.client import FAILURES
-from proconsul.diagnostics.intention_advice import matches_request
 from proconsul.diagnostics.inventory.branches import require_small
 from proconsul.diagnostics.inventory.client import (
     PING_S,

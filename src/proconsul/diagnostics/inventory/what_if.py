@@ -31,7 +31,7 @@ from proconsul.domain.catalog import types as catalog
 from proconsul.domain.diagnosis.causes import losses, requests
 from proconsul.domain.diagnosis.findings import FindingRow
 from proconsul.domain.errors import DomainError
-from proconsul.domain.mesh.call.access import Access
+from proconsul.domain.mesh.call.access import CallAccess
 from proconsul.domain.mesh.config_entries.kinds import SERVICE_RESOLVER
 from proconsul.domain.mesh.discovery_chain.nearest import dns_failover
 from proconsul.domain.mesh.discovery_chain.types import ChainEntries
@@ -197,7 +197,7 @@ class _Comparison:
     def _affected(self, route: CallRoute, before: Place, after: Place | None) -> list[ChangedRoute]:
         """Groups the callers by where they arrive. Those that are lost or already denied are left out."""
 
-        def access(situation: Situation, place: Place | None, source: str) -> Access | None:
+        def access(situation: Situation, place: Place | None, source: str) -> CallAccess | None:
             admission = place and situation.admission(source, route.origin, place)
             return admission.access if admission else None
 
@@ -206,10 +206,10 @@ class _Comparison:
         )
         remaining = (row for row in route.callers if not self._loss.takes(route.origin, row))
         for source in dict.fromkeys(map(source_of, remaining)):
-            if access(self.now, before, source) is not Access.DENIED:
+            if access(self.now, before, source) is not CallAccess.DENIED:
                 later = access(self.then, after, source)
-                arrival = None if later is Access.DENIED else after
-                groups.setdefault((arrival, later is Access.DEPENDS), set()).add(source)
+                arrival = None if later is CallAccess.DENIED else after
+                groups.setdefault((arrival, later is CallAccess.DEPENDS), set()).add(source)
         name = route.wanted.label
         return [
             ChangedRoute(

@@ -5,7 +5,7 @@ from collections.abc import Iterable, Iterator
 from copy import replace
 
 from proconsul.domain.mesh.config_entries.kinds import LOCAL_KINDS
-from proconsul.domain.mesh.review import Remark, Review, ReviewRequest
+from proconsul.domain.review.types import Remark, Review, ReviewRequest
 from proconsul.mesh.intentions.endpoints import write_datacenter
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Cost, Endpoint

@@ -16,8 +16,8 @@ from proconsul.domain.mesh.config_entries import kinds as c
 from proconsul.domain.mesh.intentions.added_names import added_destination, added_sources
 from proconsul.domain.mesh.intentions.dotted_names import DottedName
 from proconsul.domain.mesh.intentions.types import DENY, WILDCARD, Intention
-from proconsul.domain.mesh.review import UNMATCHED, Remark, Review
 from proconsul.domain.options import DCSpecificRequest
+from proconsul.domain.review.types import UNMATCHED, Remark, Review
 from proconsul.rpc import methods
 from proconsul.server.context import ServerContext
 from proconsul.util.gocase import go_lower

@@ -14,7 +14,7 @@ from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.mesh.config_entries import kinds
 from proconsul.domain.mesh.config_entries.keys import EntryKey
 from proconsul.domain.mesh.config_entries.service_defaults import protocol_of
-from proconsul.domain.mesh.review import INHERITED_PROTOCOL, PROTOCOL, Remark
+from proconsul.domain.review.types import INHERITED_PROTOCOL, PROTOCOL, Remark
 from proconsul.server.context import ServerContext
 from proconsul.util.gocase import go_lower
 from proconsul.util.listing import some_names

@@ -23,9 +23,9 @@ from proconsul.domain.mesh.config_entries.keys import EntryKey, entry_key
 from proconsul.domain.mesh.config_entries.transaction import TransactionChange
 from proconsul.domain.mesh.intentions import types as ixn
 from proconsul.domain.mesh.intentions.added_names import hidden_in_intention
-from proconsul.domain.mesh.intentions.effects import effects
 from proconsul.domain.mesh.intentions.entries import has_sites_of, intention_of
-from proconsul.domain.mesh.review import (
+from proconsul.domain.review.effects import effects
+from proconsul.domain.review.types import (
     BRANCHES,
     UNMATCHED,
     Remark,

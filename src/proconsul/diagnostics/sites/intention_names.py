@@ -10,8 +10,8 @@ from proconsul.domain.diagnosis.site_report import SiteReport
 from proconsul.domain.mesh.called_sites import name_of
 from proconsul.domain.mesh.intentions.added_names import names_of
 from proconsul.domain.mesh.intentions.dotted_names import DottedName
-from proconsul.domain.mesh.intentions.holding import Breach, breaches, describe_breaches
 from proconsul.domain.mesh.intentions.types import WILDCARD, Intention
+from proconsul.domain.review.holding import Breach, breaches, describe_breaches
 from proconsul.mesh.config_entries.holding import denials_with_sites, rule_set
 from proconsul.runtime.scheduler import run_steps
 from proconsul.server.context import ServerContext

@@ -35,13 +35,13 @@ from proconsul.domain.federation.membership_rows import (
     Revoked,
 )
 from proconsul.domain.federation.mesh_trust import BranchRoots, MeshTrust
-from proconsul.domain.federation.personal_identities import (
-    PERSONAL_IDENTITIES,
-    PersonalIdentities,
-)
 from proconsul.domain.federation.roles import ROLES, Roles
 from proconsul.domain.federation.row_maps import differing_keys, lookup, updated
 from proconsul.domain.federation.tombstones import TOMBSTONES, TombstoneBatch, TombstoneTable
+from proconsul.domain.mesh.ca.personal_identities import (
+    PERSONAL_IDENTITIES,
+    PersonalIdentities,
+)
 from proconsul.domain.system_metadata import Record
 
 type Row = (

@@ -9,7 +9,7 @@ import re
 
 from msgspec import Struct
 
-from proconsul.domain.catalog.types import PeerMeta
+from proconsul.domain.catalog.types import CheckServiceNode, PeerMeta, connect_target
 from proconsul.domain.mesh.discovery_chain.graph import HTTP_PROTOCOLS
 from proconsul.domain.peering.service_names import claimed_domain
 
@@ -26,6 +26,13 @@ class ImportedNames(Struct, frozen=True):
     identities: tuple[str, ...]
     """The SPIFFE IDs that may respond. There is at least one."""
     protocol: str
+
+
+def names_of(row: CheckServiceNode) -> ImportedNames | None:
+    """Returns the names by which proxies call an imported instance. None if it is no valid mesh endpoint."""
+    target = connect_target(row.service)
+    meta = row.service.connect.peer_meta
+    return imported_names(target, meta) if target and meta else None
 
 
 def imported_names(service: str, meta: PeerMeta) -> ImportedNames | None:

@@ -26,9 +26,9 @@ from proconsul.domain.federation.arrival import (
     ArrivalRequest,
     PendingSite,
 )
-from proconsul.domain.federation.personal_identities import PersonalIdentities
 from proconsul.domain.federation.removed_people import latest_removed
 from proconsul.domain.federation.sync import RowKind
+from proconsul.domain.mesh.ca.personal_identities import PersonalIdentities
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.enrolment.issuer import to_issuer
 from proconsul.federation.sync.publisher import ChangePublisher, SiteProgress

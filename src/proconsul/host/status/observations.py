@@ -12,7 +12,7 @@ from proconsul.domain.diagnosis.findings import Cause, Finding
 from proconsul.domain.diagnosis.site_report import FindingsReport
 from proconsul.domain.enrolment.declarations import ServiceDeclaration
 from proconsul.domain.federation.remedies import Clause
-from proconsul.domain.mesh.call.access import Access
+from proconsul.domain.mesh.call.access import CallAccess
 from proconsul.federation.status.reports import ProbeSummary
 from proconsul.host.services.callers import AllowedUsers
 from proconsul.host.services.definition import DeclaredUpstream, Definition
@@ -138,7 +138,7 @@ class ObservedTarget:
 @dataclass(frozen=True, slots=True)
 class ObservedUpstream:
     targets: Sequence[ObservedTarget]
-    access: Access | None = Access.ALLOWED
+    access: CallAccess | None = CallAccess.ALLOWED
     """None if the calls leave a branch, which lacks the intentions of other datacenters."""
     protocol: str = "tcp"
     leaves_branch: bool = False

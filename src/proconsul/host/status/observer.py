@@ -15,7 +15,7 @@ from proconsul.diagnostics.edge.report import EdgeReport
 from proconsul.diagnostics.overview.server_rows import Overview
 from proconsul.domain.catalog.types import API_GATEWAY
 from proconsul.domain.diagnosis.site_report import FindingsReport
-from proconsul.domain.mesh.call.access import Access
+from proconsul.domain.mesh.call.access import CallAccess
 from proconsul.domain.mesh.call.arrival import proxy_filter
 from proconsul.domain.mesh.source_names import with_datacenter
 from proconsul.domain.operator.scheduled_snapshots import parse_name
@@ -250,7 +250,7 @@ class _AgentObserver:
             result = client.intention.check(source=source, destination=destination, requests=True)
             access = access_in(result)
         route = ObservedUpstream(targets, access, chain.protocol, leaves_branch)
-        if access is Access.ALLOWED:
+        if access is CallAccess.ALLOWED:
             return route
         rule = client.intention.narrowest(source=source, destination=destination)
         return replace(route, allowing_rule=(rule.source, rule.destination))

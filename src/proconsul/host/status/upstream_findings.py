@@ -12,7 +12,7 @@ from proconsul.domain.diagnosis.site_report import FindingsReport
 from proconsul.domain.error_decoder import is_error
 from proconsul.domain.errors import NoPathToDatacenterError
 from proconsul.domain.federation.remedies import at_centre, investigate, provided
-from proconsul.domain.mesh.call.access import Access
+from proconsul.domain.mesh.call.access import CallAccess
 from proconsul.domain.mesh.call.arrival import ArrivalReason
 from proconsul.host.health import arrival_at
 from proconsul.host.services.definition import DeclaredUpstream, Definition
@@ -66,10 +66,10 @@ def upstream_finding(
 
 def _denies_all(route: ObservedUpstream, usable: Sequence[ObservedTarget]) -> bool:
     """`route.access` concerns one target. An HTTP router may lead to others, and a peer decides itself."""
-    if route.access in (None, Access.ALLOWED) or all(target.peer for target in usable):
+    if route.access in (None, CallAccess.ALLOWED) or all(target.peer for target in usable):
         return False
     called = {(target.service, target.datacenter, target.peer) for target in usable}
-    return route.protocol == "tcp" or (route.access is Access.DENIED and len(called) == 1)
+    return route.protocol == "tcp" or (route.access is CallAccess.DENIED and len(called) == 1)
 
 
 def takes_calls(target: ObservedTarget) -> bool:

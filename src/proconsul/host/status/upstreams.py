@@ -4,7 +4,7 @@ from collections.abc import Iterator
 from statistics import multimode
 
 from proconsul.domain.diagnosis.causes.machine import UPSTREAM_NAME
-from proconsul.domain.mesh.call.access import Access
+from proconsul.domain.mesh.call.access import CallAccess
 from proconsul.domain.mesh.local_listeners import declared_port
 from proconsul.host.services import names, sidecar
 from proconsul.host.services.definition import DeclaredUpstream
@@ -69,4 +69,4 @@ def _reservation(route: ObservedUpstream) -> str:
         return f", if the intentions of {' and '.join(peers)} allow it"
     if route.access is None:
         return ", if an intention allows it, which a branch cannot tell"
-    return "" if route.access is Access.ALLOWED else ", but intentions deny some requests"
+    return "" if route.access is CallAccess.ALLOWED else ", but intentions deny some requests"

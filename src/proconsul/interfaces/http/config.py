@@ -23,8 +23,8 @@ from proconsul.domain.mesh.config_entries.opaque import to_delete
 from proconsul.domain.mesh.config_entries.site_names import as_written, dropped_site
 from proconsul.domain.mesh.config_entries.transaction import EntryTransaction, TransactionChange
 from proconsul.domain.mesh.requests import entry_query
-from proconsul.domain.mesh.review import unknown_sites_warning
 from proconsul.domain.options import DCSpecificRequest
+from proconsul.domain.review.types import unknown_sites_warning
 from proconsul.interfaces.http.api import HandlerResult, HttpApi, too_large
 from proconsul.interfaces.http.errors import (
     HttpError,

@@ -9,8 +9,8 @@ from proconsul.domain.errors import (
 )
 from proconsul.domain.mesh import requests as m
 from proconsul.domain.mesh.call.access import (
-    Access,
-    Callee,
+    CallAccess,
+    CalledSide,
     Caller,
     Decision,
     Enforcer,
@@ -87,13 +87,15 @@ async def _ask_servers(
         methods.INTENTION_CHECK, m.IntentionQueryRequest(check=query, with_access=True, **options)
     )
     if out.access:
-        return IntentionCheckResult(out.allowed, Access(out.access))
+        return IntentionCheckResult(out.allowed, CallAccess(out.access))
     # Consul's servers answer only for connections, and ignore a JWT.
     with suppress(PermissionDeniedError):
         decision = await _decide(api, options, source, destination)
         if decision.intention and not decision.allows_connection:
             return IntentionCheckResult(False, decision.access)
-    return IntentionCheckResult(out.allowed, Access.ALLOWED if out.allowed else Access.DENIED)
+    return IntentionCheckResult(
+        out.allowed, CallAccess.ALLOWED if out.allowed else CallAccess.DENIED
+    )
 
 
 async def _decide(api: HttpApi, options: dict[str, Any], source: str, destination: str) -> Decision:
@@ -116,7 +118,7 @@ async def _decide(api: HttpApi, options: dict[str, Any], source: str, destinatio
     require_known_there(Scope(target), here, found.branches or ())
     return decide(
         Caller(caller.name, origin or here, peer),
-        Callee(to.name, target or here, Enforcer.ENVOY_HTTP),
+        CalledSide(to.name, target or here, Enforcer.ENVOY_HTTP),
         Policy.of_match(found, default_allows=api.config.acl.allows_calls_by_default).for_service(
             to.name
         ),

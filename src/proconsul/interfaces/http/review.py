@@ -13,7 +13,7 @@ from proconsul.domain.mesh.config_entries.entry import ConfigEntryError
 from proconsul.domain.mesh.config_entries.opaque import to_delete
 from proconsul.domain.mesh.config_entries.transaction import TransactionChange
 from proconsul.domain.mesh.intentions import types as ixn
-from proconsul.domain.mesh.review import ReviewRequest, packed_changes
+from proconsul.domain.review.types import ReviewRequest, packed_changes
 from proconsul.interfaces.http.api import HttpApi, too_large
 from proconsul.interfaces.http.config import TRANSACTION_BYTES_MAX, decode_entry
 from proconsul.interfaces.http.errors import HttpError, decode_errors, refused

@@ -19,7 +19,7 @@ from proconsul.domain.federation.remedies import command_word
 from proconsul.domain.mesh.ca.anchors import person_tag
 from proconsul.domain.mesh.ca.spiffe import DEFAULT_NAMESPACE, SpiffeServiceId
 from proconsul.domain.mesh.call.access import (
-    Callee,
+    CalledSide,
     Caller,
     Decision,
     Enforcer,
@@ -185,7 +185,7 @@ class InboundListener:
         return self._decide(Caller(source.service, source.datacenter, peer=""), policy).is_allowed
 
     def _decide(self, caller: Caller, policy: Policy) -> Decision:
-        callee = Callee(self._service, self._certificates.datacenter, Enforcer.OTHER)
+        callee = CalledSide(self._service, self._certificates.datacenter, Enforcer.OTHER)
         return decide(caller, callee, policy)
 
     async def _default_allows(self) -> bool:

@@ -32,7 +32,14 @@ from proconsul.runtime.workers import WorkerPool
 from proconsul.util.command_errors import CommandError, error_prefix, os_reason
 from proconsul.util.refusal import Refusal
 lazy from proconsul.client.access import access_in
-lazy from proconsul.domain.mesh.call.access import Access, Callee, Caller, Enforcer, Policy, decide
+lazy from proconsul.domain.mesh.call.access import (
+    CallAccess,
+    CalledSide,
+    Caller,
+    Enforcer,
+    Policy,
+    decide,
+)
 lazy from proconsul.mesh.builtin_proxy.inbound import as_stored
 
 REQUEST_S = 30.0
@@ -304,7 +311,7 @@ class SingleCall:
     async def _denial(self, route: DialRoute) -> str | None:
         """Returns a diagnosis if the intentions are known to deny the call."""
         with suppress(ApiError):
-            if access_in(await self._agent.execute(self._check(route))) is Access.DENIED:
+            if access_in(await self._agent.execute(self._check(route))) is CallAccess.DENIED:
                 return f"no intention allows the call. Allow it with {await self._remedy(route)}."
         return None
 
@@ -327,7 +334,7 @@ class SingleCall:
             call = calls.intention.match(by="destination", name=[route.service], stale=True)
             rows = (await self._agent.execute(call)).get(route.service) or ()
             policy = Policy.for_branch(here, list(map(as_stored, rows))).for_service(route.service)
-            callee = Callee(route.service, route.datacenter, Enforcer.ENVOY_TCP)
+            callee = CalledSide(route.service, route.datacenter, Enforcer.ENVOY_TCP)
             return decide(Caller(self._source, here, peer=""), callee, policy).is_allowed
         return False
 

@@ -13,13 +13,13 @@ from proconsul.domain.mesh.config_entries.keys import EntryKey
 from proconsul.domain.mesh.destination_names import scope_of
 from proconsul.domain.mesh.intentions import types as ixn
 from proconsul.domain.mesh.intentions.entries import intention_of
-from proconsul.domain.mesh.intentions.holding import (
+from proconsul.domain.review.holding import (
     breaches,
     completed_denials,
     deny_command,
     describe_breaches,
 )
-from proconsul.domain.mesh.intentions.rule_set import RuleSet
+from proconsul.domain.review.rule_set import IntentionSet
 from proconsul.runtime.scheduler import run_steps
 from proconsul.server.context import ServerContext
 from proconsul.server.reads import RequestError
@@ -29,7 +29,7 @@ type ChangedEntries = Mapping[EntryKey, c.ConfigEntry | None]
 """Normalised entries of any kind. None deletes one."""
 
 
-def rule_set(context: ServerContext, changed: ChangedEntries) -> RuleSet:
+def rule_set(context: ServerContext, changed: ChangedEntries) -> IntentionSet:
     """Returns the intentions as they would be after these changes."""
     store = context.store
 
@@ -44,7 +44,7 @@ def rule_set(context: ServerContext, changed: ChangedEntries) -> RuleSet:
         index = store.tables.intention_sources
         return written.union(to for name in (source, ixn.WILDCARD) for to, _ in index.get(name, ()))
 
-    return RuleSet(
+    return IntentionSet(
         lambda name: cast(
             "c.ServiceIntentionsConfigEntry | None", find(c.SERVICE_INTENTIONS, name)
         ),

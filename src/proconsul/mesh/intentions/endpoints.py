@@ -21,7 +21,7 @@ from proconsul.domain.federation.roles import ROLES
 from proconsul.domain.kv.session import id_problem
 from proconsul.domain.log.messages import MessageType
 from proconsul.domain.mesh import requests as m
-from proconsul.domain.mesh.call.access import Callee, Caller, Enforcer, Policy, decide
+from proconsul.domain.mesh.call.access import CalledSide, Caller, Enforcer, Policy, decide
 from proconsul.domain.mesh.call.personal_denials import with_personal_denials
 from proconsul.domain.mesh.config_entries.kinds import (
     DATACENTER_GROUP,
@@ -355,7 +355,7 @@ class Intentions:
             jwt_providers={provider.name for provider in providers},
         )
         caller = Caller(query.source_name, context.datacenter, peer="")
-        decision = decide(caller, Callee(to, context.datacenter, Enforcer.ENVOY_HTTP), policy)
+        decision = decide(caller, CalledSide(to, context.datacenter, Enforcer.ENVOY_HTTP), policy)
         access = decision.access.value if request.with_access else UNSET
         return ixn.IntentionQueryCheckResponse(decision.allows_connection, access)
 

@@ -7,11 +7,11 @@ from typing import Self
 
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.base import ReportRecord
-from proconsul.domain.catalog.types import CONNECT_PROXY, CheckServiceNode, connect_target
+from proconsul.domain.catalog.types import CONNECT_PROXY
 from proconsul.domain.diagnosis.findings import Finding
 from proconsul.domain.mesh.call.access import (
-    Access,
-    Callee,
+    CallAccess,
+    CalledSide,
     Caller,
     Enforcer,
     Policy,
@@ -25,7 +25,7 @@ from proconsul.domain.mesh.destination_names import Scope
 from proconsul.domain.mesh.discovery_chain.types import ChainEntries
 from proconsul.domain.mesh.intentions.types import DEFAULT_NAMESPACE, MATCH_DESTINATION, Intention
 from proconsul.domain.mesh.requests import IntentionMatchEntry
-from proconsul.domain.peering.imported_names import ImportedNames, imported_names
+from proconsul.domain.peering.imported_names import names_of
 from proconsul.domain.peering.trust import bundle_problem
 from proconsul.domain.peering.types import Peering, TrustBundle
 from proconsul.peering.addresses import advertised_addresses, through_gateways
@@ -171,13 +171,6 @@ def _expiries_s(bundle: TrustBundle) -> Iterator[float]:
             yield facts_of(pem).validity.ends_s
 
 
-def names_of(row: CheckServiceNode) -> ImportedNames | None:
-    """Returns the names by which proxies call an imported instance. None if it is no valid mesh endpoint."""
-    target = connect_target(row.service)
-    meta = row.service.connect.peer_meta
-    return imported_names(target, meta) if target and meta else None
-
-
 class ServiceReader:
     """Reads the services of each peering for one token."""
 
@@ -219,8 +212,8 @@ class ServiceReader:
 
         def may_call(row: Intention) -> bool:
             caller = Caller(row.source_name, "", row.source_peer or "")
-            callee = Callee(row.destination_name, self._datacenter, Enforcer.ENVOY_HTTP)
-            return decide(caller, callee, policy).access is not Access.DENIED
+            callee = CalledSide(row.destination_name, self._datacenter, Enforcer.ENVOY_HTTP)
+            return decide(caller, callee, policy).access is not CallAccess.DENIED
 
         intended = {}
         for peer, rows in policy.by_peer.items():

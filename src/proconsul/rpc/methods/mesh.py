@@ -22,7 +22,7 @@ from proconsul.domain.mesh.config_entries.directories import DirectoryRecords
 from proconsul.domain.mesh.config_entries.transaction import EntryTransaction
 from proconsul.domain.mesh.discovery_chain import types as dc
 from proconsul.domain.mesh.intentions import types as ixn
-from proconsul.domain.mesh.review import Review, ReviewRequest
+from proconsul.domain.review.types import Review, ReviewRequest
 from proconsul.rpc.table import (
     LARGE_REQUEST_BYTES_MAX,
     Access,

@@ -9,8 +9,8 @@ from functools import partial
 from proconsul.compat.capabilities import Capability
 from proconsul.domain.acl.ready_roles import IDENTITY_CHARS_MAX, IDENTITY_RULE, identity_of
 from proconsul.domain.acl.types import IDENTITY_NAME
-from proconsul.domain.federation.personal_identities import IDENTITIES_MAX
 from proconsul.domain.mesh.ca.people import IdentityReport, IdentityRequest
+from proconsul.domain.mesh.ca.personal_identities import IDENTITIES_MAX
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.runtime.scheduler import run_steps

@@ -30,14 +30,14 @@ from proconsul.domain.federation.mesh_trust import (
     BranchRoots,
     MeshTrust,
 )
-from proconsul.domain.federation.personal_identities import (
-    PersonalIdentities,
-)
 from proconsul.domain.federation.pruning import BATCH_BYTES_MAX, BATCH_FINGERPRINTS_MAX
 from proconsul.domain.federation.roles import Roles
 from proconsul.domain.federation.tombstones import FINGERPRINT_BYTES, TombstoneBatch
 from proconsul.domain.federation.topology import RELAYS_MAX, Topology
 from proconsul.domain.federation.trust_policy import TrustPolicy
+from proconsul.domain.mesh.ca.personal_identities import (
+    PersonalIdentities,
+)
 from proconsul.util.gocase import go_lower
 lazy from proconsul.pki.agent_ca import oldest_generation
 lazy from proconsul.pki.agent_listings import signer_of

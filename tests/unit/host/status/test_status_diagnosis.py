@@ -23,7 +23,7 @@ from proconsul.domain.diagnosis.causes import (
 from proconsul.domain.diagnosis.findings import Cause, FindingRow
 from proconsul.domain.enrolment.declarations import ServiceDeclaration
 from proconsul.domain.federation.remedies import investigate
-from proconsul.domain.mesh.call.access import Access
+from proconsul.domain.mesh.call.access import CallAccess
 from proconsul.domain.operator.scheduled_snapshots import SavedSnapshot, SnapshotsReport
 from proconsul.federation.status.completion import of_health
 from proconsul.federation.status.probed_route import ProbedRoute, ProbeFinding
@@ -98,7 +98,7 @@ def proxy(check_id: str = "up", status: str = "critical") -> ServiceEntry:
 def upstream(proxies: Any, *, is_allowed: bool = True, **fields: Any) -> Changes:
     """`api` is absent in our datacenter, and fails over to these proxies."""
     targets = [ObservedTarget("api", "dc2", []), ObservedTarget("api", "dc1", proxies, **fields)]
-    access = Access.ALLOWED if is_allowed else Access.DENIED
+    access = CallAccess.ALLOWED if is_allowed else CallAccess.DENIED
     route = ObservedUpstream(targets, access, allowing_rule=("dc:dc2/web", "dc:dc1/api"))
     return {"services": [ObservedService(WEB, upstreams={API: route})]}
 
@@ -204,13 +204,13 @@ def test_a_warning_stops_the_calls_to_a_subset_with_only_passing() -> None:
 @pytest.mark.parametrize(
     ("access", "services", "expected"),
     [
-        (Access.DENIED, ["api"], [intentions.DENIED]),
-        (Access.DENIED, ["api", "admin"], []),
-        (Access.DEPENDS, ["api"], []),
+        (CallAccess.DENIED, ["api"], [intentions.DENIED]),
+        (CallAccess.DENIED, ["api", "admin"], []),
+        (CallAccess.DEPENDS, ["api"], []),
     ],
 )
 def test_http_calls_are_denied_unless_some_request_may_pass(
-    access: Access, services: list[str], expected: list[Cause]
+    access: CallAccess, services: list[str], expected: list[Cause]
 ) -> None:
     targets = [ObservedTarget(name, "dc2", [UP]) for name in services]
     route = ObservedUpstream(targets, access, "http", allowing_rule=("web", "api"))

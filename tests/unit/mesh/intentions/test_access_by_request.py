@@ -6,7 +6,14 @@ from typing import Any
 
 import pytest
 
-from proconsul.domain.mesh.call.access import Access, Callee, Caller, Enforcer, Reason, decide
+from proconsul.domain.mesh.call.access import (
+    CallAccess,
+    CalledSide,
+    Caller,
+    Enforcer,
+    Reason,
+    decide,
+)
 from proconsul.domain.mesh.intentions import types as ixn
 from proconsul.domain.mesh.requests import IntentionQueryCheck, IntentionQueryRequest
 from proconsul.mesh.envoy import rbac
@@ -19,7 +26,7 @@ from tests.unit.mesh.intentions.test_intention_entries import HTTP, entry
 from tests.unit.mesh.intentions.test_peer_sources import match
 
 WEB = Caller("web", "dc1", peer="")
-DB = Callee("db", "dc1", Enforcer.ENVOY_HTTP)
+DB = CalledSide("db", "dc1", Enforcer.ENVOY_HTTP)
 PUBLIC = {"Action": "allow", "HTTP": {"PathPrefix": "/public"}}
 NO_ADMIN = {"Action": "deny", "HTTP": {"PathPrefix": "/admin"}}
 OTHERS_DENIED = {"Name": "*", "Action": "deny"}
@@ -33,22 +40,22 @@ def rows_with(*permissions: Any) -> list[ixn.Intention]:
 @pytest.mark.parametrize(
     ("permission", "default_allows", "access"),
     [
-        (PUBLIC, True, Access.ALLOWED),
-        (PUBLIC, False, Access.DEPENDS),
-        (NO_ADMIN, True, Access.DEPENDS),
-        (NO_ADMIN, False, Access.DENIED),
+        (PUBLIC, True, CallAccess.ALLOWED),
+        (PUBLIC, False, CallAccess.DEPENDS),
+        (NO_ADMIN, True, CallAccess.DEPENDS),
+        (NO_ADMIN, False, CallAccess.DENIED),
     ],
 )
 def test_the_default_policy_and_not_the_wildcard_decides_the_other_requests(
-    permission: Any, default_allows: bool, access: Access
+    permission: Any, default_allows: bool, access: CallAccess
 ) -> None:
     policy = policy_of(rows_with(permission), default_allows=default_allows)
     assert decide(WEB, DB, policy).access is access
     for enforcer in Enforcer.ENVOY_TCP, Enforcer.OTHER:
-        decision = decide(WEB, Callee("db", "dc1", enforcer), policy)
-        assert decision.access is Access.DENIED
+        decision = decide(WEB, CalledSide("db", "dc1", enforcer), policy)
+        assert decision.access is CallAccess.DENIED
         assert decision.reason is (
-            Reason.PERMISSIONS if access is Access.DENIED else Reason.NEEDS_HTTP
+            Reason.PERMISSIONS if access is CallAccess.DENIED else Reason.NEEDS_HTTP
         )
 
 
@@ -65,10 +72,12 @@ def test_envoy_treats_each_request_as_the_model_does() -> None:
     paths = ["/", "/public/a?b", "/public/keys", "/public/%4beys", "/public/../x"]
     paths += ["/v1/a", "/v1/../a", "/slow"]
     for path, method in product(paths, ("GET", "HEAD", "PUT")):
-        expected = Access.ALLOWED if meets_rules(rules, request(path, method)) else Access.DENIED
+        expected = (
+            CallAccess.ALLOWED if meets_rules(rules, request(path, method)) else CallAccess.DENIED
+        )
         assert decision.for_request(path, method).access is expected, (method, path)
-    assert decision.for_request("/slow", "").access is Access.DEPENDS
-    assert decision.for_request("/public/a", "").access is Access.ALLOWED
+    assert decision.for_request("/slow", "").access is CallAccess.DEPENDS
+    assert decision.for_request("/public/a", "").access is CallAccess.ALLOWED
 
 
 @pytest.mark.parametrize(

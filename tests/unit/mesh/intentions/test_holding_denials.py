@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from proconsul.domain.errors import DomainError
-from proconsul.domain.mesh.call.access import Callee, Caller, Enforcer, Policy, decide
+from proconsul.domain.mesh.call.access import CalledSide, Caller, Enforcer, Policy, decide
 from proconsul.domain.mesh.called_sites import sides_of
 from proconsul.domain.mesh.config_entries.forms import from_map
 from proconsul.domain.mesh.config_entries.transaction import EntryTransaction, TransactionChange
@@ -74,7 +74,7 @@ def admitting(server: Server) -> dict[Call, ixn.Intention]:
     )
     decisions = {
         call: decide(
-            Caller(call[1], call[0], ""), Callee(call[3], call[2], Enforcer.ENVOY_TCP), policy
+            Caller(call[1], call[0], ""), CalledSide(call[3], call[2], Enforcer.ENVOY_TCP), policy
         )
         for call in CALLS
     }

@@ -13,13 +13,13 @@ from proconsul.domain.acl.authorizer import AllowAll
 from proconsul.domain.federation.branch_rows import reported_by
 from proconsul.domain.federation.branch_views import view_for
 from proconsul.domain.federation.membership import Membership
-from proconsul.domain.federation.personal_identities import PersonalIdentities
 from proconsul.domain.federation.roles import Roles
 from proconsul.domain.mesh.ca import spiffe
 from proconsul.domain.mesh.ca.anchors import person_tag
+from proconsul.domain.mesh.ca.personal_identities import PersonalIdentities
 from proconsul.domain.mesh.call.access import (
-    Access,
-    Callee,
+    CallAccess,
+    CalledSide,
     Caller,
     Enforcer,
     Reason,
@@ -39,7 +39,7 @@ from tests.support.server_support import identity
 from tests.support.simulation import envoy_rules
 from tests.unit.mesh.intentions.test_branch_sources import uri_of
 
-DB = Callee("db", "dc1", Enforcer.ENVOY_HTTP)
+DB = CalledSide("db", "dc1", Enforcer.ENVOY_HTTP)
 TILL = Caller("till", "dc1", peer="")
 """The personal identity of these tests. The keys of their rules are destination, datacenter and source."""
 
@@ -51,26 +51,26 @@ def rows_of(rules: model.Rules) -> list[Intention]:
 @pytest.mark.parametrize(
     ("rules", "default_allows", "access"),
     [
-        ({}, True, Access.DENIED),
-        ({("db", "", "*"): "allow"}, False, Access.DENIED),
-        ({("*", "", "*"): "allow"}, False, Access.DENIED),
-        ({("db", "dc1", "*"): "allow"}, False, Access.DENIED),
-        ({("db", "", "*"): model.READS}, True, Access.DENIED),
-        ({("db", "", "*"): "allow", ("db", "dc2", "till"): "allow"}, False, Access.DENIED),
-        ({("db", "", "*"): "allow", ("*", "", "till"): "deny"}, False, Access.DENIED),
-        ({("db", "", "*"): "allow", ("*", "dc1", "till"): "allow"}, False, Access.ALLOWED),
-        ({("db", "", "*"): "deny", ("db", "", "till"): "allow"}, False, Access.ALLOWED),
-        ({("db", "", "*"): "deny", ("*", "", "till"): "allow"}, True, Access.DENIED),
-        ({("db", "", "*"): model.READS, ("*", "", "till"): "allow"}, False, Access.DEPENDS),
-        ({("db", "", "till"): model.READS}, True, Access.DEPENDS),
+        ({}, True, CallAccess.DENIED),
+        ({("db", "", "*"): "allow"}, False, CallAccess.DENIED),
+        ({("*", "", "*"): "allow"}, False, CallAccess.DENIED),
+        ({("db", "dc1", "*"): "allow"}, False, CallAccess.DENIED),
+        ({("db", "", "*"): model.READS}, True, CallAccess.DENIED),
+        ({("db", "", "*"): "allow", ("db", "dc2", "till"): "allow"}, False, CallAccess.DENIED),
+        ({("db", "", "*"): "allow", ("*", "", "till"): "deny"}, False, CallAccess.DENIED),
+        ({("db", "", "*"): "allow", ("*", "dc1", "till"): "allow"}, False, CallAccess.ALLOWED),
+        ({("db", "", "*"): "deny", ("db", "", "till"): "allow"}, False, CallAccess.ALLOWED),
+        ({("db", "", "*"): "deny", ("*", "", "till"): "allow"}, True, CallAccess.DENIED),
+        ({("db", "", "*"): model.READS, ("*", "", "till"): "allow"}, False, CallAccess.DEPENDS),
+        ({("db", "", "till"): model.READS}, True, CallAccess.DEPENDS),
     ],
 )
 def test_an_allowance_must_name_her_and_a_restriction_need_not(
-    rules: model.Rules, default_allows: bool, access: Access
+    rules: model.Rules, default_allows: bool, access: CallAccess
 ) -> None:
     policy = policy_of(rows_of(rules), default_allows=default_allows, personal=["till"])
     assert decide(TILL, DB, policy).access is access
-    assert ("db" in allowed_destinations(TILL, ["db"], policy)) == (access is not Access.DENIED)
+    assert ("db" in allowed_destinations(TILL, ["db"], policy)) == (access is not CallAccess.DENIED)
 
 
 def test_her_name_with_capitals_is_denied_too_but_a_peers_service_of_that_name_is_not() -> None:
@@ -81,7 +81,7 @@ def test_her_name_with_capitals_is_denied_too_but_a_peers_service_of_that_name_i
 
 @pytest.mark.parametrize(("here", "default"), [("dc1", True), ("shop1", False)])
 def test_envoy_follows_the_model_and_she_never_gains_access(here: str, default: bool) -> None:
-    callee = Callee("db", here, Enforcer.ENVOY_TCP)
+    callee = CalledSide("db", here, Enforcer.ENVOY_TCP)
     facts: dict[str, Any] = {"default_allows": default, "branches": model.BRANCHES}
     for rules in map(model.random_rules, map(Random, range(30))):
         rows = rows_of(rules)

@@ -10,7 +10,7 @@ from proconsul.diagnostics.review.endpoint import reviews
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.acl.rules import PolicyRules, Resource, Rule
 from proconsul.domain.errors import PermissionDeniedError, UnknownMethodError
-from proconsul.domain.mesh import review as r
+from proconsul.domain.review import types as r
 from proconsul.interfaces.http.review import decode_review
 from proconsul.rpc import methods
 from tests.support.http_requests import make, send_request

@@ -1,6 +1,6 @@
 """The remarks of a review do not contradict each other, or the write."""
 
-from proconsul.domain.mesh import review as r
+from proconsul.domain.review import types as r
 from tests.unit.mesh.intentions.test_called_sites import WEB
 from tests.unit.mesh.intentions.test_intention_entries import entry
 from tests.unit.mesh.intentions.test_review import EFFECTS, intention, review, reviewer, texts

@@ -17,7 +17,7 @@ from proconsul.cli.mesh.review import Reviewed, review
 from proconsul.config.goflags import Parsed
 from proconsul.domain.mesh.config_entries.directories import Checkout
 from proconsul.domain.mesh.config_entries.keys import EntryKey
-from proconsul.domain.mesh.review import INHERITED_PROTOCOL
+from proconsul.domain.review.types import INHERITED_PROTOCOL
 from proconsul.gitops.authors import last_authors
 from proconsul.gitops.changes import Comparison, PlannedChange, compare, kept
 from proconsul.gitops.directory import MANIFEST, write_manifest

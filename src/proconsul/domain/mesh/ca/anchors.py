@@ -22,10 +22,10 @@ from msgspec import UNSET, Struct, UnsetType, field
 
 from proconsul.compat.capabilities import Capability
 from proconsul.domain.base import GoStruct
-from proconsul.domain.federation.personal_identities import (
+from proconsul.domain.mesh.ca.called import CalledCutoffs
+from proconsul.domain.mesh.ca.personal_identities import (
     PersonalIdentities,
 )
-from proconsul.domain.mesh.ca.called import CalledCutoffs
 from proconsul.domain.mesh.ca.types import IndexedCARoots
 from proconsul.domain.mesh.intentions.types import WILDCARD, folded
 from proconsul.domain.options import QueryMeta

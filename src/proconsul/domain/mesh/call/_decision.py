@@ -11,7 +11,7 @@ from proconsul.domain.mesh.config_entries.intention_permissions import Intention
 from proconsul.domain.mesh.intentions.types import ALLOW, Intention
 
 
-class Access(StrEnum):
+class CallAccess(StrEnum):
     """The result of a decision."""
 
     ALLOWED = "allow"
@@ -53,19 +53,19 @@ class Decision(Struct, frozen=True):
     grant: Grant
 
     @property
-    def access(self) -> Access:
+    def access(self) -> CallAccess:
         """The result. Permissions that together allow every request count as `ALLOWED`."""
         if isinstance(self.grant, bool):
-            return Access.ALLOWED if self.grant else Access.DENIED
+            return CallAccess.ALLOWED if self.grant else CallAccess.DENIED
         allows = {rule.action == ALLOW for rule in self.rules}
         if len(allows) > 1:
-            return Access.DEPENDS
-        return Access.ALLOWED if True in allows else Access.DENIED
+            return CallAccess.DEPENDS
+        return CallAccess.ALLOWED if True in allows else CallAccess.DENIED
 
     @property
     def is_allowed(self) -> bool:
         """True if every request is allowed."""
-        return self.access is Access.ALLOWED
+        return self.access is CallAccess.ALLOWED
 
     @property
     def allows_connection(self) -> bool:

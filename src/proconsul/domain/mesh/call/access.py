@@ -19,7 +19,7 @@ from functools import cached_property
 
 from msgspec import Struct
 
-from proconsul.domain.mesh.call._decision import Access, Decision, Reason
+from proconsul.domain.mesh.call._decision import CallAccess, Decision, Reason
 from proconsul.domain.mesh.call._grants import REQUIRE_JWT, Grant, grant_of
 from proconsul.domain.mesh.call._sources import BySource, by_cluster
 from proconsul.domain.mesh.called_sites import enforced_in
@@ -35,7 +35,7 @@ from proconsul.domain.mesh.intentions.types import (
 from proconsul.util.gocase import go_lower
 
 __all__ = [
-    "REQUIRE_JWT", "Access", "Callee", "Caller", "Decision", "Enforcer", "Grant", "Grants", "Policy",
+    "REQUIRE_JWT", "CallAccess", "CalledSide", "Caller", "Decision", "Enforcer", "Grant", "Grants", "Policy",
     "Reason", "admits_branch", "allowed_destinations", "allows_something", "decide", "grants",
 ]  # fmt: skip
 
@@ -59,7 +59,7 @@ class Caller(Struct, frozen=True):
     """The cluster peer that runs it, or "" for our own cluster."""
 
 
-class Callee(Struct, frozen=True):
+class CalledSide(Struct, frozen=True):
     """The destination of a call. The service `*` stands for one that no intention names."""
 
     service: str
@@ -166,14 +166,14 @@ def allows_something(grant: Grant) -> bool:
     return grant is True or any(permission.action == ALLOW for permission in grant or ())
 
 
-def decide(caller: Caller, callee: Callee, policy: Policy) -> Decision:
+def decide(caller: Caller, callee: CalledSide, policy: Policy) -> Decision:
     """Decides one call. The policy must have the intentions that match it, and may have any others."""
     if not caller.peer and caller.datacenter in policy.removed_datacenters:
         return Decision(Reason.REMOVED_DATACENTER, None, False)
     intentions = policy.between(caller, callee.service)
     callers = _Callers(caller.peer, caller.datacenter, callee.datacenter, intentions, policy)
     decision = callers.decide(caller.service)
-    if decision.access is Access.DENIED or callee.enforcer is Enforcer.ENVOY_HTTP:
+    if decision.access is CallAccess.DENIED or callee.enforcer is Enforcer.ENVOY_HTTP:
         return decision
     if callee.enforcer is Enforcer.OTHER and callers.site.is_confined:
         return Decision(Reason.NEEDS_ENVOY, decision.intention, False)

@@ -10,7 +10,7 @@ from collections.abc import Container
 from typing import NamedTuple, Self
 
 from proconsul.domain.mesh.destination_names import Scope, with_scope
-from proconsul.domain.peering.report_names import split_imported_name
+from proconsul.domain.mesh.report_names import split_imported_name
 from proconsul.util.goquote import go_quote
 
 _SITE_LAST = re.compile(r"(?P<service>.+)[.@](?P<site>[\w-]{1,63})(?::\d{1,5})?", re.ASCII)

@@ -3,7 +3,7 @@
 from proconsul.domain.base import Uint64
 from proconsul.domain.mesh.config_entries.directories import DirectoryRecords
 from proconsul.domain.mesh.config_entries.entry import ConfigEntry
-from proconsul.domain.mesh.review import Review
+from proconsul.domain.review.types import Review
 from proconsul.interfaces.http import config, discovery_chain
 from proconsul.interfaces.http.operation import (
     ABSENT,

@@ -8,7 +8,7 @@ from msgspec import UNSET, UnsetType
 from proconsul.domain.base import GoStruct, Uint64
 from proconsul.domain.catalog.types import ServiceName
 from proconsul.domain.mesh.ca.called import CalledCutoffs
-from proconsul.domain.mesh.call.access import Access
+from proconsul.domain.mesh.call.access import CallAccess
 from proconsul.domain.mesh.config_entries.directories import Checkout, EntryClaim
 from proconsul.domain.mesh.discovery_chain.types import CompiledDiscoveryChain
 
@@ -96,7 +96,7 @@ class IntentionCheckResult(GoStruct, frozen=True):
     """The decision of the intentions about a connection."""
 
     allowed: bool
-    access: Access | UnsetType = UNSET
+    access: CallAccess | UnsetType = UNSET
     """With `requests`: `allow`, `deny`, or `depends` if only some HTTP requests are allowed."""
 
 

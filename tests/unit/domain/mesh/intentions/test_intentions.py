@@ -8,7 +8,7 @@ import pytest
 from proconsul.domain.acl.authorizer import AllowAll
 from proconsul.domain.base import decode, encode
 from proconsul.domain.kv.session import id_problem
-from proconsul.domain.mesh.call.access import Callee, Caller, Enforcer, Policy, decide
+from proconsul.domain.mesh.call.access import CalledSide, Caller, Enforcer, Policy, decide
 from proconsul.domain.mesh.intentions.types import (
     Intention,
     InvalidIntentionError,
@@ -65,7 +65,7 @@ def test_order_and_matches() -> None:
 )
 def test_an_intention_decides_only_for_its_source(row: Intention, decides: bool) -> None:
     policy = replace(Policy.for_branch("shop", [row]), branches=())
-    decision = decide(Caller("a", "dc1", ""), Callee("b", "dc1", Enforcer.OTHER), policy)
+    decision = decide(Caller("a", "dc1", ""), CalledSide("b", "dc1", Enforcer.OTHER), policy)
     assert decision.intention == (row if decides else None)
 
 

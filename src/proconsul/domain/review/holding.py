@@ -13,10 +13,10 @@ from proconsul.domain.federation.remedies import command_word
 from proconsul.domain.mesh.called_sites import name_of, sides_of
 from proconsul.domain.mesh.destination_names import scope_of
 from proconsul.domain.mesh.intentions import types as ixn
-from proconsul.domain.mesh.intentions.regions import contains
 from proconsul.domain.mesh.intentions.rivals import key_of_intention
-from proconsul.domain.mesh.intentions.rule_set import RuleSet
 from proconsul.domain.mesh.intentions.types import Intention
+from proconsul.domain.review.regions import contains
+from proconsul.domain.review.rule_set import IntentionSet
 from proconsul.util.gocase import go_lower
 from proconsul.util.listing import some_names
 from proconsul.util.steps import Steps
@@ -31,7 +31,7 @@ class Breach(NamedTuple):
     """The denial that outranks the allow for the calls that both match."""
 
 
-def breaches(rules: RuleSet, denial: Intention) -> Steps[list[Breach]]:
+def breaches(rules: IntentionSet, denial: Intention) -> Steps[list[Breach]]:
     """Returns the breaches of one of the `rules`."""
     found = []
     lifted = _lifted_sites(rules, denial)
@@ -44,7 +44,9 @@ def breaches(rules: RuleSet, denial: Intention) -> Steps[list[Breach]]:
     return found
 
 
-def _needed(rules: RuleSet, denial: Intention, allow: Intention, common: Intention) -> Intention:
+def _needed(
+    rules: IntentionSet, denial: Intention, allow: Intention, common: Intention
+) -> Intention:
     """The denial of a whole site outranks every caller without a site, unless it has exceptions itself."""
     whole = replace(common, source_name=ixn.WILDCARD)
     if not denial.shuts_out_datacenter or allow.source_datacenter:
@@ -52,7 +54,7 @@ def _needed(rules: RuleSet, denial: Intention, allow: Intention, common: Intenti
     return common if _lifted_sites(rules, whole) or _is_excepted(rules, whole) else whole
 
 
-def _lifted_sites(rules: RuleSet, denial: Intention) -> set[str]:
+def _lifted_sites(rules: IntentionSet, denial: Intention) -> set[str]:
     """Returns the called sites in which an exception for the same callers takes the denial's place."""
     same = rules.between(go_lower(denial.source_name), go_lower(denial.destination_name))
     return {
@@ -65,13 +67,13 @@ def _lifted_sites(rules: RuleSet, denial: Intention) -> set[str]:
     }
 
 
-def _is_excepted(rules: RuleSet, region: Intention) -> bool:
+def _is_excepted(rules: IntentionSet, region: Intention) -> bool:
     """An exception for one group ties with an allow for another, so that either may seem to decide."""
     same = rules.between(go_lower(region.source_name), go_lower(region.destination_name))
     return any(name_of(rule) == name_of(region) and not rule.denies_everything for rule in same)
 
 
-def completed_denials(rules: RuleSet, denials: Iterable[Intention]) -> Steps[list[Intention]]:
+def completed_denials(rules: IntentionSet, denials: Iterable[Intention]) -> Steps[list[Intention]]:
     """Returns the denials with all that they need, and adds them to `rules`.
 
     Each follows those that it needs, so that the servers accept them one after the other.

@@ -6,16 +6,16 @@ from dataclasses import dataclass, field
 from typing import override
 
 from proconsul.domain.federation.remedies import command_word
-from proconsul.domain.mesh import review
-from proconsul.domain.mesh.call.access import Access, Decision
+from proconsul.domain.mesh.call.access import CallAccess, Decision
 from proconsul.domain.mesh.called_sites import name_of, sides_of
-from proconsul.domain.mesh.intentions.holding import deny_command
-from proconsul.domain.mesh.intentions.regions import SampleCall, contains, sample_calls
 from proconsul.domain.mesh.intentions.rivals import as_denial, as_ordinary
-from proconsul.domain.mesh.intentions.rule_set import RuleSet
 from proconsul.domain.mesh.intentions.types import WILDCARD, Intention
-from proconsul.domain.mesh.review import Remark
 from proconsul.domain.mesh.source_names import ALL_BRANCHES
+from proconsul.domain.review import types as review
+from proconsul.domain.review.holding import deny_command
+from proconsul.domain.review.regions import SampleCall, contains, sample_calls
+from proconsul.domain.review.rule_set import IntentionSet
+from proconsul.domain.review.types import Remark
 from proconsul.util.gocase import go_lower
 from proconsul.util.listing import some_names
 from proconsul.util.steps import Steps
@@ -38,7 +38,9 @@ class _Sites:
         return f", except in {_site_names(self.excepted)}" if self.excepted else ""
 
 
-def effects(before: RuleSet, after: RuleSet, services: Iterable[str]) -> Steps[list[Remark]]:
+def effects(
+    before: IntentionSet, after: IntentionSet, services: Iterable[str]
+) -> Steps[list[Remark]]:
     """Returns the remarks about all differences in the intentions for these services."""
     sites = defaultdict[tuple[_Effect, str], _Sites](_Sites)
     remarks: list[Remark] = []
@@ -64,8 +66,8 @@ def effects(before: RuleSet, after: RuleSet, services: Iterable[str]) -> Steps[l
 
 
 def _collect(
-    before: RuleSet,
-    after: RuleSet,
+    before: IntentionSet,
+    after: IntentionSet,
     rule: Intention,
     sites: defaultdict[tuple[_Effect, str], _Sites],
 ) -> Steps[None]:
@@ -88,21 +90,21 @@ def _collect(
 
 def _effect(old: Decision, new: Decision) -> _Effect | None:
     match old.access, new.access:
-        case Access.DEPENDS, Access.DEPENDS if old.rules != new.rules:
+        case CallAccess.DEPENDS, CallAccess.DEPENDS if old.rules != new.rules:
             return review.CHANGES, "allows other requests of"
         case _ if old.access is new.access:
             return None
-        case _, Access.DENIED:
+        case _, CallAccess.DENIED:
             return review.CLOSES, "denies" if new.intention else "no longer allows"
-        case _, Access.ALLOWED:
+        case _, CallAccess.ALLOWED:
             return review.OPENS, "allows"
-        case Access.DENIED, _:
+        case CallAccess.DENIED, _:
             return review.OPENS, "allows some requests of"
         case _:
             return review.CLOSES, "allows only some requests of"
 
 
-def _sites_that_differ(rules: RuleSet, call: SampleCall) -> Iterator[str]:
+def _sites_that_differ(rules: IntentionSet, call: SampleCall) -> Iterator[str]:
     """Returns the called sites whose own intentions give the call another access than it has elsewhere."""
     named = {
         site
@@ -120,7 +122,7 @@ def _site_names(targets: set[str]) -> str:
     return some_names(sorted(names))
 
 
-def _exceptions(rules: RuleSet, denial: Intention) -> Steps[list[Remark]]:
+def _exceptions(rules: IntentionSet, denial: Intention) -> Steps[list[Remark]]:
     """Names the allows that outrank a new denial. One for a certain service is likely to be meant."""
     remarks = []
     meant = []
@@ -138,7 +140,7 @@ def _exceptions(rules: RuleSet, denial: Intention) -> Steps[list[Remark]]:
     return remarks
 
 
-def _remaining(before: RuleSet, rules: RuleSet, deleted: Intention) -> Iterator[Remark]:
+def _remaining(before: IntentionSet, rules: IntentionSet, deleted: Intention) -> Iterator[Remark]:
     """Says what else lets the calls of a deleted allow pass, except a narrower one that replaces it."""
     earlier = {name_of(rule) for rule, _ in before.overlapping(deleted)}
     for allow, common in rules.overlapping(deleted):
@@ -152,7 +154,7 @@ def _remaining(before: RuleSet, rules: RuleSet, deleted: Intention) -> Iterator[
         yield Remark(review.STILL_ALLOWED, f"The default policy allows {name_of(deleted)}.")
 
 
-def _still_allows(rules: RuleSet, allow: Intention, common: Intention, verb: str) -> Remark:
+def _still_allows(rules: IntentionSet, allow: Intention, common: Intention, verb: str) -> Remark:
     """The remedy deletes the allow only if it has no other calls than the common ones."""
     remedy = deny_command([as_denial(common)])
     if contains(common, allow, rules.branches):
@@ -161,7 +163,7 @@ def _still_allows(rules: RuleSet, allow: Intention, common: Intention, verb: str
     return Remark(review.STILL_ALLOWED, text, is_warning=True)
 
 
-def _overridden(rules: RuleSet, allow: Intention) -> Steps[list[Remark]]:
+def _overridden(rules: IntentionSet, allow: Intention) -> Steps[list[Remark]]:
     """Names the denials that a new allow outranks."""
     remarks = []
     for denial, common in rules.overlapping(allow):

@@ -8,8 +8,8 @@ from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from proconsul.domain.mesh.call.access import (
-    Access,
-    Callee,
+    CallAccess,
+    CalledSide,
     Caller,
     Decision,
     Enforcer,
@@ -23,8 +23,8 @@ from proconsul.domain.mesh.config_entries.kinds import (
 )
 from proconsul.domain.mesh.intentions import types as ixn
 from proconsul.domain.mesh.intentions.entries import intention_of
-from proconsul.domain.mesh.intentions.regions import SampleCall, intersection, sample_calls
 from proconsul.domain.mesh.intentions.types import WILDCARD, Intention
+from proconsul.domain.review.regions import SampleCall, intersection, sample_calls
 from proconsul.util.gocase import go_lower
 
 
@@ -37,7 +37,7 @@ class _Destination(NamedTuple):
 
 
 @dataclass
-class RuleSet:
+class IntentionSet:
     """All names of services that it takes and returns are in lower case. It keeps what it has read."""
 
     find_entry: Callable[[str], ServiceIntentionsConfigEntry | None]
@@ -99,18 +99,18 @@ class RuleSet:
             personal_identities=self.personal_identities,
             jwt_providers=None,
         )
-        callee = Callee(call.service, call.target, Enforcer.ENVOY_HTTP)
+        callee = CalledSide(call.service, call.target, Enforcer.ENVOY_HTTP)
         return decide(Caller(call.source, call.origin, call.peer), callee, policy)
 
     def admits(self, rule: Intention, region: Intention, skipped: Collection[str] = ()) -> bool:
         """Returns True if `rule`, which covers the region, admits a call to a site that is not `skipped`."""
         calls = sample_calls(region, self.branches)
         decisions = (self.decide(call) for call in calls if call.target not in skipped)
-        admitting = (row.intention for row in decisions if row.access is not Access.DENIED)
+        admitting = (row.intention for row in decisions if row.access is not CallAccess.DENIED)
         return name_of(rule) in map(name_of, filter(None, admitting))
 
     def differences(
-        self, later: RuleSet, service: str
+        self, later: IntentionSet, service: str
     ) -> Iterator[tuple[Intention | None, Intention | None]]:
         """Yields both versions of each intention for a service that is added, removed or changed."""
         first = self._destination(service)
