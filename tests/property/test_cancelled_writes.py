@@ -339,6 +339,7 @@ def federation() -> Iterator[Federation]:
         print(simulated.journal.summary())
 
 
+@pytest.mark.nightly
 @pytest.mark.timeout(900)
 def test_every_write_is_completed_at_whichever_await_its_caller_is_cancelled(
     federation: Federation, monkeypatch: pytest.MonkeyPatch

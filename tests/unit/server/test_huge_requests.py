@@ -125,7 +125,7 @@ def requests(method: Method, token: str, **sizes: Any) -> Iterator[tuple[str, by
             yield path, encode(request)
 
 
-@pytest.mark.ci
+@pytest.mark.nightly
 @pytest.mark.timeout(600)
 async def test_no_large_field_of_an_anonymous_request_reaches_the_log(
     caplog: pytest.LogCaptureFixture,
