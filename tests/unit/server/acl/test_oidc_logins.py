@@ -157,7 +157,10 @@ async def test_a_flood_writes_nothing_and_displaces_no_sign_in(
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr(json_client, "fetch", slowly)
             guesses = [asyncio.ensure_future(staff.finish(state, "guess")) for state in flood[:40]]
-            await asyncio.wait(guesses, return_when=asyncio.FIRST_COMPLETED)
+            # A guess that arrives after the release would get the place of an earlier one.
+            waiting = set(guesses)
+            while len(waiting) > oidc_validator.EXCHANGES_MAX:
+                _, waiting = await asyncio.wait(waiting, return_when=asyncio.FIRST_COMPLETED)
             released.set()
             await asyncio.gather(*guesses, return_exceptions=True)
         assert provider.requests - requests == oidc_validator.EXCHANGES_MAX
