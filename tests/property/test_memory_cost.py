@@ -228,14 +228,16 @@ def findings(server: Machine, entrance: Entrance) -> Iterator[str]:
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize("is_managed", [False, True])
 def test_no_input_of_a_stranger_holds_much_more_memory_than_its_size(is_managed: bool) -> None:
-    found = []
+    names = [name for name, entrance in ENTRANCES.items() if entrance.is_managed == is_managed]
     with running_server(is_managed=is_managed) as server:
         ports = {(kind, port) for kind, _, port in server.ports}
         assert ports <= {(each.kind, each.port) for each in ENTRANCES.values()}, "add the new port"
-        for name, entrance in ENTRANCES.items():
-            if entrance.is_managed == is_managed:
-                found += [f"{name}, {finding}" for finding in findings(server, entrance)]
-    assert not found, "\n".join(found)
+        suspects = [name for name in names if list(findings(server, ENTRANCES[name]))]
+    # The interpreter allocates too, when it first imports a module or enlarges a table of its own.
+    # Only what an input holds is held again in a new server.
+    for name in suspects:
+        with running_server(is_managed=is_managed) as server:
+            assert not list(findings(server, ENTRANCES[name])), name
 
 
 def test_the_measurement_notices_if_unknown_settings_are_kept(

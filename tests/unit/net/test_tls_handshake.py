@@ -3,6 +3,7 @@
 import asyncio
 import ssl
 import threading
+from collections.abc import Awaitable, Iterable
 from pathlib import Path
 from typing import cast
 
@@ -10,10 +11,12 @@ import pytest
 
 from proconsul.net.tls import client_handshake, server_handshake
 from proconsul.net.tls_handshake import (
+    _THREADS_BY_LOOP,
     HELD_BYTES_MAX,
     HELD_RECORDS_MAX,
     STEPS_MAX,
     STEPS_OF_HOST_MAX,
+    _HandshakeThread,
     handshake_step,
 )
 from tests.support.certs import TestAuthority, costly_hello
@@ -77,6 +80,18 @@ async def test_reading_pauses_while_openssl_computes(
     assert pauses
 
 
+async def queued_together(steps: Iterable[Awaitable[object]]) -> None:
+    """Runs `steps`. The thread is busy until all have queued, or it could finish some before others arrive."""
+    have_queued = threading.Event()
+    thread = _HandshakeThread()
+    _THREADS_BY_LOOP[asyncio.get_running_loop()] = thread
+    thread.worker.post(have_queued.wait)
+    running = asyncio.gather(*steps, return_exceptions=True)
+    await asyncio.sleep(0)
+    have_queued.set()
+    await running
+
+
 async def test_a_host_with_many_handshakes_does_not_keep_another_one_waiting() -> None:
     order: list[str] = []
 
@@ -85,8 +100,8 @@ async def test_a_host_with_many_handshakes_does_not_keep_another_one_waiting() -
             self.do_handshake = lambda: order.append(host)
 
     hosts = ["greedy"] * 50 + ["modest"]
-    await asyncio.gather(
-        *(handshake_step(cast("ssl.SSLObject", Connection(host)), host) for host in hosts)
+    await queued_together(
+        handshake_step(cast("ssl.SSLObject", Connection(host)), host) for host in hosts
     )
     assert order.index("modest") == STEPS_OF_HOST_MAX
 
@@ -105,8 +120,7 @@ class CountedConnection:
 async def thundering_herd(size: int, queued_s: float) -> list[object]:
     steps: list[object] = []
     begin_by = asyncio.get_running_loop().time() + queued_s
-    herd = [CountedConnection(steps).shake_hands(begin_by) for _ in range(size)]
-    await asyncio.gather(*herd, return_exceptions=True)
+    await queued_together(CountedConnection(steps).shake_hands(begin_by) for _ in range(size))
     return steps
 
 
@@ -126,5 +140,5 @@ async def test_a_new_hello_overtakes_the_backlog_of_its_host_and_late_ones_keep_
     herd = [cast("ssl.SSLObject", CountedConnection(steps)) for _ in range(50)]
     late = (handshake_step(row, "gateway", now) for row in herd[:25])
     timely = (handshake_step(row, "gateway", now + TIMEOUT_S) for row in herd[25:])
-    await asyncio.gather(*late, *timely, return_exceptions=True)
+    await queued_together([*late, *timely])
     assert steps[STEPS_OF_HOST_MAX:] == herd[25:][::-1]
