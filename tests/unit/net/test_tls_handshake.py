@@ -81,7 +81,7 @@ async def test_reading_pauses_while_openssl_computes(
 
 
 async def queued_together(steps: Iterable[Awaitable[object]]) -> None:
-    """Runs `steps`. The thread is busy until all have queued, or it could finish some before others arrive."""
+    """Runs `steps`. The thread is busy until all have queued, so none ends before another arrives."""
     have_queued = threading.Event()
     thread = _HandshakeThread()
     _THREADS_BY_LOOP[asyncio.get_running_loop()] = thread
