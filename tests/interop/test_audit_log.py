@@ -263,7 +263,8 @@ def test_heartbeats_are_not_recorded(agents: Agents) -> None:
 def test_snapshots_are_recorded(agents: Agents) -> None:
     server, client = agents.all[:2]
     archive = call(client, "GET", "/v1/snapshot")
-    call(client, "PUT", "/v1/snapshot", archive)
+    # The leader may have upgraded a legacy token since, and that counts as a change of access.
+    call(client, "PUT", "/v1/snapshot?access=restore", archive)
     server.request("PUT", "/v1/snapshot", b"refused before it is read")
     for name in ("Snapshot.Save", "Snapshot.Restore"):
         recorded(server, request={"endpoint": name})
