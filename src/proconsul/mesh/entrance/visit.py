@@ -1,0 +1,87 @@
+"""Who has entered, what she asks for, and why she may not get it. There is no I/O here."""
+
+import ipaddress
+import re
+from enum import Enum, auto
+from typing import NamedTuple, Protocol, Self
+
+from proconsul.mesh.builtin_proxy.routes import CalledService
+from proconsul.util.address import HOST_CHARS_MAX, Address
+
+_NAME = re.compile(r"[\w-]+(\.[\w-]+)*", re.ASCII)
+_DNS_NAME = re.compile(
+    r"(?P<service>.+)\.(?:service|connect|virtual)(?:\.(?P<datacenter>[\w-]+)(?:\.dc)?)?\.consul"
+)
+
+
+class Visitor(NamedTuple):
+    """A person on one SSH connection, who has proved that she holds her key."""
+
+    person: str
+    identity: str
+    """The name under which she calls, and which intentions allow."""
+    key_fingerprint: str
+    address: Address
+    local_address: Address
+    """The address and port at which she has reached the entrance."""
+
+
+class SshTarget(NamedTuple):
+    """The destination of a forwarded connection."""
+
+    host: str
+    """The client's own text, which may have any characters."""
+    port: int
+    callee: CalledService | None
+    """None if `host` is not a name in the mesh."""
+
+    @classmethod
+    def parse(cls, host: str, port: int) -> Self:
+        """Understands SERVICE[.DATACENTER], and DNS names such as SERVICE.service[.DATACENTER].consul."""
+        return cls(host[:HOST_CHARS_MAX], port, _callee(host.lower().removesuffix(".")))
+
+
+class Obstacle(Enum):
+    """Why a request is refused, or a session is ended."""
+
+    NOT_A_NAME = auto()
+    """The target is an IP address, `localhost`, or malformed."""
+    DENIED = auto()
+    UNREACHABLE = auto()
+    """The dial has failed. The target may not exist."""
+    SIGN_IN_NEEDED = auto()
+    TOO_MANY = auto()
+    """She has too many sessions or connections, or the entrance is full."""
+    NOT_RECORDED = auto()
+    ONLY_FORWARDING = auto()
+    """She has asked for a command, SFTP, a Unix socket or a tunnel device."""
+    ACCESS_ENDED = auto()
+    """She was removed or has expired, or has another key or identity now."""
+    SIGN_IN_ENDED = auto()
+    OUT_OF_TOUCH = auto()
+    """The entrance does not know any more who may enter."""
+    STOPPING = auto()
+
+
+class Terminal(Protocol):
+    """The session that a person gets instead of a shell."""
+
+    async def write(self, text: str) -> None:
+        """Shows lines that end with a line feed. It waits while her client does not read."""
+
+
+def _callee(host: str) -> CalledService | None:
+    if len(host) > HOST_CHARS_MAX or not _NAME.fullmatch(host) or _is_address(host):
+        return None
+    if dns := _DNS_NAME.fullmatch(host):
+        datacenter = dns["datacenter"] or ""
+        return CalledService(dns["service"], datacenter, is_pinned=bool(datacenter))
+    return CalledService.parse(host)
+
+
+def _is_address(host: str) -> bool:
+    try:
+        ipaddress.ip_address(host)
+    except ValueError:
+        return host == "localhost"
+    return True
