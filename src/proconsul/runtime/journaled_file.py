@@ -17,8 +17,10 @@ log = logging.getLogger("proconsul.agent")
 class JournaledFile[T]:
     """The journal never outgrows the file, so compacting at most triples the bytes of all changes."""
 
-    def __init__(self, path: Path, file_format: FileFormat[T]) -> None:
+    def __init__(self, path: Path, file_format: FileFormat[T], journal_bytes: int = 0) -> None:
+        """The journal of a smaller file may still grow to `journal_bytes`."""
         self.path = path
+        self._journal_bytes = journal_bytes
         self._journal = path.with_suffix(".journal")
         self._format = file_format
         self._free_bytes = 0
@@ -65,7 +67,7 @@ class JournaledFile[T]:
             if faults:
                 keep_unreadable(self._journal, faults[0])
             self._journal.unlink(missing_ok=True)
-        self._free_bytes = len(content)
+        self._free_bytes = max(len(content), self._journal_bytes)
 
     def delete(self) -> None:
         """Deletes the journal and the file."""
