@@ -4,6 +4,8 @@ import asyncio
 
 from proconsul.diagnostics.alerts.endpoints import alerts
 from proconsul.diagnostics.sites.parts import SiteParts
+from proconsul.domain.diagnosis.connection_report import ConnectionQuery, ConnectionReport
+from proconsul.domain.diagnosis.connections import DeliveryRequest
 from proconsul.domain.diagnosis.history import (
     DialReport,
     HistoryCopy,
@@ -20,10 +22,12 @@ from proconsul.domain.diagnosis.site_report import (
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.runtime.workers import load
+from proconsul.server.acl.entrances import require_entrance
 from proconsul.server.subsystem import Subsystem
 from proconsul.util.defaults import ANONYMOUS_SECRET
 lazy from proconsul.diagnostics.alerts.problems import Sites
 lazy from proconsul.diagnostics.sites.collector import SiteCollector
+lazy from proconsul.diagnostics.sites.history.connections.reading import read_connections
 lazy from proconsul.diagnostics.sites.history.keeper import HistoryKeeper
 lazy from proconsul.diagnostics.sites.history.reading import read_history
 
@@ -50,7 +54,21 @@ def site_findings(parts: SiteParts) -> list[Subsystem]:
         return keepers[0]
 
     async def copy_history(request: HistoryCopyRequest, _call: Call) -> HistoryCopy:
-        return await (await keeper()).copies.respond(request)
+        source = await keeper()
+        if request.connections is not None:
+            return await source.connections.respond(request.connections, request.epoch)
+        return await source.copies.respond(request)
+
+    async def record_connections(request: DeliveryRequest, _call: Call) -> bool:
+        entrance = require_entrance(parts.context, request.token)
+        await (await keeper()).connections.accept(entrance.node, request.delivery)
+        return True
+
+    async def connections(query: ConnectionQuery, call: Call) -> ConnectionReport:
+        call.authorizer.require("operator:read")
+        call.authorizer.require("acl:read")
+        await load("proconsul.diagnostics.sites.history.connections.reading")
+        return await read_connections(parts, (await keeper()).connections, query, call.authorizer)
 
     async def history(request: HistoryRequest, call: Call) -> HistoryReport:
         identity = parts.context.config.identity
@@ -95,6 +113,8 @@ def site_findings(parts: SiteParts) -> list[Subsystem]:
             Endpoint(methods.STATUS_HISTORY, Cost.EVERYBODY, copy_history, needs_token=False),
             Endpoint(methods.FEDERATION_FINDING_HISTORY, Cost.EVERYBODY, history),
             Endpoint(methods.FEDERATION_REPORT_DIAL, Cost.POINT, accept_dial),
+            Endpoint(methods.ENTRANCE_RECORD, Cost.WRITE, record_connections),
+            Endpoint(methods.ENTRANCE_CONNECTIONS, Cost.ROWS, connections),
         ],
         loops={"site-findings": follow, "finding-history": keep_history, "changes": keep_changes},
     )

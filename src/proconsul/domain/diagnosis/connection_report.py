@@ -1,9 +1,9 @@
 """The record of connections as its readers get it, and its form for spreadsheets. Times are in RFC 3339."""
 
-import csv
 import io
 import re
 from collections.abc import Iterable
+lazy import csv
 
 from proconsul.domain.base import ReportRecord
 from proconsul.domain.options import QueryOptions

@@ -15,6 +15,7 @@ from copy import replace
 
 from proconsul.domain.base import GoStruct, ReportRecord
 from proconsul.domain.diagnosis.changes import ChangeEntry, ChangePool
+from proconsul.domain.diagnosis.connections import ConnectionExchange
 from proconsul.domain.diagnosis.findings import Severity
 from proconsul.domain.options import QueryOptions, WriteRequest
 
@@ -99,6 +100,8 @@ class HistoryCopyRequest(GoStruct, frozen=True):
     """Like `version`, for the entries about changes."""
     announces_changes: bool = False
     """If True, it asks for nothing. The sender has new entries, which the receiver then copies."""
+    connections: ConnectionExchange | None = None
+    """If set, the request is only about the record of connections."""
 
 
 class HistoryCopy(GoStruct, frozen=True):
@@ -114,6 +117,7 @@ class HistoryCopy(GoStruct, frozen=True):
     """The parts that this server is still extending."""
     change_version: int = 0
     changes: tuple[ChangePool, ...] = ()
+    connections: ConnectionExchange | None = None
 
 
 class HistoryRequest(QueryOptions, frozen=True):

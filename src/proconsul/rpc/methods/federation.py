@@ -8,6 +8,8 @@ from proconsul.domain.catalog import types as c
 from proconsul.domain.diagnosis import history as fh
 from proconsul.domain.diagnosis import site_report as sr
 from proconsul.domain.diagnosis.alert_test import AlertTestReport, AlertTestRequest
+from proconsul.domain.diagnosis.connection_report import ConnectionQuery, ConnectionReport
+from proconsul.domain.diagnosis.connections import DeliveryRequest
 from proconsul.domain.federation import deletions as d
 from proconsul.domain.federation import history as h
 from proconsul.domain.federation import promotion as p
@@ -68,6 +70,11 @@ FEDERATION_FINDING_HISTORY = Method("Federation.FindingHistory",
     capability=Capability.SITE_FINDINGS, is_synchronous=False)
 FEDERATION_REPORT_DIAL = write("Federation.ReportDial", fh.DialReport, bool, Routing.HERE,
     owner=Owner.DATACENTER, capability=Capability.SITE_FINDINGS, is_protected=False)
+# The rows are not in Raft, so any server stores them, also without a leader.
+ENTRANCE_RECORD = write("Entrance.Record", DeliveryRequest, bool, Routing.HERE, owner=Owner.DATACENTER,
+    capability=Capability.CONNECTION_RECORD, is_routine=True, is_protected=False)
+ENTRANCE_CONNECTIONS = Method("Entrance.Connections", ConnectionQuery, ConnectionReport, Routing.HERE,
+    capability=Capability.CONNECTION_RECORD, is_synchronous=False)
 FEDERATION_TEST_ALERTS = write("Federation.TestAlerts", AlertTestRequest, AlertTestReport,
     owner=Owner.DATACENTER, is_protected=False)
 # Not a read, because only the leader replicates. A stale response would be wrong.

@@ -13,6 +13,7 @@ import secrets
 from contextlib import suppress
 from copy import replace
 
+from proconsul.compat.capabilities import Capability
 from proconsul.diagnostics.sites.history.store import HistoryStore
 from proconsul.diagnostics.sites.parts import SiteParts
 from proconsul.domain.base import decode, encode
@@ -45,7 +46,7 @@ class HistoryCopies:
         self._context = parts.context
         self._store = store
         self._clock = asyncio.get_running_loop().time
-        self._epoch = secrets.randbits(48) | 1 << 48  # It is never 0, which a first request has.
+        self.epoch = secrets.randbits(48) | 1 << 48  # It is never 0, which a first request has.
         self._positions: dict[str, h.HistoryCopyRequest] = {}
         self._refused_until: dict[str, float] = {}
         self.refresh = SingleFlight.of_task("history-copies", self._copy, parts.context.spawn, 0.0)
@@ -55,11 +56,19 @@ class HistoryCopies:
     def now_s(self) -> int:
         return self._context.unix_ns() // 10**9
 
+    @property
+    def has_proven_callers(self) -> bool:
+        """False if ACLs are enabled, but callers need not prove to be servers. Nothing is copied then."""
+        config = self._context.config
+        return config.verifies_calling_servers or not config.acl.enabled
+
+    def require_proven_caller(self) -> None:
+        if not self.has_proven_callers:
+            raise PermissionDeniedError("its servers do not set verify_server_hostname")
+
     async def respond(self, request: h.HistoryCopyRequest) -> h.HistoryCopy:
         """Raises `PermissionDeniedError` if ACLs are enabled, but callers need not prove to be servers."""
-        config = self._context.config
-        if config.acl.enabled and not config.verifies_calling_servers:
-            raise PermissionDeniedError("its servers do not set verify_server_hostname")
+        self.require_proven_caller()
         if request.announces_changes:
             for _ in range(2):  # The first may join a copy that has begun before the changes.
                 await self.refresh
@@ -68,14 +77,14 @@ class HistoryCopies:
             await self.refresh
             return h.HistoryCopy(self.now_s(), sites=(self._account(request.account_since_s),))
         store = self._store
-        known = request.version if request.epoch == self._epoch else 0
-        known_changes = request.change_version if request.epoch == self._epoch else 0
+        known = request.version if request.epoch == self.epoch else 0
+        known_changes = request.change_version if request.epoch == self.epoch else 0
         changed = sorted((at, name) for name, at in store.versions.items() if at > known)
         batch = changed[:SITES_PER_RESPONSE]
         has_more_sites = len(changed) > len(batch)
         changes, change_version = store.changes.since(known_changes)
         return h.HistoryCopy(
-            epoch=self._epoch,
+            epoch=self.epoch,
             version=batch[-1][0] if batch else known,
             has_more=has_more_sites or change_version < store.changes.version,
             sites=tuple(store.settled[name] for _, name in batch),
@@ -102,7 +111,7 @@ class HistoryCopies:
         was_branch = self._context.membership.roles.is_branch(name)
         request = h.HistoryCopyRequest(account_since_s=max(0, gap[0] - CLOCK_BEHIND_S_MAX))
         try:
-            response = await self._call(servers[0], request, ACCOUNT_TIMEOUT_S)
+            response = await self.call(servers[0], request, ACCOUNT_TIMEOUT_S)
         except UnknownMethodError, PermissionDeniedError:
             return True
         except (ProconsulError, TimeoutError) as error:
@@ -123,22 +132,23 @@ class HistoryCopies:
         async def announce(server: Destination) -> None:
             request = h.HistoryCopyRequest(announces_changes=True)
             with suppress(ProconsulError, TimeoutError):
-                await self._call(server, request, COPY_TIMEOUT_S)
+                await self.call(server, request, COPY_TIMEOUT_S)
 
-        others = self._others()
+        others = self.others(methods.STATUS_HISTORY.capability)
         due = sorted(others.keys() - self._refused_until.keys())
         await run_concurrently("announcements", (announce(others[node]) for node in due))
 
-    def _others(self) -> dict[str, Destination]:
+    def others(self, needed: Capability) -> dict[str, Destination]:
+        """Returns the other servers of this datacenter that have a capability, by name."""
         own = self._context.config.identity.node_name
         return {
             server.node: server.destination
             for server in self._parts.network.router.servers(self._context.datacenter)
-            if server.node != own and server.has(methods.STATUS_HISTORY.capability)
+            if server.node != own and server.has(needed)
         }
 
     async def _copy(self) -> None:
-        others = self._others()
+        others = self.others(methods.STATUS_HISTORY.capability)
         self._positions = {node: row for node, row in self._positions.items() if node in others}
         self._refused_until = {
             node: until for node, until in self._refused_until.items() if until > self._clock()
@@ -150,7 +160,7 @@ class HistoryCopies:
         try:
             while True:
                 request = self._positions.get(node, h.HistoryCopyRequest())
-                response = await self._call(server, request, COPY_TIMEOUT_S)
+                response = await self.call(server, request, COPY_TIMEOUT_S)
                 for history in response.sites:
                     self._store.add(history)
                 for current in response.current:
@@ -168,9 +178,10 @@ class HistoryCopies:
         except (ProconsulError, TimeoutError) as error:
             log.debug("failed to copy the history: server=%s error=%s", node, error)
 
-    async def _call(
+    async def call(
         self, server: Destination, request: h.HistoryCopyRequest, timeout_s: float
     ) -> h.HistoryCopy:
+        """Sends `Status.History` to one server. Raises `ProconsulError` and `TimeoutError`."""
         deadline = self._clock() + timeout_s
         name = methods.STATUS_HISTORY.name
         call = self._parts.routes.send(server, name, encode(request), deadline)

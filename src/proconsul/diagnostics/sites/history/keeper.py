@@ -24,6 +24,7 @@ from collections.abc import Awaitable, Callable, Iterable, Iterator
 from copy import replace
 from typing import TYPE_CHECKING
 
+from proconsul.diagnostics.sites.history.connections.copies import ConnectionCopies
 from proconsul.diagnostics.sites.history.copies import HistoryCopies
 from proconsul.diagnostics.sites.history.describing import drafts, redacted
 from proconsul.diagnostics.sites.history.recording import Look, Recording, episodes_of
@@ -64,6 +65,7 @@ class HistoryKeeper:
         self._clock = asyncio.get_running_loop().time
         self.store = HistoryStore(parts.context.config.state_dir)
         self.copies = HistoryCopies(parts, self.store)
+        self.connections = ConnectionCopies(parts.context, self.copies)
         self.loaded = SingleFlight.of_task(
             "history-files", self.store.load, parts.context.spawn, float("inf")
         )
@@ -78,6 +80,7 @@ class HistoryKeeper:
         await self.copies.refresh
         async with TaskScope("history") as scope:
             _ = scope.spawn("copies", self._copy())
+            _ = scope.supervise("connections", self.connections.run)
             _ = scope.spawn("accounts", self._fetch_accounts())
             while True:
                 looks = await self._look()

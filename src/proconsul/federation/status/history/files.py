@@ -73,6 +73,16 @@ class HistoryJournal[T]:
         value = await self._attempts.read(partial(self._format.read_or_keep, file.path))
         return [*filter(None, [value]), *(await self._attempts.read(file.changes) or ())]
 
+    async def read(self) -> list[T]:
+        """Does the same, but raises `OSError` if a later attempt may get more."""
+        if (file := self._file) is None:
+            return []
+
+        def read() -> list[T]:
+            return [*filter(None, [self._format.read_or_keep(file.path)]), *file.changes()]
+
+        return await asyncio.to_thread(read)
+
     async def save(self, change: T, whole: Callable[[], T]) -> bool:
         """Appends a change, or replaces the file by `whole()`. Returns False if it must be repeated."""
         if (file := self._file) is None:

@@ -45,20 +45,8 @@ async def list_all(api: HttpApi, req: ApiRequest) -> Response:
 
 async def history(api: HttpApi, req: ApiRequest) -> Response:
     """Lists when the findings of each site began and ended, and who did what."""
-    now_s = int(time.time())
-    moments: dict[str, int] = {}
-    for name in ("since", "until"):
-        try:
-            moments[name] = parse_moment(req.first(name), now_s)
-        except ValueError:
-            raise refused(
-                f"{name} must be a duration such as 24h, or a time such as 2027-01-03T22:00:00Z"
-            ) from None
-    if 0 < moments["until"] <= moments["since"]:  # An empty period would look observed and healthy.
-        raise refused("since must be earlier than until")
-    person = req.first("person").lower()
-    if person and not NAME.fullmatch(person):
-        raise refused("person must be a name, as `proconsul people list` shows it")
+    requested_period(req)
+    person = requested_person(req)
     if person and req.first("site").lower() not in ("", api.config.datacenter):
         raise refused("each datacenter records what people do there, so ask an agent of that site")
     request = HistoryRequest(
@@ -87,3 +75,27 @@ async def metrics(api: HttpApi, req: ApiRequest) -> Response:
     request = FindingsRequest(token=api.token(req), follow=True)
     body = await compute(expose_findings, await api.agent.rpc(methods.FEDERATION_FINDINGS, request))
     return Response(200, body, f"Content-Type: {PROMETHEUS_CONTENT_TYPE}\r\n".encode())
+
+
+def requested_period(req: ApiRequest) -> tuple[int, int]:
+    """Returns `since` and `until` in Unix seconds, or 0 for a missing one. Raises `HttpError`."""
+    now_s = int(time.time())
+    moments: dict[str, int] = {}
+    for name in ("since", "until"):
+        try:
+            moments[name] = parse_moment(req.first(name), now_s)
+        except ValueError:
+            raise refused(
+                f"{name} must be a duration such as 24h, or a time such as 2027-01-03T22:00:00Z"
+            ) from None
+    if 0 < moments["until"] <= moments["since"]:  # An empty period would look observed and healthy.
+        raise refused("since must be earlier than until")
+    return moments["since"], moments["until"]
+
+
+def requested_person(req: ApiRequest) -> str:
+    """Returns `person` in lower case, or "". Raises `HttpError`."""
+    person = req.first("person").lower()
+    if person and not NAME.fullmatch(person):
+        raise refused("person must be a name, as `proconsul people list` shows it")
+    return person

@@ -15,6 +15,7 @@ from proconsul.interfaces.http.routes import (
     agent_services,
     catalog,
     config_entries,
+    connections,
     coordinates,
     events,
     federation,
@@ -78,7 +79,7 @@ AREAS = (
             "Changes and reports that concern several datacenters. Of these routes, Consul has "
             "only those for federation states."
         ),
-        operations=federation.OPERATIONS + federation_reports.OPERATIONS,
+        operations=federation.OPERATIONS + federation_reports.OPERATIONS + connections.OPERATIONS,
     ),
     ApiArea(
         name="kv",

@@ -1,0 +1,1 @@
+"""The servers' part of the record of connections through SSH entrances (docs/design/diagnosis.md)."""
