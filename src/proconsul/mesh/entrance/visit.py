@@ -2,7 +2,7 @@
 
 import ipaddress
 import re
-from enum import Enum, auto
+from enum import Enum
 from typing import NamedTuple, Protocol, Self
 
 from proconsul.mesh.builtin_proxy.routes import CalledService
@@ -24,6 +24,8 @@ class Visitor(NamedTuple):
     address: Address
     local_address: Address
     """The address and port at which she has reached the entrance."""
+    user: str = ""
+    """The SSH user name that she has typed."""
 
 
 class SshTarget(NamedTuple):
@@ -42,25 +44,25 @@ class SshTarget(NamedTuple):
 
 
 class Obstacle(Enum):
-    """Why a request is refused, or a session is ended."""
+    """Why a request is refused, or a session is ended. The values are for the record and the log."""
 
-    NOT_A_NAME = auto()
+    NOT_A_NAME = "no name in the mesh"
     """The target is an IP address, `localhost`, or malformed."""
-    DENIED = auto()
-    UNREACHABLE = auto()
+    DENIED = "not allowed"
+    UNREACHABLE = "unreachable"
     """The dial has failed. The target may not exist."""
-    SIGN_IN_NEEDED = auto()
-    TOO_MANY = auto()
+    SIGN_IN_NEEDED = "not signed in"
+    TOO_MANY = "too many"
     """She has too many sessions or connections, or the entrance is full."""
-    NOT_RECORDED = auto()
-    ONLY_FORWARDING = auto()
+    NOT_RECORDED = "not recorded"
+    ONLY_FORWARDING = "no forwarding"
     """She has asked for a command, SFTP, a Unix socket or a tunnel device."""
-    ACCESS_ENDED = auto()
+    ACCESS_ENDED = "access ended"
     """She was removed or has expired, or has another key or identity now."""
-    SIGN_IN_ENDED = auto()
-    OUT_OF_TOUCH = auto()
+    SIGN_IN_ENDED = "sign-in ended"
+    OUT_OF_TOUCH = "entrance out of touch"
     """The entrance does not know any more who may enter."""
-    STOPPING = auto()
+    STOPPING = "entrance stopped"
 
 
 class Terminal(Protocol):
@@ -68,6 +70,9 @@ class Terminal(Protocol):
 
     async def write(self, text: str) -> None:
         """Shows lines that end with a line feed. It waits while her client does not read."""
+
+    async def read_line(self) -> str | None:
+        """Returns the next line that she types, or None at the end of her input."""
 
 
 def _callee(host: str) -> CalledService | None:
