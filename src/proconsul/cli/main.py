@@ -76,6 +76,7 @@ COMMANDS: dict[str, tuple[str, str]] = {
     "connect ca rotate": (".mesh.ca:rotate", "Replaces the root of the mesh"),
     "connect ca set-config": (".mesh.ca:set_config", "Modify the current Connect CA configuration"),
     "connect dial": (".mesh.dial:run", "Connects standard input and output to a service"),
+    "connect entrance": (".mesh.entrance:run", "Runs the SSH entrance for people"),
     "connect envoy": (".mesh.envoy.command:command", "Runs or configures Envoy"),
     "connect expose": (".mesh.expose:run", "Exposes a service through an ingress gateway"),
     "connect proxy": (".mesh.proxy:command", "Runs the built-in proxy of the service mesh"),

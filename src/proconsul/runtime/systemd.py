@@ -5,6 +5,7 @@ import socket
 from typing import TextIO
 
 READY = b"READY=1"
+ALIVE = b"WATCHDOG=1"
 
 
 def is_supervised() -> bool:

@@ -11,7 +11,7 @@ from functools import partial
 import uvloop
 
 from proconsul.cli.command import API_FLAGS, Command, connect, out
-from proconsul.cli.mesh.proxy_flags import proxy_flags
+from proconsul.cli.mesh.proxy_flags import parse_address, proxy_flags
 from proconsul.cli.mesh.renewed_token import renewed_token
 from proconsul.cli.startup_retry import WAIT_FLAG, startup_retry
 from proconsul.client import Client, ConnectionSettings
@@ -77,13 +77,13 @@ def command() -> Command:
             (),
             many=True,
         ),
-        Flag("listen", "The [host]:port at which to accept calls.", _parse_address, None),
-        Flag("service-addr", "The host:port of the service, for -listen.", _parse_address, None),
+        Flag("listen", "The [host]:port at which to accept calls.", parse_address, None),
+        Flag("service-addr", "The host:port of the service, for -listen.", parse_address, None),
         bool_flag("register", "Register the proxy with the agent while it runs. Needs -listen."),
         string_flag("register-id", "A suffix for the registered ID, to tell proxies apart."),
         string_flag("log-level", "TRACE, DEBUG, INFO, WARN or ERR.", "INFO"),
         bool_flag("log-json", "Write the log as JSON."),
-        Flag("pprof-addr", "The [host]:port at which to serve /debug/pprof.", _parse_address, None),
+        Flag("pprof-addr", "The [host]:port at which to serve /debug/pprof.", parse_address, None),
         WAIT_FLAG,
         *API_FLAGS,
     )
@@ -159,14 +159,6 @@ def _with_datacenter(upstream: UpstreamListener, datacenter: str) -> UpstreamLis
     return replace(upstream, name=callee.name, datacenter=callee.datacenter, is_pinned=is_pinned)
 
 
-def _parse_address(text: str) -> Address:
-    """Parses `[host:]port`. The host may be empty. Raises ValueError."""
-    host, _, port = text.rpartition(":")
-    if not port.isdecimal() or not 0 < int(port) < 65536:
-        raise ValueError(f'"{text}" has to end with a port from 1 to 65535')
-    return host.strip("[]"), int(port)
-
-
 def _parse_upstream(text: str) -> UpstreamListener:
     """Parses `name[.service|.query]:[host:]port`. Raises ValueError."""
     target, colon, address = text.partition(":")
@@ -174,7 +166,7 @@ def _parse_upstream(text: str) -> UpstreamListener:
     name = target.removesuffix(".query" if is_query else ".service")
     if not colon or not name:
         raise ValueError(f'Upstream value should be name:addr in "{text}"')
-    host, port = _parse_address(address)
+    host, port = parse_address(address)
     return UpstreamListener((host or LOOPBACK, port), name, PREPARED_QUERY if is_query else SERVICE)
 
 

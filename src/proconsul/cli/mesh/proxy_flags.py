@@ -3,6 +3,7 @@
 import os
 
 from proconsul.config.goflags import Flag, string_flag
+from proconsul.util.address import Address
 
 
 def proxy_flags() -> tuple[Flag, Flag]:
@@ -20,3 +21,11 @@ def proxy_flags() -> tuple[Flag, Flag]:
             os.environ.get("CONNECT_SIDECAR_FOR", ""),
         ),
     )
+
+
+def parse_address(text: str) -> Address:
+    """Parses `[host:]port`. The host may be empty. Raises ValueError."""
+    host, _, port = text.rpartition(":")
+    if not port.isdecimal() or not 0 < int(port) < 65536:
+        raise ValueError(f'"{text}" has to end with a port from 1 to 65535')
+    return host.strip("[]"), int(port)

@@ -85,7 +85,7 @@ class AgentApi:
             except (CommandError, ProconsulError, OSError) as error:
                 if not limit.has_expired:
                     log.warning("cannot follow %s, trying again: %s", call.path, error)
-                if _is_refusal(error):
+                if is_refusal(error):
                     if self.renew_token:
                         await self.renew_token()
                     if self._client is client:
@@ -96,7 +96,8 @@ class AgentApi:
             await backoff.wait()
 
 
-def _is_refusal(error: Exception) -> bool:
+def is_refusal(error: Exception) -> bool:
+    """Returns True if the servers have refused the token, and False during an outage."""
     is_denied = isinstance(error, AclNotFoundError | PermissionDeniedError)
     return is_denied and not isinstance(error, UncheckedTokenError)
 

@@ -49,8 +49,9 @@ class MeshDialer:
         timeout_s: float,
         agent: AgentRequests,
         certificates: Certificates,
+        person: str | None = None,
     ) -> None:
-        """`timeout_s` applies to each attempt."""
+        """`timeout_s` applies to each attempt. An SSH entrance names the `person` whose leaf it presents."""
         self._callee = callee
         self._timeout_s = timeout_s
         self._certificates = certificates
@@ -58,7 +59,9 @@ class MeshDialer:
         self._last: dict[str, Any] = {}
         self._subset = ("", "")
         self._admission = AdmissionWait(
-            lambda: agent.execute(calls.agent.leaf_certificate(certificates.service, renew=True))
+            lambda: agent.execute(
+                calls.agent.leaf_certificate(certificates.service, renew=True, person=person)
+            )
         )
         self._probed: set[Address] = set()
         """Our own gateways that have not refused this machine when they were first asked."""
