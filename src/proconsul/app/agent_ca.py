@@ -17,6 +17,7 @@ from proconsul.domain.enrolment.machines import (
     DNS,
     REPLICATION,
     SERVICE_OF_ROLE,
+    SSH,
 )
 from proconsul.domain.federation.recovery import GossipKeys
 from proconsul.enrolment.agent_ca.client import CertificateRenewer
@@ -156,6 +157,7 @@ def create_token_keeper(
 
     def in_use() -> dict[str, str]:
         own = {kind: agent.tokens.of(AgentTokenKind(kind)) for kind in (AGENT, DNS, REPLICATION)}
+        own[SSH] = agent.connect.entrance_token
         registered = agent.local.services()
         return own | {
             kind: agent.local.service_token(service)

@@ -10,6 +10,7 @@ from functools import cache
 from typing import Any
 
 from proconsul.domain.acl import requests as acl
+from proconsul.domain.acl import ssh_access
 from proconsul.domain.acl import types as rows
 from proconsul.domain.catalog import types as catalog
 from proconsul.domain.catalog.coordinate import CoordinateUpdateRequest
@@ -111,7 +112,7 @@ FIELDS: dict[type, str] = {
     rows.ACLNodeIdentity: "name=node_name datacenter",
     rows.ACLTemplatedPolicy: "template=template_name template_variables.name",
     connect.CARequest: "config.provider config.force_without_cross_signing",
-    connect.CASignRequest: "",
+    connect.CASignRequest: "person",
     connect.IssuedCert: "serial_number service_uri agent_uri",
     connect.SignedResponse: "*issued_cert",
     DialReport: "service claimed_target=target claimed_outcome=outcome",
@@ -136,6 +137,9 @@ FIELDS: dict[type, str] = {
     RetirementResult: "refusal is_retired",
     people.AddPersonRequest: "person=name roles as_service dry_run",
     people.PersonAddition: "ended_tokens token.accessor_id *token",
+    ssh_access.SshChangeRequest: "*change dry_run",
+    ssh_access.SshChange: "person=name identity expires_s auth_method no_sign_in as_service",
+    ssh_access.SshChangeReport: "ended_tokens",
     people.IdentityRequest: "identities only_new undo",
     people.RemovePersonRequest: "name keep_connections dry_run",
     agent_ca.RotateRequest: "skip",

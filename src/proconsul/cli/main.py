@@ -192,7 +192,7 @@ COMMANDS: dict[str, tuple[str, str]] = {
     "peering generate-token": (".peering.commands:generate_token", "Creates a token for a peer"),
     "peering list": (".peering.commands:list_all", "Lists the peerings"),
     "peering read": (".peering.commands:read", "Shows a peering"),
-    "people add": (".acl.people:add", "Gives a person a token with a ready role"),
+    "people add": (".acl.people:add", "Gives a person a token, or access by SSH"),
     "people list": (".acl.people:list_all", "Lists the people"),
     "people remove": (".acl.people:remove", "Ends the access of a person"),
     "people restrict": (".acl.identities:restrict", "Keeps * from admitting an identity"),

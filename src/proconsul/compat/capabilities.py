@@ -152,6 +152,8 @@ class Capability(Flag):
     """Remembers the earlier versions of the config entries that a directory has applied."""
     PERSONAL_IDENTITIES = 1 << 76
     """Admits the identities of people only by intentions that name them (docs/design/certificates.md)."""
+    SSH_ENTRANCE = 1 << 77
+    """Stores the SSH keys of people, and serves SSH entrances (docs/design/certificates.md)."""
 
     @property
     def names(self) -> list[str]:

@@ -17,6 +17,7 @@ from proconsul.domain.enrolment.machines import (
     GATEWAY,
     ROLES,
     SERVER,
+    SSH,
     Machine,
     Site,
     describe_roles,
@@ -33,6 +34,7 @@ from proconsul.enrolment.admission import check_trust, is_new, suggest_names
 from proconsul.enrolment.edge_role import check_edge
 from proconsul.enrolment.provisioning import trusted_roots
 from proconsul.enrolment.sites import primary_gateways, sole_bare_address
+from proconsul.enrolment.ssh_role import check_entrance
 from proconsul.pki.pins import invitation_pins, pin_of
 from proconsul.server.context import ServerContext
 from proconsul.server.timers.expiry import ExpiryClock
@@ -85,6 +87,8 @@ async def create(
     pins = tuple(map(pin_of, trusted_roots(context)))
     is_branch = admitting.is_branch(site.datacenter)
     if EDGE in roles and (refusal := check_edge(context, site.datacenter, is_branch=is_branch)):
+        raise DomainError(refusal.reason)
+    if SSH in roles and (refusal := check_entrance(context, site.datacenter, is_branch=is_branch)):
         raise DomainError(refusal.reason)
     _check_usable(context, request, roles, site)
     if SERVER in roles and not site.has_started:

@@ -13,9 +13,8 @@ from msgspec import Struct, json
 from proconsul.domain.enrolment.agent_ca import AgentName
 from proconsul.domain.enrolment.invitations import Invitation
 from proconsul.domain.enrolment.machines import (
-    EDGE,
-    GATEWAY,
     NEEDS_STATE,
+    PROCESS_ROLES,
     SERVER,
     STARTS_EMPTY,
     Applicant,
@@ -198,7 +197,7 @@ def _check_former_roles(node: str, site: Site, roster: Roster, permitted: Collec
     roles = {role for machine in roster.holders(node) for role in machine.roles}
     if any(row.is_server for row in site.holders):
         roles.add(SERVER)
-    for role in (SERVER, GATEWAY, EDGE):
+    for role in (SERVER, *PROCESS_ROLES):
         if role in roles and role not in permitted:
             raise EnrolmentRefusedError(
                 f"the name {node} belongs to {describe_roles([role])} of {site.datacenter}: choose"

@@ -25,6 +25,7 @@ from proconsul.domain.catalog.kubernetes import CLUSTER
 from proconsul.domain.enrolment import invitations as inv
 from proconsul.domain.enrolment.machines import (
     EDGE,
+    SSH,
     Enrolment,
     Machine,
     Site,
@@ -44,6 +45,7 @@ from proconsul.enrolment.edge_role import check_edge
 from proconsul.enrolment.predecessors import check_successor
 from proconsul.enrolment.refusals import RefusedMachines
 from proconsul.enrolment.sites import Sites
+from proconsul.enrolment.ssh_role import check_entrance
 from proconsul.rpc.table import Call
 from proconsul.server.context import ServerContext
 from proconsul.util.throttle import Throttle, TokenBucket
@@ -129,9 +131,10 @@ class Redemption:
         invitation = invitations.authorize(context, request)
         listed = await roles.proven_machine(context, request)
         invitation_rules.check_roles(invitation, applicant.roles, roles.held_roles(listed))
-        if EDGE in applicant.roles and EDGE not in roles.held_roles(listed):
-            is_branch = context.membership.roles.is_branch(datacenter)
-            if refusal := check_edge(context, datacenter, is_branch=is_branch):
+        is_branch = context.membership.roles.is_branch(datacenter)
+        for role, check in (EDGE, check_edge), (SSH, check_entrance):
+            is_new = role in applicant.roles and role not in roles.held_roles(listed)
+            if is_new and (refusal := check(context, datacenter, is_branch=is_branch)):
                 raise EnrolmentRefusedError(refusal.reason)
         tokens.check_cluster_token(context.membership.ledger, datacenter, applicant.cluster_token)
         certificate, key_hash = provisioning.sign(context, datacenter, applicant)

@@ -56,6 +56,8 @@ class AgentConnect:
         self._authorizer = authorizer
         self._rpc = rpc
         self._default_policy = default_intention_policy
+        self.entrance_token = ""
+        """The last token with which an SSH entrance has read its roster. The agent regains it if lost."""
 
     async def leaf(
         self,
@@ -66,9 +68,13 @@ class AgentConnect:
         wait_s: float,
         *,
         renew: bool = False,
+        person: str = "",
     ) -> CachedLeaf:
-        """Returns a leaf with its key, for `service:write` or `dial`. Raises like `LeafManager.get`."""
-        request = LeafRequest(datacenter, service=service, token=token)
+        """Returns a leaf with its key, for `service:write` or `dial`. Raises like `LeafManager.get`.
+
+        An SSH entrance needs neither permission, and names the `person` for whom it calls.
+        """
+        request = LeafRequest(datacenter, service=service, token=token, person=person)
         await self._require_write(request)
         if renew:
             await self.leaves.renew(request)
@@ -79,7 +85,11 @@ class AgentConnect:
 
     async def _require_write(self, request: LeafRequest) -> None:
         """Raises `PermissionDeniedError`. For another datacenter, the servers there decide."""
-        if request.datacenter == self._identity.datacenter:
+        if request.person:
+            # Only the servers know entrances. We cache nothing for a token that they have refused.
+            await self._authorizer(request.token)
+            allowed = True
+        elif request.datacenter == self._identity.datacenter:
             authorizer = await self._authorizer(request.token)
             allowed = authorizer.service_write(request.service) or authorizer.dial(request.service)
         elif not self._identity.acls_enabled:

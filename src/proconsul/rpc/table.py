@@ -27,8 +27,8 @@ branches finds no such method."""
 
 _NO_OPTIONS = QueryOptions()
 _ACCESS_SERVICES = frozenset((
-    "ACL", "AgentCA", "ConfigEntry", "ConnectCA", "Federation", "Intention", "Invitation", "Machines",
-    "Peering", "People", "Replication",
+    "ACL", "AgentCA", "ConfigEntry", "ConnectCA", "Entrance", "Federation", "Intention", "Invitation",
+    "Machines", "Peering", "People", "Replication",
 ))  # fmt: skip
 
 

@@ -69,6 +69,8 @@ class InitialTokens(SettingGroup, frozen=True):
     """The secret of the first mesh gateway's token."""
     edge: str = ""
     """The secret of the first edge's token."""
+    ssh: str = ""
+    """The secret of the first SSH entrance's token."""
 
 
 class AclSettings(SettingGroup, frozen=True):

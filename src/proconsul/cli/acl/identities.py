@@ -1,4 +1,4 @@
-"""The command `people restrict`, and the same step for the identities that other commands create."""
+"""The command `people restrict`, and the steps by which other commands create identities and roles."""
 
 from collections.abc import Collection
 from http import HTTPStatus
@@ -7,9 +7,11 @@ from proconsul.cli import arrival
 from proconsul.cli.command import CLIENT_FLAGS, JSON_FLAG, command, connect, err
 from proconsul.cli.reports import only_argument
 from proconsul.client import ApiError, Client
-from proconsul.client.models import IdentityReport
+from proconsul.client.models import ACLLink, IdentityReport
 from proconsul.config.goflags import Parsed, bool_flag
-from proconsul.util.command_errors import error_prefix
+from proconsul.domain.acl.ready_roles import ReadyRole
+from proconsul.domain.acl.types import POLICY_MANAGEMENT_ID
+from proconsul.util.command_errors import CommandError, error_prefix
 from proconsul.util.printable import printable
 
 
@@ -70,3 +72,37 @@ def _outdated(report: IdentityReport) -> list[str]:
         f" still admit {', '.join(report.restricted)} by * and by default."
     )
     return [warning] if report.outdated else []
+
+
+def ensure_role(client: Client, wanted: ReadyRole) -> ACLLink:
+    """Creates the role if it is missing. An existing one may have been edited, which only causes a note."""
+    primary = client.acl.replication().source_datacenter  # A secondary's copy may be out of date.
+    policy_id = _ensure_policy(client, wanted, primary)
+    role = client.acl.role_by_name(wanted.name, dc=primary) or client.acl.create_role(
+        name=wanted.name, description=wanted.description, policies=[ACLLink(id=policy_id)]
+    )
+    has_identities = role.service_identities or role.node_identities or role.templated_policies
+    if has_identities or [link.id for link in role.policies] != [policy_id]:
+        err(
+            f"Note: The role {role.name} was edited. See `proconsul acl role read -name {role.name}`."
+        )
+    return ACLLink(id=role.id)
+
+
+def _ensure_policy(client: Client, wanted: ReadyRole, primary: str) -> str:
+    """Returns the ID of the role's policy. Raises `CommandError` if it has other rules than its name says."""
+    if wanted.rules is None:
+        return POLICY_MANAGEMENT_ID
+    # Consul 1.8 responds to an unknown name with 403, as it does to an unknown token.
+    exists = any(listed.name == wanted.name for listed in client.acl.policies(dc=primary))
+    policy = client.acl.policy_by_name(wanted.name, dc=primary) if exists else None
+    if policy is None:
+        policy = client.acl.create_policy(
+            name=wanted.name, description=wanted.description, rules=wanted.rules
+        )
+    if policy.rules != wanted.rules:
+        raise CommandError(
+            f"the policy {wanted.name} was edited, so it may allow more than its name says. Restore its"
+            " rules, or rename it and its role, and repeat this"
+        )
+    return policy.id

@@ -3,12 +3,11 @@
 import time
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
-from datetime import datetime
 from functools import partial
 
 from proconsul.cli import arrival
-from proconsul.cli.acl import ssh_accounts
-from proconsul.cli.acl.identities import restrict_new
+from proconsul.cli.acl import ssh_people
+from proconsul.cli.acl.identities import ensure_role, restrict_new
 from proconsul.cli.acl.viewer import lifetime_ns
 from proconsul.cli.command import (
     CLIENT_FLAGS,
@@ -22,12 +21,11 @@ from proconsul.cli.command import (
 )
 from proconsul.cli.reports import decode_report, only_argument, table
 from proconsul.client import ApiError, Client
-from proconsul.client.models import ACLLink, ACLToken, PersonAddition
+from proconsul.client.models import PersonAddition
 from proconsul.config.goflags import Parsed, bool_flag, string_flag, strings_flag
 from proconsul.domain.acl.people import NAME, NAME_RULE, folded
 from proconsul.domain.acl.ready_roles import (
     DEFAULT_IDENTITY,
-    DIAL_ROLE,
     IDENTITY_CHARS_MAX,
     IDENTITY_RULE,
     READ_ROLE,
@@ -38,7 +36,9 @@ from proconsul.domain.acl.ready_roles import (
     identity_of,
     ready_role,
 )
-from proconsul.domain.acl.types import IDENTITY_NAME, POLICY_MANAGEMENT_ID
+from proconsul.domain.acl.ssh_access import SshAccess
+from proconsul.domain.acl.ssh_keys import fingerprint
+from proconsul.domain.acl.types import IDENTITY_NAME
 from proconsul.domain.mesh.ca.people import (
     CONFIRMATION_S,
     PersonList,
@@ -65,16 +65,17 @@ _AS_SERVICE_FLAG = bool_flag(
     string_flag(
         "role",
         "One of read, dial and admin. Default: dial with -identity, or else her present role. A new"
-        " person gets read, or dial with -ssh-key.",
+        " person gets read.",
     ),
     _IDENTITY_FLAG,
     _AS_SERVICE_FLAG,
     string_flag(
         "expires",
-        "The token's lifetime, such as 8h or 30d, or its last day as YYYY-MM-DD. Default: 90d.",
+        "The lifetime of her token or keys, such as 8h or 30d, or the last day as YYYY-MM-DD. Default:"
+        " 90d, or the present expiry of her keys.",
         "90d",
     ),
-    *ssh_accounts.SSH_FLAGS,
+    *ssh_people.SSH_FLAGS,
     arrival.WAIT_FLAG,
     JSON_FLAG,
     *CLIENT_FLAGS,
@@ -88,97 +89,60 @@ def add(parsed: Parsed) -> int:
     identities as which she has dialled, and so does the expiry of her last token. It needs
     acl = "write".
 
-    With -ssh-key, her laptop needs only OpenSSH, and the command prints what she runs there.
-    Repeat it to renew her access, or to change her keys.
+    With -ssh-key, she gets no token, but comes in by any SSH entrance, and the command prints what
+    to send her. A repetition changes only what it names, and gives her a token only with -role.
 
     $ proconsul people add ada
     $ proconsul people add -role dial -identity support grace@example.com
     $ proconsul people add -identity contractor -expires 30d -ssh-key carl.pub carl
     """
     name = _name(parsed)
-    has_account = ssh_accounts.wants_account(parsed)
     chosen = _chosen_roles(parsed)
+    if ssh_people.is_requested(parsed):
+        return ssh_people.set_access(parsed, name, chosen)
     expires_ns = lifetime_ns(parsed["expires"])
     client = connect(parsed)
+    send = partial(
+        client.operator.add_person, name=name, role=chosen, as_service=parsed["as-service"]
+    )
     with error_prefix(f"Error adding {name}"):
-        plan = _plan(parsed, client, name, chosen)
-        if has_account and not (chosen or plan.keeps_roles):
-            chosen = [DIAL_ROLE]
-            plan = _plan(parsed, client, name, chosen)
+        plan = send(dry_run=True)
+    if plan.ssh and not parsed["role"]:  # A token would work without her key and her sign-in.
+        return ssh_people.set_access(parsed, name, chosen)
     roles = chosen or plan.roles
-    identity = _account_identity(roles) if has_account else ""
     with error_prefix(f"Error adding {name}"):
         identities = list(filter(None, map(identity_of, roles)))
         notes = restrict_new(client, [] if parsed["as-service"] else identities)
         for role in filter(None, map(ready_role, roles)):
-            _ensure_role(client, role)
-
-        def create() -> ACLToken:
-            added = client.operator.add_person(
-                name=name, role=chosen, ttl=f"{expires_ns}ns", as_service=parsed["as-service"]
-            )
-            if added.token is None:
-                raise CommandError("the agent has returned no token")
-            return added.token
-
-        if has_account:
-            ssh_accounts.open_account(
-                parsed,
-                client,
-                name,
-                identity=identity,
-                expires_ns=expires_ns,
-                create_token=lambda: create().secret_id,
-            )
-        else:
-            token = create()
-            out_result(parsed, token.raw, token.secret_id)
-    role_names = " and ".join(roles)
-    if parsed["sign-in"]:
-        err(f"==> A binding rule of {parsed['sign-in']} must give her the role {role_names}.")
-    else:
-        err(f"==> {name} {'keeps' if plan.keeps_roles else 'has'} the role {role_names}.")
-    for note in notes:
+            ensure_role(client, role)
+        if (token := send(ttl=f"{expires_ns}ns").token) is None:
+            raise CommandError("the agent has returned no token")
+    out_result(parsed, token.raw, token.secret_id)
+    err(f"==> {name} {'keeps' if plan.keeps_roles else 'has'} the role {' and '.join(roles)}.")
+    for note in (*notes, *_effects(plan)):
         err(note)
-    if plan.ended_tokens:
-        err(
-            f"==> Her earlier tokens ({plan.ended_tokens}) have ended, because her role has changed."
-        )
-    if not has_account:
-        err("==> She can sign in to the console with this token, or set CONSUL_HTTP_TOKEN to it.")
-        ssh_accounts.note_unchanged_account(name)
-    end = datetime.fromtimestamp(time.time() + expires_ns / 1e9).astimezone()
+    err("==> She can sign in to the console with this token, or set CONSUL_HTTP_TOKEN to it.")
     err(
-        f"==> It lasts until {end:%Y-%m-%d %H:%M %Z}. To end her access earlier, run"
-        f" `proconsul people remove {shell_word(name)}`."
+        f"==> It lasts until {ssh_people.local_time(time.time() + expires_ns / 1e9)}. To end her access"
+        f" earlier, run `proconsul people remove {shell_word(name)}`."
     )
-    if not parsed["sign-in"] and (colleagues := _sharing_identity(client, name, roles)):
+    if colleagues := _sharing_identity(client, name, roles):
         err(
             f"==> She shares an identity with {', '.join(colleagues)}. When her last token expires, their"
             " open connections are closed once, too. `-identity NAME` gives her one of her own."
         )
-    kind = arrival.REMOVED_PEOPLE if plan.ended_tokens else arrival.TOKENS
+    kind = arrival.REMOVED_PEOPLE if plan.ended_tokens or plan.ends_ssh else arrival.TOKENS
     return arrival.await_on_request(parsed, client, kind)
 
 
-def _plan(parsed: Parsed, client: Client, name: str, roles: list[str]) -> PersonAddition:
-    """Asks the servers what they would do. With -sign-in she gets no token, so hers do not count."""
-    return client.operator.add_person(
-        name="" if parsed["sign-in"] else name,
-        role=roles,
-        as_service=parsed["as-service"],
-        dry_run=True,
-    )
-
-
-def _account_identity(roles: Sequence[str]) -> str:
-    """Returns the identity as which an SSH account with these roles dials. Raises `UsageError`."""
-    if list(roles) == [READ_ROLE]:
-        raise UsageError("-ssh-key needs a role that can dial: give -role dial, or -identity")
-    identities = set(map(identity_of, roles)) - {""}
-    if len(identities) > 1:
-        raise UsageError("An SSH account dials as one identity: choose it with -identity")
-    return next(iter(identities), DEFAULT_IDENTITY)
+def _effects(plan: PersonAddition) -> Iterator[str]:
+    """Yields what a new token does to her earlier access."""
+    if plan.ended_tokens:
+        yield f"==> Her earlier tokens ({plan.ended_tokens}) have ended, because her role has changed."
+    if plan.ends_ssh:
+        yield "==> Her SSH keys have ended, because this role may not dial as their identity."
+    elif plan.ssh:
+        yield "Warning: Her SSH keys are unchanged. To renew them, give -expires without -role."
 
 
 def _sharing_identity(client: Client, name: str, roles: Sequence[str]) -> list[str]:
@@ -187,10 +151,17 @@ def _sharing_identity(client: Client, name: str, roles: Sequence[str]) -> list[s
     return [
         person.name
         for person in (_listed_people(client) if dialling else ())
-        if person.name != name
-        and not person.expired
-        and dialling & {*person.roles, *(dialling_role(row).name for row in person.identities)}
+        if person.name != name and dialling & _roles_in_use(person)
     ]
+
+
+def _roles_in_use(person: PersonSummary) -> set[str]:
+    roles = set[str]()
+    if not person.expired:
+        roles.update(person.roles, (dialling_role(row).name for row in person.identities))
+    if person.ssh and not person.ssh.has_expired(time.time()):
+        roles.add(dialling_role(person.ssh.identity).name)
+    return roles
 
 
 def _listed_people(client: Client) -> tuple[PersonSummary, ...]:
@@ -218,7 +189,7 @@ def create_roles(parsed: Parsed) -> None:
             )
         personal = [] if parsed["as-service"] else parsed["identity"]
         notes = restrict_new(client, dict.fromkeys((DEFAULT_IDENTITY, *personal)))
-        document = {role.name: _ensure_role(client, role).id for role in roles}
+        document = {role.name: ensure_role(client, role).id for role in roles}
     rows = ([role.name, role.description] for role in roles)
     out_result(parsed, document, "".join(table(["Role", "Permissions"], rows)))
     for note in notes:
@@ -227,8 +198,8 @@ def create_roles(parsed: Parsed) -> None:
 
 @command(JSON_FLAG, *CLIENT_FLAGS)
 def list_all(parsed: Parsed) -> None:
-    """Lists the people with their roles and their last sign-in. A person who has logged out, or whose
-    last token has expired, stays listed until she is removed. It needs acl = "read".
+    """Lists the people with their roles, last sign-in and SSH keys. A person who has logged out, or whose
+    access has expired, stays listed until she is removed. It needs acl = "read".
 
     $ proconsul people list
     """
@@ -238,8 +209,25 @@ def list_all(parsed: Parsed) -> None:
         document = connect(parsed).operator.people().raw
     people = decode_report(document, PersonList).people
     head = ["Name", "Roles", "Tokens", "Last sign-in", "Provider", "Has dialled as"]
-    text = "".join(table(head, map(_cells, people))) if people else "Nobody is listed."
-    out_result(parsed, document, text)
+    tables = []
+    if holders := [
+        row for row in people if row.last_sign_in or (row.expired and row.roles) or not row.ssh
+    ]:
+        tables.append(table(head, map(_cells, holders)))
+    if with_keys := [row.ssh for row in people if row.ssh]:
+        head = ["Name", "Identity", "Until", "Must sign in at", "SSH keys"]
+        tables.append(table(head, map(_ssh_cells, with_keys)))
+    out_result(parsed, document, "\n".join(map("".join, tables)) or "Nobody is listed.")
+
+
+def _ssh_cells(access: SshAccess) -> list[str]:
+    return [
+        access.name,
+        access.identity,
+        "expired" if access.has_expired(time.time()) else ssh_people.local_time(access.expires_s),
+        access.auth_method,
+        " ".join(map(fingerprint, access.keys)),
+    ]
 
 
 def _cells(person: PersonSummary) -> list[str]:
@@ -255,17 +243,17 @@ def _cells(person: PersonSummary) -> list[str]:
 
 @command(
     bool_flag("dry-run", "Print what would happen, and change nothing."),
-    bool_flag("keep-connections", "Close no open connections, not even hers."),
+    bool_flag("keep-connections", "Close no open connections but her SSH sessions."),
     arrival.WAIT_FLAG,
     JSON_FLAG,
     *CLIENT_FLAGS,
     usage="[options] NAME",
 )
 def remove(parsed: Parsed) -> int:
-    """Deletes a person's tokens, and makes proxies refuse her certificates. It closes the open
+    """Ends a person's tokens and SSH keys, and makes proxies refuse her certificates. It closes the open
     connections of every identity for which she has had a certificate, also those of her
-    colleagues. If a full member is away, it closes those of all identities. It also closes her
-    SSH account on this machine. It needs acl = "write", and the primary must be reachable.
+    colleagues. If a full member is away, it closes those of all identities. It needs
+    acl = "write", and the primary must be reachable.
 
     If no site has known the name, the removal is still recorded, but the exit status is 1.
 
@@ -283,12 +271,8 @@ def remove(parsed: Parsed) -> int:
         if not parsed["dry-run"]:
             document = send().raw
     report = decode_report(document, PersonRemovalReport)
-    # An account with -sign-in has no token until her first sign-in.
-    is_known = report.known or report.person.last_sign_in or ssh_accounts.has_account(name)
-    lines = list(_outcome(report, is_done=not parsed["dry-run"]))
-    if not parsed["dry-run"]:
-        lines += ssh_accounts.close_account(name)
-    text = "\n".join(map(printable, lines))
+    is_known = report.known or report.person.last_sign_in
+    text = "\n".join(map(printable, _outcome(report, is_done=not parsed["dry-run"])))
     status = arrival.conclude(
         parsed, client, None if parsed["dry-run"] else arrival.REMOVED_PEOPLE, document, text
     )
@@ -299,7 +283,10 @@ def remove(parsed: Parsed) -> int:
 
 def _describe_connections(person: PersonSummary, keeps: bool) -> str:
     if keeps:
-        return "OPEN CONNECTIONS STAY, also hers. To close them, repeat this without -keep-connections."
+        hers = "also hers, except for her SSH sessions" if person.ssh else "also hers"
+        return (
+            f"OPEN CONNECTIONS STAY, {hers}. To close them, repeat this without -keep-connections."
+        )
     known = f" The primary knows of: {', '.join(person.identities)}." if person.identities else ""
     return (
         f"This closes the OPEN CONNECTIONS of every identity for which {person.name} has had a certificate,\n"
@@ -314,7 +301,10 @@ def _describe_connections(person: PersonSummary, keeps: bool) -> str:
 def _outcome(report: PersonRemovalReport, *, is_done: bool) -> Iterator[str]:
     person = report.person
     verb = "Removed" if is_done else "This would remove"
-    if person.last_sign_in or person.identities or person.expired:
+    if person.ssh:
+        keys = len(person.ssh.keys)
+        yield f"{verb} {person.name}, with her SSH keys ({keys}), certificates and tokens ({person.active})."
+    elif person.last_sign_in or person.identities or person.expired:
         yield f"{verb} {person.name}, with her certificates and her tokens ({person.active})."
     else:
         yield f"{verb} only the name {person.name}."
@@ -374,37 +364,3 @@ def _chosen_roles(parsed: Parsed) -> list[str]:
     if chosen := [role.name for role in READY_ROLES if role.name == ROLE_PREFIX + word]:
         return chosen
     raise UsageError("-role must be read, dial or admin")
-
-
-def _ensure_role(client: Client, wanted: ReadyRole) -> ACLLink:
-    """Creates the role if it is missing. An existing one may have been edited, which only causes a note."""
-    primary = client.acl.replication().source_datacenter  # A secondary's copy may be out of date.
-    policy_id = _ensure_policy(client, wanted, primary)
-    role = client.acl.role_by_name(wanted.name, dc=primary) or client.acl.create_role(
-        name=wanted.name, description=wanted.description, policies=[ACLLink(id=policy_id)]
-    )
-    has_identities = role.service_identities or role.node_identities or role.templated_policies
-    if has_identities or [link.id for link in role.policies] != [policy_id]:
-        err(
-            f"Note: The role {role.name} was edited. See `proconsul acl role read -name {role.name}`."
-        )
-    return ACLLink(id=role.id)
-
-
-def _ensure_policy(client: Client, wanted: ReadyRole, primary: str) -> str:
-    """Returns the ID of the role's policy. Raises `CommandError` if it has other rules than its name says."""
-    if wanted.rules is None:
-        return POLICY_MANAGEMENT_ID
-    # Consul 1.8 responds to an unknown name with 403, as it does to an unknown token.
-    exists = any(listed.name == wanted.name for listed in client.acl.policies(dc=primary))
-    policy = client.acl.policy_by_name(wanted.name, dc=primary) if exists else None
-    if policy is None:
-        policy = client.acl.create_policy(
-            name=wanted.name, description=wanted.description, rules=wanted.rules
-        )
-    if policy.rules != wanted.rules:
-        raise CommandError(
-            f"the policy {wanted.name} was edited, so it may allow more than its name says. Restore its"
-            " rules, or rename it and its role, and repeat this"
-        )
-    return policy.id

@@ -654,6 +654,7 @@ class AgentOperations[ClientT](ApiGroup[ClientT]):
         service: str,
         *,
         renew: bool = False,
+        person: str | None = None,
         target: str | None = None,
         outcome: str | None = None,
         dc: str | None = None,
@@ -668,6 +669,7 @@ class AgentOperations[ClientT](ApiGroup[ClientT]):
 
         Args:
             renew: Replaces the agent's cached certificate first
+            person: For whom an SSH entrance calls. Its token needs no `service:write`
             target: What a person calls, for the history
             outcome: With `target`: `connected`, `refused`, `failed` or `forwarding`
         """
@@ -676,6 +678,7 @@ class AgentOperations[ClientT](ApiGroup[ClientT]):
             f"/v1/agent/connect/ca/leaf/{service}",
             query={
                 "renew": renew or None,
+                "person": person or None,
                 "target": target or None,
                 "outcome": outcome or None,
                 "dc": dc or None,

@@ -291,7 +291,7 @@ class OperatorOperations[ClientT](ApiGroup[ClientT]):
 
         Each has a `Name`, `Roles`, the number of `Active` tokens, her `LastSignIn` and
         `AuthMethods`, and the `Identities` for which the primary has signed her certificates. A
-        person whose last token has `Expired` stays listed until she is removed.
+        person whose last token has `Expired` stays listed until she is removed. `Ssh` has her keys.
 
         Permissions: acl:read.
         """
@@ -334,6 +334,52 @@ class OperatorOperations[ClientT](ApiGroup[ClientT]):
                 "dry-run": dry_run or None,
             },
             returns="PersonAddition",
+        )
+
+    @operation
+    def set_ssh_access(
+        self,
+        *,
+        dry_run: bool = False,
+        name: str | None = None,
+        keys: Sequence[str] | None = None,
+        identity: str | None = None,
+        expires_s: int | None = None,
+        auth_method: str | None = None,
+        no_sign_in: bool | None = None,
+        as_service: bool | None = None,
+        granted_s: int | None = None,
+        body: models.SshChange | Mapping[str, Any] | None = None,
+    ) -> ApiCall[models.SshChangeReport]:
+        """Lets a person come in by the SSH entrances.
+
+        She gets no token, and keeps each setting that the body leaves out. `Keys` replaces all her
+        keys, and `ExpiresS` is a Unix time. Another `Identity` ends her tokens. The response has
+        her `Access`, and the `Earlier` one.
+
+        Permissions: acl:write.
+
+        Args:
+            dry_run: Changes nothing
+        """
+        return ApiCall(
+            "PUT",
+            "/v1/operator/people/ssh",
+            query={"dry-run": dry_run or None},
+            body=object_body(
+                body,
+                {
+                    "Name": name,
+                    "Keys": keys,
+                    "Identity": identity,
+                    "ExpiresS": expires_s,
+                    "AuthMethod": auth_method,
+                    "NoSignIn": no_sign_in,
+                    "AsService": as_service,
+                    "GrantedS": granted_s,
+                },
+            ),
+            returns="SshChangeReport",
         )
 
     @operation

@@ -103,6 +103,8 @@ class PersonAddition(Model):
     keeps_roles: bool = json_field("KeepsRoles")
     ended_tokens: int = json_field("EndedTokens")
     token: models.ACLToken | None = json_field("Token")
+    ssh: models.SshAccess | None = json_field("Ssh")
+    ends_ssh: bool = json_field("EndsSsh")
 
 
 class PersonList(Model):
@@ -132,6 +134,7 @@ class PersonSummary(Model):
     auth_methods: list[str] = json_field("AuthMethods")
     identities: list[str] = json_field("Identities")
     expired: bool = json_field("Expired")
+    ssh: models.SshAccess | None = json_field("Ssh")
 
 
 class RaftConfigurationResponse(Model):
@@ -173,6 +176,41 @@ class ServiceUsage(Model):
     service_instances: int = json_field("ServiceInstances")
     connect_service_instances: dict[str, int] = json_field("ConnectServiceInstances")
     billable_service_instances: int = json_field("BillableServiceInstances")
+
+
+class SshAccess(Model):
+    """An object of `operator.people` and other operations."""
+
+    name: str = json_field("Name")
+    keys: list[str] = json_field("Keys")
+    identity: str = json_field("Identity")
+    expires_s: int = json_field("ExpiresS")
+    auth_method: str = json_field("AuthMethod")
+    signed_in_until_s: int = json_field("SignedInUntilS")
+
+
+class SshChange(Model):
+    """An object of `operator.set_ssh_access`."""
+
+    name: str = json_field("Name")
+    keys: list[str] = json_field("Keys")
+    identity: str = json_field("Identity")
+    expires_s: int = json_field("ExpiresS")
+    auth_method: str = json_field("AuthMethod")
+    no_sign_in: bool = json_field("NoSignIn")
+    as_service: bool = json_field("AsService")
+    granted_s: int = json_field("GrantedS")
+
+
+class SshChangeReport(Model):
+    """An object of `operator.set_ssh_access`."""
+
+    outcome: str = json_field("Outcome")
+    access: models.SshAccess = json_field("Access")
+    earlier: models.SshAccess | None = json_field("Earlier")
+    ended_tokens: int = json_field("EndedTokens")
+    kept_tokens: int = json_field("KeptTokens")
+    entrances: list[str] = json_field("Entrances")
 
 
 class UsageReport(Model):

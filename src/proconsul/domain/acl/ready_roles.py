@@ -3,6 +3,7 @@
 Their rules deny almost nothing, because a denial would win over a person's other roles.
 """
 
+from collections.abc import Collection
 from typing import NamedTuple
 
 from proconsul.domain.acl.types import IDENTITY_NAME
@@ -55,6 +56,11 @@ def identity_of(role_name: str) -> str:
         return DEFAULT_IDENTITY
     identity = role_name.removeprefix(f"{DIAL_ROLE}-")
     return identity if identity != role_name else ""
+
+
+def may_dial(role_names: Collection[str], identity: str) -> bool:
+    """Returns True if one of these is a ready role that may dial as the identity."""
+    return ADMIN_ROLE in role_names or identity in map(identity_of, role_names)
 
 
 def ready_role(name: str) -> ReadyRole | None:

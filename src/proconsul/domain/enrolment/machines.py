@@ -18,23 +18,26 @@ from proconsul.domain.errors import EnrolmentRefusedError
 from proconsul.domain.options import QueryOptions
 from proconsul.util.address import Address
 
-SERVER, GATEWAY, EDGE, CLIENT = ROLES = ("server", "gateway", "edge", "client")
+SERVER, GATEWAY, EDGE, SSH, CLIENT = ROLES = ("server", "gateway", "edge", "ssh", "client")
 AGENT = "agent"
 DNS = "dns"
 REPLICATION = "replication"
 MANAGEMENT = "management"
 """The local administrator's token, which only a server of a branch may have (docs/design/branches.md)."""
-TOKEN_KINDS = (AGENT, DNS, REPLICATION, GATEWAY, EDGE, MANAGEMENT)
+TOKEN_KINDS = (AGENT, DNS, REPLICATION, GATEWAY, EDGE, SSH, MANAGEMENT)
 GATEWAY_SERVICE = "mesh-gateway"
 EDGE_SERVICE = "edge"
 SERVICE_OF_ROLE = {GATEWAY: GATEWAY_SERVICE, EDGE: EDGE_SERVICE}
 """The roles that run an Envoy, with the service that their token may register."""
+PROCESS_ROLES = (GATEWAY, EDGE, SSH)
+"""The roles that run a process beside the agent. It has a token of that kind, and gets leaves with it."""
 
 _READ_CATALOG = 'node_prefix "" { policy = "read" }\nservice_prefix "" { policy = "read" }\n'
 POLICY_RULES = {
     DNS: _READ_CATALOG + 'query_prefix "" { policy = "read" }\n',
     GATEWAY: _READ_CATALOG + f'service "{GATEWAY_SERVICE}" {{ policy = "write" }}\n',
     EDGE: _READ_CATALOG + f'mesh = "read"\nservice "{EDGE_SERVICE}" {{ policy = "write" }}\n',
+    SSH: _READ_CATALOG,
     REPLICATION: (
         'acl = "write"\noperator = "write"\n'
         'service_prefix "" { policy = "read", intentions = "read" }\n'
@@ -55,7 +58,7 @@ class Applicant(GoStruct, frozen=True, gc=False):
 
     node: str = ""
     roles: tuple[str, ...] = ()
-    """Usually one. A server may also be a gateway and an edge."""
+    """Usually one. A server may also be a gateway, an edge and an SSH entrance."""
     address: Address = ("", 0)
     """The IP address and the port of its LAN gossip."""
     csr: str = ""
@@ -135,7 +138,7 @@ class Enrolment(GoStruct, frozen=True, gc=False):
 def describe_roles(roles: Collection[str], conjunction: str = "and") -> str:
     """Returns the roles with their article, as in "a server and gateway"."""
     names = f" {conjunction} ".join(roles)
-    return f"an {names}" if names.startswith(EDGE) else f"a {names}"
+    return f"an {names}" if names.startswith((EDGE, SSH)) else f"a {names}"
 
 
 def serves_federation(roles: Collection[str]) -> bool:
@@ -145,19 +148,22 @@ def serves_federation(roles: Collection[str]) -> bool:
 
 def token_kinds(roles: Collection[str]) -> list[str]:
     """Returns the kinds of tokens that a machine with these roles gets."""
-    by_role = {SERVER: REPLICATION, GATEWAY: GATEWAY, EDGE: EDGE}
+    by_role = {SERVER: REPLICATION, GATEWAY: GATEWAY, EDGE: EDGE, SSH: SSH}
     return [AGENT, DNS, *(kind for role, kind in by_role.items() if role in roles)]
 
 
 def permitted_kinds(roles: Collection[str], *, is_branch: bool) -> list[str]:
     """Returns the kinds of tokens that a machine with these roles gets or may ask for."""
     kinds = token_kinds(roles)
-    return [*kinds, MANAGEMENT] if is_branch and SERVER in roles else kinds
+    if not is_branch:
+        return kinds
+    kinds = [kind for kind in kinds if kind != SSH]  # It may have been a full member.
+    return [*kinds, MANAGEMENT] if SERVER in roles else kinds
 
 
 def is_replaceable(kind: str) -> bool:
     """Returns True if an agent replaces a deleted token of this kind. The others are in root's files."""
-    return kind in (AGENT, DNS, REPLICATION, GATEWAY, EDGE)
+    return kind in (AGENT, DNS, REPLICATION, *PROCESS_ROLES)
 
 
 class Machine(GoStruct, frozen=True, gc=False):

@@ -7,10 +7,10 @@ record:
 
     event                                             excluded marker                  closes connections
     a service name is withdrawn from a machine        that of each withdrawn grant     if it is a cutoff
-    a machine lacks the role of a gateway or an edge  that of the role                 no
-      after a change of its roles
+    a machine lacks the role of a gateway, an edge    that of the role                 no
+      or an entrance after a change of its roles
     a machine is replaced or retired, and was an      that of the whole machine        no
-      edge or has ever had a service name
+      edge or entrance, or ever had a service name
 
 A *cutoff* is a withdrawal without `-keep-connections`. The marker of a grant contains the number of earlier
 withdrawals. If `db` is granted, withdrawn and granted again, the leaves with the number 0 stay excluded, and
@@ -38,7 +38,7 @@ from itertools import islice
 from typing import NamedTuple
 
 from proconsul.domain.enrolment.grants import Grant
-from proconsul.domain.enrolment.machines import EDGE, SERVICE_OF_ROLE
+from proconsul.domain.enrolment.machines import EDGE, PROCESS_ROLES, SSH
 from proconsul.domain.federation.exclusions import BRANCH_MARKERS_MAX, MARKERS_MAX, marker_of
 from proconsul.domain.federation.membership import Membership
 from proconsul.domain.federation.membership_indexes import by_enrolment, by_kind, changed_enrolment
@@ -187,26 +187,27 @@ def ended_grants(record: Membership, withdrawals: Withdrawals) -> list[EndedGran
 
 
 def _of_dropped_roles(record: Membership) -> Iterator[EndedGrant]:
-    """Yields the markers of the gateway's and the edge's role for each machine that lacks it after a change.
+    """Yields the marker of each role that gets leaves, for each machine that lacks it after a change.
 
     The record does not say which roles a machine had before, so it may never have had the role.
     """
     changed = filter(None, grouped(record.revocations, changed_enrolment))
     for machine in lookup(record.machines, by_enrolment, *changed):
-        for role in SERVICE_OF_ROLE:
+        for role in PROCESS_ROLES:
             if role not in machine.roles and record.role_changes_of(machine):
                 marker = role_marker(marker_of(machine), role)
                 yield EndedGrant((machine.enrolled_s, 0), marker, machine)
 
 
 def _of_departed_machines(record: Membership) -> Iterator[EndedGrant]:
-    """Yields the markers of replaced and retired machines that were an edge or had a service name."""
+    """Yields the markers of replaced and retired machines that were an edge or entrance, or had a name."""
     revocations = lookup(record.revocations, by_kind, Revoked.MACHINE)
     enrolments = {row.subject.rpartition(SCOPE_END)[2] for row in revocations}
     for machine in lookup(record.machines, by_enrolment, *enrolments):
         end = record.revocation(Revoked.MACHINE, machine.enrolment_id, machine.datacenter)
         is_revoked = record.revocation(Revoked.KEY, machine.key_id, machine.datacenter)
-        if end and not is_revoked and (EDGE in machine.roles or _rows_of(record, machine)):
+        has_role = EDGE in machine.roles or SSH in machine.roles
+        if end and not is_revoked and (has_role or _rows_of(record, machine)):
             yield EndedGrant((end.at_s, 0), marker_of(machine), machine)
 
 

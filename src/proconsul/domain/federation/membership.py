@@ -37,6 +37,7 @@ from proconsul.domain.federation.membership_rows import (
 from proconsul.domain.federation.mesh_trust import BranchRoots, MeshTrust
 from proconsul.domain.federation.roles import ROLES, Roles
 from proconsul.domain.federation.row_maps import differing_keys, lookup, updated
+from proconsul.domain.federation.ssh_grants import SshGrant
 from proconsul.domain.federation.tombstones import TOMBSTONES, TombstoneBatch, TombstoneTable
 from proconsul.domain.mesh.ca.personal_identities import (
     PERSONAL_IDENTITIES,
@@ -59,6 +60,7 @@ type Row = (
     | TombstoneBatch
     | Declarations
     | PersonalIdentities
+    | SshGrant
 )
 
 TRUST = Record("trust", Trust)
@@ -72,6 +74,7 @@ MESH_TRUST = Record("mesh-trust", MeshTrust)
 GENERATIONS = Record("generation", Generation)
 BRANCH_ROOTS = Record("branch-roots", BranchRoots)
 DECLARATIONS = Record("declarations", Declarations)
+SSH_GRANTS = Record("ssh-grant", SshGrant)
 _RECORDS: tuple[Record[Any], ...] = (
     ROLES,
     TRUST,
@@ -87,6 +90,7 @@ _RECORDS: tuple[Record[Any], ...] = (
     TOMBSTONES,
     DECLARATIONS,
     PERSONAL_IDENTITIES,
+    SSH_GRANTS,
 )
 KEY_PREFIXES = tuple(record.key() for record in _RECORDS)
 """Each row of the record is a row of the system metadata, whose key begins with one of these."""
@@ -110,6 +114,7 @@ class Membership(Struct, frozen=True):
     """No result of `of` or `merged` has a row that these cover."""
     declarations: Mapping[str, Declarations] = field(default_factory=dict)
     personal: PersonalIdentities = field(default_factory=PersonalIdentities)
+    ssh_grants: Mapping[str, SshGrant] = field(default_factory=dict)
 
     @classmethod
     def of(cls, *rows: Row) -> Membership:
@@ -138,6 +143,7 @@ class Membership(Struct, frozen=True):
             branch_roots=_union({}, (row for row in rows if isinstance(row, BranchRoots))),
             declarations=_union({}, (row for row in rows if isinstance(row, Declarations))),
             personal=personal,
+            ssh_grants=_union({}, (row for row in rows if isinstance(row, SshGrant))),
         )
         batches = {row.id: row for row in rows if isinstance(row, TombstoneBatch)}
         return record._pruned_by(TombstoneTable.of(batches))
@@ -161,6 +167,7 @@ class Membership(Struct, frozen=True):
         rows |= _encode(TOMBSTONES, self.tombstones)
         if self.personal.changes:
             rows[PERSONAL_IDENTITIES.key()] = PERSONAL_IDENTITIES.encode(self.personal)
+        rows |= _encode(SSH_GRANTS, self.ssh_grants)
         if self.trust.roots:
             rows[TRUST.key()] = TRUST.encode(self.trust)
         if self.mesh.roots:
@@ -191,6 +198,7 @@ class Membership(Struct, frozen=True):
             branch_roots=_union(self.branch_roots, other.branch_roots.values()),
             declarations=_union(self.declarations, other.declarations.values()),
             personal=self.personal.merged(other.personal),
+            ssh_grants=_union(self.ssh_grants, other.ssh_grants.values()),
             tombstones=tombstones,
         )
 

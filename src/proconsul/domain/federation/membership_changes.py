@@ -5,7 +5,10 @@ The logs leave out the addresses of gateways and the hashes of tokens, since the
 
 from collections.abc import Iterator, Mapping
 from copy import replace
+from datetime import UTC, datetime
 
+from proconsul.domain.acl.ssh_access import SshAccess
+from proconsul.domain.acl.ssh_keys import fingerprint
 from proconsul.domain.enrolment.agent_ca import Trust
 from proconsul.domain.federation.machines import KEY_CHARS
 from proconsul.domain.federation.membership import Membership
@@ -50,6 +53,8 @@ def changes(before: Membership, after: Membership) -> Iterator[MembershipChange]
     for name in sorted({*before.personal.names} ^ {*after.personal.names}):
         op = "restrict-identity" if name in after.personal.names else "release-identity"
         yield {"op": op, "service": name}
+    for grant in _changed(before.ssh_grants, after.ssh_grants):
+        yield _of_ssh_access(grant.access)
     yield from _of_permissions(before, after)
 
 
@@ -127,6 +132,19 @@ def _of_trust(before: Trust, after: Trust) -> Iterator[MembershipChange]:
     for signer in sorted({*after.signers} - {*before.signers}):
         operation = "revoke-signer" if signer.revoked else "add-signer"
         yield {"op": operation, "datacenter": signer.datacenter, "key": signer.key_id[:KEY_CHARS]}
+
+
+def _of_ssh_access(access: SshAccess) -> MembershipChange:
+    if not access.keys:
+        return {"op": "end-ssh-access", "person": access.name}
+    return {
+        "op": "set-ssh-access",
+        "person": access.name,
+        "service": access.identity,
+        "expires": f"{datetime.fromtimestamp(access.expires_s, UTC):%Y-%m-%dT%H:%M:%SZ}",
+        "auth_method": access.auth_method,
+        "keys": ",".join(map(fingerprint, access.keys)),
+    }
 
 
 def _of_permissions(before: Membership, after: Membership) -> Iterator[MembershipChange]:

@@ -34,6 +34,7 @@ from typing import NamedTuple
 from urllib.parse import quote, unquote
 
 from proconsul.domain.acl.people import NAME, person_of
+from proconsul.domain.acl.ssh_access import SshAccess
 from proconsul.domain.acl.types import ACLToken
 from proconsul.domain.federation.membership import Membership
 from proconsul.domain.federation.membership_rows import Revocation, Revoked
@@ -135,6 +136,25 @@ def removals_of(record: Membership, name: str) -> RemovedPerson:
     times_ns = tuple(sorted(closes)[-REMOVALS_MAX:])
     is_expiry = PersonRemoval(name, closed_ns).is_expiry(record)
     return RemovedPerson(person_tag(name), times_ns, closed_ns, is_expiry)
+
+
+def operator_removal_ns(record: Membership, name: str) -> int:
+    """Returns the time of her last removal that was neither an expiry nor a change of her role, or 0."""
+    rows = lookup(record.revocations, removed_name, name)
+    return max((_removal_time_ns(row) for row in rows if row.reason != _EXPIRED), default=0)
+
+
+def ssh_access_of(record: Membership, name: str) -> SshAccess | None:
+    """Returns a person's SSH access, even if it has expired. It is None without keys, or after a removal."""
+    grant = record.ssh_grants.get(name)
+    if grant and grant.keys.value and operator_removal_ns(record, name) < grant.keys.at_ns:
+        return grant.access
+    return None
+
+
+def all_ssh_access(record: Membership) -> list[SshAccess]:
+    """Returns everybody who has SSH keys, by name."""
+    return [access for name in sorted(record.ssh_grants) if (access := ssh_access_of(record, name))]
 
 
 def was_known(record: Membership, name: str) -> bool:

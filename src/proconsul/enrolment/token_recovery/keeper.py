@@ -19,7 +19,7 @@ from pathlib import Path
 
 from proconsul.domain.enrolment.grants import service_kind
 from proconsul.domain.enrolment.machines import (
-    SERVICE_OF_ROLE,
+    PROCESS_ROLES,
     TOKEN_KINDS,
     is_replaceable,
 )
@@ -51,7 +51,7 @@ class TokenUser:
     """What the keeper needs of its agent."""
 
     in_use: Callable[[], Mapping[str, str]]
-    """Returns the secrets by kind. An Envoy's is that of its registration."""
+    """Returns the secrets by kind. An Envoy's is that of its registration, an entrance's of its query."""
     replace: Callable[[str, str], Awaitable[object]]
     """Takes a kind and its new secret."""
     resume: Callable[[], None]
@@ -160,7 +160,7 @@ class TokenKeeper:
         if (own := OwnTokens(secrets, tuple(retired))) != self._own:
             await asyncio.to_thread(token_file.write, self._data_dir, own)
             self._own = own
-        for kind in sorted(self._outdated().intersection(result.accessors, SERVICE_OF_ROLE)):
+        for kind in sorted(self._outdated().intersection(result.accessors, PROCESS_ROLES)):
             log.error(
                 "the %s still has its deleted token: write the SecretID from `proconsul acl token"
                 " read -id %s` to /etc/proconsul/tokens/%s, and run `systemctl restart"
@@ -172,6 +172,6 @@ class TokenKeeper:
         return {kind for kind, secret in in_use if token_hash(secret) in self._own.retired}
 
     async def _replace_retired(self) -> None:
-        """Switches to the new secrets, except for those of Envoys, whose files the agent cannot write."""
-        for kind in sorted(self._outdated().intersection(self._own.secrets) - set(SERVICE_OF_ROLE)):
+        """Switches to the new secrets, except for other processes, whose files the agent cannot write."""
+        for kind in sorted(self._outdated().intersection(self._own.secrets) - set(PROCESS_ROLES)):
             await self._agent.replace(kind, self._own.secrets[kind])

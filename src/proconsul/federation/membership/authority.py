@@ -20,6 +20,7 @@ that is neither revoked nor under a retired root. These are the other kinds:
     the mesh's roots          all                      signed                    the later version
     a branch's mesh roots     all                      its own                   the later version
     personal identities       all                      none                      the higher counts
+    a person's SSH access     all                      none                      each later setting
     tombstones                all                      its own, or signed        all batches
 
 A merge of the agents' CA keeps the signers of both copies. The permanent revocation of a pruned server wins
@@ -107,8 +108,8 @@ def authorized_updates(
 
     The caller has removed the roles from the updates, since `federation.primary.authority` decides about
     those. All other rows are accepted as they are. Revocations and tombstones grant nothing. Grants of
-    service names and the mesh's roots do, but every server could also change those with its replication
-    token.
+    service names, SSH keys and the mesh's roots do, but every server could also change those with its
+    replication token.
     """
     if record.roles.is_other_branch(sender, here=policy.datacenter):
         return Membership()

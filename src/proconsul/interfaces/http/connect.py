@@ -81,7 +81,12 @@ async def leaf(api: HttpApi, req: ApiRequest) -> Response:
         raise bad_request(f"outcome must be one of {', '.join(CallOutcome)}")
     try:
         found = await api.agent.connect.leaf(
-            req.rest, options["datacenter"], token, *_waiting(options), renew=renew
+            req.rest,
+            options["datacenter"],
+            token,
+            *_waiting(options),
+            renew=renew,
+            person=req.first("person"),
         )
     except PermissionDeniedError:
         await _report_call(api, req, token, CallOutcome.REFUSED.value)

@@ -13,7 +13,7 @@ from proconsul.acl.resolver import TokenResolver
 from proconsul.domain import options as o
 from proconsul.domain.acl.gateways import require_gateway_certificate
 from proconsul.domain.enrolment.auto_config import introduced_node
-from proconsul.domain.errors import ConnectDisabledError
+from proconsul.domain.errors import ConnectDisabledError, PermissionDeniedError
 from proconsul.domain.mesh.ca import types as ca
 from proconsul.domain.mesh.ca.anchors import GATEWAY_NAME, MeshAnchors
 from proconsul.domain.mesh.ca.spiffe import AgentId, GatewayId, SpiffeServiceId
@@ -31,7 +31,7 @@ from proconsul.mesh.ca.recorded import record_roots_forever
 from proconsul.mesh.ca.renewal import renew_root_forever, root_warnings
 from proconsul.mesh.ca.requesters import attribute, publish_revoked_forever, record_leaf
 from proconsul.mesh.ca.secondary import SecondaryCa
-from proconsul.mesh.ca.signing import LeafSigner
+from proconsul.mesh.ca.signing import CheckedRequest, LeafSigner, PersonalLimits
 from proconsul.mesh.ca.suspects import replace_suspects_forever
 from proconsul.mesh.ca.trust import trust_mesh_roots
 from proconsul.mesh.ca.vault_upkeep import maintain_keys, renew_tokens, repeat
@@ -39,6 +39,7 @@ from proconsul.net.tls_config import TlsContexts
 from proconsul.pki.certificates import CertificateError
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Cost, Endpoint
+from proconsul.server.acl.entrances import require_entrance
 from proconsul.server.context import ServerContext
 from proconsul.server.reads import RequestError, read
 from proconsul.server.subsystem import Subsystem, Work
@@ -112,6 +113,8 @@ class ConnectCa:
 
     async def sign(self, request: ca.CASignRequest, call: Call) -> ca.IssuedCert:
         self._enabled()
+        if request.person:
+            return await self._sign_for_entrance(request, request.person)
         authorizer = call.authorizer
         # This precedes the work of reading the request.
         require(authorizer.writes_anything() or authorizer.dial_any())
@@ -135,9 +138,28 @@ class ConnectCa:
             shown = request.token.encode(errors="replace")
             require(bool(of_servers) and hmac.compare_digest(of_servers.encode(), shown))
         person = await self.people.record(personal, name) if personal and name else None
+        return await self._issue(request, checked, name, person)
+
+    async def _sign_for_entrance(self, request: ca.CASignRequest, person: str) -> ca.IssuedCert:
+        require_entrance(self._context, request.token)
+        checked = await self._signer.check(request.csr)
+        if not isinstance(checked.identity, SpiffeServiceId):
+            raise PermissionDeniedError("an SSH entrance gets only the certificates of people")
+        name = checked.identity.service
+        limits = await self.people.record_entrant(person, name)
+        return await self._issue(request, checked, name, limits)
+
+    async def _issue(
+        self,
+        request: ca.CASignRequest,
+        checked: CheckedRequest,
+        name: str,
+        person: PersonalLimits | None,
+    ) -> ca.IssuedCert:
+        """Signs a permitted request. `name` is that of its service or gateway, if it is for one."""
         markers = await record_leaf(self._context, request, name) if name else ()
         leaf = await self._signer.sign(checked, markers, person)
-        if isinstance(identity, SpiffeServiceId):
+        if isinstance(checked.identity, SpiffeServiceId):
             usual_ns = self._authority.provider().config.leaf_ttl_ns if person else 0
             await note_holder(self._context, request, leaf, usual_ns)
         return leaf

@@ -309,6 +309,8 @@ class LeafManager:
         sign = CASignRequest(datacenter=request.datacenter, csr=csr, token=request.token)
         if request.is_for_dataplane:
             sign = replace(sign, requester=Requester(request.datacenter))
+        if request.person:
+            sign = replace(sign, person=request.person)
         reply = await self._caller(methods.CONNECT_CA_SIGN, sign)
         authorities, markers = read_chain(reply.cert_pem)
         validity = reply.validity

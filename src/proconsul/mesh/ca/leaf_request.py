@@ -41,6 +41,8 @@ class LeafRequest:
     is_gateway: bool = False
     is_for_dataplane: bool = False
     """True if the proxy runs elsewhere. Its leaf then survives the revocation of this server."""
+    person: str = ""
+    """For whom an SSH entrance calls as `service`."""
 
     def identity(self, trust_domain: str) -> LeafId:
         """The name in the certificate. Raises `DomainError` if neither a service nor an agent is set."""

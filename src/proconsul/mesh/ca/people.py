@@ -27,7 +27,11 @@ from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.acl.people import person_of
 from proconsul.domain.acl.types import ACLToken
 from proconsul.domain.errors import AclNotFoundError, DomainError, PermissionDeniedError
-from proconsul.domain.federation.removed_people import PersonRemoval, closed_identities
+from proconsul.domain.federation.removed_people import (
+    PersonRemoval,
+    closed_identities,
+    ssh_access_of,
+)
 from proconsul.domain.mesh.ca.anchors import RemovedPerson
 from proconsul.domain.mesh.ca.people import (
     CERTIFIED_PEOPLE,
@@ -41,6 +45,7 @@ from proconsul.mesh.ca.requesters import with_certified_name
 from proconsul.mesh.ca.signing import PersonalLimits
 from proconsul.rpc.blocking import next_change
 from proconsul.rpc.table import Call
+from proconsul.server.acl.entrances import require_admitted
 from proconsul.server.context import ServerContext
 
 log = logging.getLogger("proconsul.connect.ca")
@@ -88,17 +93,33 @@ class PersonalLeaves:
             raise DomainError(refusal.reason)
         name = person_of(token)
         removals = self._check_removals(token)
-
-        def extended(earlier: CertifiedPerson | None) -> CertifiedPerson:
-            known = earlier or CertifiedPerson(name, closed_ns=removals.closed_ns)
-            identities = with_certified_name(identity, known.identities)
-            return replace(known.with_token(token), identities=identities)
-
-        await context.update_record(CERTIFIED_PEOPLE, extended, name)
+        await self._note(name, identity, removals, token)
         # While the note was written, we may have confirmed a removal without this identity.
         self._check_removals(token)
         ends_ns = context.unix_ns() + LEAF_LIFE_NS
         return PersonalLimits(removals.marker, min(ends_ns, token.expires_ns or ends_ns))
+
+    async def record_entrant(self, name: str, identity: str) -> PersonalLimits:
+        """Like `record`, for the leaf that an SSH entrance requests for a person."""
+        context = self._context
+        # The marker is read first. If she is removed and added again meanwhile, it is the excluded one.
+        removals = self._anchors.query().value.removals_of(name)
+        await require_admitted(context, name, identity)
+        await self._note(name, identity, removals)
+        # While the note was written, we may have confirmed a removal without this identity.
+        access = await require_admitted(context, name, identity)
+        ends_ns = min(context.unix_ns() + LEAF_LIFE_NS, access.until_s * 10**9)
+        return PersonalLimits(removals.marker, ends_ns)
+
+    async def _note(
+        self, name: str, identity: str, removals: RemovedPerson, token: ACLToken | None = None
+    ) -> None:
+        def extended(earlier: CertifiedPerson | None) -> CertifiedPerson:
+            known = earlier or CertifiedPerson(name, closed_ns=removals.closed_ns)
+            identities = with_certified_name(identity, known.identities)
+            return replace(known.with_token(token) if token else known, identities=identities)
+
+        await self._context.update_record(CERTIFIED_PEOPLE, extended, name)
 
     def _check_removals(self, token: ACLToken) -> RemovedPerson:
         """Returns the removals of a token's owner. Raises `PermissionDeniedError` if one has ended it."""
@@ -136,7 +157,7 @@ class PersonalLeaves:
                     removal = PersonRemoval(person.name, closed_ns)
                     cutoffs = map(removal.cutoff_of_service, _closable(person, removals))
                     await context.membership.commit(*cutoffs)
-                    settle = partial(_after_closing, closed_ns)
+                    settle = partial(_after_closing, context, closed_ns)
                     await context.update_record(CERTIFIED_PEOPLE, settle, person.name)
             await next_change([watch])
 
@@ -153,7 +174,12 @@ def _closable(person: CertifiedPerson, removals: RemovedPerson) -> tuple[str, ..
     return person.identities
 
 
-def _after_closing(closed_ns: int, person: CertifiedPerson | None) -> CertifiedPerson | None:
-    """Keeps the note only if she has got a leaf with a later token."""
-    is_back = person and person.signed_in_ns > closed_ns
-    return replace(person, closed_ns=closed_ns) if person and is_back else None
+def _after_closing(
+    context: ServerContext, closed_ns: int, person: CertifiedPerson | None
+) -> CertifiedPerson | None:
+    """Keeps the note only if she has got a leaf with a later token, or an entrance may have got one."""
+    if person is None:
+        return None
+    has_keys = ssh_access_of(context.membership.refresh(), person.name)
+    is_back = has_keys or person.signed_in_ns > closed_ns
+    return replace(person, closed_ns=closed_ns) if is_back else None

@@ -11,7 +11,7 @@ from msgspec import UNSET, UnsetType
 from proconsul.cluster.peer_admission import datacenters_of, machine_of
 from proconsul.domain.catalog.types import SIDECAR_SUFFIX
 from proconsul.domain.enrolment.grants import service_of
-from proconsul.domain.enrolment.machines import SERVICE_OF_ROLE
+from proconsul.domain.enrolment.machines import PROCESS_ROLES
 from proconsul.domain.enrolment.token_owners import owner_of
 from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.federation.exclusions import (
@@ -109,7 +109,7 @@ async def record_leaf(
     markers = []
     for row in requesters:
         machine = machine_marker(record.roles.holder(row.datacenter), row.enrolment_id)
-        if token and token.kind in SERVICE_OF_ROLE and row == owner:
+        if token and token.kind in PROCESS_ROLES and row == owner:
             markers.append(role_marker(machine, token.kind))
         elif row.enrolment_id:
             # A service's token also gets leaves in the name of its sidecar.

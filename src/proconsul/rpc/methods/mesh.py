@@ -4,6 +4,7 @@ from typing import Any
 
 from proconsul.compat.capabilities import Capability
 from proconsul.domain import options as o
+from proconsul.domain.acl import ssh_access as ssh
 from proconsul.domain.catalog import types as c
 from proconsul.domain.catalog.nearest import Neighbor
 from proconsul.domain.diagnosis.edge_summary import EdgeQuery, EdgeSummary
@@ -89,6 +90,10 @@ PEOPLE_RESTRICT = write("People.Restrict", people.IdentityRequest, people.Identi
     Routing.PRIMARY, owner=Owner.PRIMARY)
 PEOPLE_REMOVE = write("People.Remove", people.RemovePersonRequest, people.PersonRemovalReport,
     Routing.PRIMARY, owner=Owner.PRIMARY)
+PEOPLE_SET_SSH_ACCESS = write("People.SetSshAccess", ssh.SshChangeRequest, ssh.SshChangeReport,
+    Routing.PRIMARY, owner=Owner.PRIMARY, capability=Capability.SSH_ENTRANCE)
+ENTRANCE_PEOPLE = Method("Entrance.People", o.DCSpecificRequest, ssh.EntranceRoster,
+    capability=Capability.SSH_ENTRANCE, is_synchronous=False)
 PEOPLE_CERTIFIED = Method("People.Certified", people.CertifiedRequest, people.CertifiedIdentities,
     access=Access.SERVERS, capability=Capability.PEOPLE, is_synchronous=False)
 

@@ -1,10 +1,12 @@
 """`People.Add`: gives a person a token, by the rules of `person_roles`. It creates no roles."""
 
+from copy import replace
 from functools import partial
 
 from proconsul.domain.acl.people import NAME, NAME_RULE, description_of
 from proconsul.domain.acl.ready_roles import READ_ROLE
 from proconsul.domain.acl.types import ACLLink, ACLToken
+from proconsul.domain.federation.removed_people import ssh_access_of
 from proconsul.domain.mesh.ca.people import AddPersonRequest, PersonAddition
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Cost, Endpoint
@@ -26,11 +28,17 @@ async def _add(system: AclSystem, request: AddPersonRequest, call: Call) -> Pers
         kept = () if request.roles else await person_roles.kept_roles(system, name)
         roles = request.roles or kept or (READ_ROLE,)
         await _check_identities(system, request, roles)
+        plan = PersonAddition(
+            roles=roles,
+            keeps_roles=bool(kept),
+            ssh=ssh_access_of(system.context.membership.refresh(), name),
+            ends_ssh=bool(request.roles) and person_roles.ends_ssh_access(system, name, roles),
+        )
         if request.dry_run:
             ending = request.roles and await person_roles.superseded(
                 system, name, roles, request.token
             )
-            return PersonAddition(roles, bool(kept), len(ending))
+            return replace(plan, ended_tokens=len(ending))
         tokens = Tokens(system)
         token = ACLToken(
             description=description_of(name),
@@ -41,7 +49,7 @@ async def _add(system: AclSystem, request: AddPersonRequest, call: Call) -> Pers
         ended = (
             await person_roles.supersede(system, name, roles, request.token) if request.roles else 0
         )
-        return PersonAddition(roles, bool(kept), ended, await tokens.create(token))
+        return replace(plan, ended_tokens=ended, token=await tokens.create(token))
 
 
 async def _check_identities(

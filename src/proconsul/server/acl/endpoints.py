@@ -15,6 +15,7 @@ from proconsul.server.acl import (
     auth_methods,
     binding_rules,
     bootstrap,
+    entrances,
     identity_restrictions,
     leader,
     legacy,
@@ -24,6 +25,7 @@ from proconsul.server.acl import (
     policies,
     roles,
     sign_ins,
+    ssh_people,
     tokens,
 )
 from proconsul.server.acl.other_sites import OtherSites
@@ -53,6 +55,8 @@ def endpoints(system: AclSystem) -> list[Endpoint]:
         people,
         added_people,
         identity_restrictions,
+        ssh_people,
+        entrances,
     )
     return [
         *(endpoint for module in modules for endpoint in module.endpoints(system)),

@@ -1,7 +1,7 @@
 """`People.*`: lists and removes people in the primary (docs/design/certificates.md).
 
-A person is listed if a token's description names her, if she has got a token or a leaf here since her
-last removal, or if that removal was an expiry.
+A person is listed if a token's description names her, if she has SSH keys, if she has got a token or a leaf
+here since her last removal, or if that removal was an expiry.
 """
 
 import logging
@@ -18,13 +18,16 @@ from proconsul.domain.acl import oidc
 from proconsul.domain.acl.people import LATER_CHARACTERS, NAME, person_of
 from proconsul.domain.acl.requests import ACLTokenBatchDeleteRequest
 from proconsul.domain.acl.types import ACLToken
+from proconsul.domain.federation.membership import Row
 from proconsul.domain.federation.membership_rows import Revocation
 from proconsul.domain.federation.removed_people import (
     PersonRemoval,
     removals_of,
     removed_names,
+    ssh_access_of,
     was_known,
 )
+from proconsul.domain.federation.ssh_grants import SshGrant
 from proconsul.domain.log.messages import MessageType
 from proconsul.domain.mesh.ca import people as p
 from proconsul.domain.options import DCSpecificRequest
@@ -50,6 +53,13 @@ def creation_time_ns(context: ServerContext, token: ACLToken, now_ns: int) -> in
     name = person_of(token)
     removed_ns = removals_of(context.membership.refresh(), name).latest_ns if name else 0
     return max(now_ns, removed_ns + 1)
+
+
+def next_time_ns(context: ServerContext, name: str) -> int:
+    """Returns a time after her removals and the changes of her SSH access, whatever the clocks say."""
+    record = context.membership.refresh()
+    grant = record.ssh_grants.get(name) or SshGrant(name)
+    return max(context.unix_ns(), max(removals_of(record, name).latest_ns, *grant.times_ns) + 1)
 
 
 async def note_token(context: ServerContext, token: ACLToken) -> None:
@@ -111,7 +121,7 @@ def exclusively(context: ServerContext, name: str) -> AbstractAsyncContextManage
 
 
 async def end_tokens(
-    system: AclSystem, name: str, rows_of: Callable[[PersonRemoval], Iterable[Revocation]]
+    system: AclSystem, name: str, rows_of: Callable[[PersonRemoval], Iterable[Row]]
 ) -> None:
     """Commits the rows of a removal that covers all her tokens, and then deletes those.
 
@@ -119,10 +129,9 @@ async def end_tokens(
     """
     context = system.context
     tokens = await tokens_of(system, name)
-    previous_ns = removals_of(context.membership.refresh(), name).latest_ns
     # An earlier leader's clock may have been ahead of ours.
     created_ns = max([_note(context, name).signed_in_ns, *(token.created_ns for token in tokens)])
-    at_ns = max(context.unix_ns(), previous_ns + 1, created_ns)
+    at_ns = max(next_time_ns(context, name), created_ns)
     await context.membership.commit(*rows_of(PersonRemoval(name, at_ns)))
     if accessors := [token.accessor_id for token in await tokens_of(system, name)]:
         await context.apply(MessageType.ACL_TOKEN_DELETE, ACLTokenBatchDeleteRequest(accessors))
@@ -150,6 +159,7 @@ def summarize(context: ServerContext, name: str, stored: Sequence[ACLToken]) -> 
         auth_methods=tuple(sorted(auth_methods - {""})),
         identities=note.identities,
         expired=former_roles is not None,
+        ssh=ssh_access_of(context.membership.current, name),
     )
 
 
@@ -172,7 +182,7 @@ def _roles_at_expiry(
 
 
 def _is_listed(person: p.PersonSummary) -> bool:
-    return bool(person.last_sign_in) or person.expired
+    return bool(person.last_sign_in or person.expired or person.ssh)
 
 
 def _similar_names(name: str, listed: Sequence[str]) -> tuple[str, ...]:
@@ -201,7 +211,8 @@ class _People:
         context = self._context
         tokens = (await stored_tokens(self._system)).value
         noted = (row.name for row in context.store.metadata.all(p.CERTIFIED_PEOPLE).value)
-        names = sorted({*tokens, *noted, *removed_names(context.membership.refresh())})
+        record = context.membership.refresh()
+        names = sorted({*tokens, *noted, *record.ssh_grants, *removed_names(record)})
         steps = map_rows(names, lambda name: summarize(context, name, tokens.get(name, ())))
         return tuple(filter(_is_listed, await run_steps(steps)))
 

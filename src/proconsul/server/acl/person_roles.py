@@ -5,16 +5,20 @@ that is the same act. Any other token has exactly the permissions that its autho
 
 A token with another role ends her earlier ones, together with their certificates and connections. That is
 recorded like an expiry: no restore revives the tokens, and a site that is away makes nobody else reconnect.
+Her SSH keys end too, unless the new role may dial as their identity.
 """
 
 import logging
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from copy import replace
 
 from proconsul.domain.acl.identities import has_links
 from proconsul.domain.acl.people import person_of
-from proconsul.domain.acl.ready_roles import identity_of, ready_role
+from proconsul.domain.acl.ready_roles import identity_of, may_dial, ready_role
 from proconsul.domain.acl.types import ACLToken
+from proconsul.domain.federation.membership import Row
+from proconsul.domain.federation.removed_people import PersonRemoval, ssh_access_of
+from proconsul.domain.federation.ssh_grants import Dated
 from proconsul.server.acl import people
 from proconsul.server.acl.checks import links_by_id
 from proconsul.server.acl.other_sites import registrations
@@ -50,7 +54,7 @@ async def kept_roles(system: AclSystem, name: str) -> tuple[str, ...]:
     Raises `RequestError` if her tokens differ in their roles.
     """
     context = system.context
-    tokens = await _unrevoked(system, name)
+    tokens = await unrevoked(system, name)
     if (person := people.summarize(context, name, tokens)).expired:
         return person.roles
     own = (row for row in tokens if not (row.auth_method or row.is_expired(context.unix_ns())))
@@ -84,18 +88,29 @@ async def superseded(
 
     An expired token counts, since the clock may be wrong. Raises `RequestError` if one is the caller's.
     """
-    tokens = await _unrevoked(system, name)
+    tokens = await unrevoked(system, name)
     wanted = set(map(go_lower, roles))
     if not any(
         _has_other_links(token) or set(map(go_lower, people.role_names(token))) != wanted
         for token in tokens
     ):
         return ()
+    refuse_own(name, tokens, secret)
+    return tokens
+
+
+def refuse_own(name: str, tokens: Sequence[ACLToken], secret: str) -> None:
+    """Raises `RequestError` if the caller's token is among those that are about to end."""
     if any(token.secret_id == secret for token in tokens):
         raise RequestError(
             f"{name} cannot change her own role, because that ends her tokens: run this with another token"
         )
-    return tokens
+
+
+def ends_ssh_access(system: AclSystem, name: str, roles: Collection[str]) -> bool:
+    """Returns True if she has SSH keys for an identity as which these roles may not dial."""
+    access = ssh_access_of(system.context.membership.refresh(), name)
+    return access is not None and not may_dial(list(map(go_lower, roles)), access.identity)
 
 
 async def supersede(system: AclSystem, name: str, roles: Collection[str], secret: str) -> int:
@@ -104,8 +119,16 @@ async def supersede(system: AclSystem, name: str, roles: Collection[str], secret
     The caller holds `people.exclusively` until it has stored her new token, which it has already validated.
     """
     tokens = await superseded(system, name, roles, secret)
-    if tokens or _expired_with_other_roles(system, name, roles):
-        await people.end_tokens(system, name, lambda removal: [removal.expiry()])
+    ends_keys = ends_ssh_access(system, name, roles)
+
+    def rows_of(removal: PersonRemoval) -> Iterator[Row]:
+        yield removal.expiry()
+        if ends_keys:
+            grant = system.context.membership.current.ssh_grants[name]
+            yield replace(grant, keys=Dated(removal.at_ns, ()))
+
+    if tokens or ends_keys or _expired_with_other_roles(system, name, roles):
+        await people.end_tokens(system, name, rows_of)
         log.warning("a person got another role, which ends her earlier tokens: name=%s", name)
     return len(tokens)
 
@@ -116,6 +139,7 @@ def _expired_with_other_roles(system: AclSystem, name: str, roles: Collection[st
     return bool(former) and set(map(go_lower, former)) != set(map(go_lower, roles))
 
 
-async def _unrevoked(system: AclSystem, name: str) -> list[ACLToken]:
+async def unrevoked(system: AclSystem, name: str) -> list[ACLToken]:
+    """Returns her tokens that no removal has ended, including expired ones."""
     tokens = await people.tokens_of(system, name)
     return [token for token in tokens if not system.context.membership.ledger.is_revoked(token)]

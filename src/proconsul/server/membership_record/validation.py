@@ -12,7 +12,9 @@ from dataclasses import dataclass
 
 from msgspec import json
 
-from proconsul.domain.acl.types import IDENTITY_NAME
+from proconsul.domain.acl.people import NAME
+from proconsul.domain.acl.ssh_keys import KEYS_MAX, is_usable
+from proconsul.domain.acl.types import AUTH_METHOD_NAME, IDENTITY_NAME
 from proconsul.domain.enrolment.agent_ca import Root, Trust
 from proconsul.domain.enrolment.declarations import Declarations, are_valid
 from proconsul.domain.enrolment.grants import Grant, name_problem
@@ -32,6 +34,7 @@ from proconsul.domain.federation.mesh_trust import (
 )
 from proconsul.domain.federation.pruning import BATCH_BYTES_MAX, BATCH_FINGERPRINTS_MAX
 from proconsul.domain.federation.roles import Roles
+from proconsul.domain.federation.ssh_grants import SshGrant
 from proconsul.domain.federation.tombstones import FINGERPRINT_BYTES, TombstoneBatch
 from proconsul.domain.federation.topology import RELAYS_MAX, Topology
 from proconsul.domain.federation.trust_policy import TrustPolicy
@@ -147,6 +150,7 @@ class _Validator:
             tombstones=_where(rows.tombstones, lambda row: _is_valid_batch(row, merged)),
             declarations=valid_declarations(self.record, replace(rows, machines=machines)),
             personal=self._valid_identities(rows.personal),
+            ssh_grants=_where(rows.ssh_grants, self._is_valid_ssh_grant),
         )
 
     def _is_count(self, number: int) -> bool:
@@ -189,6 +193,18 @@ class _Validator:
             IDENTITY_NAME.fullmatch(name) and self._is_count(count) for name, count in row.changes
         ) and self._fits(ours, ours.merged(row), IDENTITIES_BYTES_MAX)
         return row if is_valid else PersonalIdentities()
+
+    def _is_valid_ssh_grant(self, row: SshGrant) -> bool:
+        access = row.access
+        return bool(
+            NAME.fullmatch(access.name)
+            and all(self._is_count(at_ns // 10**9) for at_ns in row.times_ns)
+            and IDENTITY_NAME.fullmatch(access.identity)
+            and 0 <= access.expires_s <= UNIX_S_MAX
+            and (not access.auth_method or AUTH_METHOD_NAME.fullmatch(access.auth_method))
+            and len(access.keys) <= KEYS_MAX
+            and all(map(is_usable, access.keys))
+        )
 
     def _is_valid_trust(self, trust: Trust) -> bool:
         ours = self.record.trust

@@ -28,6 +28,7 @@ _PREDICATES = {
     m.INVITATION_REVOKE.name: "revoked an invitation",
     m.INVITATION_REDEEM.name: "enrolled a machine",
     m.PEOPLE_ADD.name: "gave a person another role",
+    m.PEOPLE_SET_SSH_ACCESS.name: "changed the SSH access of a person",
     m.PEOPLE_RESTRICT.name: "changed which identities `*` admits",
     m.PEOPLE_REMOVE.name: "removed a person",
     m.MACHINES_REVOKE.name: "revoked a machine",

@@ -9,6 +9,7 @@ from typing import Annotated
 from msgspec import Struct
 
 from proconsul.compat.capabilities import Capability
+from proconsul.domain.acl.ssh_access import SshAccess
 from proconsul.domain.acl.types import ACLToken
 from proconsul.domain.base import GoStruct
 from proconsul.domain.options import QueryOptions, WriteRequest
@@ -61,6 +62,8 @@ class PersonSummary(GoStruct, frozen=True):
     """The names for which the primary has signed her leaves. Other datacenters may know more."""
     expired: bool = False
     """True if her last token has expired. `roles` are then those that a renewal gives her."""
+    ssh: SshAccess | None = None
+    """Her SSH access, which has an expiry of its own."""
 
 
 class PersonList(GoStruct, frozen=True):
@@ -93,6 +96,10 @@ class PersonAddition(GoStruct, frozen=True):
     """How many earlier tokens end, because one of them has other permissions."""
     token: ACLToken | None = None
     """The new token. A dry run has none."""
+    ssh: SshAccess | None = None
+    """Her SSH access before the request."""
+    ends_ssh: bool = False
+    """True if that ends, because the new roles may not dial as its identity."""
 
 
 class IdentityRequest(WriteRequest, frozen=True):

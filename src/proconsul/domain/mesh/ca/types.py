@@ -143,6 +143,8 @@ class CASignRequest(WriteRequest, frozen=True, gc=False):
     csr: str = field(default="", name="CSR")
     requester: Requester | UnsetType = UNSET
     """Consul lacks it. Each server on the way checks it against the sender's certificate."""
+    person: str | UnsetType = UNSET
+    """For whom an SSH entrance calls. A server that ignores it finds no permission in that token."""
 
 
 class IssuedCert(GoStruct, frozen=True, gc=False):

@@ -5,6 +5,7 @@ from collections.abc import Iterator
 from proconsul.domain.enrolment.machines import (
     EDGE,
     GATEWAY,
+    SSH,
 )
 from proconsul.domain.federation import cluster_tokens
 from proconsul.domain.federation.membership import Membership
@@ -184,6 +185,12 @@ def machine_exposures(context: ServerContext, machine: ListedMachine) -> Iterato
             "The private keys of all published sites. Remove its address from their DNS records, replace"
             " each certificate, and have its CA revoke the old one (docs/how-to/publish.md).",
             ("proconsul config list -kind inline-certificate",),
+        )
+    if SSH in machine.roles:
+        yield Exposure(
+            "Its SSH host key, and the passwords that people sent through it unencrypted. Remove its"
+            " address from their settings, and change those passwords.",
+            ("proconsul people list",),
         )
 
 

@@ -119,6 +119,9 @@ OPERATIONS = (
         supports=Supports.DC | Supports.BLOCKING | Supports.CACHED,
         parameters=[
             QueryParameter("renew", bool, "Replaces the agent's cached certificate first"),
+            QueryParameter(
+                "person", str, "For whom an SSH entrance calls. Its token needs no `service:write`"
+            ),
             QueryParameter("target", str, "What a person calls, for the history"),
             QueryParameter(
                 "outcome", str, "With `target`: `connected`, `refused`, `failed` or `forwarding`"

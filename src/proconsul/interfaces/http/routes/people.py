@@ -1,5 +1,6 @@
 """The operations for people."""
 
+from proconsul.domain.acl.ssh_access import EntranceRoster, SshChange, SshChangeReport
 from proconsul.domain.mesh.ca.people import (
     IdentityReport,
     PersonAddition,
@@ -12,6 +13,7 @@ from proconsul.interfaces.http.operation import (
     PRESENCE,
     ApiOperation,
     QueryParameter,
+    Supports,
 )
 from proconsul.rpc.table import Cost
 
@@ -25,7 +27,7 @@ OPERATIONS = (
             "Lists the [people](../how-to/people.md), as the primary knows them. Each has a `Name`, "
             "`Roles`, the number of `Active` tokens, her `LastSignIn` and `AuthMethods`, and the "
             "`Identities` for which the primary has signed her certificates. A person whose last token "
-            "has `Expired` stays listed until she is removed."
+            "has `Expired` stays listed until she is removed. `Ssh` has her keys."
         ),
         needs=["acl:read"],
         returns=PersonList,
@@ -62,6 +64,41 @@ OPERATIONS = (
         returns=PersonAddition,
         statuses=[NOT_IMPLEMENTED],
         example_query="name=ada&role=people-dial&dry-run",
+    ),
+    ApiOperation(
+        id="operator.set_ssh_access",
+        route="PUT /v1/operator/people/ssh",
+        handler=people.set_ssh_access,
+        cost=Cost.WRITE,
+        description=(
+            "Lets a person come in by the SSH entrances. She gets no token, and keeps each setting "
+            "that the body leaves out. `Keys` replaces all her keys, and `ExpiresS` is a Unix time. "
+            "Another `Identity` ends her tokens. The response has her `Access`, and the `Earlier` one."
+        ),
+        needs=["acl:write"],
+        parameters=[QueryParameter("dry-run", PRESENCE, "Changes nothing")],
+        body=SshChange,
+        returns=SshChangeReport,
+        statuses=[NOT_IMPLEMENTED],
+        example_query="dry-run",
+        example_body=(
+            '{"Name": "carl", "Identity": "contractor", "Keys": ["ssh-ed25519 '
+            'AAAAC3NzaC1lZDI1NTE5AAAAIP4/RXLAdbgAbZMwkTl2mEDwBEERGyZbfE0xMMOQaCm5"]}'
+        ),
+    ),
+    ApiOperation(
+        id="entrance.people",
+        route="GET /v1/entrance/people",
+        handler=people.roster,
+        cost=Cost.ROWS,
+        description=(
+            "Lists the people who have SSH keys. Each may call until the Unix time `ExpiresS`, and "
+            "with an `AuthMethod` only until `SignedInUntilS`."
+        ),
+        needs=["the token of an SSH entrance"],
+        supports=Supports.BLOCKING | Supports.CONSISTENCY,
+        returns=EntranceRoster,
+        statuses=[NOT_IMPLEMENTED],
     ),
     ApiOperation(
         id="operator.restrict_identities",

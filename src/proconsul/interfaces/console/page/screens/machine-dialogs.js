@@ -23,6 +23,7 @@ const ROLES = [
   ["server", "Server"],
   ["gateway", "Gateway"],
   ["edge", "Edge, which serves web sites"],
+  ["ssh", "SSH entrance, by which people come in"],
 ];
 /** @type {[string, string][]} */
 const TRUST = [

@@ -1,0 +1,217 @@
+"""The part of `people add` that concerns SSH keys, and the takeover of accounts in `sshd` by `setup`."""
+
+import time
+from collections.abc import Iterator, Sequence
+from datetime import datetime
+from functools import partial
+from typing import NamedTuple
+
+from proconsul.cli import arrival
+from proconsul.cli.acl.identities import ensure_role, restrict_new
+from proconsul.cli.acl.viewer import lifetime_ns
+from proconsul.cli.command import connect, err, out_result
+from proconsul.cli.reports import decode_report
+from proconsul.client import Client
+from proconsul.config.goflags import Parsed, bool_flag, string_flag, strings_flag
+from proconsul.domain.acl.ready_roles import DEFAULT_IDENTITY, dialling_role, identity_of
+from proconsul.domain.acl.ssh_access import DEFAULT_PORT, SshAccess, SshChangeReport, SshOutcome
+from proconsul.domain.acl.ssh_keys import SshKeyError, fingerprint, is_usable, read_public_keys
+from proconsul.domain.errors import AclNotFoundError
+from proconsul.runtime import text_file
+from proconsul.util.command_errors import UsageError, error_prefix, file_errors
+from proconsul.util.listing import some_names
+from proconsul.util.quoting import shell_word
+
+SSH_FLAGS = (
+    strings_flag(
+        "ssh-key",
+        "A file with her public SSH keys, from OpenSSH or PuTTY, or - for standard input. May be"
+        " repeated. They replace her earlier keys.",
+    ),
+    string_flag("sign-in", "The auth method at which she must sign in, besides having her key."),
+    bool_flag("no-sign-in", "Let her key suffice again."),
+)
+
+
+def is_requested(parsed: Parsed) -> bool:
+    """Returns True if a flag concerns SSH."""
+    return any(flag.name in parsed.given for flag in SSH_FLAGS)
+
+
+def set_access(parsed: Parsed, name: str, roles: Sequence[str]) -> int:
+    """Stores what the flags name, and prints what to send her. `roles` are those that the flags name."""
+    if parsed.given.get("sign-in") == "":  # An unset shell variable must not admit her without one.
+        raise UsageError("-sign-in is empty")
+    if parsed["sign-in"] and parsed["no-sign-in"]:
+        raise UsageError("-sign-in and -no-sign-in exclude each other")
+    identity = _only_identity(roles)
+    keys = [key for path in parsed["ssh-key"] for key in _read_keys(path)]
+    has_expiry = "expires" in parsed.given
+    expires_s = round(time.time() + lifetime_ns(parsed["expires"]) / 1e9) if has_expiry else 0
+    client = connect(parsed)
+    send = partial(
+        client.operator.set_ssh_access,
+        name=name,
+        keys=keys,
+        identity=identity,
+        expires_s=expires_s,
+        auth_method=parsed["sign-in"],
+        no_sign_in=parsed["no-sign-in"],
+        as_service=parsed["as-service"],
+    )
+    with error_prefix(f"Error adding {name}"):
+        identity = decode_report(send(dry_run=True).raw, SshChangeReport).access.identity
+        notes = restrict_new(client, [] if parsed["as-service"] else [identity])
+        ensure_role(client, dialling_role(identity))
+        document = send().raw
+    report = decode_report(document, SshChangeReport)
+    lines = command_lines(name, has_sign_in=bool(report.access.auth_method))
+    head = f"{name} runs these, with the address of an entrance as HUB:"
+    out_result(parsed, document, f"{head}\n\n{lines}\n")
+    for line in (*_describe(report), *notes):
+        err(line)
+    kind = arrival.REMOVED_PEOPLE if report.ended_tokens else arrival.MEMBERSHIP
+    return arrival.await_on_request(parsed, client, kind)
+
+
+def command_lines(
+    name: str, host: str = "HUB", port: int = DEFAULT_PORT, *, has_sign_in: bool = False
+) -> str:
+    """Returns the indented commands for a person's laptop."""
+    login = shell_word(f"{name}@{host}")
+    jump = shell_word(f"{name}@[{host}]:{port}" if ":" in host else f"{name}@{host}:{port}")
+    first = f"ssh -p {port} {login}  # lists what she may reach"
+    if has_sign_in:
+        first = f"ssh -p {port} -L 8550:localhost:8550 {login}  # signs her in, and lists what she may reach"
+    lines = (
+        first,
+        f"ssh -N -p {port} -L 5020:SERVICE.SITE:PORT {login}",
+        f"ssh -J {jump} USER@ssh.SITE",
+    )
+    return "\n".join(f"    {line}" for line in lines)
+
+
+def local_time(unix_s: float) -> str:
+    return f"{datetime.fromtimestamp(unix_s).astimezone():%Y-%m-%d %H:%M %Z}"
+
+
+def _only_identity(roles: Sequence[str]) -> str:
+    """Returns "" if no role is named."""
+    identities = list(map(identity_of, roles))
+    if len(identities) > 1 or "" in identities:
+        raise UsageError(
+            "SSH keys call as one identity, and have no role: choose it with -identity"
+        )
+    return next(iter(identities), "")
+
+
+def _read_keys(path: str) -> tuple[str, ...]:
+    if not path:
+        raise UsageError("-ssh-key is empty")
+    with file_errors("cannot read -ssh-key", path):
+        text = text_file.read_argument(path, lossy=True)
+    with error_prefix(f"cannot use {path}", SshKeyError):
+        return read_public_keys(text)
+
+
+def _describe(report: SshChangeReport) -> Iterator[str]:
+    """Yields all her settings, also those that she has kept, and what has ended."""
+    access = report.access
+    name = shell_word(access.name)
+    yield f"==> She reaches what intentions allow for {access.identity}."
+    for key in access.keys:
+        yield f"==> Her key: {fingerprint(key)}"
+    for key in report.earlier.keys if report.earlier else ():
+        if key not in access.keys:
+            yield f"==> Her earlier key {fingerprint(key)} has ended, with its sessions."
+    if access.auth_method:
+        role = dialling_role(access.identity).name
+        yield f"==> She must sign in. A binding rule of {access.auth_method} must give her the role {role}."
+    if report.ended_tokens:
+        yield f"==> Her tokens ({report.ended_tokens}) have ended, because her identity has changed."
+    if report.kept_tokens:
+        yield (
+            f"Warning: Her tokens ({report.kept_tokens}) are unchanged, and work without a key. To renew"
+            " them, give -role."
+        )
+    yield (
+        f"==> Her keys last until {local_time(access.expires_s)}. To end her access earlier, run"
+        f" `proconsul people remove {name}`."
+    )
+    if report.entrances:
+        yield f"==> The entrances: {some_names(report.entrances, arrival.NAMES_MAX)}."
+    else:
+        yield "Warning: There is no entrance yet. Set one up with `proconsul setup -role ssh`."
+
+
+class Takeover(NamedTuple):
+    """What has become of an account."""
+
+    access: SshAccess | None
+    """None if she has got no access by it."""
+    reason: str = ""
+    """Why not. With an access, it may say what was left out."""
+
+
+def take_over(
+    client: Client,
+    *,
+    name: str,
+    key_file_text: str,
+    identity: str,
+    expires_s: int,
+    auth_method: str,
+    token_secret: str,
+    granted_s: int,
+) -> Takeover:
+    """Stores the keys of an account from `granted_s`, unless its access has ended. It may be repeated.
+
+    An account without an `auth_method` has a token, which is then deleted. Raises `CommandError` if the
+    servers cannot decide, or refuse the change.
+    """
+    lines = [line for line in key_file_text.split("\n") if line.strip()]
+    keys = [key for line in lines if is_usable(key := _without_options(line))]
+    if not keys:
+        return Takeover(None, "the entrance accepts none of her keys")
+    if expires_s <= time.time():
+        return Takeover(None, "her access has expired")
+    send = partial(
+        client.operator.set_ssh_access,
+        name=name,
+        keys=keys,
+        identity=identity or DEFAULT_IDENTITY,
+        expires_s=expires_s,
+        auth_method=auth_method,
+        as_service=True,  # Her account has passed that check, or was exempt from it.
+        granted_s=max(granted_s, 1),
+    )
+    report = decode_report(send(dry_run=True).raw, SshChangeReport)
+    accessor = _accessor_of(client, token_secret)
+    if report.outcome == SshOutcome.STORED:
+        if not (auth_method or accessor):
+            return Takeover(None, "her token has expired or was deleted")
+        report = decode_report(send().raw, SshChangeReport)
+    if report.outcome == SshOutcome.REMOVED:
+        return Takeover(None, "she was removed")
+    if accessor:
+        client.acl.delete_token(accessor)
+    if set(report.access.keys) != set(keys):
+        return Takeover(None, "she has got other keys since, which stay")
+    refused = len(lines) - len(keys)
+    return Takeover(report.access, f"{refused} of her keys are too weak" if refused else "")
+
+
+def _without_options(line: str) -> str:
+    """Returns the key of an account's line in `authorized_keys`, which has no comment."""
+    return " ".join(line.split()[-2:])
+
+
+def _accessor_of(client: Client, secret: str) -> str:
+    """Returns "" unless the primary accepts this token."""
+    if not secret:
+        return ""
+    primary = client.acl.replication().source_datacenter
+    try:
+        return client.using(token=secret).acl.own_token(dc=primary).accessor_id
+    except AclNotFoundError:
+        return ""
