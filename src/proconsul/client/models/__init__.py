@@ -208,6 +208,7 @@ lazy from proconsul.client.models.coordinate import (
     DatacenterMap,
     NodeCoordinate,
 )
+lazy from proconsul.client.models.entrance import EntranceRoster
 lazy from proconsul.client.models.event import CustomEvent
 lazy from proconsul.client.models.federation import (
     AlertTestReport,
@@ -369,6 +370,9 @@ lazy from proconsul.client.models.operator import (
     RaftServer,
     RotationStatus,
     ServiceUsage,
+    SshAccess,
+    SshChange,
+    SshChangeReport,
     UsageReport,
 )
 lazy from proconsul.client.models.overview import (
@@ -526,6 +530,7 @@ __all__ = [
     "EdgeReport",
     "EffectiveRule",
     "EmptyObject",
+    "EntranceRoster",
     "EntryClaim",
     "EntryStatus",
     "EnvoyExtension",
@@ -771,6 +776,9 @@ __all__ = [
     "SnapshotProtection",
     "SnapshotsReport",
     "SourceIntention",
+    "SshAccess",
+    "SshChange",
+    "SshChangeReport",
     "StateSummary",
     "StatusCondition",
     "Step",
