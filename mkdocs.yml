@@ -153,6 +153,7 @@ nav:
           - Relays, links and tunnels: design/tunnels.md
           - Envoy and open connections: design/envoy.md
           - Calls and the edge: design/calls.md
+          - The SSH entrance: design/entrance.md
           - Cluster peering: design/peering.md
           - The diagnosis: design/diagnosis.md
           - Compatibility: design/compatibility.md

@@ -118,8 +118,7 @@ class Forwarding:
             # She does not get this error, which would tell her what exists.
             log.info("cannot call %s for %s: %s", self._target.host, self._visitor.person, error)
             self.reason = Obstacle.UNREACHABLE.value
-            words = await context.greeter.explain_failure(self._visitor, self._target)
-            self._decline(asyncssh.OPEN_CONNECT_FAILED, words)
+            self._decline(await context.greeter.explain_failure(self._visitor, self._target))
             return
         self._outcome = ConnectionOutcome.NO_ANSWER
         try:
@@ -156,9 +155,10 @@ class Forwarding:
     def _refuse(self, obstacle: Obstacle) -> None:
         self._outcome = ConnectionOutcome.REFUSED
         self.reason = obstacle.value
-        words = self._context.greeter.explain(obstacle, self._visitor, self._target)
-        self._decline(asyncssh.OPEN_ADMINISTRATIVELY_PROHIBITED, words)
+        self._decline(self._context.greeter.explain(obstacle, self._visitor, self._target))
 
-    def _decline(self, code: int, words: str) -> None:
+    def _decline(self, words: str) -> None:
+        """There is one code for all reasons, so that a missing name looks like a denied one."""
         self._notify(words)
+        code = asyncssh.OPEN_ADMINISTRATIVELY_PROHIBITED
         self.decision.set_exception(asyncssh.ChannelOpenError(code, words))

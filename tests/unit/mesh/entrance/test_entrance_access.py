@@ -12,6 +12,7 @@ import pytest
 from proconsul.client import ApiCall, ApiError, ApiResponse, NoResponseError
 from proconsul.domain.acl.ssh_keys import key_of_blob
 from proconsul.domain.diagnosis.connections import ConnectionOutcome
+from proconsul.domain.error_decoder import decode_error
 from proconsul.mesh.builtin_proxy.routes import CalledService
 from proconsul.mesh.entrance.visit import Obstacle, SshTarget
 from tests.unit.mesh.entrance.entrance_support import (
@@ -232,7 +233,7 @@ async def test_an_outage_keeps_the_list_and_a_refused_token_ends_all_sessions() 
         agent.responses.put_nowait(NoResponseError("the agent is away"))
         await until(lambda: agent.requests == 2)
         assert await is_echoed(await session.open_connection("plc", 502))
-        agent.responses.put_nowait(error_for(403, "ACL not found"))
+        agent.responses.put_nowait(decode_error("ACL not found", ApiError))
         await session.wait_closed()
         with pytest.raises(asyncssh.PermissionDenied):
             await rig.enter()
