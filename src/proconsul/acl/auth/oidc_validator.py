@@ -29,7 +29,7 @@ from proconsul.runtime.single_flight import Spawn
 log = logging.getLogger("proconsul.acl")
 
 EXCHANGES_MAX = 16
-"""The limit on concurrent code exchanges. Each branch has its own, and all full members share one."""
+"""The limit on concurrent code exchanges. Each branch and entrance has its own, and all others share one."""
 
 
 class OidcValidator:
@@ -81,9 +81,9 @@ class OidcValidator:
     ) -> tuple[str, LoginIdentity]:
         """Returns the name and the identity of the person. Raises `DomainError`, `BusyError`."""
         pending = pending_sign_in.resume(self._config, origin, state, now_s)
-        if self._exchanges[origin.branch] >= EXCHANGES_MAX:
+        if self._exchanges[origin.forwarder] >= EXCHANGES_MAX:
             raise BusyError(f"{EXCHANGES_MAX} sign-ins wait for this provider")
-        with counted(self._exchanges, origin.branch):
+        with counted(self._exchanges, origin.forwarder):
             provider = await self._provider()
             tokens = await self._codes.redeem(provider, pending, code)
             claims = await self._id_tokens.verified_claims(tokens.id_token, now_s)

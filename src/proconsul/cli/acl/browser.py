@@ -6,7 +6,6 @@ so she copies the URL from its address bar to the terminal. The code is useless 
 
 import os
 import queue
-import re
 import threading
 import webbrowser
 from collections.abc import Iterator
@@ -14,19 +13,12 @@ from contextlib import contextmanager
 from http.server import BaseHTTPRequestHandler
 from socketserver import ThreadingTCPServer
 from typing import override
-from urllib.parse import parse_qsl
 
 from proconsul.cli.command import err
 from proconsul.domain.acl.oidc import SIGN_IN_S
+from proconsul.domain.acl.redirects import SignInUrl, checked_auth_url
 from proconsul.runtime.portable import IS_MACOS
 from proconsul.util.command_errors import CommandError
-from proconsul.util.provider_errors import quoted
-
-_SCOPE_REMEDY = ". An administrator must remove that scope from OIDCScopes of the auth method"
-
-
-def _parameters(url: str) -> dict[str, str]:
-    return dict(parse_qsl(url.strip().partition("?")[2].partition("#")[0]))
 
 
 class Redirects:
@@ -34,17 +26,15 @@ class Redirects:
 
     def __init__(self, auth_url: str) -> None:
         """Raises `CommandError` if the address is not safe to print and to open."""
-        if not re.fullmatch(r"https?://[!-~]+", auth_url):
-            raise CommandError("The agent has sent an address that is not an HTTP URL")
-        self._auth_url = auth_url
-        self.state = _parameters(auth_url).get("state", "")
-        self._found = queue.SimpleQueue[dict[str, str] | None]()
+        self._auth_url = checked_auth_url(auth_url)
+        self.state = SignInUrl.parse(auth_url).state
+        self._found = queue.SimpleQueue[SignInUrl | None]()
 
     def offer(self, url: str) -> bool:
         """Returns True if the address ends this sign-in. Any thread may call this."""
-        parameters = _parameters(url)
-        if is_ours := parameters.get("state") == self.state:
-            self._found.put(parameters)
+        found = SignInUrl.parse(url)
+        if is_ours := found.state == self.state:
+            self._found.put(found)
         return is_ours
 
     def await_code(self, host: str, port: int) -> str:
@@ -64,12 +54,7 @@ class Redirects:
             raise CommandError(
                 "The input has ended: give a free port as -oidc-callback-listen-addr"
             )
-        if "code" not in found:
-            code = found.get("error", "")
-            reason = quoted(": ".join(filter(None, (code, found.get("error_description")))))
-            remedy = _SCOPE_REMEDY if code == "invalid_scope" else ""
-            raise CommandError(f"The provider has refused the sign-in: {reason}{remedy}")
-        return found["code"]
+        return found.code()
 
     def _read_input(self, is_listening: bool) -> None:
         # A thread that waits in the buffered `sys.stdin` would abort the interpreter at its exit.

@@ -21,13 +21,13 @@ from proconsul.cli.saved_tokens import forget_token, save_token, saved_token, to
 from proconsul.cli.tokens import with_saved_token
 from proconsul.client import Client, calls, models
 from proconsul.config.goflags import Parsed, bool_flag, string_flag, strings_flag
+from proconsul.domain.acl.redirects import CALLBACK_ADDRESS, redirect_uri
 from proconsul.domain.errors import AclNotFoundError
 from proconsul.util.command_errors import CommandError, UsageError, error_prefix, file_errors
 lazy from proconsul.cli.acl.browser import Redirects
 lazy from proconsul.runtime.atomic_file import write
 
 _CALLBACK_FLAG = "oidc-callback-listen-addr"
-CALLBACK_ADDRESS = "localhost:8550"
 
 
 @command(
@@ -95,7 +95,7 @@ def _sign_in(parsed: Parsed, client: Client) -> models.ACLToken:
 def sign_in(client: Client, method: str, callback: str, listen: tuple[str, int]) -> models.ACLToken:
     """Returns her token. The provider sends her browser to `callback`, which leads to `listen`."""
     nonce = secrets.token_urlsafe()
-    back = f"http://{callback}/oidc/callback"
+    back = redirect_uri(callback)
     with error_prefix("Error signing in"):
         begun = client.acl.oidc_auth_url(auth_method=method, redirect_uri=back, client_nonce=nonce)
         redirects = Redirects(begun.auth_url)

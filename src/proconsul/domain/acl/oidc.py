@@ -32,8 +32,8 @@ class SignInOrigin(NamedTuple):
 
     auth_method: str
     client_nonce: str
-    branch: str
-    """The branch that has forwarded the request, or ""."""
+    forwarder: str
+    """The branch or the SSH entrance that has forwarded the request, or ""."""
 
 
 class OidcConfig(JwtConfig, frozen=True, gc=False):

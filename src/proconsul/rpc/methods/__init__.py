@@ -9,6 +9,7 @@ from proconsul.rpc.methods.branches import *
 from proconsul.rpc.methods.catalog import *
 from proconsul.rpc.methods.enrolment import *
 from proconsul.rpc.methods.federation import *
+from proconsul.rpc.methods.greeting import *
 from proconsul.rpc.methods.kv import *
 from proconsul.rpc.methods.mesh import *
 from proconsul.rpc.methods.operator import *

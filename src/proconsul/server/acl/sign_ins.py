@@ -6,14 +6,17 @@ works nowhere else, and it can log out only those tokens that were issued throug
 To enforce that, a token's accessor is derived from its secret and the branch. A hostile branch can still act
 inside itself as a person who signs in there, as with every global token.
 
+An SSH entrance sees the state and the code too, and gets no token at all. Its state is signed for that entrance
+and that person, so `ACL.OIDCCallback` refuses it. The stored token is the fact that she is signed in.
+
 The auth method `oidc` follows the documented routes and settings of Consul Enterprise. `ACL.Login` refuses
 such a method, because an ID token alone does not prove who has signed in. The person's name comes from a
 verified claim, and a sign-in may not set `Meta`. The provider accepts a code once, and the present leader
 also remembers the states that have succeeded. The agent returns the token when its own datacenter has it, or
 after 5 s. There is no device flow: many providers lack it, and it makes phishing easier.
 
-At most 16 code exchanges are in flight for each branch, and 16 for all full members. During a flood, a real
-sign-in may have to be repeated. `acl:write` and the primary's snapshots reveal the client secret, with which
+At most 16 code exchanges are in flight for each branch or entrance, and 16 for all others. During a flood, a
+real sign-in may have to be repeated. `acl:write` and the primary's snapshots reveal the client secret, with which
 a stolen code can be redeemed. A server of Consul would show it to `acl:read`, so the method must be deleted
 before a downgrade. Nobody can sign in through such a server.
 
@@ -27,25 +30,31 @@ from typing import cast
 from proconsul.domain.acl import oidc, people
 from proconsul.domain.acl import requests as r
 from proconsul.domain.acl import types as t
+from proconsul.domain.acl.bindings import LoginIdentity
 from proconsul.domain.acl.branch_secrets import derive_secret
+from proconsul.domain.acl.entrance_sign_in import EntranceSignInRequest
+from proconsul.domain.acl.ready_roles import dialling_role
+from proconsul.domain.acl.redirects import CALLBACK_ADDRESS, redirect_uri
+from proconsul.domain.acl.ssh_access import SshAccess, counts_as_sign_in
 from proconsul.domain.base import raw_time
 from proconsul.domain.errors import AclNotFoundError, PermissionDeniedError
 from proconsul.domain.log.messages import MessageType
 from proconsul.rpc import methods
-from proconsul.rpc.table import Call, Cost, Endpoint
+from proconsul.rpc.table import Call, Cost, Empty, Endpoint
 from proconsul.runtime.scheduler import run_steps
 from proconsul.server.acl.branch_view import BranchAcls
 from proconsul.server.acl.logins import Logins
 from proconsul.server.acl.people import creation_time_ns
 from proconsul.server.acl.system import AclSystem
 from proconsul.server.acl.tokens import Tokens
+from proconsul.server.acl.visitors import require_visitor
 from proconsul.server.reads import RequestError
-from proconsul.state.table import AUTH_METHODS
+from proconsul.state.table import AUTH_METHODS, ROLES
 lazy from proconsul.acl.auth.oidc_validator import OidcValidator
 
 
 class SignIns:
-    """Serves `ACL.OIDCAuthURL`, `ACL.OIDCCallback` and `ACL.BranchLogout`."""
+    """Serves `ACL.OIDCAuthURL`, `ACL.OIDCCallback`, `ACL.BranchLogout`, and their forms for entrances."""
 
     def __init__(self, system: AclSystem) -> None:
         self._system = system
@@ -70,20 +79,68 @@ class SignIns:
         now_s = self._context.unix_ns() / 1e9
         name, identity = await validator.finish(origin, auth.state, auth.code, now_s)
         async with self._context.shared_writes.admit():
-            secret = str(uuid.uuid4())
-            token = replace(
-                await self._logins.granted(method, identity),
-                accessor_id=_accessor_id(secret, call.branch),
-                secret_id=secret,
-                description=people.description_of(name),
-                expiration_ttl_ns=method.max_token_ttl_ns or oidc.TOKEN_TTL_NS,
-            )
-            created_ns = creation_time_ns(self._context, token, self._context.unix_ns())
-            token = replace(token, raw_create_time=raw_time(created_ns))
+            token = await self._token_of(name, method, identity, call.branch)
             # If the branch may have no copy, this raises before a useless token is stored.
             self._as_seen_from(call.branch, token)
             stored = await Tokens(self._system).issue(token, method.name)
             return self._as_seen_from(call.branch, stored)
+
+    async def auth_url_for_entrance(self, request: EntranceSignInRequest, _call: Call) -> str:
+        _, origin = self._visitor(request)
+        _, validator = await self._method(origin.auth_method)
+        back = redirect_uri(CALLBACK_ADDRESS)
+        return await validator.auth_url(origin, back, self._context.unix_ns() / 1e9)
+
+    async def callback_for_entrance(self, request: EntranceSignInRequest, _call: Call) -> Empty:
+        """Stores the token only if it lets this person enter, because nobody could use it otherwise."""
+        access, origin = self._visitor(request)
+        method, validator = await self._method(origin.auth_method)
+        sent = request.sign_in
+        now_s = self._context.unix_ns() / 1e9
+        name, identity = await validator.finish(origin, sent.state, sent.code, now_s)
+        if name != access.name:
+            raise PermissionDeniedError(
+                f"you have signed in as {name}, but this key belongs to {access.name}"
+            )
+        async with self._context.shared_writes.admit():
+            token = await self._token_of(name, method, identity, branch="")
+            if not counts_as_sign_in(access, self._as_stored(token, method)):
+                raise PermissionDeniedError(
+                    f"no binding rule of {method.name} gives {name} the role"
+                    f" {dialling_role(access.identity).name}: ask an administrator"
+                )
+            self._visitor(request)  # She may have been removed while the provider responded.
+            await Tokens(self._system).issue(token, method.name)
+        return Empty()
+
+    def _visitor(self, request: EntranceSignInRequest) -> tuple[SshAccess, oidc.SignInOrigin]:
+        """Returns her access, and an origin that no other person, entrance or RPC can have."""
+        entrance, access = require_visitor(self._context, request.token, request.sign_in.person)
+        if not access.auth_method:
+            raise RequestError(f"{access.name} needs no sign-in")
+        forwarder = f"entrance {entrance.node} in {entrance.datacenter}"  # No branch has a space.
+        return access, oidc.SignInOrigin(access.auth_method, access.name, forwarder)
+
+    def _as_stored(self, token: t.ACLToken, method: t.ACLAuthMethod) -> t.ACLToken:
+        """Returns a new token as a query would, with its auth method and the names of its roles."""
+        roles = filter(None, (self._rows.stored(ROLES, link.id) for link in token.roles or ()))
+        links = [t.ACLLink(role.id, role.name) for role in roles]
+        return replace(token, auth_method=method.name, roles=links)
+
+    async def _token_of(
+        self, name: str, method: t.ACLAuthMethod, identity: LoginIdentity, branch: str
+    ) -> t.ACLToken:
+        """Returns the token that the binding rules give to a person. It is not stored yet."""
+        secret = str(uuid.uuid4())
+        token = replace(
+            await self._logins.granted(method, identity),
+            accessor_id=_accessor_id(secret, branch),
+            secret_id=secret,
+            description=people.description_of(name),
+            expiration_ttl_ns=method.max_token_ttl_ns or oidc.TOKEN_TTL_NS,
+        )
+        created_ns = creation_time_ns(self._context, token, self._context.unix_ns())
+        return replace(token, raw_create_time=raw_time(created_ns))
 
     async def logout_for_branch(self, request: r.ACLBranchLogoutRequest, call: Call) -> bool:
         token = self._rows.token_by_accessor(request.accessor_id).value if call.branch else None
@@ -148,4 +205,6 @@ def endpoints(system: AclSystem) -> list[Endpoint]:
             check,
             needs_token=False,
         ),
+        Endpoint(methods.ENTRANCE_BEGIN_SIGN_IN, Cost.ROWS, sign_ins.auth_url_for_entrance, check),
+        Endpoint(methods.ENTRANCE_FINISH_SIGN_IN, Cost.WRITE, sign_ins.callback_for_entrance, check),
     ]
