@@ -3,7 +3,7 @@
 from proconsul.domain.acl.ssh_access import SshAccess
 from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.federation.membership_rows import ListedMachine
-from proconsul.domain.federation.ssh_grants import ssh_access_of
+from proconsul.domain.federation.removed_people import ssh_access_of
 from proconsul.server.acl.entrances import require_entrance
 from proconsul.server.context import ServerContext
 

@@ -7,7 +7,7 @@ from proconsul.interfaces.http.operation import ApiOperation, QueryParameter, Tr
 from proconsul.interfaces.http.shapes.acl import SignInAddress
 from proconsul.rpc.table import Cost
 
-_ONLY_ENTRANCES = "Only the token of an SSH entrance is accepted."
+_ENTRANCE_TOKEN = "the token of an SSH entrance"
 _PERSON = QueryParameter("person", str, "The name of a person with SSH keys", is_required=True)
 
 OPERATIONS = (
@@ -20,8 +20,7 @@ OPERATIONS = (
             "Says whether the intentions have `Denied` a person's calls to all targets. In doubt it "
             "is false, because the called proxy enforces them."
         ),
-        needs=[],
-        acl_note=_ONLY_ENTRANCES,
+        needs=[_ENTRANCE_TOKEN],
         traits=Trait.NEEDS_ACLS,
         parameters=[
             _PERSON,
@@ -39,8 +38,7 @@ OPERATIONS = (
             f"Lists up to {REACHED_MAX} `Services` of all datacenters that a person may call. The "
             "`Presence` of each is `up`, `down`, or `unknown` if its datacenter does not respond."
         ),
-        needs=[],
-        acl_note=_ONLY_ENTRANCES,
+        needs=[_ENTRANCE_TOKEN],
         traits=Trait.NEEDS_ACLS,
         parameters=[
             _PERSON,
@@ -55,8 +53,7 @@ OPERATIONS = (
         handler=greeting.begin_sign_in,
         cost=Cost.POINT,
         description="Returns the address at which a `Person` signs in with her auth method.",
-        needs=[],
-        acl_note=_ONLY_ENTRANCES,
+        needs=[_ENTRANCE_TOKEN],
         traits=Trait.NEEDS_ACLS,
         body=EntranceSignIn,
         returns=SignInAddress,
@@ -72,8 +69,7 @@ OPERATIONS = (
             "servers. It is refused if somebody else has signed in, or if the binding rules do not "
             "let her dial as her identity."
         ),
-        needs=[],
-        acl_note=_ONLY_ENTRANCES,
+        needs=[_ENTRANCE_TOKEN],
         traits=Trait.NEEDS_ACLS,
         body=EntranceSignIn,
         returns=bool,
