@@ -49,6 +49,7 @@ from proconsul.mesh.edge.inspection.endpoints import edge_inspection
 from proconsul.mesh.edge.statuses import gateway_statuses
 from proconsul.mesh.intentions.endpoints import intentions
 from proconsul.mesh.intentions.migration import intention_migration
+from proconsul.mesh.intentions.reach import reach
 from proconsul.mesh.traffic.endpoints import live_traffic
 from proconsul.mesh.virtual_ips.endpoints import virtual_ips
 from proconsul.peering.endpoints import peering
@@ -107,6 +108,7 @@ def subsystems(
             spreader=federation.spreader,
         ),
         history(context, tokens=cluster.acl, recorder=federation.recorder, names=names),
+        reach(context, sites),
         peers.reporter.subsystem(),
         branch_copies(context),
         replication(context, replicators),

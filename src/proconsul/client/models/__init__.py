@@ -208,7 +208,13 @@ lazy from proconsul.client.models.coordinate import (
     DatacenterMap,
     NodeCoordinate,
 )
-lazy from proconsul.client.models.entrance import EntranceRoster
+lazy from proconsul.client.models.entrance import (
+    EntranceRoster,
+    EntranceSignIn,
+    ReachedService,
+    ReachList,
+    ReachVerdict,
+)
 lazy from proconsul.client.models.event import CustomEvent
 lazy from proconsul.client.models.federation import (
     AlertTestReport,
@@ -531,6 +537,7 @@ __all__ = [
     "EffectiveRule",
     "EmptyObject",
     "EntranceRoster",
+    "EntranceSignIn",
     "EntryClaim",
     "EntryStatus",
     "EnvoyExtension",
@@ -693,6 +700,9 @@ __all__ = [
     "RaftProgress",
     "RaftServer",
     "RankedRow",
+    "ReachList",
+    "ReachVerdict",
+    "ReachedService",
     "ReceiverResult",
     "Reference",
     "RegisterRequest",

@@ -324,7 +324,7 @@ class RulesCheck(Model):
 
 
 class SignInAddress(Model):
-    """An object of `acl.oidc_auth_url`."""
+    """An object of `acl.oidc_auth_url` and other operations."""
 
     auth_url: str = json_field("AuthURL")
 

@@ -17,3 +17,34 @@ class EntranceRoster(Model):
     is_filtered: bool = json_field("ResultsFilteredByACLs")
     datacenter: str = json_field("Datacenter")
     people: list[models.SshAccess] = json_field("People")
+
+
+class EntranceSignIn(Model):
+    """An object of `entrance.begin_sign_in` and other operations."""
+
+    person: str = json_field("Person")
+    state: str = json_field("State")
+    code: str = json_field("Code")
+
+
+class ReachList(Model):
+    """An object of `entrance.reach`."""
+
+    services: list[models.ReachedService] = json_field("Services")
+    is_cut: bool = json_field("IsCut")
+
+
+class ReachVerdict(Model):
+    """An object of `entrance.check`."""
+
+    denied: bool = json_field("Denied")
+
+
+class ReachedService(Model):
+    """An object of `entrance.reach`."""
+
+    service: str = json_field("Service")
+    datacenter: str = json_field("Datacenter")
+    presence: str = json_field("Presence")
+    ports: list[int] = json_field("Ports")
+    only_some_requests: bool = json_field("OnlySomeRequests")

@@ -29,7 +29,9 @@ NO_LIST = (
     " same.\nEnter tries again.\n"
 )
 NO_SUCH_PAGE = f"There is no such page. To sign in, open http://{CALLBACK_ADDRESS}/\n"
-SIGN_IN_UNDER_WAY = "You have signed in, but this entrance's site has not heard of it yet. Please wait.\n"
+SIGN_IN_UNDER_WAY = (
+    "You have signed in, but this entrance's site has not heard of it yet. Please wait.\n"
+)
 _SSH_PORT = 22
 _PRIVILEGED_PORTS = range(1024)
 _UNPRIVILEGED_OFFSET = 8000
@@ -48,7 +50,7 @@ _REASONS = {
     Obstacle.STOPPING: "The entrance is stopping. Connect again in a moment.",
 }  # fmt: skip
 _FAILURES = {
-    Presence.UP: "You may reach {target}, but it has not accepted the connection. Try again, or tell an administrator.",
+    Presence.UP: "You may reach {target}, but the connection has failed. Try again, or tell an administrator.",
     Presence.DOWN: "You may reach {target}, but it is down. Try again later, or tell an administrator.",
     Presence.UNKNOWN: "The site of {target} does not respond. Try again later, or tell an administrator.",
 }  # fmt: skip
@@ -115,7 +117,9 @@ def listing(visitor: Visitor, found: ReachList) -> str:
     elif not (found.services or found.is_cut):
         lines.append("There is nothing that you may reach at present. Ask an administrator.")
     if silent:
-        lines.append(f"Unknown: what else you may reach in {', '.join(silent)}. No response came from there.")
+        lines.append(
+            f"Unknown: what else you may reach in {', '.join(silent)}. No response came from there."
+        )
     if unusable := len(found.services) - len(usable) - len(silent):
         lines.append(f"Not shown: {unusable} with a name that ssh cannot pass on.")
     if found.is_cut:

@@ -138,7 +138,9 @@ class _Listing:
         """Returns the allowed names that a datacenter may have, beginning with those in her intentions."""
         permissions = self._permissions
         await checkpoint()
-        named = [name for name in permissions.named if not permissions.denies(SiteService(name, site))]
+        named = [
+            name for name in permissions.named if not permissions.denies(SiteService(name, site))
+        ]
         allows_others = not permissions.denies(SiteService(ixn.WILDCARD, site))
         if not (named or allows_others):
             return []
@@ -219,7 +221,9 @@ class _Reach:
             return ReachVerdict(denied=False)
         permissive = permissions.with_default(allows=True)
         for target in request.targets:
-            if not (permissive.denies(target) or await _denies_by_default(queries, request, target)):
+            if not (
+                permissive.denies(target) or await _denies_by_default(queries, request, target)
+            ):
                 return ReachVerdict(denied=False)
         identity = context.config.identity
         if request.is_final or (identity.is_primary and context.is_leader):

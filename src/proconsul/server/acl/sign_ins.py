@@ -206,5 +206,7 @@ def endpoints(system: AclSystem) -> list[Endpoint]:
             needs_token=False,
         ),
         Endpoint(methods.ENTRANCE_BEGIN_SIGN_IN, Cost.ROWS, sign_ins.auth_url_for_entrance, check),
-        Endpoint(methods.ENTRANCE_FINISH_SIGN_IN, Cost.WRITE, sign_ins.callback_for_entrance, check),
+        Endpoint(
+            methods.ENTRANCE_FINISH_SIGN_IN, Cost.WRITE, sign_ins.callback_for_entrance, check
+        ),
     ]

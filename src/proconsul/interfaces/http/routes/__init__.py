@@ -19,6 +19,7 @@ from proconsul.interfaces.http.routes import (
     events,
     federation,
     federation_reports,
+    greeting,
     health,
     intentions,
     introspection,
@@ -105,7 +106,10 @@ AREAS = (
             "Raft, autopilot, snapshots, gossip keys and the agents' CA. [Operating "
             "proconsul](../how-to/machines.md) says when to use them."
         ),
-        operations=operator.OPERATIONS + machines.OPERATIONS + people.OPERATIONS,
+        operations=operator.OPERATIONS
+        + machines.OPERATIONS
+        + people.OPERATIONS
+        + greeting.OPERATIONS,
     ),
     ApiArea(
         name="overviews",
