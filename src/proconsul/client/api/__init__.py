@@ -6,6 +6,7 @@ lazy from proconsul.client.api.agent import AgentOperations
 lazy from proconsul.client.api.catalog import CatalogOperations
 lazy from proconsul.client.api.config import ConfigOperations
 lazy from proconsul.client.api.coordinate import CoordinateOperations
+lazy from proconsul.client.api.entrance import EntranceOperations
 lazy from proconsul.client.api.event import EventOperations
 lazy from proconsul.client.api.federation import FederationOperations
 lazy from proconsul.client.api.health import HealthOperations
@@ -46,6 +47,10 @@ class ApiGroups[ClientT]:
     @property
     def coordinate(self) -> CoordinateOperations[ClientT]:
         return CoordinateOperations(self)
+
+    @property
+    def entrance(self) -> EntranceOperations[ClientT]:
+        return EntranceOperations(self)
 
     @property
     def event(self) -> EventOperations[ClientT]:

@@ -208,6 +208,13 @@ lazy from proconsul.client.models.coordinate import (
     DatacenterMap,
     NodeCoordinate,
 )
+lazy from proconsul.client.models.entrance import (
+    EntranceRoster,
+    EntranceSignIn,
+    ReachedService,
+    ReachList,
+    ReachVerdict,
+)
 lazy from proconsul.client.models.event import CustomEvent
 lazy from proconsul.client.models.federation import (
     AlertTestReport,
@@ -369,6 +376,9 @@ lazy from proconsul.client.models.operator import (
     RaftServer,
     RotationStatus,
     ServiceUsage,
+    SshAccess,
+    SshChange,
+    SshChangeReport,
     UsageReport,
 )
 lazy from proconsul.client.models.overview import (
@@ -526,6 +536,8 @@ __all__ = [
     "EdgeReport",
     "EffectiveRule",
     "EmptyObject",
+    "EntranceRoster",
+    "EntranceSignIn",
     "EntryClaim",
     "EntryStatus",
     "EnvoyExtension",
@@ -688,6 +700,9 @@ __all__ = [
     "RaftProgress",
     "RaftServer",
     "RankedRow",
+    "ReachList",
+    "ReachVerdict",
+    "ReachedService",
     "ReceiverResult",
     "Reference",
     "RegisterRequest",
@@ -771,6 +786,9 @@ __all__ = [
     "SnapshotProtection",
     "SnapshotsReport",
     "SourceIntention",
+    "SshAccess",
+    "SshChange",
+    "SshChangeReport",
     "StateSummary",
     "StatusCondition",
     "Step",

@@ -20,6 +20,7 @@ from proconsul.interfaces.http.routes import (
     events,
     federation,
     federation_reports,
+    greeting,
     health,
     intentions,
     introspection,
@@ -106,7 +107,10 @@ AREAS = (
             "Raft, autopilot, snapshots, gossip keys and the agents' CA. [Operating "
             "proconsul](../how-to/machines.md) says when to use them."
         ),
-        operations=operator.OPERATIONS + machines.OPERATIONS + people.OPERATIONS,
+        operations=operator.OPERATIONS
+        + machines.OPERATIONS
+        + people.OPERATIONS
+        + greeting.OPERATIONS,
     ),
     ApiArea(
         name="overviews",
