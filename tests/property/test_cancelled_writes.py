@@ -17,6 +17,7 @@ from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.serialization import Encoding
 from msgspec.structs import asdict
 
+from proconsul.domain.acl.ssh_access import SshChange
 from proconsul.domain.enrolment.agent_ca import SignedRequest
 from proconsul.domain.enrolment.declarations import Declarations, ServiceDeclaration
 from proconsul.domain.enrolment.retirement import RetireRequest
@@ -37,6 +38,7 @@ from tests.support.oidc_support import Provider
 from tests.support.simulation.federation import Federation, simulate
 from tests.support.simulation.machine import Machine
 from tests.support.simulation.people import begin, configure, finish
+from tests.support.ssh_keys import public_key
 
 pytestmark = pytest.mark.ci
 
@@ -275,6 +277,8 @@ def people(server: Machine, name: str) -> None:
     server.run("people roles")
     for role in "people-admin", "people-read":
         call(server, "People.Add", name=name, roles=(role,))
+    change = SshChange(name, (public_key(name),), "contractor")
+    call(server, "People.SetSshAccess", change=change)
     call(server, "People.Remove", name=name)
 
 

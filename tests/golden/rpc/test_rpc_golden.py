@@ -103,6 +103,8 @@ ELSEWHERE = {
     "People.List",
     "People.Remove",
     "People.Restrict",
+    "People.SetSshAccess",
+    "Entrance.People",
     "People.Certified",
     "Federation.Arrival",
     "Federation.Confine",

@@ -9,6 +9,7 @@ import pyrage
 from proconsul.domain.enrolment.invitations import InvitationLine
 from proconsul.pki import certs
 from tests.support.certs import TestAuthority
+from tests.support.ssh_keys import public_key
 
 
 class Reader(NamedTuple):
@@ -31,6 +32,7 @@ _INTENTION = '{\n"SourceName": "a",\n"DestinationName": "b",\n"Description": "Zo
 _UNKNOWN_SETTING = '# The error shows what was read.\n"Zoë" = 1\n'
 _KEYS = json.dumps([{"key": "Zoë", "value": "eA=="}], indent=1, ensure_ascii=False)
 _INVITATION = InvitationLine("secret", (), "dc7", "consul", ("server",), "dc1", (), ()).encode()
+_SSH_KEY = public_key("laptop")
 _AGE = pyrage.x25519.Identity.generate()
 _SNAPSHOT_READERS = ("snapshot decode", "snapshot inspect", "snapshot restore")
 _ENVOY = "connect envoy -bootstrap -proxy-id web -grpc-addr https://127.0.0.1:1"
@@ -70,6 +72,7 @@ READERS = (
             Reader(f"{line} -kubernetes-ca-cert @{{}}", "ca.pem", "", "-----\\nMII", True),
         )
     ),
+    Reader("people add -ssh-key {} carl", "carl.pub", f"{_SSH_KEY} Zoë\n", f'["{_SSH_KEY}"]', True),
     Reader("config write {}", "entry.hcl", _ENTRY, '"Zoë"'),
     Reader("config delete -filename {}", "entry.hcl", _ENTRY, "/service-defaults/shop"),
     Reader("intention create -file {}", "intention.json", _INTENTION, '"Zoë"'),

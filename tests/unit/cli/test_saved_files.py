@@ -7,15 +7,12 @@ from collections.abc import Callable, Iterator
 from contextlib import suppress
 from pathlib import Path
 from tempfile import mkdtemp
-from unittest.mock import Mock
 
 import pytest
 
 import proconsul
 from proconsul.cli.command import CLIENT_FLAGS
 from proconsul.cli.main import COMMANDS, load_command, main
-from proconsul.host.ssh_accounts import lifecycle
-from proconsul.util.command_errors import CommandError
 from tests.unit.cli.cli_support import Agent, fake_agent
 from tests.unit.cli.saved_files import ELSEWHERE, NO_TEXT, READERS, Reader, companions
 
@@ -132,26 +129,6 @@ def test_no_content_gives_a_traceback_or_a_silent_success(reader: Reader, run: R
         assert run(reader, damage)[1].strip()
 
 
-_SSH_KEY = Reader(
-    "people add -identity contractor -ssh-key {} carl",
-    "carl.pub",
-    "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIOMqqnkVzrm0SdG6UOoqKLsabgH5C9okWi0dh2l9GKJl Zoë\n",
-    "the keys were read",
-)
-"""It is not in `READERS`, because the command would go on to create an account on this machine."""
-
-
-@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16", "cp1252"])
-def test_a_public_ssh_key_is_read(encoding: str, run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(
-        lifecycle, "check_machine", Mock(side_effect=CommandError(_SSH_KEY.expected))
-    )
-    monkeypatch.setattr(lifecycle, "prepared", Mock(side_effect=AssertionError))
-    for step in "_plan", "_ensure_role", "restrict_new":
-        monkeypatch.setattr(f"proconsul.cli.acl.people.{step}", Mock())
-    assert _SSH_KEY.expected in run(_SSH_KEY, lambda text: text.encode(encoding))[1]
-
-
 def _command_of(line: str) -> str:
     return max((name for name in COMMANDS if f"{line} ".startswith(f"{name} ")), key=len)
 
@@ -159,11 +136,7 @@ def _command_of(line: str) -> str:
 @pytest.mark.ci
 def test_every_command_whose_help_names_a_file_is_in_the_table() -> None:
     """If this fails, add a row to `READERS`, or the name to `NO_TEXT`."""
-    listed = {
-        (_command_of(row.line), word)
-        for row in (*READERS, _SSH_KEY)
-        for word in ("", *row.line.split())
-    }
+    listed = {(_command_of(row.line), word) for row in READERS for word in ("", *row.line.split())}
     missing = []
     for name in COMMANDS:
         command = load_command(name)

@@ -15,7 +15,13 @@ from proconsul.client import Client
 from proconsul.config.goflags import Parsed, bool_flag, string_flag, strings_flag
 from proconsul.domain.acl.ready_roles import DEFAULT_IDENTITY, dialling_role, identity_of
 from proconsul.domain.acl.ssh_access import DEFAULT_PORT, SshAccess, SshChangeReport, SshOutcome
-from proconsul.domain.acl.ssh_keys import SshKeyError, fingerprint, is_usable, read_public_keys
+from proconsul.domain.acl.ssh_keys import (
+    KEYS_MAX,
+    SshKeyError,
+    fingerprint,
+    is_usable,
+    read_public_keys,
+)
 from proconsul.domain.errors import AclNotFoundError
 from proconsul.runtime import text_file
 from proconsul.util.command_errors import UsageError, error_prefix, file_errors
@@ -151,6 +157,7 @@ class Takeover(NamedTuple):
     """None if she has got no access by it."""
     reason: str = ""
     """Why not. With an access, it may say what was left out."""
+    is_removed: bool = False
 
 
 def take_over(
@@ -166,13 +173,13 @@ def take_over(
 ) -> Takeover:
     """Stores the keys of an account from `granted_s`, unless its access has ended. It may be repeated.
 
-    An account without an `auth_method` has a token, which is then deleted. Raises `CommandError` if the
-    servers cannot decide, or refuse the change.
+    `key_file_text` has lines of `TYPE BASE64`. An account without an `auth_method` has a token, which is then
+    deleted. Raises `CommandError` if the servers cannot decide, or refuse the change.
     """
-    lines = [line for line in key_file_text.split("\n") if line.strip()]
-    keys = [key for line in lines if is_usable(key := _without_options(line))]
-    if not keys:
-        return Takeover(None, "the entrance accepts none of her keys")
+    all_keys = list(filter(None, key_file_text.splitlines()))
+    keys = list(filter(is_usable, all_keys))
+    if not 0 < len(keys) <= KEYS_MAX:
+        return Takeover(None, f"she has {len(keys)} usable keys, and needs 1 to {KEYS_MAX}")
     if expires_s <= time.time():
         return Takeover(None, "her access has expired")
     send = partial(
@@ -192,18 +199,13 @@ def take_over(
             return Takeover(None, "her token has expired or was deleted")
         report = decode_report(send().raw, SshChangeReport)
     if report.outcome == SshOutcome.REMOVED:
-        return Takeover(None, "she was removed")
+        return Takeover(None, "she was removed", is_removed=True)
     if accessor:
         client.acl.delete_token(accessor)
     if set(report.access.keys) != set(keys):
         return Takeover(None, "she has got other keys since, which stay")
-    refused = len(lines) - len(keys)
-    return Takeover(report.access, f"{refused} of her keys are too weak" if refused else "")
-
-
-def _without_options(line: str) -> str:
-    """Returns the key of an account's line in `authorized_keys`, which has no comment."""
-    return " ".join(line.split()[-2:])
+    weak = ", ".join(fingerprint(key) for key in all_keys if key not in keys)
+    return Takeover(report.access, weak and f"these keys are too weak, and were left out: {weak}")
 
 
 def _accessor_of(client: Client, secret: str) -> str:

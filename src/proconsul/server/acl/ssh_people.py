@@ -48,11 +48,12 @@ async def _set_access(
 ) -> s.SshChangeReport:
     call.authorizer.require("acl:write")
     context = system.context
-    refuse(check_support(context))
     change = _validated(system, request.change)
     name = change.name
     async with people.exclusively(context, name):
         earlier = ssh_access_of(context.membership.refresh(), name)
+        if earlier is None:  # An outdated member must not keep a stolen key from being replaced.
+            refuse(check_support(context))
         report = s.SshChangeReport(earlier=earlier, entrances=_entrances(context))
         if change.granted_s and earlier:
             return replace(report, outcome=s.SshOutcome.HAS_KEYS, access=earlier)

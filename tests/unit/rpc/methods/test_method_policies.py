@@ -36,7 +36,8 @@ def test_the_primary_owns_the_data_that_secondaries_replicate() -> None:
         "Machines.ClaimTokens", "Machines.Grant", "Machines.ReturnTokens",
         "Invitation.Revoke", "AgentCA.Rotate", "Federation.Remove", "Federation.Relays",
         "Federation.Confine", "ConfigEntry.Transact", "ACL.OIDCCallback", "ACL.BranchLogout",
-        "People.Add", "People.Remove", "People.Restrict", "Federation.RepeatDeletions",
+        "People.Add", "People.Remove", "People.Restrict", "People.SetSshAccess",
+        "Federation.RepeatDeletions",
     }  # fmt: skip
 
 

@@ -14,7 +14,7 @@ NEEDS = {
         ACL.TokenSet ACL.TokenClone ACL.TokenDelete ACL.PolicySet ACL.PolicyDelete ACL.RoleSet
         ACL.RoleDelete ACL.AuthMethodSet ACL.AuthMethodDelete ACL.BindingRuleSet ACL.BindingRuleDelete
         ACL.Apply ACL.List Enrolment.Site Invitation.Create Invitation.Revoke Machines.ReturnTokens
-        People.Add People.Remove People.Restrict
+        People.Add People.Remove People.Restrict People.SetSshAccess
         Federation.RepeatDeletions Federation.InheritedKeys {MANAGEMENT}""",
     "operator:read": """
         FederationState.Get FederationState.List Federation.Inspect Federation.Primary

@@ -1,0 +1,56 @@
+"""What an SSH entrance asks of its agent in the simulated federation. The process itself does not run."""
+
+from proconsul.cli.reports import decode_report
+from proconsul.domain.acl.ssh_access import EntranceRoster, SshAccess
+from proconsul.domain.mesh.ca.types import IssuedCert
+from tests.support.simulation.federation import Federation
+from tests.support.simulation.machine import Machine, Response
+from tests.support.simulation.people import LEAF
+from tests.support.ssh_keys import public_key
+
+ROSTER = "/v1/entrance/people"
+
+
+def one_entrance(federation: Federation) -> None:
+    federation.add_datacenter("dc1", s1="server", e1="ssh")
+
+
+def entrance_in_secondary(federation: Federation) -> None:
+    federation.add_datacenter("dc1", s1="server,gateway")
+    federation.add_datacenter("dc2", t1="server,gateway", e2="ssh")
+
+
+def add_with_key(machine: Machine, arguments: str, key: str = "laptop") -> str:
+    """Runs `people add` with the key of this label, and returns the output."""
+    path = machine.federation.directory / f"{key}.pub"
+    path.write_text(f"{public_key(key)} {key}\n")
+    return machine.run(f"people add -wait 10s -ssh-key {path} {arguments}")
+
+
+class Entrance:
+    """A machine with the role `ssh`."""
+
+    def __init__(self, machine: Machine) -> None:
+        self.machine = machine
+        description = f"ssh token of enrolled node {machine.name} in {machine.datacenter}"
+        tokens = machine.get("/v1/acl/tokens")
+        [self.token] = (row["SecretID"] for row in tokens if row["Description"] == description)
+
+    def query(self, options: str = "") -> Response:
+        return self.machine.http("GET", f"{ROSTER}?stale&{options}", token=self.token)
+
+    def people(self) -> dict[str, SshAccess]:
+        response = self.query()
+        assert response, response.body
+        return {row.name: row for row in decode_report(response.json(), EntranceRoster).people}
+
+    def request_leaf(self, person: str, identity: str = "contractor") -> Response:
+        """Asks the servers, whatever the agent has cached."""
+        path = f"{LEAF}/{identity}?person={person}&renew"
+        return self.machine.http("GET", path, token=self.token)
+
+    def leaf(self, person: str, identity: str = "contractor") -> IssuedCert:
+        response = self.request_leaf(person, identity)
+        assert response, response.body
+        leaf = response.json()
+        return IssuedCert(leaf["SerialNumber"], leaf["CertPEM"], leaf["PrivateKeyPEM"])
