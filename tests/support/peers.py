@@ -104,7 +104,7 @@ def debian_root() -> Path:
 
 
 def debian_packages() -> Path:
-    """Returns further packages for `debian_root`, in the directories `hub`, `shop` and `ufw`."""
+    """Returns further packages for `debian_root`, in the directories `hub`, `shop`, `ufw` and `putty`."""
     found = next(filter(Path.exists, locations(Path(".peers/debian-packages"))), None)
     return found or missing("no debian-packages in .peers: run scripts/get-peers as root")
 

@@ -197,7 +197,6 @@ COMMANDS: dict[str, tuple[str, str]] = {
     "people remove": (".acl.people:remove", "Ends the access of a person"),
     "people restrict": (".acl.identities:restrict", "Keeps * from admitting an identity"),
     "people roles": (".acl.people:create_roles", "Creates the ready roles of people"),
-    "people ssh-command": (".acl.ssh_command:run", "Serves a person's SSH session, run by sshd"),
     "reload": (".agent.membership:reload", "Triggers the agent to reload configuration files"),
     "reset": (".machine.reset:run", "Takes this machine out, and keeps its data aside"),
     "rtt": (".catalog.rtt:run", "Estimates network round trip time between nodes"),

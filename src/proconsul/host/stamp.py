@@ -8,12 +8,13 @@ import re
 from dataclasses import dataclass
 from pathlib import Path
 
+from proconsul.domain.enrolment.machines import SSH
 from proconsul.host import system as host
 from proconsul.host import texts
 from proconsul.net.local_addresses import can_bind
 from proconsul.runtime import file_format
 from proconsul.util.address import Address, host_port, parse_host_port
-from proconsul.util.defaults import GATEWAY_PORT
+from proconsul.util.defaults import GATEWAY_PORT, SSH_PORT
 
 FORMAT_VERSION = 1
 _PREFIX = "# Written by proconsul setup "
@@ -26,11 +27,16 @@ _LINE = re.compile(
 _VERSION = re.compile(rf"^# {file_format.KEY} (\d{{1,9}})\b.*\n", re.MULTILINE)
 _LISTENS = "# The gateway also listens at "
 _LISTENERS = re.compile(rf"^{_LISTENS}((?:\S*:\d{{1,5}} ?)+)[ \t\r]*\n", re.MULTILINE)
+_ADMITS = "# The SSH entrance listens at port "
+_SSH_PORT = re.compile(rf"^{_ADMITS}(\d{{1,5}})[ \t\r]*\n", re.MULTILINE)
 
 
 def without_stamp(text: str) -> str:
     """Returns the settings of an `agent.hcl`."""
-    return _LISTENERS.sub("", _VERSION.sub("", text.partition("\n")[2], count=1), count=1)
+    settings = text.partition("\n")[2]
+    for line in (_VERSION, _LISTENERS, _SSH_PORT):
+        settings = line.sub("", settings, count=1)
+    return settings
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,6 +53,8 @@ class Stamp:
     """The invitation and the snapshot, by which a repeated command is recognised."""
     wan_listeners: tuple[Address, ...] = ()
     """Where the gateway listens besides port 8443 of `address`. An empty host stands for `address`."""
+    ssh_port: int = 0
+    """0 unless it is an SSH entrance."""
 
     @classmethod
     def read(cls, config: Path) -> Stamp | None:
@@ -67,6 +75,7 @@ class Stamp:
         datacenter, node, roles, address, wan, declined, origin = found.groups("")
         names = tuple(re.findall(r" -([\w-]+)=", declined))
         listeners = _LISTENERS.findall(text)
+        ssh_port = int(stated[1]) if (stated := _SSH_PORT.search(text)) else SSH_PORT
         return cls(
             datacenter=datacenter,
             node=node,
@@ -76,6 +85,7 @@ class Stamp:
             declined=names,
             origin=origin,
             wan_listeners=tuple(map(parse_host_port, " ".join(listeners).split())),
+            ssh_port=ssh_port if SSH in roles.split() else 0,
         )
 
     @property
@@ -91,8 +101,11 @@ class Stamp:
     @property
     def lines(self) -> str:
         text = f"{_PREFIX}{self.options} ({self.origin})\n# {file_format.KEY} {FORMAT_VERSION}"
-        listeners = " ".join(map(host_port, self.wan_listeners))
-        return f"{text}\n{_LISTENS}{listeners}" if listeners else text
+        if self.wan_listeners:
+            text += f"\n{_LISTENS}{' '.join(map(host_port, self.wan_listeners))}"
+        if self.ssh_port:
+            text += f"\n{_ADMITS}{self.ssh_port}"
+        return text
 
 
 def listeners_of(saved: Stamp | None) -> tuple[Address, ...]:

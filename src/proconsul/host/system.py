@@ -21,8 +21,11 @@ from proconsul.host.progress import Progress
 from proconsul.host.texts import (
     CONFIG_DIRECTORY,
     DATA_DIRECTORY,
+    ENVOY_GROUP,
     GATEWAY_TOKEN_FILE,
     GATEWAY_USER,
+    SSH_DATA_DIRECTORY,
+    SSH_USER,
     USER,
 )
 from proconsul.runtime import regular_file
@@ -202,6 +205,14 @@ def create_users(*, has_gateway: bool) -> None:
     if not (backups := Path(BACKUP_DIRECTORY)).exists():
         backups.mkdir(mode=0o700, parents=True)
         os.chown(backups, user.pw_uid, user.pw_gid)
+
+
+def create_ssh_user() -> None:
+    """Creates the user of the SSH entrance and its directory. It may connect to the agent's sockets."""
+    _add_user(SSH_USER, "--user-group", "--home-dir=/nonexistent")
+    run("usermod", "--append", f"--groups={ENVOY_GROUP}", SSH_USER)
+    SSH_DATA_DIRECTORY.mkdir(mode=0o700, exist_ok=True)
+    shutil.chown(SSH_DATA_DIRECTORY, SSH_USER, SSH_USER)
 
 
 def share_gateway_token() -> None:

@@ -22,18 +22,21 @@ CONFIG_DIRECTORY = Path(defaults.CONFIG_DIRECTORY)
 DATA_DIRECTORY = Path("/var/lib/proconsul")
 USER = defaults.AGENT_USER
 GATEWAY_USER = "proconsul-gateway"
+SSH_USER = "proconsul-ssh"
 AGENT_FILE = "agent.hcl"
 SECRETS_FILE = "secrets.hcl"
 FIRST_START_FILE = "first-start.hcl"
 ENCRYPT_TO_FILE = "snapshot-encrypt-to.hcl"
 GATEWAY_TOKEN_FILE = "tokens/gateway"
 EDGE_TOKEN_FILE = "tokens/edge"
+SSH_TOKEN_FILE = "tokens/ssh"
 RECOVERY_TOKEN_FILE = defaults.RECOVERY_TOKEN_FILE
 PENDING_KEY_FILE = "join-key.pem"
 """It exists while a join is unfinished. The same key costs no second use of the invitation."""
 AGENT_UNIT = "proconsul"
 GATEWAY_UNIT = "proconsul-gateway"
 EDGE_UNIT = "proconsul-edge"
+SSH_UNIT = "proconsul-ssh"
 SIDECAR_UNIT = "proconsul-sidecar@"
 DNS_UNIT = "proconsul-dns"
 FIREWALL_UNIT = "proconsul-firewall"
@@ -44,9 +47,13 @@ HTTP_PROXY_SETTING_FILE = "http-proxy.hcl"
 """It is separate for the same reason."""
 HTTP_PROXY_FILE = Path(f"{defaults.CONFIG_DIRECTORY}-http-proxy")
 """It has the proxy's URL. It is beside the configuration, which the gateway's user cannot enter."""
+SSH_HOST_KEY_FILE = Path(f"{defaults.CONFIG_DIRECTORY}-ssh-host-key")
+"""It is beside the configuration, too. Root owns it, so that the entrance cannot replace it."""
+SSH_DATA_DIRECTORY = Path(f"/var/lib/{SSH_UNIT}")
 AGENT_SOCKETS = Path(socket_paths.SYSTEM_DIRECTORY, "agent")
 USER_CHARS_MAX = 31
 ENVOY_GROUP = "proconsul-envoy"
+_FIRST_UNPRIVILEGED_PORT = 1024
 
 AGENT_DROP_IN = f"[Service]\nReadWritePaths=-{AGENT_SOCKETS}\n"
 ENVOY_SOCKETS = f"""\
@@ -64,6 +71,10 @@ EDGE_BY_HAND = (
     f"Run the edge as a user of its own in the group {ENVOY_GROUP}, with CAP_NET_BIND_SERVICE, with the"
     f" content of {CONFIG_DIRECTORY}/{EDGE_TOKEN_FILE} in CONSUL_HTTP_TOKEN, and with -admin-bind in a"
     " directory of that user"
+)
+SSH_BY_HAND = (
+    f"Run the SSH entrance as the user {SSH_USER} with its groups, and with the content of"
+    f" {CONFIG_DIRECTORY}/{SSH_TOKEN_FILE} in CONSUL_HTTP_TOKEN"
 )
 GATEWAY_ISOLATION = f"""\
 # Envoy may face the internet. Its user is not in the agent's group, and so cannot enter the agent's
@@ -222,6 +233,11 @@ def http_proxy_file(directory: Path | None) -> Path:
     return config_directory(directory) / "tokens/http-proxy" if directory else HTTP_PROXY_FILE
 
 
+def ssh_host_key_file(directory: Path | None) -> Path:
+    """Returns the file with the entrance's private key, for `-dir` or for the system."""
+    return config_directory(directory) / "ssh-host-key" if directory else SSH_HOST_KEY_FILE
+
+
 def _server_config(datacenter: DatacenterSettings) -> str:
     text = "\nserver = true\n"
     if datacenter.bootstrap_expect:
@@ -352,9 +368,24 @@ def edge_drop_in(command: Sequence[str]) -> str:
 
 
 def _envoy_settings(unit: str, command: Sequence[str]) -> str:
-    words = (*command, "-admin-bind", f"unix://{admin_socket(unit)}")
-    line = " ".join(map(_unit_word, words)).replace("$", "$$")
-    return f"{ENVOY_SOCKETS}ExecStart=\nExecStart={line}\n"
+    return ENVOY_SOCKETS + _replace_command(
+        (*command, "-admin-bind", f"unix://{admin_socket(unit)}")
+    )
+
+
+def ssh_drop_in(command: Sequence[str], port: int) -> str:
+    """Returns the settings that replace the entrance's command, and let it bind its port."""
+    text = f"[Service]\n{_replace_command(command)}"
+    if port < _FIRST_UNPRIVILEGED_PORT:
+        text += (
+            "CapabilityBoundingSet=CAP_NET_BIND_SERVICE\nAmbientCapabilities=CAP_NET_BIND_SERVICE\n"
+        )
+    return text
+
+
+def _replace_command(command: Sequence[str]) -> str:
+    line = " ".join(map(_unit_word, command)).replace("$", "$$")
+    return f"ExecStart=\nExecStart={line}\n"
 
 
 def sidecar_drop_in(service: str, program: str) -> str:
@@ -385,6 +416,7 @@ def units(program: str) -> dict[str, str]:
         AGENT_UNIT: agent_unit(program),
         GATEWAY_UNIT: _gateway_unit(program),
         EDGE_UNIT: _edge_unit(program),
+        SSH_UNIT: _ssh_unit(program),
         SIDECAR_UNIT: _sidecar_unit(program),
         DNS_UNIT: _DNS_UNIT,
         FIREWALL_UNIT: _firewall_unit(program),
@@ -490,6 +522,43 @@ AmbientCapabilities=CAP_NET_BIND_SERVICE
 SystemCallFilter=mincore
 # Each of the 50,000 connections of clients may need another one to a backend.
 {_SANDBOX.replace("LimitNOFILE=65536", "LimitNOFILE=262144")}"""
+
+
+def _ssh_unit(program: str) -> str:
+    return f"""\
+[Unit]
+Description=proconsul SSH entrance
+# It does not depend on the agent's unit, so that a restart of the agent ends no session.
+Wants=network-online.target {FIREWALL_UNIT}.service
+After=network-online.target proconsul.service
+StartLimitIntervalSec=0
+
+[Service]
+Type=notify
+{_firewall_hook(program)}
+# `proconsul setup` replaces this in a drop-in, with the port of the machine.
+ExecStart={_unit_word(program)} connect entrance -token-file - \\
+  -host-key-file {SSH_HOST_KEY_FILE} -data-dir {SSH_DATA_DIRECTORY}
+Restart=always
+RestartSec=2
+# One process serves everybody. If it hangs or grows beyond its limits, it is replaced.
+WatchdogSec=30
+MemoryMax=1G
+MemorySwapMax=0
+
+# It faces the internet. Its user is not in the agent's group, and so cannot enter the agent's directories.
+# The user is not dynamic, because the firewall refuses it by its ID.
+User={SSH_USER}
+Group={SSH_USER}
+# Only root can open this file.
+StandardInput=file:{CONFIG_DIRECTORY}/{SSH_TOKEN_FILE}
+StateDirectory={SSH_DATA_DIRECTORY.name}
+StateDirectoryMode=0700
+ProtectProc=invisible
+LimitCORE=0
+CapabilityBoundingSet=
+AmbientCapabilities=
+{_SANDBOX}"""
 
 
 def _sidecar_unit(program: str) -> str:

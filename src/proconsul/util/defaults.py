@@ -24,6 +24,7 @@ BOOTSTRAP_ONCE_FILE = "bootstrap-once"
 HTTP_PORT = 8500
 EDGE_HTTP_PORT = 80
 EDGE_HTTPS_PORT = 443
+SSH_PORT = 2222
 GRPC_PORT = 8502
 """Agents open it by default only with `-dev`."""
 

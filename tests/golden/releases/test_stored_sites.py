@@ -28,8 +28,6 @@ from proconsul.domain.mesh.config_entries.directories import DIRECTORIES
 from proconsul.enrolment.declarations import missing_file
 from proconsul.enrolment.token_recovery import token_file
 from proconsul.federation.status.history import recorder
-from proconsul.host.ssh_accounts import account as accounts
-from proconsul.host.ssh_accounts import lifecycle, sshd
 from proconsul.runtime.file_format import KEY, FileFormat
 from proconsul.server.capabilities import remembered
 from proconsul.server.standing import disk
@@ -39,7 +37,6 @@ from tests.support import peers
 from tests.support.http_in_memory import HttpInMemory
 from tests.support.http_requests import send_request
 from tests.support.kept_records import assert_same_records
-from tests.support.release_sites import ssh_accounts
 from tests.support.release_sites.names import records
 from tests.support.stored_contents import Contents, RaftFiles, rows_of
 from tests.support.stored_releases import FIXTURES, SITES, lost, unpack
@@ -242,26 +239,3 @@ async def test_a_server_remembers_the_capabilities_of_the_other_one(disks: Path)
 def test_a_successor_still_misses_its_service_and_a_copy_stays_fenced(disks: Path) -> None:
     assert [row.name for row in missing_file.read(disks / "successor/data")] == ["web"]
     assert copies.read_fence(disks / "fenced/data") is not None
-
-
-def test_the_ssh_accounts_keep_their_ports_keys_and_tokens(
-    disks: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    homes = disks / "people/homes"
-    monkeypatch.setattr(accounts, "HOMES", homes)
-    carl, dora, emil = accounts.all_accounts()
-    agent = "127.0.0.1:8500"
-    assert carl == accounts.SshAccount(
-        "carl", "carl@example.com", "contractor", 61002, agent, former_ports=(61001,)
-    )
-    assert dora == accounts.SshAccount("dora", "dora", "contractor", 61003, agent, "staff")
-    assert carl.token_file.read_text() == "carls-secret"
-    assert not emil.keys_file.exists()
-    for account, keys in (carl, ssh_accounts.KEYS[1:]), (dora, ssh_accounts.KEYS):
-        assert lifecycle._keeps_all_keys(account, keys)
-        assert not lifecycle._keeps_all_keys(account, keys[1:])
-        # sshd runs the stored line, so today's command must still take these arguments.
-        command = sshd.forced_command(account, ssh_accounts.PROGRAM)
-        assert command.replace('"', '\\"') in account.keys_file.read_text()
-        block = disks / f"people/sshd_config.d/0-proconsul-{account.user}.conf"
-        assert f"ForceCommand {command}\n" in block.read_text()

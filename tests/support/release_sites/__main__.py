@@ -9,7 +9,7 @@ import sys
 from pathlib import Path
 
 from proconsul.raft import journal
-from tests.support.release_sites import federated, names, single, ssh_accounts, vault
+from tests.support.release_sites import federated, names, single, vault
 from tests.support.simulation.federation import Federation
 from tests.support.simulation.seams import simulated_system
 
@@ -31,7 +31,6 @@ def main(directory: Path) -> None:
                     federation.close()
         shutil.rmtree(machines)
     vault.write(directory / "vault")
-    ssh_accounts.write(directory / "people")
     print(*sorted(map(names.name_of, names.everything())), sep="\n")
 
 

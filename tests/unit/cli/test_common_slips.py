@@ -6,9 +6,6 @@ import pytest
 
 from proconsul.cli.main import main
 from tests.unit.cli.cli_support import fake_agent
-from tests.unit.host.test_people_ssh_accounts import Hub, hub
-
-__all__ = ["hub"]
 
 
 @pytest.mark.parametrize(
@@ -39,11 +36,3 @@ def test_a_slip_is_refused_with_the_right_spelling(
         agent.responses["/v1/acl/policy"] = 500, "Failed to parse ACL rules"
         assert main(line.split()) == 1
     assert advice in capsys.readouterr().err
-
-
-def test_a_new_token_says_that_it_does_not_renew_an_open_ssh_account(hub: Hub) -> None:
-    assert "NOT renewed" not in hub.add("carl")
-    assert "account carl is NOT renewed" in hub.run("add", "-role", "dial", "carl")
-    assert "NOT renewed" not in hub.run("add", "-role", "dial", "ada")
-    hub.run("remove", "carl")
-    assert "NOT renewed" not in hub.run("add", "-role", "dial", "carl")

@@ -46,7 +46,6 @@ _NOT_ALONE = (
     "services restore",
     "status",
     "acl recover",
-    "people ssh-command",
 )
 """Commands that go on running, wait for the agent, need larger files or change the machine. Other tests run
 them."""

@@ -32,7 +32,7 @@ CONSULS = re.compile(
     r"|monitor|reload|rtt|validate|version|watch"
 )
 """The commands that Consul has. They keep its flags and its output."""
-STREAMS = {"connect dial", "people ssh-command"}
+STREAMS = {"connect dial"}
 """Our commands whose standard output carries an application's bytes."""
 OWN = [name for name in COMMANDS if not CONSULS.fullmatch(name) and name not in STREAMS]
 

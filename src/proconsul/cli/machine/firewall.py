@@ -14,7 +14,7 @@ from proconsul.util.errors import ProconsulError
 lazy from proconsul.host.firewall import agent_ports, gateway_limit
 lazy from proconsul.host.installed import Installed, checked_folder
 lazy from proconsul.host.services import callers, definition, enforcement
-lazy from proconsul.host.ssh_accounts.ports import reserve_ports
+lazy from proconsul.host.ssh_accounts import ending
 
 
 @command(
@@ -24,10 +24,11 @@ lazy from proconsul.host.ssh_accounts.ports import reserve_ports
 )
 def restore(parsed: Parsed) -> None:
     """Installs our tables in nftables, and lists who may call each added service. They keep
-    other local users from the ports of services, devices, upstreams and people's SSH
-    accounts, and from posing as the stopped agent. They also let one address hold at most
-    half of a gateway's connections. Our units run this command by themselves. Run it as
-    root, for example after you have installed nftables.
+    other local users from the ports of services, devices and upstreams, and from posing
+    as the stopped agent. They also let one address hold at most half of a gateway's
+    connections. The command also locks any Unix accounts that `people add` has once made
+    for sshd. Our units run it by themselves. Run it as root, for example after you have
+    installed nftables.
 
     $ proconsul services firewall
 
@@ -52,8 +53,11 @@ def restore(parsed: Parsed) -> None:
 
 
 def _install_all(folder: Path) -> None:
-    """Tries every table before it raises. The first two need no valid configuration."""
-    steps: list[Callable[[], None]] = [partial(enforcement.enforce, folder), reserve_ports]
+    """Tries every step before it raises. The first two need no valid configuration.
+
+    The old accounts are locked here, because an upgrade by pip or uv runs no other command as root.
+    """
+    steps: list[Callable[[], None]] = [partial(enforcement.enforce, folder), ending.lock_all]
     if host.runs_systemd():
         steps += [
             lambda: tables.install(agent_ports.table_for(Installed.load(None).config.addresses)),

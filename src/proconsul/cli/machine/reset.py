@@ -31,9 +31,9 @@ from proconsul.util.refusal import Refusal
 )
 def run(parsed: Parsed) -> None:
     """Takes this machine out of its datacenter, so that you can retire it, or set it up
-    under another name. The agent leaves, all units of proconsul are stopped and removed,
-    and people's SSH accounts are closed. No data is deleted: the configuration, the state
-    and the snapshots move into directories named set-aside-TIME.
+    under another name. The agent leaves, and all units of proconsul are stopped and removed.
+    No data is deleted: the configuration, the state, the snapshots and the SSH host key
+    move into directories named set-aside-TIME.
 
     It asks first, and refuses if others would lose their quorum, their primary or their
     last gateway. The leader retires the machine, which ends its key and its tokens, and

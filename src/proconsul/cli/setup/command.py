@@ -4,12 +4,19 @@ import re
 
 from proconsul.cli.command import JSON_FLAG, command, confirms, err, out
 from proconsul.cli.snapshot.keys import DECRYPT_FLAG
-from proconsul.config.goflags import Parsed, bool_flag, duration_flag, string_flag, strings_flag
+from proconsul.config.goflags import (
+    Parsed,
+    bool_flag,
+    duration_flag,
+    int_flag,
+    string_flag,
+    strings_flag,
+)
 from proconsul.domain.enrolment.invitations import LINE_PREFIX
 from proconsul.domain.operator.restore import RESTORE
 from proconsul.runtime import portable
 from proconsul.util.command_errors import CommandError, os_reason
-from proconsul.util.defaults import DATACENTER
+from proconsul.util.defaults import DATACENTER, SSH_PORT
 from proconsul.util.errors import ProconsulError
 lazy from proconsul.cli.setup import own_ca, this_machine
 lazy from proconsul.host.changes.executor import Executor
@@ -25,7 +32,7 @@ _FOR_OTHER_MACHINES = {"server", "client", "output"}
     ),
     strings_flag(
         "role",
-        "server, gateway, edge or client. Repeat it for a machine with several roles. Default: the"
+        "server, gateway, edge, ssh or client. Repeat it for a machine with several roles. Default: the"
         " machine's present roles and the invitation's only role, or server on a first machine.",
     ),
     bool_flag(
@@ -68,6 +75,7 @@ _FOR_OTHER_MACHINES = {"server", "client", "output"}
         "HOST or HOST:PORT at which other datacenters reach this gateway. Default: -address, and"
         " port 8443. The gateway listens at 8443, and also at PORT if that is free.",
     ),
+    int_flag("ssh-port", f"The port of the SSH entrance. Default: its present one, or {SSH_PORT}."),
     string_flag(
         "http-proxy",
         "The HTTP proxy through which this machine reaches other datacenters: http://HOST:PORT, @FILE"
@@ -127,10 +135,12 @@ def run(parsed: Parsed) -> None:
 
     $ proconsul setup -join - -role server -role gateway -http-proxy @proxy.txt
 
-    An edge serves web sites at the ports 80 and 443. Named alone, this role is added
-    to the present ones. To remove it, name those that remain:
+    An edge serves web sites at the ports 80 and 443, and an SSH entrance lets people
+    reach services. Named alone, these roles are added to the present ones. To remove
+    one, name those that remain, with client if no server or gateway remains:
 
     $ proconsul setup -role edge
+    $ proconsul setup -role ssh -ssh-port 2200
 
     To see the steps of any of these commands without taking them, add -dry-run.
 

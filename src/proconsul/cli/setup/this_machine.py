@@ -6,6 +6,7 @@ from proconsul.cli.command import out, out_result
 from proconsul.cli.machine.support import directory_of
 from proconsul.cli.setup.http_proxy import read_proxy_url
 from proconsul.cli.setup.invitation import read_invitation
+from proconsul.cli.setup.takeover import plan_takeover
 from proconsul.cli.snapshot.keys import read_identities
 from proconsul.config.goflags import Parsed
 from proconsul.domain.enrolment.machines import EDGE
@@ -13,6 +14,7 @@ from proconsul.enrolment.declarations import missing_file
 from proconsul.host import system as host
 from proconsul.host import texts
 from proconsul.host.changes.executor import Executor
+from proconsul.host.entrance import host_key
 from proconsul.host.setup.options import SetupOptions
 from proconsul.host.setup.spec import HOST_DNS, SNAPSHOTS, MachineSpec
 from proconsul.host.setup.this_machine import SetupResult, set_up
@@ -22,7 +24,7 @@ from proconsul.util.defaults import MANAGEMENT_TOKEN_FILE
 
 def run(parsed: Parsed, executor: Executor) -> None:
     """Sets this machine up. Raises `CommandError`, `ProconsulError`, `OSError`."""
-    if result := set_up(options_from(parsed), executor):
+    if result := set_up(options_from(parsed), executor, plan_takeover):
         if not result.spec.starts_units:
             _print_commands(result)
         _print_next_steps(result)
@@ -32,7 +34,12 @@ def run(parsed: Parsed, executor: Executor) -> None:
 def _document(result: SetupResult) -> dict[str, object]:
     """`Commands` has what another service manager must run. It is empty if the units were started."""
     spec = result.spec
-    commands = result.agent_command(), result.gateway_command(), result.edge_command()
+    commands = (
+        result.agent_command(),
+        result.gateway_command(),
+        result.edge_command(),
+        result.ssh_command(),
+    )
     return {
         "DryRun": False,
         "Datacenter": spec.datacenter,
@@ -40,6 +47,7 @@ def _document(result: SetupResult) -> dict[str, object]:
         "Roles": spec.roles,
         "Directory": str(spec.config),
         "FirstRun": result.is_first_run,
+        "SSHHostKey": host_key.fingerprint(spec.ssh_host_key_file) if spec.ssh_port else "",
         "Commands": [] if spec.starts_units else list(filter(None, commands)),
     }
 
@@ -54,6 +62,7 @@ def options_from(parsed: Parsed) -> SetupOptions:
         roles=[role for text in parsed["role"] for role in text.split(",")],
         address=parsed["address"],
         wan_address=parsed["wan-address"],
+        ssh_port=parsed.given.get("ssh-port"),
         proxy_url=read_proxy_url(parsed["http-proxy"]),
         read_invitation=(lambda: read_invitation(source)) if source else None,
         via=parsed["via"],
@@ -78,6 +87,7 @@ def _print_commands(result: SetupResult) -> None:
     for command, advice in (
         (result.gateway_command(), texts.GATEWAY_BY_HAND),
         (result.edge_command(), texts.EDGE_BY_HAND),
+        (result.ssh_command(), texts.SSH_BY_HAND),
     ):
         if command is None:
             continue
@@ -116,6 +126,11 @@ def _print_next_steps(result: SetupResult) -> None:
             "\nLet the internet reach this machine at the TCP ports 80 and 443, and point a host name"
             " at it.\nThen, with the management token:\n\n"
             "    proconsul services publish SERVICE -host NAME"
+        )
+    if spec.ssh_port:
+        out(
+            f"\nLet people reach this machine at the TCP port {spec.ssh_port}. To admit one, run this with the"
+            " management token:\n\n    proconsul people add -identity IDENTITY -ssh-key FILE NAME"
         )
     if spec.snapshot:
         out(

@@ -21,9 +21,10 @@ from proconsul.util.command_errors import CommandError, os_reason
 PREFIX = "proconsul_"
 SERVICES = f"{PREFIX}services"
 AGENT = f"{PREFIX}agent"
-PEOPLE = f"{PREFIX}people"
 GATEWAY = f"{PREFIX}gateway"
 """Each purpose has a table, so that a failure leaves the others in force. postrm has a copy of the names."""
+PEOPLE = f"{PREFIX}people"
+"""It is only removed, together with the old SSH accounts."""
 OLD_CHAINS = {SERVICES: "PROCONSUL_UPSTREAMS", AGENT: "PROCONSUL_AGENT", PEOPLE: "PROCONSUL_PEOPLE"}
 """The chain of iptables that each table replaces."""
 LOADS_MAX = 6

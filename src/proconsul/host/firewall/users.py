@@ -13,8 +13,8 @@ from proconsul.host import texts
 LOGIN_DEFS = Path("/etc/login.defs")
 DYNAMIC_USERS = range(61184, 65520)
 """systemd gives these to the units with `DynamicUser`, such as our sidecars."""
-UNTRUSTED_SYSTEM_USERS = ("nobody",)
-"""These count as login users, whatever their IDs are."""
+UNTRUSTED_SYSTEM_USERS = ("nobody", texts.SSH_USER)
+"""These count as login users, whatever their IDs are. The SSH entrance must not call as a local service."""
 _SYSTEM_ID_MAX = 60000
 """The IDs of systemd-homed and of containers lie above this."""
 

@@ -17,7 +17,6 @@ from proconsul.host.installed import Installed
 from proconsul.host.privileges import as_user
 from proconsul.host.reset.dependents import own_agent
 from proconsul.host.services import hosts_file
-from proconsul.host.ssh_accounts.lifecycle import close_account
 from proconsul.runtime import atomic_file
 from proconsul.util.command_errors import CommandError
 
@@ -97,19 +96,6 @@ class WithdrawHostNames(HostAction):
     @override
     def apply(self, executor: Executor) -> None:
         hosts_file.withdraw(self.directory)
-
-
-@dataclass(frozen=True)
-class CloseSshAccount(HostAction):
-    person: str
-
-    @override
-    def describe(self) -> str:
-        return f"Close the SSH account of {self.person}"
-
-    @override
-    def apply(self, executor: Executor) -> None:
-        close_account(self.person)
 
 
 @dataclass(frozen=True)

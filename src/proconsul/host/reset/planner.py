@@ -1,4 +1,4 @@
-"""Plans `reset`: it undoes what `setup`, `services add` and `people add` have installed.
+"""Plans `reset`: it undoes what `setup` and `services add` have installed.
 
 The order matters. Sidecars drain while their tokens still work, the machine is retired while its gateway
 still runs, the agent leaves before its unit stops, and the files move last, so that an interrupted command
@@ -11,7 +11,7 @@ from pathlib import Path
 
 from proconsul.host import system as host
 from proconsul.host import texts, units
-from proconsul.host.changes.actions import Announce, CreateDirectory, WriteFile
+from proconsul.host.changes.actions import Announce, CreateDirectory
 from proconsul.host.changes.executor import HostAction
 from proconsul.host.changes.unit_files import UnitFiles
 from proconsul.host.firewall import tables
@@ -19,6 +19,7 @@ from proconsul.host.installed import Installed
 from proconsul.host.reset import actions
 from proconsul.host.reset.retirement import RetireMachine, Retirement
 from proconsul.host.ssh_accounts.account import all_accounts
+from proconsul.host.ssh_accounts.ending import LockAccounts, RemoveAccount
 from proconsul.util.command_errors import CommandError
 from proconsul.util.defaults import BACKUP_DIRECTORY
 
@@ -37,7 +38,11 @@ def places_aside(machine: Installed) -> list[Path]:
             " move its files away yourself"
         )
     name = actions.SET_ASIDE + time.strftime("%Y%m%dT%H%M%SZ", time.gmtime(time.time()))
-    parents = [data, *([] if machine.directory else [BACKUPS]), machine.folder]
+    parents = [
+        data,
+        *([] if machine.directory else [texts.SSH_DATA_DIRECTORY, BACKUPS]),
+        machine.folder,
+    ]
     places = [parent / name for parent in parents if parent.is_dir() and any(parent.iterdir())]
     if any(place.exists() for place in places):
         raise CommandError("This machine was reset within the last second: repeat the command")
@@ -59,14 +64,14 @@ def plan_reset(
         plan = list(_of_system(retirement, leave, places[-1]))
     plan += [actions.WithdrawHostNames(machine.directory), *map(actions.SetAside, places)]
     if not machine.has_units:
-        plan.append(Announce("Stop its gateway and its sidecars, if they still run"))
+        plan.append(Announce("Stop its Envoys and any SSH entrance, if they still run"))
     return plan
 
 
 def _of_system(
     retirement: Retirement | None, leave: HostAction, aside: Path
 ) -> Iterator[HostAction]:
-    draining = [*_sidecar_units(), texts.EDGE_UNIT]
+    draining = [*_sidecar_units(), texts.EDGE_UNIT, texts.SSH_UNIT]
     proxies = [*draining, texts.GATEWAY_UNIT]
     others = [texts.AGENT_UNIT, texts.DNS_UNIT, texts.FIREWALL_UNIT]
     files = UnitFiles.observe([*proxies, *others, texts.SIDECAR_UNIT])
@@ -83,17 +88,21 @@ def _of_system(
     if files.runs_systemd:
         yield actions.ReloadUnits()
     yield CreateDirectory(aside)
-    accounts = all_accounts()
+    yield from _remove_old_accounts(aside)
+    yield actions.RemoveTables([tables.AGENT, tables.SERVICES, tables.GATEWAY])
+    for path in filter(Path.exists, (texts.HTTP_PROXY_FILE, texts.SSH_HOST_KEY_FILE)):
+        yield actions.MoveFile(path, aside / path.name)
+
+
+def _remove_old_accounts(aside: Path) -> Iterator[HostAction]:
+    if accounts := all_accounts():
+        yield LockAccounts(accounts)
     for account in accounts:
-        if keys := host.read(account.keys_file):
-            yield WriteFile(aside / f"authorized_keys-{account.user}", keys, 0o600)
-            yield actions.CloseSshAccount(account.person)
-    # An SSH connection that is still open may reach its port, so nobody else may listen there.
-    yield actions.RemoveTables(
-        [tables.AGENT, tables.SERVICES, tables.GATEWAY, *([] if accounts else [tables.PEOPLE])]
-    )
-    if texts.HTTP_PROXY_FILE.exists():
-        yield actions.MoveFile(texts.HTTP_PROXY_FILE, aside / texts.HTTP_PROXY_FILE.name)
+        if account.keys_file():
+            yield actions.MoveFile(
+                account.locked_keys_file, aside / f"authorized_keys-{account.user}"
+            )
+        yield RemoveAccount(account)
 
 
 def _sidecar_units() -> list[str]:

@@ -19,9 +19,9 @@ from proconsul.host.drain.envoy import AbsentProxyError, Envoy, EnvoyError
 from proconsul.host.drain.instance import ProxiedInstance, UnknownInstanceError
 from proconsul.host.installed import Installed
 from proconsul.host.progress import Progress
-from proconsul.host.proxy_roles import PROXY_ROLES
 from proconsul.host.services import definition, shared_envoy, sidecar
 from proconsul.host.services.definition import Definition
+from proconsul.host.unit_roles import PROXY_ROLES
 from proconsul.util.command_errors import CommandError
 
 

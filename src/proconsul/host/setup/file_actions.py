@@ -16,7 +16,7 @@ from proconsul.domain.enrolment.machines import (
     EDGE,
     GATEWAY,
     MANAGEMENT,
-    SERVICE_OF_ROLE,
+    SSH,
 )
 from proconsul.domain.federation.generations import latest_lineage
 from proconsul.enrolment.declarations import missing_file
@@ -25,9 +25,9 @@ from proconsul.host import system as host
 from proconsul.host import texts, units
 from proconsul.host.changes.executor import Executor, HostAction
 from proconsul.host.credentials import Credentials, new_token
-from proconsul.host.proxy_roles import ProxyRole
 from proconsul.host.setup.observation import RAFT_DIRECTORY
 from proconsul.host.setup.spec import MachineSpec
+from proconsul.host.unit_roles import UNIT_ROLES, UnitRole
 from proconsul.runtime import atomic_file
 from proconsul.server.standing import disk
 from proconsul.util import defaults
@@ -52,20 +52,20 @@ class DeleteData(HostAction):
 
 @dataclass(frozen=True)
 class StopIfTokenChanges(HostAction):
-    """Stops a proxy whose token an enrolment has replaced. Otherwise it keeps its calls."""
+    """Stops a unit whose token an enrolment has replaced. Otherwise it keeps its calls."""
 
     spec: MachineSpec
-    proxy: ProxyRole
+    role: UnitRole
 
     @override
     def describe(self) -> str:
-        return f"Stop the unit {self.proxy.unit} if it gets another token"
+        return f"Stop the unit {self.role.unit} if it gets another token"
 
     @override
     def apply(self, executor: Executor) -> None:
-        present = host.read(self.spec.config / self.proxy.token_file).strip()
-        if present != executor.credentials.tokens[self.proxy.name]:
-            units.stop(self.proxy.unit)
+        present = host.read(self.spec.config / self.role.token_file).strip()
+        if present != executor.credentials.tokens[self.role.name]:
+            units.stop(self.role.unit)
 
 
 @dataclass(frozen=True)
@@ -166,6 +166,7 @@ class SecretFile(Enum):
     RECOVERY_TOKEN = texts.RECOVERY_TOKEN_FILE
     GATEWAY_TOKEN = texts.GATEWAY_TOKEN_FILE
     EDGE_TOKEN = texts.EDGE_TOKEN_FILE
+    SSH_TOKEN = texts.SSH_TOKEN_FILE
     FIRST_START = texts.FIRST_START_FILE
     AGENT_SECRETS = texts.SECRETS_FILE
 
@@ -183,6 +184,7 @@ class WriteSecret(HostAction):
             SecretFile.MANAGEMENT_TOKEN,
             SecretFile.RECOVERY_TOKEN,
             SecretFile.EDGE_TOKEN,
+            SecretFile.SSH_TOKEN,
         )
         return 0o600 if is_for_root else self.spec.config_mode
 
@@ -212,13 +214,15 @@ class WriteSecret(HostAction):
                 return obtained.tokens[GATEWAY] + "\n"
             case SecretFile.EDGE_TOKEN:
                 return obtained.tokens[EDGE] + "\n"
+            case SecretFile.SSH_TOKEN:
+                return obtained.tokens[SSH] + "\n"
             case SecretFile.FIRST_START:
                 return texts.first_start_config(obtained.management_token, obtained.tokens)
             case SecretFile.AGENT_SECRETS:
                 tokens = {
                     kind: token
                     for kind, token in obtained.tokens.items()
-                    if kind not in (*SERVICE_OF_ROLE, MANAGEMENT)
+                    if kind not in (*(role.name for role in UNIT_ROLES), MANAGEMENT)
                 }
                 recovery = host.read(self.spec.config / texts.RECOVERY_TOKEN_FILE)
                 tokens["agent_recovery"] = recovery.strip()

@@ -23,7 +23,6 @@ from proconsul.domain.enrolment.agent_ca import AgentCaState
 from proconsul.domain.enrolment.declarations import ServiceDeclaration, are_valid
 from proconsul.domain.enrolment.machines import (
     MANAGEMENT,
-    SERVICE_OF_ROLE,
     token_kinds,
 )
 from proconsul.domain.federation.generations import latest_lineage
@@ -39,7 +38,6 @@ from proconsul.gossip import keyring_file
 from proconsul.host import system as host
 from proconsul.host.credentials import Credentials, new_token
 from proconsul.host.progress import Progress
-from proconsul.host.proxy_roles import proxies_of
 from proconsul.host.setup import enrolment, server_identity
 from proconsul.host.setup.rebuild_rules import RebuildFacts, check_rebuild, invitation_advice
 from proconsul.host.setup.saved_state import SavedState
@@ -53,6 +51,7 @@ from proconsul.host.setup.survivors import (
     trusted_survivors,
 )
 from proconsul.host.texts import SECRETS_FILE, DatacenterSettings
+from proconsul.host.unit_roles import units_of
 from proconsul.mesh.ca.restore import recorded_commands
 from proconsul.net.egress import DIRECT, Egress
 from proconsul.pki.gossip_keys import new_gossip_key
@@ -351,14 +350,11 @@ class Rebuild:
         kept: dict[str, str] = {}
         if self._has_key and (config / SECRETS_FILE).exists():
             secrets = merge(read_paths([str(config / SECRETS_FILE)], "", []))
-            kept = {
-                kind: secrets.get(f"acl.tokens.{kind}")
-                for kind in kinds
-                if kind not in SERVICE_OF_ROLE
-            }
-        for proxy in proxies_of(self._spec.roles):
-            if self._has_key and (file := Path(config, proxy.token_file)).exists():
-                kept[proxy.name] = text_file.read(file).strip()
+            of_agent = set(kinds).difference(role.name for role in units_of(self._spec.roles))
+            kept = {kind: secrets.get(f"acl.tokens.{kind}") for kind in of_agent}
+        for role in units_of(self._spec.roles):
+            if self._has_key and (file := Path(config, role.token_file)).exists():
+                kept[role.name] = text_file.read(file).strip()
         kept |= self._own_secrets()
         return {kind: kept.get(kind) or new_token() for kind in kinds}
 

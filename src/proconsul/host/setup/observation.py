@@ -18,10 +18,11 @@ from proconsul.config.sources import BYPRODUCTS, read_paths
 from proconsul.host import sockets, texts, units
 from proconsul.host import system as host
 from proconsul.host.changes.unit_files import UnitFiles
-from proconsul.host.proxy_roles import PROXY_ROLES
 from proconsul.host.setup.agent_file import AgentFile
 from proconsul.host.setup.spec import MachineSpec
+from proconsul.host.ssh_accounts.account import OldAccount, accounts_of
 from proconsul.host.texts import AGENT_FILE, AGENT_UNIT, DNS_UNIT, FIRST_START_FILE, GATEWAY_UNIT
+from proconsul.host.unit_roles import UNIT_ROLES
 from proconsul.pki.certificates import last_to_end
 from proconsul.pki.pins import pinned_roots
 from proconsul.settings.agent import AgentConfig
@@ -37,7 +38,7 @@ _CONFIG_FILES = (
     FIRST_START_FILE,
     texts.PENDING_KEY_FILE,
     texts.HTTP_PROXY_SETTING_FILE,
-    *(proxy.token_file for proxy in PROXY_ROLES),
+    *(role.token_file for role in UNIT_ROLES),
 )
 _DATA_FILES = (
     RAFT_DIRECTORY,
@@ -89,6 +90,8 @@ class MachineState:
     """None with `-dir`."""
     unprotected_units: frozenset[str] = frozenset()
     """The Envoys that are stopped or use TCP ports. Observed only if units are to start."""
+    old_accounts: tuple[OldAccount, ...] = ()
+    """The Unix accounts through which people have reached this agent."""
 
 
 def observe_machine(
@@ -96,7 +99,7 @@ def observe_machine(
 ) -> MachineState:
     """Returns the state of the machine. Raises `CommandError`, `ProconsulError`, `OSError`."""
     candidates = [spec.config / name for name in _CONFIG_FILES]
-    candidates += [spec.data, *(spec.data / name for name in _DATA_FILES)]
+    candidates += [spec.ssh_host_key_file, spec.data, *(spec.data / name for name in _DATA_FILES)]
     paths = frozenset(filter(Path.exists, candidates))
     has_log = spec.data / RAFT_DIRECTORY in paths
     was_server = earlier is not None and (has_log or spec.data / FIRST_CA_FILE in paths)
@@ -104,8 +107,9 @@ def observe_machine(
     begins_again = bool(spec.snapshot) or (spec.starts_empty and not is_repeated)
     is_proxied = spec.config / texts.HTTP_PROXY_SETTING_FILE in paths
     system = None if spec.directory else observe_system()
+    preview = _preview_config(spec, _future_datacenter(spec, earlier))
     return MachineState(
-        preview=_preview_config(spec, _future_datacenter(spec, earlier)),
+        preview=preview,
         current=_current_config(spec) if earlier and system else None,
         secrets_fault=_secrets_fault(spec),
         agent_file=earlier,
@@ -120,6 +124,7 @@ def observe_machine(
         unprotected_units=frozenset(
             _unprotected_units(system.services) if system and spec.starts_units else ()
         ),
+        old_accounts=accounts_of(spec.directory, preview.ports.http),
     )
 
 
@@ -133,7 +138,7 @@ def observe_system() -> SystemState:
     group = _primary_group(texts.GATEWAY_USER)
     return SystemState(
         unit_files=UnitFiles.observe(
-            (AGENT_UNIT, GATEWAY_UNIT, texts.EDGE_UNIT, DNS_UNIT, *sidecars)
+            (AGENT_UNIT, *(role.unit for role in UNIT_ROLES), DNS_UNIT, *sidecars)
         ),
         services=services,
         agent_is_active=units.state(AGENT_UNIT) == "active",

@@ -17,6 +17,7 @@ from proconsul.domain.enrolment.machines import (
     NODE_NAME,
     ROLES,
     SERVER,
+    SSH,
 )
 from proconsul.host import system as host
 from proconsul.host import texts, units
@@ -34,7 +35,10 @@ from proconsul.net.local_addresses import can_bind
 from proconsul.runtime.age import AgeIdentities
 from proconsul.util.address import Address, host_port
 from proconsul.util.command_errors import CommandError, error_prefix
-from proconsul.util.defaults import DATACENTER, DOMAIN, GATEWAY_PORT
+from proconsul.util.defaults import DATACENTER, DOMAIN, GATEWAY_PORT, SSH_PORT
+
+_ADDED_ROLES = frozenset({EDGE, SSH})
+"""These listen at all addresses. Named without other roles, they are added to those of the machine."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -47,6 +51,7 @@ class SetupOptions:
     roles: Sequence[str] = ()
     address: str = ""
     wan_address: str = ""
+    ssh_port: int | None = None
     proxy_url: str | None = field(default=None, repr=False)
     """The empty string removes the HTTP proxy."""
     read_invitation: Callable[[], InvitationLine] | None = None
@@ -87,7 +92,10 @@ def resolve_spec(options: SetupOptions, earlier: AgentFile | None) -> MachineSpe
         origin=_origin(invitation, options.snapshot, saved),
         wan_address=wan_address if GATEWAY in roles else None,
         proxy_url=_proxy_url(options),
-        edge_hosts=tuple(filter(can_bind, ("0.0.0.0", "::"))) if EDGE in roles else (),
+        wildcard_hosts=tuple(
+            filter(can_bind, ("0.0.0.0", "::") if _ADDED_ROLES & {*roles} else ())
+        ),
+        ssh_port=_ssh_port(options.ssh_port, saved) if SSH in roles else 0,
         invitation=invitation,
         via=tuple(_remote_address("-via", text.rpartition("=")[2]) for text in options.via),
         via_datacenters=tuple(text.partition("=")[0] for text in options.via if "=" in text),
@@ -119,6 +127,14 @@ def _proxy_url(options: SetupOptions) -> str:
     return url.strip()
 
 
+def _ssh_port(given: int | None, saved: Stamp | None) -> int:
+    if given is None:
+        return (saved and saved.ssh_port) or SSH_PORT
+    if not 0 < given < 1 << 16:
+        raise CommandError(f"-ssh-port {given} is no port: give a number from 1 to 65535")
+    return given
+
+
 def _node_name(given: str, saved: Stamp | None) -> str:
     name = given or (saved.node if saved else host.default_name())
     if not NODE_NAME.fullmatch(name) or name == "localhost":
@@ -144,6 +160,8 @@ def _check_options_of_roles(options: SetupOptions, roles: Sequence[str]) -> None
         raise CommandError(f"Only a server has state: add -role server, or leave {flag} out")
     if options.wan_address and GATEWAY not in roles:
         raise CommandError("Only a gateway has a -wan-address: add -role gateway, or leave it out")
+    if options.ssh_port is not None and SSH not in roles:
+        raise CommandError("Only an SSH entrance has an -ssh-port: add -role ssh, or leave it out")
 
 
 def _is_read_replica(
@@ -213,15 +231,15 @@ def _roles(
     elif saved and not given:  # An invitation for one role adds it. Only -role removes one.
         added = offered if invitation and len(offered) == 1 else ()
         given = [*{*saved.roles, *added} - {CLIENT}] or [CLIENT]
-    elif saved and list(given) == [EDGE]:  # This must not cost a server its state.
-        given = [*saved.roles, EDGE]
+    elif saved and _ADDED_ROLES.issuperset(given):  # This must not cost a server its state.
+        given = [*saved.roles, *given]
     if not given and len(offered) > 1:
         raise CommandError(f"Say what this machine is with -role: {' or '.join(offered)}")
     roles = set(given or offered)
     if unknown := roles.difference(ROLES):
         raise CommandError(f'-role "{min(unknown)}" must be one of {", ".join(ROLES)}')
-    if roles == {CLIENT, EDGE}:
-        roles = {EDGE}
+    if roles & _ADDED_ROLES and roles - _ADDED_ROLES == {CLIENT}:
+        roles.remove(CLIENT)
     if CLIENT in roles and len(roles) > 1:
         raise CommandError("Leave -role client out: servers and gateways can run services, too")
     if not (invitation or saved or SERVER in roles):

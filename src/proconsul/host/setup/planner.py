@@ -17,7 +17,6 @@ from copy import replace
 from proconsul.agent import tokens as agent_tokens
 from proconsul.cluster.tls_files import FIRST_CA_FILE
 from proconsul.domain.enrolment.machines import (
-    EDGE,
     GATEWAY,
     SERVER,
     describe_roles,
@@ -33,8 +32,7 @@ from proconsul.host.changes.actions import (
 )
 from proconsul.host.changes.executor import HostAction
 from proconsul.host.changes.unit_files import StopUnit
-from proconsul.host.proxy_roles import PROXY_ROLES, proxies_of
-from proconsul.host.setup import http_proxy, preconditions, startup
+from proconsul.host.setup import entrance, http_proxy, preconditions, startup
 from proconsul.host.setup.agent_file import AgentFile
 from proconsul.host.setup.enrolment_actions import (
     ChangeRoles,
@@ -58,6 +56,7 @@ from proconsul.host.setup.file_actions import (
 from proconsul.host.setup.observation import RAFT_DIRECTORY, MachineState
 from proconsul.host.setup.spec import SNAPSHOTS, MachineSpec
 from proconsul.host.stamp import without_stamp
+from proconsul.host.unit_roles import UNIT_ROLES, proxies_of, units_of
 from proconsul.server.standing.disk import SET_ASIDE
 from proconsul.util import defaults
 from proconsul.util.address import host_port
@@ -72,7 +71,12 @@ def plan_changes(installed: MachineState, desired: MachineSpec) -> list[HostActi
     """
     preconditions.check_edge_conflicts(installed, desired)
     preconditions.check_separate_users(installed, desired)
-    plan = [*_announce_listeners(installed, desired), *http_proxy.plan_check(installed, desired)]
+    plan = [
+        *_announce_listeners(installed, desired),
+        *http_proxy.plan_check(installed, desired),
+        *entrance.plan_check(installed, desired),
+        *entrance.plan_lock(installed),
+    ]
     earlier = installed.agent_file
     config = installed.preview
     pending_key = desired.config / texts.PENDING_KEY_FILE
@@ -124,8 +128,9 @@ def _install(installed: MachineState, desired: MachineSpec) -> Iterator[HostActi
         yield CreateDirectory(desired.data)
     if installed.system:
         yield CreateUsers(has_gateway=GATEWAY in desired.roles)
-        if installed.agent_file and EDGE in installed.agent_file.stamp.roles:
-            yield StopUnit(texts.EDGE_UNIT)  # It reads its token only at its start.
+        former_roles = installed.agent_file.stamp.roles if installed.agent_file else ()
+        for role in units_of(set(former_roles) - {GATEWAY}):
+            yield StopUnit(role.unit)  # It reads its token only at its start.
     yield from _write_identity(installed, desired, keeps_key=keeps_key)
     yield CreateTokenDirectory(desired.config)
     is_founder = not (desired.invitation or desired.snapshot)
@@ -246,7 +251,7 @@ def _change_roles(
         yield InviteSelf(desired, former_roles, domains)
     yield ChangeRoles(desired, installed.preview.ports.serf_lan)
     if installed.system:
-        yield from _stop_proxies(desired, former_roles)
+        yield from _stop_units(desired, former_roles)
         yield StopUnit(texts.AGENT_UNIT)
     yield from _write_identity(installed, desired, keeps_key=True)
     raft = desired.data / RAFT_DIRECTORY
@@ -266,16 +271,16 @@ def _change_roles(
     yield WriteSettings(desired)
 
 
-def _stop_proxies(desired: MachineSpec, former_roles: tuple[str, ...]) -> Iterator[HostAction]:
-    """Plans to stop the proxies that a change of roles concerns. The gateway also exposes the servers."""
+def _stop_units(desired: MachineSpec, former_roles: tuple[str, ...]) -> Iterator[HostAction]:
+    """Plans to stop the units that a change of roles concerns. The gateway also exposes the servers."""
     changed = set(former_roles).symmetric_difference(desired.roles)
     if SERVER in changed:
         changed.add(GATEWAY)
-    for proxy in PROXY_ROLES:
-        if proxy.name in changed:
-            yield StopUnit(proxy.unit)
-        elif proxy.name in former_roles:
-            yield StopIfTokenChanges(desired, proxy)
+    for role in UNIT_ROLES:
+        if role.name in changed:
+            yield StopUnit(role.unit)
+        elif role.name in former_roles:
+            yield StopIfTokenChanges(desired, role)
 
 
 def _write_identity(
@@ -303,10 +308,10 @@ def _write_secrets(
         yield DeleteFile(path)
     if not (keeps_key and installed.has_recovery_token):
         yield WriteSecret(desired, SecretFile.RECOVERY_TOKEN)
-    for proxy in PROXY_ROLES:
-        if proxy.name in desired.roles:
-            yield WriteSecret(desired, SecretFile(proxy.token_file))
-        elif (path := desired.config / proxy.token_file) in installed.paths:
+    for role in UNIT_ROLES:
+        if role.name in desired.roles:
+            yield WriteSecret(desired, SecretFile(role.token_file))
+        elif (path := desired.config / role.token_file) in installed.paths:
             yield DeleteFile(path)
     if GATEWAY in desired.roles and installed.system:
         yield ShareGatewayToken()

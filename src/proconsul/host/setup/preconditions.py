@@ -143,7 +143,9 @@ def plan_checks(
         plan.append(CheckCanStart(tuple(addresses), needs_envoy, desired.starts_units))
     if adds_edge:
         plan.append(
-            CheckWebPorts(desired.edge_hosts, tuple(port for port in WEB_PORTS if port not in held))
+            CheckWebPorts(
+                desired.wildcard_hosts, tuple(port for port in WEB_PORTS if port not in held)
+            )
         )
     return plan
 

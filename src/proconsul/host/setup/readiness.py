@@ -11,6 +11,7 @@ from proconsul.domain.diagnosis.findings import Finding
 from proconsul.domain.diagnosis.maintenance import maintenance_cause, maintenance_finding
 from proconsul.domain.enrolment.machines import (
     GATEWAY_SERVICE,
+    SSH,
 )
 from proconsul.domain.federation.remedies import investigate, provided
 from proconsul.federation.status.proxy_causes import PROXY_CAUSES
@@ -18,7 +19,6 @@ from proconsul.federation.status.reports import ProbeReport
 from proconsul.host import texts, units
 from proconsul.host.installed import Installed
 from proconsul.host.progress import Progress
-from proconsul.host.proxy_roles import ProxyRole, proxies_of
 from proconsul.host.setup.http_proxy import configured_gateways, find_responding
 from proconsul.host.setup.reachability import (
     branch_finding,
@@ -28,9 +28,11 @@ from proconsul.host.setup.reachability import (
 )
 from proconsul.host.setup.spec import MachineSpec
 from proconsul.host.status.advice import remedy_on
+from proconsul.host.status.entrance import entrance_finding, observe_entrance
 from proconsul.host.status.observations import LocalMachine
 from proconsul.host.status.observer import to_report
 from proconsul.host.status.system import describe_machine
+from proconsul.host.unit_roles import UnitRole, proxies_of
 from proconsul.net.http_proxy import ProxyError
 from proconsul.settings.agent import AgentConfig
 from proconsul.util.address import host_port
@@ -61,7 +63,9 @@ def wait_until_ready(
     machine = describe_machine(installed)
     client = installed.client(config.acl.tokens.dns)
     deadline = time.monotonic() + wait_s
-    while finding := _check_start(machine, client, proxies_of(machine.roles)):
+    while finding := _check_start(machine, client, proxies_of(machine.roles)) or _check_entrance(
+        machine, installed
+    ):
         if time.monotonic() >= deadline:
             raise _not_ready(machine, _with_uplink(spec, config, finding), wait_s)
         time.sleep(POLL_S)
@@ -116,7 +120,7 @@ def _not_ready(machine: LocalMachine, finding: Finding, wait_s: float) -> Comman
     )
 
 
-def _check_start(machine: LocalMachine, client: Client, proxies: list[ProxyRole]) -> Finding | None:
+def _check_start(machine: LocalMachine, client: Client, proxies: list[UnitRole]) -> Finding | None:
     """Returns None if the leader accepts the machine's token, and lists it and its proxies as healthy."""
     try:
         checks = client.health.node(machine.node)
@@ -135,6 +139,10 @@ def _check_start(machine: LocalMachine, client: Client, proxies: list[ProxyRole]
                 causes.UNIT_STOPPED, f"its {proxy.name} is still starting", unit=unit
             )
     return None
+
+
+def _check_entrance(machine: LocalMachine, installed: Installed) -> Finding | None:
+    return entrance_finding(machine, observe_entrance(installed)) if SSH in machine.roles else None
 
 
 def _wait_for_witness(

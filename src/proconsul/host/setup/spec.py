@@ -40,8 +40,10 @@ class MachineSpec:
     """The port of `wan_address`, if the gateway was to listen there but cannot."""
     proxy_url: str = field(default="", repr=False)
     """The valid URL of the HTTP proxy that leads to other datacenters, with its password, or ""."""
-    edge_hosts: tuple[str, ...] = ()
-    """The wildcard addresses of the machine's IP versions, if it is an edge."""
+    wildcard_hosts: tuple[str, ...] = ()
+    """The wildcard addresses of the machine's IP versions, if it is an edge or an SSH entrance."""
+    ssh_port: int = 0
+    """0 unless it is an SSH entrance."""
     invitation: InvitationLine | None = field(default=None, repr=False)
     """None on the first server of a federation, and when a machine only changes."""
     via: tuple[Address, ...] = ()
@@ -79,6 +81,14 @@ class MachineSpec:
         return texts.http_proxy_file(self.directory)
 
     @property
+    def ssh_host_key_file(self) -> Path:
+        return texts.ssh_host_key_file(self.directory)
+
+    @property
+    def ssh_data(self) -> Path:
+        return self.data / "ssh" if self.directory else texts.SSH_DATA_DIRECTORY
+
+    @property
     def config_mode(self) -> int:
         """The mode of a file of the configuration that the agent has to read."""
         return 0o600 if self.directory else 0o640
@@ -94,6 +104,7 @@ class MachineSpec:
             declined=self.declined,
             origin=self.origin,
             wan_listeners=self.wan_listeners,
+            ssh_port=self.ssh_port,
         )
 
     def agent_config(self, datacenter: texts.DatacenterSettings) -> str:

@@ -16,11 +16,12 @@ from proconsul.host import system as host
 from proconsul.host.changes.actions import Announce, CreateSocketDirectories, WriteFile
 from proconsul.host.changes.executor import Executor, HostAction
 from proconsul.host.changes.unit_files import StartUnits, StopUnit
-from proconsul.host.proxy_roles import PROXY_ROLES, proxies_of
+from proconsul.host.setup import entrance
 from proconsul.host.setup.observation import MachineState, SystemState
 from proconsul.host.setup.readiness import wait_until_ready
 from proconsul.host.setup.spec import EDGE_READY_PORT, HOST_DNS, MachineSpec
 from proconsul.host.texts import AGENT_UNIT, DNS_UNIT, GATEWAY_UNIT
+from proconsul.host.unit_roles import UNIT_ROLES, units_of
 from proconsul.settings.agent import AgentConfig
 from proconsul.util.address import host_port, reachable_host
 from proconsul.util.command_errors import CommandError
@@ -32,6 +33,7 @@ def plan_startup(
 ) -> Iterator[HostAction]:
     """Yields the last actions of `setup`. `config` has the agent's future ports and domain."""
     yield from _plan_sockets(installed, desired)
+    yield from entrance.plan_files(installed, desired)
     yield LoadSettings(desired.config)
     if (system := installed.system) is None:
         return
@@ -45,7 +47,7 @@ def plan_startup(
         yield from system.unit_files.plan_install({DNS_UNIT: drop_in})
     if not desired.starts_units:
         return
-    own = (AGENT_UNIT, *(proxy.unit for proxy in proxies_of(desired.roles)))
+    own = (AGENT_UNIT, *(role.unit for role in units_of(desired.roles)))
     names = (*own, *(texts.SIDECAR_UNIT + name for name in system.services))
     yield from (StopUnit(unit) for unit in names if unit in installed.unprotected_units)
     yield StartUnits(names)
@@ -85,10 +87,14 @@ def _plan_units(system: SystemState, desired: MachineSpec) -> list[HostAction]:
         drop_ins[GATEWAY_UNIT] = texts.gateway_drop_in(command)
     if command := edge_command(desired, files.program):
         drop_ins[texts.EDGE_UNIT] = texts.edge_drop_in([*command, "-token-file", "-"])
+    if command := entrance.command(desired, files.program):
+        drop_ins[texts.SSH_UNIT] = texts.ssh_drop_in(
+            [*command, "-token-file", "-"], desired.ssh_port
+        )
     plan = files.plan_install(drop_ins)
-    for proxy in PROXY_ROLES:
-        if proxy.unit not in drop_ins:
-            plan += files.plan_removal(proxy.unit)
+    for role in UNIT_ROLES:
+        if role.unit not in drop_ins:
+            plan += files.plan_removal(role.unit)
     return plan
 
 
@@ -104,7 +110,7 @@ def edge_command(spec: MachineSpec, program: str) -> list[str] | None:
         # Visitors do not follow the check, so its failure must not end the sites.
         "-deregister-after-critical", "0s",
     ]  # fmt: skip
-    for address in spec.edge_hosts:
+    for address in spec.wildcard_hosts:
         command += ["-bind-address", f"{'ipv6' if ':' in address else 'ipv4'}={address}"]
     return command
 

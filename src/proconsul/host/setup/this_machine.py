@@ -1,5 +1,6 @@
 """`setup` for this machine: observes it, plans its changes, and hands them to the executor."""
 
+from collections.abc import Callable, Iterable
 from contextlib import nullcontext
 from typing import NamedTuple
 
@@ -9,9 +10,10 @@ from proconsul.domain.enrolment.machines import (
 )
 from proconsul.host import sockets, texts
 from proconsul.host import system as host
-from proconsul.host.changes.executor import Executor
+from proconsul.host.changes.executor import Executor, HostAction
+from proconsul.host.setup import entrance
 from proconsul.host.setup.agent_file import AgentFile
-from proconsul.host.setup.observation import observe_machine
+from proconsul.host.setup.observation import MachineState, observe_machine
 from proconsul.host.setup.options import SetupOptions, resolve_spec
 from proconsul.host.setup.planner import plan_changes
 from proconsul.host.setup.spec import MachineSpec
@@ -40,17 +42,29 @@ class SetupResult(NamedTuple):
         command = edge_command(self.spec, host.program())
         return command and command + self._envoy_flags(EDGE_SERVICE, texts.EDGE_TOKEN_FILE)
 
+    def ssh_command(self) -> list[str] | None:
+        """Returns the entrance's command for another service manager, or None for other machines."""
+        command = entrance.command(self.spec, host.program())
+        return command and command + self._token_flags(texts.SSH_TOKEN_FILE)
+
     def _envoy_flags(self, service: str, token_file: str) -> list[str]:
-        spec = self.spec
-        # The system's Envoys have users that cannot enter that directory.
-        token = ["-token-file", str(spec.config / token_file)] if spec.directory else []
-        return token + sockets.envoy_flags(self.config, spec.directory, service)
+        addresses = sockets.envoy_flags(self.config, self.spec.directory, service)
+        return self._token_flags(token_file) + addresses
+
+    def _token_flags(self, token_file: str) -> list[str]:
+        """The system's units have users that cannot enter that directory."""
+        return ["-token-file", str(self.spec.config / token_file)] if self.spec.directory else []
 
 
-def set_up(options: SetupOptions, executor: Executor) -> SetupResult | None:
+type Planner = Callable[[MachineState, MachineSpec], Iterable[HostAction]]
+
+
+def set_up(
+    options: SetupOptions, executor: Executor, plan_last: Planner = lambda *_: ()
+) -> SetupResult | None:
     """Makes this machine an agent, or changes it. Returns None after a dry run.
 
-    Raises `CommandError`, `ProconsulError`, `OSError`.
+    `plan_last` adds steps for the running agent. Raises `CommandError`, `ProconsulError`, `OSError`.
     """
     if options.directory is None:
         host.check_system(needs_systemd=options.starts_units)
@@ -70,7 +84,7 @@ def set_up(options: SetupOptions, executor: Executor) -> SetupResult | None:
             installed.preview.ports,
             is_given=bool(options.wan_address),
         )
-        executor.run(plan_changes(installed, desired))
+        executor.run([*plan_changes(installed, desired), *plan_last(installed, desired)])
     if executor.is_dry_run:
         return None
     return SetupResult(desired, executor.config, is_first_run=earlier is None)

@@ -1,1 +1,1 @@
-"""The accounts through which people reach the mesh with OpenSSH, without a shell on this machine."""
+"""Reads and ends the Unix accounts through which release 0.5.0 let people in by the machine's sshd."""

@@ -14,6 +14,7 @@ from proconsul.domain.enrolment.machines import SERVER
 from proconsul.domain.federation.remedies import NO_HELP, investigate, provided
 from proconsul.host import texts
 from proconsul.host.status.edge import edge_rows
+from proconsul.host.status.entrance import entrance_rows
 from proconsul.host.status.firewall import firewall_rows
 from proconsul.host.status.instances import instance_rows
 from proconsul.host.status.links import awaited_server, link_rows, not_joined
@@ -49,6 +50,7 @@ def diagnose(observed: MachineObservations) -> list[StatusRow]:
         *down_service_rows(observed),
         *upkeep_rows(observed),
         *edge_rows(machine, observed.edge),
+        *entrance_rows(machine, observed.entrance),
         _snapshot_row(observed),
     ]
 

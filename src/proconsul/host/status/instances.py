@@ -9,7 +9,6 @@ from proconsul.domain.diagnosis.causes import health, maintenance
 from proconsul.domain.diagnosis.causes import machine as causes
 from proconsul.domain.diagnosis.findings import Finding
 from proconsul.domain.diagnosis.maintenance import STATES, maintenance_cause
-from proconsul.host.proxy_roles import PROXY_ROLES, proxies_of
 from proconsul.host.services import sidecar
 from proconsul.host.services.ports import exposure
 from proconsul.host.status.observations import (
@@ -20,6 +19,7 @@ from proconsul.host.status.observations import (
     Unobserved,
 )
 from proconsul.host.status.rows import StatusRow
+from proconsul.host.unit_roles import PROXY_ROLES, proxies_of
 from proconsul.util.quoting import quoted_name
 
 OUTPUT_CHARS_MAX = 80

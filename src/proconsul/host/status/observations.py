@@ -14,8 +14,10 @@ from proconsul.domain.enrolment.declarations import ServiceDeclaration
 from proconsul.domain.federation.remedies import Clause
 from proconsul.domain.mesh.call.access import CallAccess
 from proconsul.federation.status.reports import ProbeSummary
+from proconsul.host.entrance.probe import EntranceProbe
 from proconsul.host.services.callers import AllowedUsers
 from proconsul.host.services.definition import DeclaredUpstream, Definition
+from proconsul.util.command_errors import CommandError
 from proconsul.util.refusal import Refusal
 from proconsul.util.validity import Validity
 
@@ -96,6 +98,17 @@ class ObservedFirewall:
     is_watched: bool = True
     """False if the unit that restores the tables does not run."""
     callers: Sequence[ObservedCallers] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class ObservedEntrance:
+    """The SSH entrance, and the Unix accounts that it replaces."""
+
+    probe: EntranceProbe | CommandError | OSError | None = None
+    """None on a machine without that role."""
+    old_accounts: Sequence[str] = ()
+    usable_accounts: Sequence[str] = ()
+    """Those that are not locked, or still have a session."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -196,5 +209,6 @@ class MachineObservations:
     """The services of its predecessor that it lacks."""
     edge: EdgeReport | Unobserved | None = None
     """None if API gateways do not concern this machine."""
+    entrance: ObservedEntrance = ObservedEntrance()
     snapshots: Overview | list[Path] | Unobserved | None = None
     """None without a schedule. While the servers cannot report, it has the local files, the newest last."""

@@ -31,6 +31,7 @@ from proconsul.host.services import (
     service_tokens,
 )
 from proconsul.host.services.definition import DeclaredUpstream, Definition
+from proconsul.host.status.entrance import observe_entrance
 from proconsul.host.status.links import cut_datacenters
 from proconsul.host.status.observations import (
     MachineObservations,
@@ -66,6 +67,7 @@ def observe(machine: Installed) -> MachineObservations:
         agent=agent,
         leader=leader,
         missing=lacking,
+        entrance=observe_entrance(machine),
     )
     if isinstance(leader, Unobserved) or not leader:  # Other requests would only time out.
         skipped = Unobserved("the agent has no leader")

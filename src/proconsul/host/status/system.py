@@ -22,7 +22,6 @@ from proconsul.host import sockets, texts, units
 from proconsul.host import system as host
 from proconsul.host.installed import Installed
 from proconsul.host.own_files import data_dir_of_setup, is_generated
-from proconsul.host.proxy_roles import proxies_of
 from proconsul.host.services import sidecar
 from proconsul.host.services.definition import Definition
 from proconsul.host.status.firewall import observe_firewall
@@ -32,6 +31,7 @@ from proconsul.host.status.observations import (
     ObservedUnit,
     Unobserved,
 )
+from proconsul.host.unit_roles import proxies_of
 from proconsul.net.local_addresses import can_bind
 from proconsul.pki.certificates import facts_of, last_to_end
 from proconsul.runtime import regular_file

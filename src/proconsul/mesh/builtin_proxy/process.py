@@ -39,14 +39,12 @@ async def run(
     definition: ServiceDefinition | None,
     pprof: Address | None,
     read_secret: Callable[[], str] = str,
-    started: Callable[[], None] = lambda: None,
 ) -> None:
     """Runs until SIGINT or SIGTERM cancels it. Raises `CommandError` or OSError if it cannot listen.
 
     It also raises `CommandError` once its person has no valid token (`PersonSession`, with `read_secret`).
     It keeps `definition` registered, and serves profiles at `pprof`. The datacenter of `settings` applies
-    only to upstreams: certificates and intentions always come from the agent's own. It calls `started` once
-    it listens.
+    only to upstreams: certificates and intentions always come from the agent's own.
     """
     task = asyncio.current_task()
     assert task is not None
@@ -63,7 +61,7 @@ async def run(
             await _serve_profiles(pprof)
         session = PersonSession(settings.token, read_secret, agent.execute_as)
         agent.renew_token = partial(session.renew, agent.use_token)
-        await session.guard(_serve(proxy, agent, scope, definition, started), agent.use_token)
+        await session.guard(_serve(proxy, agent, scope, definition), agent.use_token)
 
 
 async def _serve(
@@ -71,10 +69,8 @@ async def _serve(
     agent: AgentApi,
     scope: TaskScope,
     definition: ServiceDefinition | None,
-    started: Callable[[], None],
 ) -> None:
     await proxy.start(scope)
-    started()
     if definition:
         await _stay_registered(agent, definition)
     await asyncio.Event().wait()

@@ -5,7 +5,6 @@ from pathlib import Path
 from typing import Any
 from unittest.mock import Mock
 
-import msgspec
 import pytest
 
 from proconsul.client import ApiError
@@ -23,7 +22,7 @@ from proconsul.host.ssh_accounts import account as accounts
 from proconsul.runtime import atomic_file
 from proconsul.util.command_errors import CommandError
 from proconsul.util.refusal import Refusal
-from tests.support.fake_firewall import FakeFirewall
+from tests.support.old_ssh_accounts import OldHub
 
 ONE = frozenset({"a"})
 TWO = frozenset({"a", "b"})
@@ -71,6 +70,8 @@ def system(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Installed:
         (texts, "CONFIG_DIRECTORY"),
         (texts, "DATA_DIRECTORY"),
         (texts, "HTTP_PROXY_FILE"),
+        (texts, "SSH_HOST_KEY_FILE"),
+        (texts, "SSH_DATA_DIRECTORY"),
         (planner, "BACKUPS"),
         (hosts_file, "SYSTEM_FILE"),
         (accounts, "HOMES"),
@@ -88,7 +89,8 @@ def test_a_data_directory_that_setup_has_not_chosen_is_not_moved(system: Install
 def test_all_units_and_rules_go_and_all_data_stays(
     system: Installed, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
-    ada = accounts.SshAccount("ada", "ada", "people", 61001, "")
+    hub = OldHub(tmp_path, monkeypatch)
+    keys = [path.read_text() for path in hub.homes.glob("*/authorized_keys")]
     wants = host.UNIT_DIRECTORY / "multi-user.target.wants"
     override = units.drop_in("proconsul").with_name("override.conf")
     edited = host.UNIT_DIRECTORY / "proconsul-edge.service"
@@ -97,7 +99,8 @@ def test_all_units_and_rules_go_and_all_data_stays(
         texts.DATA_DIRECTORY / "raft/data.mdb": "state",
         planner.BACKUPS / "old.snap": "snapshot",
         texts.HTTP_PROXY_FILE: "password",
-        ada.keys_file: "her key",
+        texts.SSH_HOST_KEY_FILE: "host key",
+        texts.SSH_DATA_DIRECTORY / "connections.journal": "undelivered rows",
     }
     files = {
         **{
@@ -109,20 +112,18 @@ def test_all_units_and_rules_go_and_all_data_stays(
         ),
         **dict.fromkeys((override, edited, wants / "proconsul-sidecar@orphan.service"), "theirs"),
         hosts_file.SYSTEM_FILE: "127.0.0.1 localhost\n127.128.0.1 api.mesh # proconsul\n",
-        ada.record_file: msgspec.json.encode(ada).decode(),
-        ada.token_file: "her token",
     }
     for path, text in (files | data).items():
         atomic_file.write(path, text)
     calls: list[str] = []
-    firewall = FakeFirewall(tmp_path, monkeypatch)
+    firewall = hub.firewall
     for name in (tables.AGENT, tables.SERVICES, tables.GATEWAY, tables.PEOPLE):
         tables.install(FirewallTable(name, "rules"))
     firewall.iptables = RULES.splitlines()
 
     def run(*command: str, stdin: str = "") -> str:
         calls.append(" ".join(command))
-        return "" if command[0] == "systemctl" else firewall.run(*command, stdin=stdin)
+        return "" if command[0] == "systemctl" else hub.run(*command, stdin=stdin)
 
     monkeypatch.setattr(host, "run", run)
     monkeypatch.setattr(actions.LeaveDatacenter, "apply", lambda *_: calls.append("disable leave"))
@@ -131,19 +132,20 @@ def test_all_units_and_rules_go_and_all_data_stays(
     Executor(print, print).run(planner.plan_reset(system, places, retirement))
 
     assert [call.split()[-1].removeprefix("proconsul-") for call in calls if "disable" in call] == [
-        *("sidecar@_external", "sidecar@orphan", "edge", "retire", "gateway", "leave"),
+        *("sidecar@_external", "sidecar@orphan", "edge", "ssh", "retire", "gateway", "leave"),
         *("proconsul", "dns", "firewall"),
     ]
     left = {
         path for path in host.UNIT_DIRECTORY.rglob("*") if path.is_file() and path.parent != wants
     }
     assert left == {override, edited.with_suffix(".service.previous")}
-    assert (list(firewall.tables), tables.restore()) == ([tables.PEOPLE], [])
-    assert firewall.iptables == ["-N PROCONSUL_PEOPLE", "-A OUTPUT -p udp -j THEIRS"]
+    assert (list(firewall.tables), tables.restore()) == ([], [])
+    assert firewall.iptables == ["-A OUTPUT -p udp -j THEIRS"]
     assert hosts_file.SYSTEM_FILE.read_text() == "127.0.0.1 localhost\n"
-    assert (ada.token_file.read_text(), any(map(Path.exists, data))) == ("", False)
+    assert not any(map(Path.exists, (*data, hub.homes)))
+    assert not hub.users
     kept = (path.read_text() for place in places for path in place.rglob("*") if path.is_file())
-    assert sorted(kept) == sorted(data.values())
+    assert sorted(kept) == sorted((*data.values(), *keys))
     assert {place.stat().st_mode & 0o777 for place in places} == {0o700}
 
 

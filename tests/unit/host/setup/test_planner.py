@@ -63,6 +63,7 @@ def spec(roles: Roles, **changes: Any) -> MachineSpec:
         roles=roles,
         address_template=ADDRESS,
         wan_address=(ADDRESS, 8443) if "gateway" in roles else None,
+        ssh_port=2222 if "ssh" in roles else 0,
         starts_units=True,
         wait_s=120,
     )

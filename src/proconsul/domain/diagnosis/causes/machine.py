@@ -197,6 +197,35 @@ PROXY_INCOMPLETE = Cause(
     "A part of a proxy's configuration, such as an Envoy extension, is left out.",
     investigate("correct the config entry or the registration; the agent's log has all reasons"),
 )
+ENTRANCE_SILENT = Cause(
+    "ssh-entrance-silent",
+    Component.MACHINE,
+    Severity.CRITICAL,
+    "The SSH entrance does not respond at its port.",
+    _RESTART,
+)
+ENTRANCE_REFUSED = Cause(
+    "ssh-entrance-refused",
+    Component.ACL,
+    Severity.CRITICAL,
+    "The token of the SSH entrance is not valid, so it admits nobody.",
+    _READ_LOG + investigate("if the token was deleted, that log says how to install the new one"),
+    follows_from=NOT_CHECKED.follows_from,
+)
+SSH_ACCOUNTS_OPEN = Cause(
+    "ssh-accounts-open",
+    Component.MACHINE,
+    Severity.CRITICAL,
+    "A person's Unix account from before the SSH entrance is not locked, or still has a session.",
+    _SETUP,
+)
+SSH_ACCOUNTS_LOCKED = Cause(
+    "ssh-accounts-locked",
+    Component.MACHINE,
+    Severity.WARNING,
+    "People's Unix accounts from before the SSH entrance are locked, and their keys are not taken over.",
+    provided("all full members are upgraded", _run("proconsul", "setup", "-role", "ssh")),
+)
 SERVICE_MISSING = Cause(
     "added-service-missing",
     Component.SERVICES,
