@@ -20,7 +20,7 @@ def hub(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> OldHub:
 
 
 def test_the_stored_accounts_read_the_same_before_and_after_the_lock() -> None:
-    granted_s = CARL.open_keys_file.stat().st_mtime
+    granted_s = int(CARL.open_keys_file.stat().st_mtime)
     for _ in range(2):
         assert all_accounts() == (CARL, DORA, EMIL)
         assert CARL.record() == AccountRecord("carl@example.com", "contractor", "127.0.0.1:8500")

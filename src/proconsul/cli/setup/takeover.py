@@ -21,8 +21,6 @@ from proconsul.runtime import atomic_file
 from proconsul.util.command_errors import CommandError, os_reason
 from proconsul.util.printable import printable
 
-_HOST = "HOST"
-
 
 def plan_takeover(installed: MachineState, desired: MachineSpec) -> Iterator[HostAction]:
     """Plans the last step of `setup` on a machine that has old accounts."""
@@ -73,7 +71,8 @@ class TakeOverAccounts(HostAction):
         if failures:
             reasons = "\n".join(failures)
             raise CommandError(
-                f"The SSH entrance is set up, but these accounts stay locked:\n{reasons}\nCorrect this. {again}"
+                f"The SSH entrance is set up, but these accounts stay locked:\n{reasons}\n"
+                f"Correct this. {again}"
             )
         executor.report(
             "==> The old SSH accounts are removed. sshd forgets them at its next reload"
@@ -95,13 +94,15 @@ class TakeOverAccounts(HostAction):
             granted_s=keys.granted_s,
         )
         person = printable(record.person)
-        if result.access:
-            commands = ssh_people.command_lines(record.person, _HOST, self.spec.ssh_port)
-            note = f"\n    {printable(result.reason)}" if result.reason else ""
-            return f"==> Took {person} over. Send her this, with the address of this machine as {_HOST}:\n\n{commands}\n{note}"
-        outcome = f"==> Not taken over: {person}: {printable(result.reason)}"
-        if result.is_removed:
-            return outcome
-        saved = account.home.with_suffix(".pub")
-        atomic_file.write(saved, keys.text, 0o644)
-        return f"{outcome}. For `people add -ssh-key`, her keys are in {saved}"
+        reason = printable(result.reason)
+        if result.access is None:
+            saved = account.home.with_suffix(".pub")
+            atomic_file.write(saved, keys.text, 0o644)
+            return f"==> Not taken over: {person}: {reason}. The account's keys are in {saved}"
+        commands = ssh_people.command_lines(
+            record.person, port=self.spec.ssh_port, has_sign_in=bool(result.access.auth_method)
+        )
+        head = f"==> Took {person} over{reason and f', but {reason}'}"
+        return (
+            f"{head}. She now runs these, with the address of this machine as HUB:\n\n{commands}\n"
+        )

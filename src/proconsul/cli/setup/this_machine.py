@@ -129,8 +129,8 @@ def _print_next_steps(result: SetupResult) -> None:
         )
     if spec.ssh_port:
         out(
-            f"\nLet people reach this machine at the TCP port {spec.ssh_port}. To admit one, run this with the"
-            " management token:\n\n    proconsul people add -identity IDENTITY -ssh-key FILE NAME"
+            f"\nLet people reach this machine at the TCP port {spec.ssh_port}. To admit one, run this"
+            " with the management token:\n\n    proconsul people add -identity IDENTITY -ssh-key FILE NAME"
         )
     if spec.snapshot:
         out(

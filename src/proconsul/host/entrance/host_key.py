@@ -1,13 +1,12 @@
 """The key by which people's SSH clients recognise this entrance. Each machine has its own."""
 
-import base64
-import hashlib
 from pathlib import Path
 
 from cryptography.exceptions import UnsupportedAlgorithm
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
+from proconsul.domain.acl import ssh_keys
 from proconsul.runtime import atomic_file, regular_file
 from proconsul.util.command_errors import CommandError
 
@@ -36,5 +35,4 @@ def fingerprint(path: Path) -> str:
     line = key.public_key().public_bytes(
         serialization.Encoding.OpenSSH, serialization.PublicFormat.OpenSSH
     )
-    digest = hashlib.sha256(base64.b64decode(line.split()[1])).digest()
-    return f"SHA256:{base64.b64encode(digest).decode().rstrip('=')}"
+    return ssh_keys.fingerprint(line.decode())

@@ -16,6 +16,7 @@ from proconsul.domain.enrolment.machines import (
     EDGE,
     GATEWAY,
     MANAGEMENT,
+    PROCESS_ROLES,
     SSH,
 )
 from proconsul.domain.federation.generations import latest_lineage
@@ -27,7 +28,7 @@ from proconsul.host.changes.executor import Executor, HostAction
 from proconsul.host.credentials import Credentials, new_token
 from proconsul.host.setup.observation import RAFT_DIRECTORY
 from proconsul.host.setup.spec import MachineSpec
-from proconsul.host.unit_roles import UNIT_ROLES, UnitRole
+from proconsul.host.unit_roles import UnitRole
 from proconsul.runtime import atomic_file
 from proconsul.server.standing import disk
 from proconsul.util import defaults
@@ -222,7 +223,7 @@ class WriteSecret(HostAction):
                 tokens = {
                     kind: token
                     for kind, token in obtained.tokens.items()
-                    if kind not in (*(role.name for role in UNIT_ROLES), MANAGEMENT)
+                    if kind not in (*PROCESS_ROLES, MANAGEMENT)
                 }
                 recovery = host.read(self.spec.config / texts.RECOVERY_TOKEN_FILE)
                 tokens["agent_recovery"] = recovery.strip()

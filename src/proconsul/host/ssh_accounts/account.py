@@ -55,7 +55,7 @@ class StoredKeys(NamedTuple):
     text: str
     """One line for each public key, without options."""
     expires_s: int
-    granted_s: float
+    granted_s: int
     """When `people add` has last written the keys."""
 
 
@@ -114,7 +114,7 @@ class OldAccount:
         return StoredKeys(
             text="".join(f"{line['key']}\n" for line in lines),
             expires_s=calendar.timegm(expiry) - _KEY_GRACE_S,
-            granted_s=path.stat().st_mtime,
+            granted_s=int(path.stat().st_mtime),
         )
 
     def token(self) -> str:

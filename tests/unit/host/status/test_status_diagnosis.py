@@ -28,12 +28,14 @@ from proconsul.domain.operator.scheduled_snapshots import SavedSnapshot, Snapsho
 from proconsul.federation.status.completion import of_health
 from proconsul.federation.status.probed_route import ProbedRoute, ProbeFinding
 from proconsul.federation.status.reports import ProbeSummary
+from proconsul.host.entrance.probe import RefusedEntranceError, SilentEntranceError
 from proconsul.host.services.definition import DeclaredUpstream, Definition
 from proconsul.host.status.advice import advise, remedy_on
 from proconsul.host.status.diagnosis import diagnose
 from proconsul.host.status.observations import (
     LocalMachine,
     MachineObservations,
+    ObservedEntrance,
     ObservedLinks,
     ObservedRegistrations,
     ObservedService,
@@ -142,6 +144,11 @@ ONE_FAULT = [
         | critical(("port", "web-sidecar-proxy")),
     ),
     (machine.ENVOY_UNPROTECTED, system(units=[ObservedUnit("Gateway", "unit", "active", None)])),
+    (machine.ENTRANCE_SILENT, {"entrance": ObservedEntrance(SilentEntranceError("no banner"))}),
+    (machine.ENTRANCE_REFUSED, {"entrance": ObservedEntrance(RefusedEntranceError("deleted"))}),
+    (machine.NOT_CHECKED, {"entrance": ObservedEntrance(OSError("no host key"))}),
+    (machine.SSH_ACCOUNTS_OPEN, {"entrance": ObservedEntrance(None, ["ada", "bob"], ["bob"])}),
+    (machine.SSH_ACCOUNTS_LOCKED, {"entrance": ObservedEntrance(None, ["ada"])}),
     (machine.SERVICE_NOT_RESTORED, {"missing": [ServiceDeclaration("till", "till")]}),
     (machine.SERVICE_MISSING, {"registrations": ObservedRegistrations({}, [])}),
     (
@@ -236,6 +243,13 @@ def test_an_expired_root_explains_a_sidecar_that_does_not_listen() -> None:
     advice = advise(APP, [*rows, StatusRow.of("Datacenter", expired)])
     assert len(advice) == 2
     assert all("connect ca rotate" in remedy for remedy in advice.values())
+
+
+def test_locked_ssh_accounts_name_the_next_step_and_do_not_fail_an_upgrade() -> None:
+    rows = diagnose(replace(HEALTHY, entrance=ObservedEntrance(old_accounts=["carl"])))
+    (advice,) = advise(APP, rows).values()
+    assert "`proconsul setup -role ssh`" in advice
+    assert not any(row.is_problem for row in rows)
 
 
 def test_a_broken_link_does_not_hide_a_local_fault() -> None:
