@@ -14,7 +14,6 @@ import pytest
 
 from proconsul.host import system as host
 from proconsul.host.ssh_accounts import account, ending
-from proconsul.runtime import portable
 from tests.support.fake_firewall import FakeFirewall
 from tests.support.stored_releases import FIXTURES
 
@@ -43,7 +42,7 @@ class OldHub:
         monkeypatch.setattr(account, "HOMES", self.homes)
         monkeypatch.setattr(account, "SSHD_DIRECTORY", self.sshd)
         monkeypatch.setattr(ending, "POLL_S", 0)
-        monkeypatch.setattr(portable, "PROC", str(self._proc))
+        monkeypatch.setattr(ending, "PROCESSES", self._proc)
         monkeypatch.setattr(pwd, "getpwnam", self.users.__getitem__)
         monkeypatch.setattr(pwd, "getpwall", self.users.values)
         monkeypatch.setattr(os, "kill", self._kill)

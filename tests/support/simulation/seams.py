@@ -258,8 +258,7 @@ def _sockets(patch: pytest.MonkeyPatch) -> None:
         _replace(patch, socket.socket, name, refuse)
     _replace(patch, socket, "create_connection", lambda _, *args: BlockingSocket(*args))
     _replace(patch, socket, "getaddrinfo", lambda process, *a, **_: process.host.resolve(*a))
-    for module in ("proconsul.cli.acl.ssh_command", "proconsul.host.system"):
-        patch.setattr(f"{module}.check_port", _nothing)
+    patch.setattr("proconsul.host.system.check_port", _nothing)
     # A simulated machine has neither Unix sockets nor other users, so its commands use the ports.
     patch.setattr("proconsul.host.setup.startup._plan_sockets", lambda *_: ())
     patch.setattr("proconsul.host.installed.Installed.lacks_sockets", _nothing)

@@ -92,9 +92,6 @@ def test_one_failure_leaves_the_others_locked_and_the_ports_reserved(hub: OldHub
     assert tables.PEOPLE in hub.firewall.tables
 
 
-def test_an_agent_in_a_directory_has_only_the_accounts_that_use_its_port(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    monkeypatch.setattr("os.geteuid", lambda: 0)
+def test_an_agent_in_a_directory_has_only_the_accounts_that_use_its_port() -> None:
     assert accounts_of(Path("own"), 8500) == accounts_of(None, 500) == (CARL, DORA, EMIL)
     assert accounts_of(Path("own"), 500) == ()

@@ -137,7 +137,7 @@ def accounts_of(directory: Path | None, http_port: int) -> tuple[OldAccount, ...
     """Returns the accounts of one agent. With `-dir`, it may be one of several on this machine."""
     if directory is None:
         return all_accounts()
-    if os.geteuid() != 0:
+    if not os.access(HOMES, os.W_OK):
         return ()
     return tuple(account for account in all_accounts() if _uses_port(account, http_port))
 

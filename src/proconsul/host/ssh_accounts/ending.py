@@ -23,6 +23,7 @@ from proconsul.host.ssh_accounts.account import NO_SHELL, OldAccount, all_accoun
 from proconsul.runtime import atomic_file, portable
 from proconsul.util.command_errors import CommandError
 
+PROCESSES = Path(portable.PROC)
 EXIT_S = 10.0
 POLL_S = 0.1
 
@@ -79,7 +80,7 @@ def _processes(account: OldAccount) -> Iterator[int]:
     user = account.unix_user()
     if user is None or any(row.pw_uid == user.pw_uid and row != user for row in pwd.getpwall()):
         return
-    for path in Path(portable.PROC).glob("[0-9]*/status"):
+    for path in PROCESSES.glob("[0-9]*/status"):
         with suppress(FileNotFoundError, ProcessLookupError):
             lines = (line.partition(":") for line in os.fsdecode(path.read_bytes()).split("\n"))
             status = {name: values.split() for name, _, values in lines}
