@@ -1,6 +1,7 @@
 """The two addresses of a sign-in, as a person's terminal and browser see them (RFC 8252, section 7.3).
 
-She opens the provider's address, and the provider sends her back to loopback with a code. There is no I/O here.
+She opens the provider's address, and the provider sends her back to loopback with a code.
+There is no I/O here.
 """
 
 import re

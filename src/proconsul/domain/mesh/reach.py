@@ -58,6 +58,10 @@ class ReachedService(GoStruct, frozen=True):
     only_some_requests: bool = False
     """True if HTTP rules or a JWT decide each request."""
 
+    @property
+    def is_placeholder(self) -> bool:
+        return self.service == "*" and self.presence is Presence.UNKNOWN
+
 
 class ReachList(GoStruct, frozen=True):
     """The response of `Entrance.Reach`."""

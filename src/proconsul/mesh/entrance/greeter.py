@@ -1,6 +1,6 @@
 """The entrance's side of the conversation with a person: her list, the reasons of refusals, and her sign-in.
 
-The servers decide everything here. `wording` has the text.
+The servers decide everything here. `wording` and `listing` have the text.
 """
 
 import asyncio
@@ -19,6 +19,7 @@ from proconsul.mesh.builtin_proxy.certificates import Certificates
 from proconsul.mesh.builtin_proxy.routes import CalledService, RouteLookup
 from proconsul.mesh.entrance import wording
 from proconsul.mesh.entrance.entrants import Entrants
+from proconsul.mesh.entrance.listing import format_list
 from proconsul.mesh.entrance.visit import Obstacle, SshTarget, Terminal, Visitor
 from proconsul.runtime.scheduler import FairSemaphore
 from proconsul.runtime.scope import TaskScope
@@ -41,7 +42,7 @@ _LOOPBACK_NAMES = (CALLBACK_HOST, "127.0.0.1", "::1")
 
 
 class SshGreeter:
-    """Serves all people of one entrance. It keeps no state for a sign-in, so any of her connections can end it."""
+    """Serves all people of one entrance. A sign-in has no state here, so any connection of hers ends it."""
 
     def __init__(self, agent: AgentApi, entrants: Entrants) -> None:
         self._agent = agent
@@ -85,9 +86,9 @@ class SshGreeter:
             await self._entrants.changed()
         if (access := self._entrants.get(visitor.person)) is None:
             return
-        await terminal.write(wording.welcome(visitor, access))
+        await terminal.write(wording.welcome(access))
         try:
-            text = wording.listing(visitor, await self._reach(visitor))
+            text = format_list(visitor, await self._reach(visitor))
         except CommandError as error:
             log.warning("cannot list what %s may reach: %s", visitor.person, error)
             text = wording.NO_LIST
@@ -192,7 +193,7 @@ class SshGreeter:
                 while self._signed_in_until_s(visitor) <= before_s:
                     await self._entrants.changed()
         if self._needs_sign_in(visitor):
-            return True, wording.SIGN_IN_UNDER_WAY
+            return True, wording.SIGN_IN_IN_FLIGHT
         return True, wording.signed_in(visitor, self._signed_in_until_s(visitor))
 
     def _signs_in(self, visitor: Visitor) -> bool:

@@ -6,9 +6,10 @@ of `domain/mesh/call` with the catalogs of the called datacenters, which it read
 """
 
 import asyncio
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from copy import replace
+from functools import cached_property
 from itertools import zip_longest
 
 from proconsul.domain.catalog.types import SIDECAR_SUFFIX, CheckServiceNode, mesh_name
@@ -19,6 +20,7 @@ from proconsul.domain.mesh.call.access import (
     Caller,
     Enforcer,
     Policy,
+    allowed_destinations,
     decide,
 )
 from proconsul.domain.mesh.call.arrival import arrive
@@ -37,8 +39,8 @@ from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Cost, Endpoint, Method
 from proconsul.runtime.scheduler import checkpoint, run_steps
 from proconsul.runtime.scope import run_concurrently
-from proconsul.server.acl.visitors import require_visitor
 from proconsul.server.acl.other_sites import RESPONSE_S, OtherSites
+from proconsul.server.acl.visitors import require_visitor
 from proconsul.server.context import ServerContext
 from proconsul.server.subsystem import Subsystem
 from proconsul.util.errors import ProconsulError
@@ -57,11 +59,20 @@ class _Permissions:
     def __init__(self, caller: Caller, policy: Policy) -> None:
         self._caller = caller
         self._policy = policy
-        self.named: dict[str, set[str]] = {}
+        self._spellings: dict[str, set[str]] = {}
         """The spellings of each destination that her intentions name, by its name in lower case."""
         for row in policy.intentions:
             if (name := row.destination_name) != ixn.WILDCARD:
-                self.named.setdefault(go_lower(name), set()).add(name)
+                self._spellings.setdefault(go_lower(name), set()).add(name)
+
+    @cached_property
+    def likely_names(self) -> list[str]:
+        """The destinations in her intentions that some datacenter may allow, in lower case."""
+        rows = self._policy.intentions
+        everywhere = replace(self._policy, intentions=[row for row in rows if not row.is_scoped])
+        names = allowed_destinations(self._caller, (), everywhere)
+        names += (row.destination_name for row in rows if row.is_scoped)
+        return sorted(set(map(go_lower, names)) - {ixn.WILDCARD})
 
     def with_default(self, *, allows: bool) -> _Permissions:
         return _Permissions(self._caller, replace(self._policy, default_allows=allows))
@@ -73,7 +84,7 @@ class _Permissions:
 
     def of_name(self, service: str, datacenter: str) -> CallAccess:
         """Returns the best result of all spellings, because any of them may be the registered one."""
-        spellings = (service, *self.named.get(go_lower(service), ()))
+        spellings = (service, *self._spellings.get(go_lower(service), ()))
         results = {self.of_spelling(name, datacenter) for name in spellings}
         best_first = (CallAccess.ALLOWED, CallAccess.DEPENDS, CallAccess.DENIED)
         return next(access for access in best_first if access in results)
@@ -137,10 +148,7 @@ class _Listing:
     async def _allowed_in(self, site: str) -> list[SiteService]:
         """Returns the allowed names that a datacenter may have, beginning with those in her intentions."""
         permissions = self._permissions
-        await checkpoint()
-        named = [
-            name for name in permissions.named if not permissions.denies(SiteService(name, site))
-        ]
+        named = await self._allowed_among(permissions.likely_names, site)
         allows_others = not permissions.denies(SiteService(ixn.WILDCARD, site))
         if not (named or allows_others):
             return []
@@ -148,11 +156,23 @@ class _Listing:
         response = await self._queries.send(methods.CATALOG_LIST_SERVICES, request)
         present = _without_sidecars(response.services or ()) if response else self._remembered(site)
         if present is None:
-            names = [*sorted(named), ixn.WILDCARD] if allows_others else sorted(named)
+            names = [*named, ixn.WILDCARD] if allows_others else named
         else:
-            names = sorted(present.intersection(named))
-            names += sorted(present - permissions.named.keys()) if allows_others else ()
-        return [SiteService(name, site) for name in names[: LOOKUPS_MAX + 1]]
+            names = [name for name in named if name in present]
+            if allows_others:
+                names += await self._allowed_among(sorted(present.difference(named)), site)
+        return [SiteService(name, site) for name in names]
+
+    async def _allowed_among(self, names: Iterable[str], site: str) -> list[str]:
+        """Stops once there are more than a list can look up."""
+        allowed = []
+        for name in names:
+            await checkpoint()
+            if not self._permissions.denies(SiteService(name, site)):
+                allowed.append(name)
+            if len(allowed) > LOOKUPS_MAX:
+                break
+        return allowed
 
     def _remembered(self, site: str) -> set[str] | None:
         """Returns the names that a datacenter has last reported, or None if they are not known."""
@@ -179,7 +199,7 @@ class _Listing:
             decided = self._permissions.of_spelling if spelled else self._permissions.of_name
             access = decided(spelled or name, site)
             presence = Presence.UP if arrive(proxies, only_passing=False).healthy else Presence.DOWN
-            found = ReachedService(name, site, presence, tuple(sorted({*_ports_of(proxies[0])})))
+            found = ReachedService(name, site, presence, _ports_of(proxies[0]))
         else:
             return None
         if access is CallAccess.DENIED:
@@ -192,11 +212,11 @@ def _without_sidecars(names: Iterable[str]) -> set[str]:
     return {go_lower(name).removesuffix(SIDECAR_SUFFIX) for name in names}
 
 
-def _ports_of(proxy: CheckServiceNode) -> Iterator[int]:
-    """Yields the ports of the service behind a proxy. A terminating gateway tells none."""
+def _ports_of(proxy: CheckServiceNode) -> tuple[int, ...]:
+    """Returns the ports of the service behind a proxy. A terminating gateway tells none."""
     service = proxy.service
-    if port := service.port if service.connect.native else service.proxy.local_service_port:
-        yield port
+    port = service.port if service.connect.native else service.proxy.local_service_port
+    return (port,) if 0 < port < 1 << 16 else ()
 
 
 class _Reach:

@@ -6,7 +6,7 @@ works nowhere else, and it can log out only those tokens that were issued throug
 To enforce that, a token's accessor is derived from its secret and the branch. A hostile branch can still act
 inside itself as a person who signs in there, as with every global token.
 
-An SSH entrance sees the state and the code too, and gets no token at all. Its state is signed for that entrance
+An SSH entrance sees the state and the code too, and gets no token. Its state is signed for that entrance
 and that person, so `ACL.OIDCCallback` refuses it. The stored token is the fact that she is signed in.
 
 The auth method `oidc` follows the documented routes and settings of Consul Enterprise. `ACL.Login` refuses
@@ -16,9 +16,9 @@ also remembers the states that have succeeded. The agent returns the token when 
 after 5 s. There is no device flow: many providers lack it, and it makes phishing easier.
 
 At most 16 code exchanges are in flight for each branch or entrance, and 16 for all others. During a flood, a
-real sign-in may have to be repeated. `acl:write` and the primary's snapshots reveal the client secret, with which
-a stolen code can be redeemed. A server of Consul would show it to `acl:read`, so the method must be deleted
-before a downgrade. Nobody can sign in through such a server.
+real sign-in may have to be repeated. `acl:write` and the primary's snapshots reveal the client secret, with
+which a stolen code can be redeemed. A server of Consul would show it to `acl:read`, so the method must be
+deleted before a downgrade. Nobody can sign in through such a server.
 
 See docs/design/certificates.md.
 """
