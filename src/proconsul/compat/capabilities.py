@@ -154,6 +154,8 @@ class Capability(Flag):
     """Admits the identities of people only by intentions that name them (docs/design/certificates.md)."""
     SSH_ENTRANCE = 1 << 77
     """Stores the SSH keys of people, and serves SSH entrances (docs/design/certificates.md)."""
+    CONNECTION_RECORD = 1 << 80
+    """Keeps the record of connections through SSH entrances (docs/design/diagnosis.md)."""
 
     @property
     def names(self) -> list[str]:
