@@ -6,7 +6,15 @@ from copy import replace
 
 import msgspec
 
-from proconsul.cli.command import CLIENT_FLAGS, JSON_FLAG, command, connect, err, out_result, wants_json
+from proconsul.cli.command import (
+    CLIENT_FLAGS,
+    JSON_FLAG,
+    command,
+    connect,
+    err,
+    out_result,
+    wants_json,
+)
 from proconsul.cli.reports import decode_report, table
 from proconsul.config.goflags import Parsed, bool_flag, string_flag
 from proconsul.domain.diagnosis import connection_report as r

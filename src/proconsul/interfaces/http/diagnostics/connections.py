@@ -72,6 +72,8 @@ def _csv(report: r.ConnectionReport) -> bytes:
     """A table has no place for `next`, so the rows beyond the limit become a gap."""
     gaps = list(report.gaps)
     if report.next:
-        reason = "this export has only the newest rows, and `proconsul people connections -csv` has all"
+        reason = (
+            "this export has only the newest rows, and `proconsul people connections -csv` has all"
+        )
         gaps.append(r.RecordGap(report.since, report.connections[-1].began, "", reason))
     return r.connections_csv(report.connections, gaps).encode()

@@ -58,7 +58,9 @@ class ConnectionCopies:
         await self._loaded
         people = [page.person for page in delivery.pages]
         if people and self.store.count_people(entrance, people) > retention.PEOPLE_MAX:
-            raise DomainError(f"the record of an entrance has at most {retention.PEOPLE_MAX} people")
+            raise DomainError(
+                f"the record of an entrance has at most {retention.PEOPLE_MAX} people"
+            )
         pages = tuple(replace(page, entrance=entrance) for page in delivery.pages)
         until_ns = self._context.unix_ns() if delivery.is_complete else 0
         part = c.EntranceLog(

@@ -29,7 +29,9 @@ async def read_connections(
     asking = run_concurrently("records", (_ask(parts, name, query) for name in names))
     responses, has_all_copies = await gather_in_order(asking, copies.catch_up())
 
-    own = ConnectionSelection(copies.store, context.datacenter, query, authorizer, context.unix_ns())
+    own = ConnectionSelection(
+        copies.store, context.datacenter, query, authorizer, context.unix_ns()
+    )
     if not has_all_copies:
         own.add_gap("this server could not copy the rows of the datacenter's other servers")
     for machine in context.membership.current.members(context.datacenter):

@@ -33,7 +33,9 @@ class ConnectionStore:
         self._data_dir = data_dir
         self._using_files = asyncio.Lock()
         self._log_files: dict[str, HistoryJournal[c.EntranceLog]] = {}
-        self._recent: dict[c.PageKey, tuple[HistoryJournal[c.ConnectionPage], c.ConnectionPage]] = {}
+        self._recent: dict[
+            c.PageKey, tuple[HistoryJournal[c.ConnectionPage], c.ConnectionPage]
+        ] = {}
         """The pages that were written last, in that order."""
         self._versions: dict[str | c.PageKey, int] = {}
         """All logs and pages, each with the `version` of its last change, in that order."""
@@ -168,7 +170,9 @@ class ConnectionStore:
         try:
             return _empty(key).merged(*await self._page_file(key).read())
         except OSError as error:  # Taking the page for empty would overwrite it.
-            raise DomainError(f"the server cannot read its record of connections: {error}") from None
+            raise DomainError(
+                f"the server cannot read its record of connections: {error}"
+            ) from None
 
     def _index_log(self, whole: c.EntranceLog) -> None:
         self.logs[whole.name] = whole
