@@ -49,6 +49,8 @@ _SOCKET_PATH_BYTES_MAX = 107
 _DESCRIPTOR_BYTES_MAX = len("/proc/self/fd/99999/")
 _UCRED = struct.Struct("iII")
 _LISTEN = "0A"
+_TCP_NOTSENT_LOWAT = 25
+"""Python lacks it if it was built with old headers."""
 _FS_IOC_GETVERSION = 0x80087601
 _NETWORK_FILE_SYSTEMS = frozenset(
     {"9p", "afs", "beegfs", "ceph", "cifs", "fuse", "gfs2", "gpfs", "lustre", "nfs", "nfs4", "ocfs2", "smb3",
@@ -158,6 +160,12 @@ def enable_keepalive(sock: socket.socket, idle_s: int, interval_s: int, probes: 
 def set_user_timeout(sock: socket.socket, timeout_s: float) -> None:
     """Limits how long sent data may stay unacknowledged (RFC 5482), if the system can do that."""
     _set_tcp_option(sock, "TCP_USER_TIMEOUT", int(timeout_s * 1000))
+
+
+def limit_unsent(sock: socket.socket, size_bytes: int) -> None:
+    """Lets Linux queue only this much beyond the data in flight (`TCP_NOTSENT_LOWAT`)."""
+    if IS_LINUX:
+        sock.setsockopt(socket.IPPROTO_TCP, _TCP_NOTSENT_LOWAT, size_bytes)
 
 
 def _set_tcp_option(sock: socket.socket, name: str, value: int) -> None:

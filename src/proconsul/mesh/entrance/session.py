@@ -5,7 +5,6 @@ AsyncSSH refuses every request that has no method here, such as `-R`, SFTP, X11 
 
 import asyncio
 import logging
-import socket
 import time
 from collections.abc import Callable
 from typing import Any, NoReturn, override
@@ -18,6 +17,7 @@ from proconsul.mesh.entrance.forwarding import Forwarding
 from proconsul.mesh.entrance.ssh_library import ForwardChannel, KeyOnlyConnection
 from proconsul.mesh.entrance.terminal import SshTerminal
 from proconsul.mesh.entrance.visit import Obstacle, SshTarget, Visitor
+from proconsul.runtime import portable
 from proconsul.util.address import host_port
 
 log = logging.getLogger("proconsul.entrance")
@@ -125,13 +125,14 @@ class EntranceSession(asyncssh.SSHServer):
             return
         self._admitted.add(self)
         self._leave_lobby()
-        sock: socket.socket = connection.get_extra_info("socket")
-        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, UNSENT_BYTES_MAX)
+        portable.limit_unsent(connection.get_extra_info("socket"), UNSENT_BYTES_MAX)
         log.info("%s has entered: from=%s", access.name, host_port(self._visitor.address))
         self.review()
 
     @override
     def connection_lost(self, exc: Exception | None) -> None:
+        if self._key and exc and not isinstance(exc, asyncssh.Error | OSError):
+            log.error("a session has failed: %r", exc, exc_info=exc)  # AsyncSSH would hide it.
         if self._has_tried and not self._key:
             self._context.recorder.count_failed_login()
         self._leave()

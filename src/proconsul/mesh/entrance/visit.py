@@ -5,6 +5,7 @@ import re
 from enum import Enum
 from typing import NamedTuple, Protocol, Self
 
+from proconsul.domain.acl.people import folded
 from proconsul.mesh.builtin_proxy.routes import CalledService
 from proconsul.util.address import HOST_CHARS_MAX, Address
 
@@ -40,7 +41,7 @@ class SshTarget(NamedTuple):
     @classmethod
     def parse(cls, host: str, port: int) -> Self:
         """Understands SERVICE[.DATACENTER], and DNS names such as SERVICE.service[.DATACENTER].consul."""
-        return cls(host[:HOST_CHARS_MAX], port, _callee(host.lower().removesuffix(".")))
+        return cls(host[:HOST_CHARS_MAX], port, _callee(folded(host).removesuffix(".")))
 
 
 class Obstacle(Enum):

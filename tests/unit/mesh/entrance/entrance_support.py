@@ -190,6 +190,7 @@ class Rig:
     async def knock(self, source: str) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
         """Opens a plain connection from an address of the loopback."""
         reader, writer = await asyncio.open_connection(*self.address, local_addr=(source, 0))
+        self.stack.callback(writer.close)
         self.stack.callback(writer.transport.abort)
         return reader, writer
 

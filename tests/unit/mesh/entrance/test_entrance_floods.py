@@ -4,6 +4,7 @@ import asyncio
 import gc
 from contextlib import suppress
 from typing import Any
+from unittest.mock import Mock
 
 import asyncssh
 import pytest
@@ -138,15 +139,22 @@ async def _pass_time(rig: Rig) -> None:
         assert await is_echoed(tunnel)
 
 
+async def _stalled_download(rig: Rig) -> Any:
+    """Returns a session that has granted a huge window, and no longer reads its socket."""
+    await _add_endless_download(rig)
+    session: Any = await rig.enter()
+    await session.open_connection("camera", 80, window=1 << 31)
+    transport = session._transport  # noqa: SLF001 - the library cannot suspend a client
+    transport.pause_reading()
+    session._transport = Mock(wraps=transport, resume_reading=lambda: None)  # noqa: SLF001
+    await until(lambda: rig.context.stalls)
+    await _pass_time(rig)
+    return session
+
+
 async def test_a_client_that_grants_a_huge_window_and_stops_reading_stops_the_service() -> None:
     async with entrance() as rig:
-        await _add_endless_download(rig)
-        session: Any = await rig.enter()
-        await session.open_connection("camera", 80, window=1 << 31)
-        session._transport.pause_reading()  # noqa: SLF001 - as a suspended client does
-        session._transport.resume_reading = lambda: None  # noqa: SLF001
-        await until(lambda: rig.context.stalls)
-        await _pass_time(rig)
+        session = await _stalled_download(rig)
         session.abort()
         await until(lambda: rig.recorder.rows[0].end)
     end = rig.recorder.rows[0].end
@@ -156,13 +164,7 @@ async def test_a_client_that_grants_a_huge_window_and_stops_reading_stops_the_se
 
 async def test_a_client_that_sends_requests_and_reads_no_reply_is_disconnected() -> None:
     async with entrance() as rig:
-        await _add_endless_download(rig)
-        session: Any = await rig.enter()
-        await session.open_connection("camera", 80, window=1 << 31)
-        session._transport.pause_reading()  # noqa: SLF001
-        session._transport.resume_reading = lambda: None  # noqa: SLF001
-        await until(lambda: rig.context.stalls)
-        await _pass_time(rig)
+        session = await _stalled_download(rig)
         for _ in range(2500):
             session._send_global_request(b"keepalive@openssh.com", want_reply=True)  # noqa: SLF001
         await until(lambda: "carl" not in rig.context.sessions)
