@@ -79,7 +79,9 @@ class JumpHost:
 
     def memory_mib(self) -> float:
         """Returns the proportional set size of its processes, which counts shared pages once."""
-        rollups = (Path(f"/proc/{pid}/smaps_rollup").read_text() for pid in _family(self.server.pid))
+        rollups = (
+            Path(f"/proc/{pid}/smaps_rollup").read_text() for pid in _family(self.server.pid)
+        )
         return sum(int(re.findall(r"(?m)^Pss: +(\d+)", text)[0]) for text in rollups) / 1024
 
     @contextmanager
@@ -154,7 +156,9 @@ def _typing(host: JumpHost, *, beside_download: bool) -> str:
     with host.tunnel() as connect, connect(ECHO) as terminal, ExitStack() as stack:
         if beside_download:
             download = stack.enter_context(connect(DOWNLOAD))
-            reader = threading.Thread(target=_receive, args=[download, lambda _: not is_done.is_set()])
+            reader = threading.Thread(
+                target=_receive, args=[download, lambda _: not is_done.is_set()]
+            )
             reader.start()
             stack.callback(reader.join)
             stack.callback(is_done.set)
@@ -191,7 +195,10 @@ def main() -> None:
     options = parser.parse_args()
     if os.geteuid():
         raise SystemExit("OpenSSH's server needs root")
-    with socketserver.ThreadingTCPServer((LOOPBACK, 0), _Service) as service, entrance_site() as site:
+    with (
+        socketserver.ThreadingTCPServer((LOOPBACK, 0), _Service) as service,
+        entrance_site() as site,
+    ):
         service.daemon_threads = True
         threading.Thread(target=service.serve_forever, daemon=True).start()
         service_port = service.server_address[1]

@@ -32,7 +32,7 @@ from proconsul.mesh.builtin_proxy.routes import CalledService
 from proconsul.mesh.proxy_lookup import registration, sidecar_id
 from proconsul.settings.telemetry import Logging
 from proconsul.telemetry import logs
-from proconsul.util.address import Address, host_port
+from proconsul.util.address import host_port
 from proconsul.util.command_errors import CommandError, UsageError, error_prefix
 
 HELP = """

@@ -9,9 +9,7 @@ class FairCapacity[Owner: Hashable, Item: Hashable]:
     Among equals, the owner that has had items for the longest time loses, unless `is_favoured` is true for it.
     """
 
-    def __init__(
-        self, limit: int, is_favoured: Callable[[Owner], bool] = lambda _: False
-    ) -> None:
+    def __init__(self, limit: int, is_favoured: Callable[[Owner], bool] = lambda _: False) -> None:
         self._limit = limit
         self._is_favoured = is_favoured
         self._items: dict[Owner, dict[Item, None]] = {}

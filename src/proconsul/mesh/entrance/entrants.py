@@ -42,7 +42,9 @@ class Entrants:
     def get(self, person: str) -> SshAccess | None:
         """Returns a person's access, unless it has expired."""
         access = self._people.get(person)
-        return access if access and self.is_current and not access.has_expired(time.time()) else None
+        return (
+            access if access and self.is_current and not access.has_expired(time.time()) else None
+        )
 
     def holder(self, user: str, key: bytes) -> SshAccess | None:
         """Returns the person with this SSH user name, if she has this key in its form on the wire."""

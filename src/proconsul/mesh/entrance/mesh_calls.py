@@ -49,9 +49,13 @@ class MeshCalls:
         """Follows the roots of the mesh and the cutoffs."""
         follow = self._agent.follow
         _ = scope.supervise("roots", partial(follow, calls.agent.ca_roots(), self._take_roots))
-        _ = scope.supervise("anchors", partial(follow, calls.agent.ca_anchors(), self._take_anchors))
+        _ = scope.supervise(
+            "anchors", partial(follow, calls.agent.ca_anchors(), self._take_anchors)
+        )
 
-    async def connect(self, visitor: Visitor, callee: CalledService) -> tuple[PushStream, DialRoute]:
+    async def connect(
+        self, visitor: Visitor, callee: CalledService
+    ) -> tuple[PushStream, DialRoute]:
         """Returns a connection whose handshake has ended. Raises `CommandError`."""
         key = visitor.person, visitor.identity
         caller = _use(self._callers, key, self._callers.get(key) or _Caller(), CALLERS_MAX)

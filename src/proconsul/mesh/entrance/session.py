@@ -57,7 +57,9 @@ class EntranceSession(asyncssh.SSHServer):
         access = entrants.get(self._visitor.person)
         if not entrants.is_current:
             self.end(Obstacle.OUT_OF_TOUCH)
-        elif not (access and self._key in access.keys and access.identity == self._visitor.identity):
+        elif not (
+            access and self._key in access.keys and access.identity == self._visitor.identity
+        ):
             self.end(Obstacle.ACCESS_ENDED)
         elif not access.needs_sign_in(time.time()):
             self._is_signed_in = True
@@ -120,7 +122,9 @@ class EntranceSession(asyncssh.SSHServer):
             user=user,
         )
         limits = context.limits
-        if not take_place(context.sessions, access.name, limits.sessions_per_person, limits.sessions):
+        if not take_place(
+            context.sessions, access.name, limits.sessions_per_person, limits.sessions
+        ):
             self.end(Obstacle.TOO_MANY)
             return
         self._admitted.add(self)

@@ -71,7 +71,9 @@ class _PlainMesh:
         self.devices: dict[str, Address] = {}
         self.calls: list[tuple[str, CalledService]] = []
 
-    async def connect(self, visitor: Visitor, callee: CalledService) -> tuple[PushStream, DialRoute]:
+    async def connect(
+        self, visitor: Visitor, callee: CalledService
+    ) -> tuple[PushStream, DialRoute]:
         self.calls.append((visitor.identity, callee))
         if callee.name not in self.devices:
             raise CommandError("the secret catalog has no such service")

@@ -34,7 +34,10 @@ from tests.unit.mesh.entrance.entrance_support import (
         ("plc.service.consul", CalledService("plc")),
         ("plc.service.factory1.consul", CalledService("plc", "factory1", is_pinned=True)),
         ("plc.virtual.factory1.dc.consul", CalledService("plc", "factory1", is_pinned=True)),
-        *((host, None) for host in ("10.0.0.1", "::1", "localhost", "", "a..b", "a/b", "a\n", "\u212a")),
+        *(
+            (host, None)
+            for host in ("10.0.0.1", "::1", "localhost", "", "a..b", "a/b", "a\n", "\u212a")
+        ),
         ("a" * 254, None),
     ],
 )
@@ -139,7 +142,7 @@ async def test_everything_but_forwarding_to_a_name_is_refused(tmp_path: Path) ->
         command = await session.run(f"touch {tmp_path}/file")
         assert (command.exit_status, command.stdout, bool(command.stderr)) == (1, "", True)
     assert not rig.mesh.calls
-    assert not [*tmp_path.iterdir()]  # noqa: ASYNC240
+    assert not [*tmp_path.iterdir()]
     assert [row.end for row in rig.recorder.rows] == [(ConnectionOutcome.REFUSED, 0, 0)] * 2
 
 
@@ -186,7 +189,10 @@ async def test_a_change_of_her_access_ends_her_session_and_no_other(
         await until(lambda: rig.context.connections == {"ada": 1})
         assert await is_echoed(adas_tunnel)
         assert rig.recorder.rows[0].end == (ConnectionOutcome.NO_ANSWER, 0, 0)
-        assert rig.recorder.rows[0].reason in (Obstacle.ACCESS_ENDED.value, Obstacle.SIGN_IN_ENDED.value)
+        assert rig.recorder.rows[0].reason in (
+            Obstacle.ACCESS_ENDED.value,
+            Obstacle.SIGN_IN_ENDED.value,
+        )
 
 
 async def test_an_expiry_ends_her_session_without_a_new_list(

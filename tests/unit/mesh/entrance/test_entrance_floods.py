@@ -144,9 +144,9 @@ async def _stalled_download(rig: Rig) -> Any:
     await _add_endless_download(rig)
     session: Any = await rig.enter()
     await session.open_connection("camera", 80, window=1 << 31)
-    transport = session._transport  # noqa: SLF001 - the library cannot suspend a client
+    transport = session._transport
     transport.pause_reading()
-    session._transport = Mock(wraps=transport, resume_reading=lambda: None)  # noqa: SLF001
+    session._transport = Mock(wraps=transport, resume_reading=lambda: None)
     await until(lambda: rig.context.stalls)
     await _pass_time(rig)
     return session
@@ -159,14 +159,16 @@ async def test_a_client_that_grants_a_huge_window_and_stops_reading_stops_the_se
         await until(lambda: rig.recorder.rows[0].end)
     end = rig.recorder.rows[0].end
     assert end
-    assert end[2] < 12 * MIB  # The client's kernel holds up to 6 MiB. AsyncSSH alone would queue 16.
+    assert (
+        end[2] < 12 * MIB
+    )  # The client's kernel holds up to 6 MiB. AsyncSSH alone would queue 16.
 
 
 async def test_a_client_that_sends_requests_and_reads_no_reply_is_disconnected() -> None:
     async with entrance() as rig:
         session = await _stalled_download(rig)
         for _ in range(2500):
-            session._send_global_request(b"keepalive@openssh.com", want_reply=True)  # noqa: SLF001
+            session._send_global_request(b"keepalive@openssh.com", want_reply=True)
         await until(lambda: "carl" not in rig.context.sessions)
         assert rig.context.sessions == {"ada": 1}
 
