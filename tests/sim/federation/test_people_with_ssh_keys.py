@@ -343,3 +343,10 @@ def test_a_takeover_brings_back_no_access_that_has_ended(federation: Federation)
         assert account_of("carl") == Takeover(taken, weak)
     assert not works(s1, tokens["carl"])
     assert account_of("fay").access.auth_method == "staff"
+
+
+@pytest.mark.ci
+def test_the_first_server_can_be_an_entrance(federation: Federation) -> None:
+    [s1] = federation.add_datacenter("dc1", s1="server,ssh")
+    add_with_key(s1, "-identity contractor carl")
+    assert Entrance(s1).leaf("carl")

@@ -32,9 +32,7 @@ class Entrance:
 
     def __init__(self, machine: Machine) -> None:
         self.machine = machine
-        description = f"ssh token of enrolled node {machine.name} in {machine.datacenter}"
-        tokens = machine.get("/v1/acl/tokens")
-        [self.token] = (row["SecretID"] for row in tokens if row["Description"] == description)
+        self.token = (machine.config / "tokens/ssh").read_text().strip()
 
     def query(self, options: str = "") -> Response:
         return self.machine.http("GET", f"{ROSTER}?stale&{options}", token=self.token)

@@ -4,6 +4,7 @@ import time
 from collections.abc import Iterator, Sequence
 from datetime import datetime
 from functools import partial
+from http import HTTPStatus
 from typing import NamedTuple
 
 from proconsul.cli import arrival
@@ -11,10 +12,10 @@ from proconsul.cli.acl.identities import ensure_role, restrict_new
 from proconsul.cli.acl.viewer import lifetime_ns
 from proconsul.cli.command import connect, err, out_result
 from proconsul.cli.reports import decode_report
-from proconsul.client import Client
+from proconsul.client import ApiError, Client
 from proconsul.config.goflags import Parsed, bool_flag, string_flag, strings_flag
 from proconsul.domain.acl.ready_roles import DEFAULT_IDENTITY, dialling_role, identity_of
-from proconsul.domain.acl.ssh_access import DEFAULT_PORT, SshAccess, SshChangeReport, SshOutcome
+from proconsul.domain.acl.ssh_access import SshAccess, SshChangeReport, SshOutcome
 from proconsul.domain.acl.ssh_keys import (
     KEYS_MAX,
     SshKeyError,
@@ -24,7 +25,8 @@ from proconsul.domain.acl.ssh_keys import (
 )
 from proconsul.domain.errors import AclNotFoundError
 from proconsul.runtime import text_file
-from proconsul.util.command_errors import UsageError, error_prefix, file_errors
+from proconsul.util.command_errors import CommandError, UsageError, error_prefix, file_errors
+from proconsul.util.defaults import SSH_PORT
 from proconsul.util.listing import some_names
 from proconsul.util.quoting import shell_word
 
@@ -66,7 +68,12 @@ def set_access(parsed: Parsed, name: str, roles: Sequence[str]) -> int:
         as_service=parsed["as-service"],
     )
     with error_prefix(f"Error adding {name}"):
-        identity = decode_report(send(dry_run=True).raw, SshChangeReport).access.identity
+        try:
+            identity = decode_report(send(dry_run=True).raw, SshChangeReport).access.identity
+        except ApiError as error:
+            if error.status != HTTPStatus.NOT_FOUND:
+                raise
+            raise CommandError("this agent knows no SSH entrances: first upgrade it") from None
         notes = restrict_new(client, [] if parsed["as-service"] else [identity])
         ensure_role(client, dialling_role(identity))
         document = send().raw
@@ -81,7 +88,7 @@ def set_access(parsed: Parsed, name: str, roles: Sequence[str]) -> int:
 
 
 def command_lines(
-    name: str, host: str = "HUB", port: int = DEFAULT_PORT, *, has_sign_in: bool = False
+    name: str, host: str = "HUB", port: int = SSH_PORT, *, has_sign_in: bool = False
 ) -> str:
     """Returns the indented commands for a person's laptop."""
     login = shell_word(f"{name}@{host}")

@@ -1,8 +1,8 @@
 """Says which tokens belong to people.
 
-There is no directory of users. A person exists as long as a global token's description names her, in the same
-way as for machines. Only `acl:write` or a sign-in can set such a description. A workload's login cannot,
-because its description always has another prefix. This module does no I/O.
+There is no directory of users. A person exists as long as she has SSH keys, or a global token's description
+names her, as for machines. Only `acl:write` or a sign-in can set such a description. A workload's login
+cannot, because its description always has another prefix. This module does no I/O.
 
 No update can change a person's description. Two providers that give the same name give one person, whose
 tokens have the roles of their own method. An administrator can still create tokens that do not name her.

@@ -8,7 +8,6 @@ from proconsul.domain.acl.types import ACLToken
 from proconsul.domain.base import GoStruct
 from proconsul.domain.options import QueryMeta, WriteRequest
 
-DEFAULT_PORT = 2222
 PEOPLE_MAX = 1000
 """Each entrance gets the whole list after every change."""
 DEFAULT_LIFE_S = 90 * 24 * 3600
