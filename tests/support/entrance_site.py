@@ -1,4 +1,4 @@
-"""One server on the loopback with default deny, a real Envoy in front of a service, and a real SSH entrance."""
+"""A server on the loopback with default deny, services behind real Envoys, and a real SSH entrance."""
 
 import subprocess
 import sys
@@ -9,15 +9,17 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from proconsul.client import ApiError, Client
+from proconsul.cluster import tls_files
 from proconsul.dev.ports import free_ports
 from proconsul.dev.process import Process, end_all
 from proconsul.dev.waiting import until
 from proconsul.dev.world import World
+from proconsul.domain.enrolment.agent_ca import AgentName
 from tests.support import peers
 
 PROGRAM = (sys.executable, "-m", "proconsul")
 LOOPBACK = "127.0.0.1"
-START_S = 90.0
+START_S = 25.0
 
 
 def create_key(path: Path) -> str:
@@ -59,6 +61,8 @@ class EntranceSite:
             "data_dir": str(self.directory / "data"), "acl": acl,
             "agent_ca": {"enabled": True}, "connect": {"enabled": True},
         }  # fmt: skip
+        name = AgentName("hub", "s1", True, (LOOPBACK,))
+        tls_files.create_first(self.directory / "data", name=name, roles=("server", "ssh"))
         self.agent = self._world.run_agent("agent", PROGRAM, config)
         create_key(self.directory / "host-key")
         (self.directory / "token").write_text(tokens["ssh"])

@@ -14,13 +14,12 @@ from proconsul.settings.telemetry import Logging
 from proconsul.telemetry import logs
 from proconsul.util.address import host_port
 from proconsul.util.command_errors import CommandError, UsageError, error_prefix, os_reason
+from proconsul.util.defaults import SSH_PORT
 lazy from proconsul.mesh.entrance import process, ssh_library
-
-PORT = 2222
 
 
 @command(
-    Flag("listen", f"The [host]:port of the entrance. Default: :{PORT}.", parse_address, None),
+    Flag("listen", f"The [host]:port of the entrance. Default: :{SSH_PORT}.", parse_address, None),
     string_flag("host-key-file", "The private Ed25519 key, in OpenSSH's format. Required."),
     string_flag("data-dir", "Where the record waits for the servers. Required."),
     *CLIENT_FLAGS,
@@ -41,7 +40,7 @@ def run(parsed: Parsed) -> None:
     key_text = load_file(parsed["host-key-file"])
     with error_prefix(f"Cannot use {parsed['host-key-file']} as the host key"):
         host_key = ssh_library.read_host_key(key_text)
-    host, port = parsed["listen"] or ("", PORT)
+    host, port = parsed["listen"] or ("", SSH_PORT)
     address = host or ANY_ADDRESS, port
     settings = connect(parsed, as_root=False).settings
     logs.setup(Logging("INFO"))

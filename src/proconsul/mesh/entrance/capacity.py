@@ -6,7 +6,7 @@ from collections.abc import Callable, Hashable, Iterator
 class FairCapacity[Owner: Hashable, Item: Hashable]:
     """Beyond the limit, the owner with the most items loses its oldest. So a flood displaces only itself.
 
-    Among equals, the owner that has had items for the longest time loses, unless `is_favoured` is true for it.
+    Among equals, the owner that has had items the longest loses, unless `is_favoured` is true for it.
     """
 
     def __init__(self, limit: int, is_favoured: Callable[[Owner], bool] = lambda _: False) -> None:

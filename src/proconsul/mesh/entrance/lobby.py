@@ -1,8 +1,8 @@
 """Connections whose client has not authenticated yet. They may cost little memory, and only spare time.
 
-The lobby stands between each socket and its SSH connection. Until authentication, it holds the input back, and
-passes on one small chunk in each iteration of the event loop, for each source in turn. So the sessions of
-people run between any two steps of a flood, and a flooding source gets no more turns than another.
+The lobby stands between each socket and its SSH connection. Until authentication, it holds the input back,
+and passes on one small chunk in each iteration of the event loop, for each source in turn. So people's
+sessions run between any two steps of a flood, and a flooding source gets no more turns than another.
 
 Unlike OpenSSH's `MaxStartups`, a full lobby never refuses a newcomer in favour of those who keep it full.
 """
