@@ -7,6 +7,66 @@ from proconsul.client.model import Model, json_field
 lazy from proconsul.client import models
 
 
+class ConnectionDelivery(Model):
+    """An object of `entrance.record`."""
+
+    spool: Any = json_field("Spool")
+    run: Any = json_field("Run")
+    pages: list[models.ConnectionPage] = json_field("Pages")
+    failed_logins: list[models.FailedLogins] = json_field("FailedLogins")
+    is_complete: bool = json_field("IsComplete")
+
+
+class ConnectionEntry(Model):
+    """An object of `entrance.connections`."""
+
+    id: str = json_field("Id")
+    datacenter: str = json_field("Datacenter")
+    entrance: str = json_field("Entrance")
+    person: str = json_field("Person")
+    identity: str = json_field("Identity")
+    key: str = json_field("Key")
+    address: str = json_field("Address")
+    target: str = json_field("Target")
+    began: str = json_field("Began")
+    ended: str = json_field("Ended")
+    end: str = json_field("End")
+    outcome: str = json_field("Outcome")
+    reason: str = json_field("Reason")
+    bytes_sent: int | None = json_field("BytesSent")
+    bytes_received: int | None = json_field("BytesReceived")
+
+
+class ConnectionPage(Model):
+    """An object of `entrance.record`."""
+
+    person: str = json_field("Person")
+    opened: Any = json_field("Opened")
+    rows: list[models.RecordedConnection] = json_field("Rows")
+    entrance: str = json_field("Entrance")
+
+
+class ConnectionReport(Model):
+    """An object of `entrance.connections`."""
+
+    since: str = json_field("Since")
+    until: str = json_field("Until")
+    connections: list[models.ConnectionEntry] = json_field("Connections")
+    gaps: list[models.RecordGap] = json_field("Gaps")
+    entrances: list[models.EntranceEntry] = json_field("Entrances")
+    next: str = json_field("Next")
+    note: str = json_field("Note")
+
+
+class EntranceEntry(Model):
+    """An object of `entrance.connections`."""
+
+    datacenter: str = json_field("Datacenter")
+    name: str = json_field("Name")
+    reported_until: str = json_field("ReportedUntil")
+    failed_logins: int = json_field("FailedLogins")
+
+
 class EntranceRoster(Model):
     """An object of `entrance.people`."""
 
@@ -25,6 +85,13 @@ class EntranceSignIn(Model):
     person: str = json_field("Person")
     state: str = json_field("State")
     code: str = json_field("Code")
+
+
+class FailedLogins(Model):
+    """An object of `entrance.record`."""
+
+    day: int = json_field("Day")
+    count: int = json_field("Count")
 
 
 class ReachList(Model):
@@ -48,3 +115,32 @@ class ReachedService(Model):
     presence: str = json_field("Presence")
     ports: list[int] = json_field("Ports")
     only_some_requests: bool = json_field("OnlySomeRequests")
+
+
+class RecordGap(Model):
+    """An object of `entrance.connections`."""
+
+    began: str = json_field("Began")
+    until: str = json_field("Until")
+    datacenter: str = json_field("Datacenter")
+    reason: str = json_field("Reason")
+    entrance: str = json_field("Entrance")
+    person: str = json_field("Person")
+
+
+class RecordedConnection(Model):
+    """An object of `entrance.record`."""
+
+    number: int = json_field("Number")
+    identity: str = json_field("Identity")
+    key_fingerprint: str = json_field("KeyFingerprint")
+    address: str = json_field("Address")
+    host: str = json_field("Host")
+    port: int = json_field("Port")
+    began: Any = json_field("Began")
+    is_local: bool = json_field("IsLocal")
+    outcome: str | None = json_field("Outcome")
+    ended: Any = json_field("Ended")
+    reason: str = json_field("Reason")
+    sent_bytes: int = json_field("SentBytes")
+    received_bytes: int = json_field("ReceivedBytes")

@@ -260,6 +260,34 @@ export interface ConnectProxyConfig {
   EnvoyExtensions?: EnvoyExtension[] | null;
 }
 
+export interface ConnectionEntry {
+  Id: string;
+  Datacenter: string;
+  Entrance: string;
+  Person: string;
+  Identity: string;
+  Key: string;
+  Address: string;
+  Target: string;
+  Began: string;
+  Ended: string;
+  End: string;
+  Outcome: string;
+  Reason: string;
+  BytesSent: number | null;
+  BytesReceived: number | null;
+}
+
+export interface ConnectionReport {
+  Since: string;
+  Until: string;
+  Connections: ConnectionEntry[];
+  Gaps: RecordGap[];
+  Entrances: EntranceEntry[];
+  Next: string;
+  Note: string;
+}
+
 export interface ConsoleInfo {
   Datacenter: string;
   PrimaryDatacenter: string;
@@ -408,6 +436,13 @@ export interface EffectiveRule {
   Access: string;
   Intentions: string;
   Policies: string[];
+}
+
+export interface EntranceEntry {
+  Datacenter: string;
+  Name: string;
+  ReportedUntil: string;
+  FailedLogins: number;
 }
 
 export interface EnvoyExtension {
@@ -1024,6 +1059,15 @@ export interface RankedRow {
   Steps: Step[];
   Suspects: string[];
   Fault: string;
+}
+
+export interface RecordGap {
+  Began: string;
+  Until: string;
+  Datacenter: string;
+  Reason: string;
+  Entrance: string;
+  Person: string;
 }
 
 export interface Remark {

@@ -46,6 +46,7 @@ const SCREENS = {
   policies: mayReadAcls,
   roles: mayReadAcls,
   "auth-methods": mayReadAcls,
+  connections: () => mayReadAcls() && may("operator:read"),
 };
 
 /**
