@@ -1,6 +1,8 @@
 """What a person reads at an SSH entrance: her list, the reasons of refusals, and her sign-in."""
 
+import asyncio
 import re
+from typing import Any
 
 import pytest
 
@@ -9,6 +11,7 @@ from proconsul.mesh.entrance.greeter import ALLOWED_S
 from proconsul.mesh.entrance.visit import Obstacle, SshTarget
 from proconsul.mesh.intentions import reach
 from proconsul.net.http import json_client
+from proconsul.server.context import ServerContext
 from tests.sim.federation.layouts import starts_from
 from tests.support.oidc_support import REDIRECT, Provider
 from tests.support.simulation.entrances import Entrance, add_with_key, one_entrance
@@ -109,7 +112,7 @@ def test_only_her_own_sign_in_with_her_role_counts_and_the_entrance_gets_no_toke
     for claims, cause in (
         (
             {"email": "eve@example.com"},
-            f"signed in as eve@example.com, but this key belongs to {ADA}",
+            "failed: you have signed in as eve@example.com, but this key",
         ),
         ({"groups": ["sales"]}, "the role people-dial-contractor"),
         ({"groups": []}, "grants anything"),
@@ -206,16 +209,24 @@ def test_the_list_covers_all_sites_and_says_what_is_unknown(
 
 @pytest.mark.ci
 @starts_from(entrances_and_branch)
-def test_a_secondary_does_not_refuse_by_its_outdated_copy(federation: Federation) -> None:
+def test_a_secondary_does_not_refuse_by_its_outdated_copy(
+    federation: Federation, monkeypatch: pytest.MonkeyPatch
+) -> None:
     hub = federation["s1"]
     add_with_key(hub, "-identity contractor carl")
     carl = Conversation(federation["e2"], "carl")
     assert carl.is_refused("plc.dc1")
-    federation["t1"].put("/v1/agent/token/replication", {"Token": carl.token})
-    federation.sleep(120)
+    apply = ServerContext.apply
+
+    async def stall_in_secondary(context: ServerContext, *arguments: Any, **options: Any) -> Any:
+        if context.datacenter == "dc2":
+            await asyncio.Event().wait()
+        return await apply(context, *arguments, **options)
+
+    monkeypatch.setattr(ServerContext, "apply", stall_in_secondary)
     allow(hub, "contractor plc")
-    federation.sleep(5)
-    assert not federation["t1"].get("/v1/connect/intentions")
+    federation.sleep(1)
+    assert not federation["t1"].get("/v1/connect/intentions?stale")
     assert not carl.is_refused("plc.dc1")
 
 

@@ -1,7 +1,7 @@
 """The messages by which a person signs in at an SSH entrance. None of them carries her token."""
 
 from proconsul.domain.base import GoStruct
-from proconsul.domain.options import WriteRequest
+from proconsul.domain.options import DCSpecificRequest
 
 
 class EntranceSignIn(GoStruct, frozen=True):
@@ -12,8 +12,7 @@ class EntranceSignIn(GoStruct, frozen=True):
     code: str = ""
 
 
-class EntranceSignInRequest(WriteRequest, frozen=True):
+class EntranceSignInRequest(DCSpecificRequest, frozen=True):
     """The request of `Entrance.BeginSignIn` and `Entrance.FinishSignIn`."""
 
-    datacenter: str = ""
     sign_in: EntranceSignIn = EntranceSignIn()

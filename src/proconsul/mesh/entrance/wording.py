@@ -3,8 +3,10 @@
 Text from others passes `plain_name` or `plain_text`, so it has neither terminal escapes nor shell syntax.
 """
 
+import re
 from datetime import UTC, datetime
 
+from proconsul.client import ApiError
 from proconsul.domain.acl.redirects import CALLBACK_ADDRESS, CALLBACK_PORT
 from proconsul.domain.acl.ssh_access import SshAccess
 from proconsul.domain.mesh.reach import Presence
@@ -26,6 +28,7 @@ NO_SUCH_PAGE = f"There is no such page. To sign in, open http://{CALLBACK_ADDRES
 SIGN_IN_IN_FLIGHT = "You have signed in, but this site has not heard of it yet. Wait a moment.\n"
 
 _ERROR_CHARS_MAX = 1000
+_FOR_PROGRAMS = re.compile(r"^(rpc error making call: |Permission denied: )+")
 _LATER = "Try again later, or tell an administrator."
 _REASONS = {
     Obstacle.NOT_A_NAME: "{target} is not a name like SERVICE.SITE. Connect without -N to see yours.",
@@ -81,7 +84,8 @@ def invitation_to_sign_in(visitor: Visitor, auth_url: str) -> str:
 
 def no_sign_in(error: Exception) -> str:
     """Returns why a sign-in could not begin, or has failed."""
-    cause = plain_text(str(error), _ERROR_CHARS_MAX)
+    message = error.body if isinstance(error, ApiError) and error.body else str(error)
+    cause = plain_text(_FOR_PROGRAMS.sub("", message).strip(), _ERROR_CHARS_MAX)
     return f"The sign-in has failed: {cause}\nTo try again, type `{LOGIN}` in your session.\n"
 
 
