@@ -4,11 +4,124 @@
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from proconsul.client.call import ApiCall, ApiGroup, flag, object_body, operation
+from proconsul.client.call import ApiCall, ApiGroup, as_bytes, flag, object_body, operation
 lazy from proconsul.client import models
 
 
 class EntranceOperations[ClientT](ApiGroup[ClientT]):
+    @operation
+    def connections(
+        self,
+        *,
+        person: str | None = None,
+        target: str | None = None,
+        since: str | None = None,
+        until: str | None = None,
+        limit: int | None = None,
+        before: str | None = None,
+    ) -> ApiCall[models.ConnectionReport]:
+        """Lists the connections through the SSH entrances of all datacenters, the newest first.
+
+        The record of connections describes the response.
+
+        Permissions: operator:read, acl:read.
+
+        Args:
+            person: The only person whose connections are needed
+            target: `SERVICE`, `SERVICE.DATACENTER` or `SERVICE.DATACENTER:PORT`
+            since: A duration before now, or a time in RFC 3339
+            until: The end of the period, in the same form
+            limit: Up to 10,000 rows. Default: 1,000
+            before: The `Next` of a response, for the older rows
+        """
+        return ApiCall(
+            "GET",
+            "/v1/entrance/connections",
+            query={
+                "person": person or None,
+                "target": target or None,
+                "since": since or None,
+                "until": until or None,
+                "limit": limit,
+                "before": before or None,
+            },
+            returns="ConnectionReport",
+        )
+
+    @operation
+    def connections_with_format(
+        self,
+        format: str,
+        *,
+        person: str | None = None,
+        target: str | None = None,
+        since: str | None = None,
+        until: str | None = None,
+        limit: int | None = None,
+        before: str | None = None,
+    ) -> ApiCall[bytes]:
+        """Lists the connections through the SSH entrances of all datacenters, the newest first.
+
+        The record of connections describes the response.
+
+        With `format`: `csv` gives a table
+
+        Permissions: operator:read, acl:read.
+
+        Args:
+            person: The only person whose connections are needed
+            target: `SERVICE`, `SERVICE.DATACENTER` or `SERVICE.DATACENTER:PORT`
+            since: A duration before now, or a time in RFC 3339
+            until: The end of the period, in the same form
+            limit: Up to 10,000 rows. Default: 1,000
+            before: The `Next` of a response, for the older rows
+        """
+        return ApiCall(
+            "GET",
+            "/v1/entrance/connections",
+            query={
+                "person": person or None,
+                "target": target or None,
+                "since": since or None,
+                "until": until or None,
+                "limit": limit,
+                "before": before or None,
+                "format": format,
+            },
+            returns=as_bytes,
+        )
+
+    @operation
+    def record(
+        self,
+        *,
+        spool: int | str | None = None,
+        run: int | str | None = None,
+        pages: Sequence[models.ConnectionPage] | None = None,
+        failed_logins: Sequence[models.FailedLogins] | None = None,
+        is_complete: bool | None = None,
+        body: models.ConnectionDelivery | Mapping[str, Any] | None = None,
+    ) -> ApiCall[bool]:
+        """Stores the connections of an SSH entrance on its datacenter's servers.
+
+        Only the entrance uses it.
+        """
+        return ApiCall(
+            "PUT",
+            "/v1/entrance/connections",
+            body=object_body(
+                body,
+                {
+                    "Spool": spool,
+                    "Run": run,
+                    "Pages": pages,
+                    "FailedLogins": failed_logins,
+                    "IsComplete": is_complete,
+                },
+            ),
+            returns="bool",
+        )
+
     @operation
     def people(
         self,

@@ -1,5 +1,7 @@
 """Envoy's access loggers. The default format has Consul's keys, which log pipelines rely on.
 
+It adds `downstream_peer_uri_san`, which is the caller's identity.
+
 If Envoy refuses the file, the format or `envoy_listener_tracing_json`, the agent sends the listener without
 logs and tracing, so that changes of intentions still apply. The logs of the admin interface, and of
 connections that match no filter chain, change only at Envoy's next start.
@@ -19,9 +21,10 @@ from proconsul.mesh.envoy.resources import pack
 
 _OPERATORS = (
     "bytes_received", "bytes_sent", "connection_termination_details", "downstream_local_address",
-    "downstream_remote_address", "duration", "protocol", "requested_server_name", "response_code",
-    "response_code_details", "response_flags", "route_name", "start_time", "upstream_cluster",
-    "upstream_host", "upstream_local_address", "upstream_transport_failure_reason",
+    "downstream_peer_uri_san", "downstream_remote_address", "duration", "protocol",
+    "requested_server_name", "response_code", "response_code_details", "response_flags", "route_name",
+    "start_time", "upstream_cluster", "upstream_host", "upstream_local_address",
+    "upstream_transport_failure_reason",
 )  # fmt: skip
 _DEFAULT_FORMAT = {name: f"%{name.upper()}%" for name in _OPERATORS} | {
     "authority": "%REQ(:AUTHORITY)%",

@@ -9,7 +9,7 @@ NEEDS = {
     "acl:read": """
         ACL.TokenRead ACL.TokenList ACL.PolicyRead ACL.PolicyList ACL.RoleRead ACL.RoleList
         ACL.BindingRuleRead ACL.BindingRuleList ACL.AuthMethodRead ACL.AuthMethodList Invitation.List
-        People.List""",
+        People.List Entrance.Connections""",
     "acl:write": f"""
         ACL.TokenSet ACL.TokenClone ACL.TokenDelete ACL.PolicySet ACL.PolicyDelete ACL.RoleSet
         ACL.RoleDelete ACL.AuthMethodSet ACL.AuthMethodDelete ACL.BindingRuleSet ACL.BindingRuleDelete
@@ -21,7 +21,7 @@ NEEDS = {
         Internal.CatalogOverview Internal.Certificates Internal.FederationSurvey Internal.ServerDetails
         Internal.ReplicationProblems Operator.RaftGetConfiguration Operator.AutopilotGetConfiguration
         Operator.Usage Operator.ServerHealth Operator.AutopilotState Machines.List Machines.Contacts
-        Federation.Findings Federation.FindingHistory Federation.Status""",
+        Federation.Findings Federation.FindingHistory Federation.Status Entrance.Connections""",
     "operator:write": f"""
         Machines.Withdraw FederationState.Apply Operator.RaftRemovePeerByAddress Operator.RaftRemovePeerByID
         Operator.TransferLeader Operator.AutopilotSetConfiguration ConnectCA.ConfigurationGet

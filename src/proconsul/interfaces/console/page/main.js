@@ -16,6 +16,7 @@ import { guardUnsaved } from "./parts/unsaved.js";
 import { authMethods } from "./screens/auth-methods.js";
 import { certificates } from "./screens/certificates.js";
 import { configEntries } from "./screens/config-entries.js";
+import { connections } from "./screens/connections.js";
 import { edge } from "./screens/edge.js";
 import { federation } from "./screens/federation.js";
 import { intentions } from "./screens/intentions.js";
@@ -102,6 +103,7 @@ const MENU = [
       { name: "policies", label: "Policies", view: policies },
       { name: "roles", label: "Roles", view: roles },
       { name: "auth-methods", label: "Auth methods", view: authMethods },
+      { name: "connections", label: "Connections", view: connections },
     ],
   },
 ];
