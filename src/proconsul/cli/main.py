@@ -194,7 +194,6 @@ COMMANDS: dict[str, tuple[str, str]] = {
     "peering list": (".peering.commands:list_all", "Lists the peerings"),
     "peering read": (".peering.commands:read", "Shows a peering"),
     "people add": (".acl.people:add", "Gives a person a token, or access by SSH"),
-    "people add": (".acl.people:add", "Gives a person a token with a ready role"),
     "people connections": (".acl.connections:show", "Shows who has reached which device by SSH"),
     "people list": (".acl.people:list_all", "Lists the people"),
     "people remove": (".acl.people:remove", "Ends the access of a person"),
