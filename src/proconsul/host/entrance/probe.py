@@ -52,7 +52,7 @@ def probe_entrance(machine: Installed, port: int) -> EntranceProbe:
 def _check_banner(port: int) -> None:
     try:
         with socket.create_connection((_LOOPBACK, port), TIMEOUT_S) as connection:
-            banner = connection.recv(len(_BANNER), socket.MSG_WAITALL)
+            banner = connection.recv(len(_BANNER))
     except OSError as error:
         raise SilentEntranceError(f"nothing responds at port {port}: {os_reason(error)}") from None
     if banner != _BANNER:
