@@ -548,3 +548,41 @@ async def test_a_caller_that_waits_for_a_greeting_is_warned_and_loses_no_data(
     mesh.respond("health/connect/ssh", [mesh.entry(Proxy={"Config": {"protocol": "http"}})])
     assert await mesh.call() == "hello"
     assert "has the protocol http" in mesh.warnings[0]
+
+
+@pytest.mark.parametrize(
+    ("response", "result"),
+    [
+        (b"", "closed the connection without a response. See `proconsul mesh why admin ssh.dc2`"),
+        (b"HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\nshort", "before its last response ended"),
+        (b"HTTP/1.0 200 OK\r\n\r\nwhole", "whole"),
+    ],
+)
+async def test_an_http_request_gets_its_whole_response_or_an_error(
+    mesh: Mesh, tmp_path: Path, response: bytes, result: str
+) -> None:
+    async def respond(stream: PushStream) -> None:
+        await stream.read()
+        await stream.write(response)
+
+    mesh.leads_to("dc2")
+    mesh.answers_as("dc2")
+    mesh.application = respond
+    (tmp_path / "input").write_bytes(b"GET / HTTP/1.0\r\n\r\n")
+    assert result in await mesh.call(input_path=str(tmp_path / "input"))
+
+
+async def test_a_tcp_service_gets_the_end_of_an_input_that_resembles_http(
+    mesh: Mesh, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def store(stream: PushStream) -> None:
+        while await stream.read():
+            pass
+        await stream.write(b"stored\n")
+
+    monkeypatch.setattr("proconsul.mesh.builtin_proxy.single_call.SILENCE_S", 0.01)
+    mesh.leads_to("dc2")
+    mesh.answers_as("dc2")
+    mesh.application = store
+    (tmp_path / "input").write_bytes(b"GET / HTTP/1.0\r\n\r\n")
+    assert await mesh.call(input_path=str(tmp_path / "input")) == "stored\n"

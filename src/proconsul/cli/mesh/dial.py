@@ -26,8 +26,9 @@ def run(parsed: Parsed) -> None:
     """Connects standard input and output to a service in any datacenter, through the
     mesh. The token needs service:write on the caller's name, which need not be
     registered, or a role of `people add` that dials as that name. Each direction
-    ends on its own, and errors go to standard error. A person's call ends once she has
-    no valid token, but goes on if she signs in again before that.
+    ends on its own, but an HTTP request first gets its response. Errors go to
+    standard error. A person's call ends once she has no valid token,
+    but goes on if she signs in again before that.
 
     $ proconsul connect dial -service admin ssh.shop7
 

@@ -17,6 +17,7 @@ from proconsul.mesh.builtin_proxy import stdio
 from proconsul.mesh.builtin_proxy.call_reports import report_call
 from proconsul.mesh.builtin_proxy.certificates import Certificates
 from proconsul.mesh.builtin_proxy.dialer import DialError, MeshDialer
+from proconsul.mesh.builtin_proxy.http_exchanges import HttpExchanges
 from proconsul.mesh.builtin_proxy.http_mismatch import (
     CallerOpening,
     describe_mismatch,
@@ -28,6 +29,7 @@ from proconsul.mesh.builtin_proxy.routes import CalledService, DialRoute, is_cri
 from proconsul.mesh.envoy.settings import Settings
 from proconsul.net.stream import PushStream, StreamError
 from proconsul.runtime.scope import TaskScope
+from proconsul.runtime.time_limit import wait_for_event
 from proconsul.runtime.workers import WorkerPool
 from proconsul.util.command_errors import CommandError, error_prefix, os_reason
 from proconsul.util.refusal import Refusal
@@ -84,6 +86,10 @@ class SingleCall:
         self._has_outcome = asyncio.Event()
         self._warn = warn
         self._opening = CallerOpening()
+        self._exchanges = HttpExchanges()
+        self._has_responses = asyncio.Event()
+        """Set when the last outstanding HTTP response has arrived, or the service has closed its side."""
+        self._has_output_ended = False
         self._has_sent_all = False
         self._source = source
         own = settings._replace(datacenter="", timeout_s=REQUEST_S, keep_alive=False)
@@ -189,8 +195,8 @@ class SingleCall:
         async def send() -> Exception | None:
             """Returns its error, because the other direction may still deliver the reason."""
             try:
-                await stdio.send_input(self._input, stream, self._opening.note)
-                self._has_sent_all = True
+                await stdio.send_input(self._input, stream, self._note_sent)
+                await self._end_input(stream, route)
             except StreamError as error:
                 return error
             except OSError as error:
@@ -203,7 +209,9 @@ class SingleCall:
             try:
                 first = await self._first_bytes(stream, route)
                 self._settle(CallOutcome.CONNECTED)
-                await stdio.write_output(first, stream, self._output)
+                await stdio.write_output(first, stream, self._output, self._note_received)
+                self._has_output_ended = True
+                self._has_responses.set()
                 self.output_ended()
             except CommandError, StreamError:
                 if sending.done() and isinstance(error := sending.result(), OSError):
@@ -212,6 +220,52 @@ class SingleCall:
             # A person would not notice that the service has closed its side.
             if not os.isatty(self._input) and (error := await sending):
                 raise error
+        await self._require_responses(route, has_output=bool(first))
+
+    def _note_sent(self, data: bytes) -> None:
+        self._opening.note(data)
+        self._exchanges.note_sent(data)
+
+    def _note_received(self, data: bytes) -> None:
+        self._exchanges.note_received(data)
+        if not self._exchanges.awaits_response:
+            self._has_responses.set()
+
+    async def _end_input(self, stream: PushStream, route: DialRoute) -> None:
+        """Closes our side, but not while that would cancel an HTTP request."""
+        if self._has_output_ended or not self._exchanges.awaits_response:
+            await stdio.end_input(stream)
+            self._has_sent_all = True
+            return
+        self._has_responses.clear()
+        if not await wait_for_event(self._has_responses, SILENCE_S):
+            # A TCP service may respond only to the end of its input, however much that resembles HTTP.
+            listed = await self._listed_protocols(route)
+            if not listed or _first_http([*listed, *await self._own_protocol(route)]):
+                await self._has_responses.wait()
+        with suppress(
+            StreamError
+        ):  # The service may have closed the connection after its response.
+            await stdio.end_input(stream)
+
+    async def _require_responses(self, route: DialRoute, *, has_output: bool) -> None:
+        """Raises `CommandError` if the service has closed its side without completing an HTTP response."""
+        if has_output and self._exchanges.is_cut_short:
+            raise CommandError(
+                f"{_name(route)} has closed the connection before its last response ended"
+            )
+        if has_output or not self._opening.is_http:
+            return
+        if self._exchanges.has_request or await self._mismatch(route, got_http_response=True):
+            sides = map(command_word, (self._source, f"{route.service}.{route.datacenter}"))
+            hint = (
+                f"See `proconsul mesh why {' '.join(sides)}`."
+                if self._exchanges.awaits_response
+                else "The input is no complete HTTP request, such as 'GET / HTTP/1.0\\r\\n\\r\\n'."
+            )
+            raise CommandError(
+                f"{_name(route)} has closed the connection without a response. {hint}"
+            )
 
     async def _first_bytes(self, stream: PushStream, route: DialRoute) -> bytes:
         """In TLS 1.3, a refusal arrives after our handshake has ended. Some proxies only close."""
@@ -249,22 +303,29 @@ class SingleCall:
         Their own datacenter decides, because a branch may have chosen another protocol. Our own entries
         are used only if that datacenter lists no instance, and the response was HTTP.
         """
-        protocols = list[str]()
+        protocols = await self._listed_protocols(route)
+        if got_http_response and not protocols:
+            protocols = await self._own_protocol(route)
+        protocol = _first_http(protocols)
+        return Refusal(describe_mismatch(route.service, protocol)) if protocol else None
+
+    async def _listed_protocols(self, route: DialRoute) -> list[str]:
+        """Returns the protocol of each called sidecar that the catalog shows."""
         instances = calls.health.connect(
             route.service, dc=route.datacenter, stale=True, merge_central_config=True
         )
         with suppress(ApiError, TimeoutError):
             async with asyncio.timeout(DIAGNOSIS_S):
                 entries = await self._agent.execute(instances)
-            protocols += (Settings(row.service.proxy.config).text("protocol") for row in entries)
-        if got_http_response and not protocols:
-            with suppress(ApiError):
-                ours = await self._agent.execute(
-                    calls.mesh.discovery_chain(route.service, stale=True)
-                )
-                protocols += [ours.chain.protocol] if ours.chain else []
-        protocol = next((name for name in map(str.lower, protocols) if name not in ("", "tcp")), "")
-        return Refusal(describe_mismatch(route.service, protocol)) if protocol else None
+            return [Settings(row.service.proxy.config).text("protocol") for row in entries]
+        return []
+
+    async def _own_protocol(self, route: DialRoute) -> list[str]:
+        """Returns the protocol that the entries of our datacenter give the service, if it can be read."""
+        with suppress(ApiError):
+            ours = await self._agent.execute(calls.mesh.discovery_chain(route.service, stale=True))
+            return [ours.chain.protocol] if ours.chain else []
+        return []
 
     async def _failure(
         self, route: DialRoute, seen: str, *, has_answered: bool = False
@@ -369,6 +430,10 @@ class SingleCall:
                     "no datacenter of this name is known here. See `proconsul federation status`."
                 )
         return f"{datacenter} does not respond. See `proconsul federation status {datacenter}`."
+
+
+def _first_http(protocols: list[str]) -> str:
+    return next((name for name in map(str.lower, protocols) if name not in ("", "tcp")), "")
 
 
 def _name(route: DialRoute) -> str:

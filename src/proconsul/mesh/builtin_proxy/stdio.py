@@ -20,23 +20,34 @@ FLUSH_POLL_S = 0.01
 
 
 async def send_input(descriptor: int, stream: PushStream, observe: Callable[[bytes], None]) -> None:
-    """Sends the input, which `observe` also gets, and closes our side. Raises `StreamError` and OSError."""
+    """Sends the input, which `observe` also gets, but not its end. Raises `StreamError` and OSError."""
     reader = WorkerPool("input")
     while data := await reader.run(_read, descriptor):
         observe(data)
         await stream.write(data)
+
+
+async def end_input(stream: PushStream) -> None:
+    """Closes our side, and waits until all is sent. Raises `StreamError`."""
     await stream.write_eof()
     while stream.write_buffer_size:  # noqa: ASYNC110 - transports have no event for this
         await asyncio.sleep(FLUSH_POLL_S)
 
 
-async def write_output(first: bytes, stream: PushStream, descriptor: int) -> None:
-    """Writes `first` and the rest of the stream, and closes the output. Raises `StreamError` and OSError."""
+async def write_output(
+    first: bytes, stream: PushStream, descriptor: int, observe: Callable[[bytes], None]
+) -> None:
+    """Writes `first` and the rest of the stream, which `observe` also gets, and closes the output.
+
+    Raises `StreamError` and OSError.
+    """
     data = first
     writer = WorkerPool("output")
     while data:
-        unwritten = await writer.run(_write, descriptor, data)
-        data = unwritten or await stream.read(CHUNK_BYTES)
+        observe(data)
+        while data:
+            data = await writer.run(_write, descriptor, data)
+        data = await stream.read(CHUNK_BYTES)
     _end_output(descriptor)
 
 
