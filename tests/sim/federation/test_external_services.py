@@ -39,6 +39,9 @@ def test_a_refused_command_and_a_removal_leave_nothing(
         ("api -external db:1 -tls-ca-file=", "is empty"),
         ("api -external db:1 -tls-ca-file /missing", "cannot read /missing"),
         ("api -external db:1 -tls-key-file key", "Give both"),
+        ("api -external db:1 -tls-pin abcd", "64 hexadecimal digits"),
+        (f"api {with_tls} -tls-pin {'ab' * 32}", "Give either"),
+        ("api -proxy-headers", "needs -external"),
         ("api -external db:1 -check-interval 0", "from 1s to 24h"),
         ("api -external db:1 -check none -check-interval 1m", "Give either"),
         ("api -external localhost:8500", "agent's own"),
@@ -80,6 +83,11 @@ def test_an_option_for_tls_stays_until_a_command_removes_it(
     assert in_force("-tls-cert-file none") == {"tls", "tls_ca_file", "tls_server_name"}
     assert in_force("-tls-server-name none -tls-ca-file none") == {"tls"}
     assert in_force("") == {"tls"}
+    with_ca = f"-tls-ca-file {authority.ca_file}"
+    assert in_force(with_ca) == {"tls", "tls_ca_file"}
+    assert in_force(f"-tls-pin {':'.join(['AB'] * 32)}") == {"tls", "tls_pin"}
+    assert in_force("-tls-ca-file none") == {"tls", "tls_pin"}
+    assert in_force(with_ca) == {"tls", "tls_ca_file"}
     assert in_force("-tls=false") == set()
     assert not list(app.config.glob("external/api.*"))
 

@@ -95,6 +95,19 @@ def test_an_external_service_keeps_its_tls_but_no_file() -> None:
     assert b"/etc" not in msgspec.json.encode(declaration)
 
 
+def test_a_replacement_gets_the_pin_or_else_no_service() -> None:
+    pinned = external(uses_tls=True, pin="ab" * 32, proxy_headers=True)
+    [declaration] = declared(pinned.document())
+    parsed = parse(command.add.flags, shlex.split(declaration.command())[3:], anywhere=True)
+    for request in request_for(declaration), command._request(parsed):
+        assert (request.external, request.meta) == (pinned.external, {})
+    [without_meta] = declared(changed(pinned, meta={"note": "\n"}).document())
+    assert without_meta.omitted == ("-meta",)
+    assert request_for(without_meta).external == pinned.external
+    [damaged] = declared(external(uses_tls=True, pin="ab").document())
+    assert damaged.omitted == ("-external",)
+
+
 def test_no_token_script_header_or_query_is_declared() -> None:
     document = changed(WEB, check_path=f"/health?key={SECRET}").document()
     document["service"]["check"]["header"] = {"Authorization": [SECRET]}

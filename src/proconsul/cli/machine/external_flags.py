@@ -5,6 +5,7 @@ import re
 from proconsul.config.goflags import Parsed, bool_flag, string_flag
 from proconsul.domain.catalog.definitions import is_any_address
 from proconsul.mesh.envoy.external_target import ExternalTarget
+from proconsul.net.pinning import parse_fingerprint
 from proconsul.util.address import is_ip, is_resolvable, parse_host_port
 from proconsul.util.command_errors import UsageError
 
@@ -16,11 +17,21 @@ EXTERNAL_FLAGS = (
         " until you change them: -tls=false removes all, and the value none removes one.",
     ),
     string_flag("tls-ca-file", "The CAs that verify -external. Default: those of the system."),
+    string_flag(
+        "tls-pin",
+        "The SHA-256 fingerprint of the only certificate that -external may show, whatever its issuer,"
+        " names and dates. This option and -tls-ca-file replace each other.",
+    ),
     string_flag("tls-server-name", "The name in the certificate of -external. Default: its HOST."),
     string_flag("tls-cert-file", "A client certificate for -external."),
     string_flag("tls-key-file", "The key of -tls-cert-file."),
+    bool_flag(
+        "proxy-headers",
+        "Send -external the HTTP headers that proxies add, such as X-Forwarded-Client-Cert and"
+        " X-Request-Id. They take about 2,400 bytes.",
+    ),
 )
-_TLS_FLAGS = ("tls", "tls-ca-file", "tls-server-name", "tls-cert-file", "tls-key-file")
+_TLS_FLAGS = ("tls", "tls-ca-file", "tls-pin", "tls-server-name", "tls-cert-file", "tls-key-file")
 _NONE = "none"
 _APPLICATION_FLAGS = ("port", "address", "upstream", "upstream-bind")
 _HOST_PORT = re.compile(r"(\[[\da-fA-F.]*:[\da-fA-F:.]+\]|[\w.-]+):\d{1,5}", re.ASCII)
@@ -30,8 +41,9 @@ def external_target(parsed: Parsed) -> ExternalTarget | None:
     """Returns the target, or None without -external. Raises `UsageError`."""
     tls_flags = [name for name in _TLS_FLAGS if name in parsed.given]
     if "external" not in parsed.given:
-        if tls_flags:
-            raise UsageError(f"-{tls_flags[0]} needs -external HOST:PORT, also to change a service")
+        for name in (*_TLS_FLAGS, "proxy-headers"):
+            if name in parsed.given:
+                raise UsageError(f"-{name} needs -external HOST:PORT, also to change a service")
         return None
     for name in _APPLICATION_FLAGS:
         if name in parsed.given:
@@ -45,19 +57,23 @@ def external_target(parsed: Parsed) -> ExternalTarget | None:
     for name in tls_flags:
         if not parsed[name] and tls_flags != ["tls"]:
             raise UsageError(f"-{name} is empty or false: correct it, or leave it out")
-    values = {name: "" if parsed[name] == _NONE else parsed[name] for name in _TLS_FLAGS}
+    values = _tls_values(parsed)
     if bool(values["tls-cert-file"]) != bool(values["tls-key-file"]):
         raise UsageError("Give both -tls-cert-file and -tls-key-file")
     if parsed["tls-server-name"] and not _is_host(parsed["tls-server-name"]):
         raise UsageError("-tls-server-name must be a host name or an IP address")
+    if values["tls-pin"] and values["tls-ca-file"]:
+        raise UsageError("Give either -tls-pin or -tls-ca-file")
     return ExternalTarget(
         host=host.lower(),
         port=port,
         uses_tls=any(parsed[name] for name in tls_flags),
         server_name=values["tls-server-name"].lower(),
         ca_file=values["tls-ca-file"],
+        pin=_fingerprint(values["tls-pin"]) if values["tls-pin"] else "",
         cert_file=values["tls-cert-file"],
         key_file=values["tls-key-file"],
+        proxy_headers=parsed["proxy-headers"],
     )
 
 
@@ -65,15 +81,32 @@ def omitted_tls(parsed: Parsed) -> frozenset[str]:
     """Returns the fields of `ExternalTarget` for TLS about which the command line says nothing."""
     if "external" not in parsed.given or parsed.given.get("tls") is False:
         return frozenset()
+    values = _tls_values(parsed)
+    is_verifier_chosen = values["tls-ca-file"] or values["tls-pin"]
+    verifiers = ("tls-ca-file", "tls-pin")
     fields = {
         "uses_tls": _TLS_FLAGS,
-        "ca_file": ("tls-ca-file",),
+        "ca_file": verifiers if is_verifier_chosen else ("tls-ca-file",),
+        "pin": verifiers if is_verifier_chosen else ("tls-pin",),
         "server_name": ("tls-server-name",),
         "cert_file": ("tls-cert-file", "tls-key-file"),
         "key_file": ("tls-cert-file", "tls-key-file"),
     }
     return frozenset(
         name for name, flags in fields.items() if parsed.given.keys().isdisjoint(flags)
+    )
+
+
+def _tls_values(parsed: Parsed) -> dict[str, str]:
+    return {name: "" if parsed[name] == _NONE else parsed[name] for name in _TLS_FLAGS[1:]}
+
+
+def _fingerprint(text: str) -> str:
+    if fingerprint := parse_fingerprint(text):
+        return fingerprint
+    raise UsageError(
+        "-tls-pin must be a SHA-256 fingerprint of 64 hexadecimal digits, as from"
+        " `openssl x509 -noout -fingerprint -sha256`. With only -tls, this command prints the device's"
     )
 
 

@@ -22,7 +22,7 @@ from proconsul.config.goflags import (
     uint_flag,
 )
 from proconsul.domain.catalog.validate import check_service_meta
-from proconsul.domain.enrolment.declarations import CHECK_INTERVAL_KEY, NO_CHECK, RESERVED_META
+from proconsul.domain.enrolment.declarations import NO_CHECK, OPTION_KEYS, RESERVED_META
 from proconsul.domain.enrolment.grants import MANAGED_BY, name_problem
 from proconsul.domain.enrolment.namesakes import SEPARATE, SHARED
 from proconsul.domain.enrolment.token_claims import PROTOCOLS
@@ -334,7 +334,7 @@ def _meta(pairs: list[str]) -> dict[str, str]:
         key, equals, value = pair.partition("=")
         if not equals or key in meta:
             raise UsageError(f'-meta "{pair}" must be KEY=VALUE, with each key only once')
-        if key in RESERVED_META or key == CHECK_INTERVAL_KEY:
+        if key in RESERVED_META or key in OPTION_KEYS:
             raise UsageError(f"-meta {key} is set by this command: choose another key")
         meta[key] = value
     if problem := check_service_meta("", meta | MANAGED_BY | {NAME_PORT: ""}):

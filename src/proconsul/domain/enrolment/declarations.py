@@ -35,6 +35,10 @@ It is no field, because the machine signs its row, and servers of all full membe
 server would drop the field, reject the signature, and forget all services of that machine. A capability
 cannot prevent that: nobody may reduce a signed row, and a branch does not know the others' releases.
 """
+TLS_PIN_KEY = "proconsul-tls-pin"
+PROXY_HEADERS_KEY = "proconsul-proxy-headers"
+OPTION_KEYS = frozenset({CHECK_INTERVAL_KEY, TLS_PIN_KEY, PROXY_HEADERS_KEY})
+"""The keys in `meta` that stand for other flags than `-meta`, all for the same reason."""
 ALL_OPTIONS = "options"
 ESSENTIAL = frozenset({"-address", "-external", "-tls-ca-file", "-tls-cert-file", ALL_OPTIONS})
 """Without one of these, the calls would go elsewhere or be less secure."""
@@ -118,9 +122,18 @@ class ServiceDeclaration(GoStruct, frozen=True, omit_defaults=True):
         return text if re.fullmatch(r"([0-9]{1,5}(\.[0-9]{1,9})?[hms]){1,3}", text) else None
 
     @property
+    def tls_pin(self) -> str:
+        """The value of `-tls-pin`. It stays even if it is invalid, so that no other check replaces it."""
+        return (self.meta or {}).get(TLS_PIN_KEY, "")
+
+    @property
+    def proxy_headers(self) -> bool:
+        return PROXY_HEADERS_KEY in (self.meta or {})
+
+    @property
     def own_meta(self) -> dict[str, str]:
         """The values of `-meta`."""
-        return {key: value for key, value in (self.meta or {}).items() if key != CHECK_INTERVAL_KEY}
+        return {key: value for key, value in (self.meta or {}).items() if key not in OPTION_KEYS}
 
     @property
     def has_valid_names(self) -> bool:
@@ -154,6 +167,7 @@ class ServiceDeclaration(GoStruct, frozen=True, omit_defaults=True):
             "-port": 0 if self.external_host else self.port,
             "-external": self.external_host and host_port((self.external_host, self.port)),
             "-tls-server-name": self.tls_server_name,
+            "-tls-pin": self.tls_pin,
             "-address": self.address,
             "-check": NO_CHECK if self.interval == "" else self.check,
             "-check-interval": self.interval,
@@ -170,6 +184,8 @@ class ServiceDeclaration(GoStruct, frozen=True, omit_defaults=True):
             yield from pair
         if self.tls:
             yield "-tls"
+        if self.proxy_headers:
+            yield "-proxy-headers"
         if self.separate:
             yield "-separate"
 

@@ -17,8 +17,11 @@ from proconsul.domain.enrolment.declarations import (
     CHECK_INTERVAL_KEY,
     INSTANCES_MAX,
     NO_CHECK,
+    OPTION_KEYS,
+    PROXY_HEADERS_KEY,
     RESERVED_META,
     SERVICES_BYTES_MAX,
+    TLS_PIN_KEY,
     ServiceDeclaration,
     UpstreamDeclaration,
 )
@@ -26,6 +29,7 @@ from proconsul.domain.enrolment.grants import MANAGED_BY
 from proconsul.domain.mesh import local_listeners as listeners
 from proconsul.mesh.envoy.external_target import ExternalTarget
 from proconsul.mesh.envoy.settings import Settings
+from proconsul.net.pinning import parse_fingerprint
 from proconsul.util.address import Address
 from proconsul.util.goduration import format_duration
 
@@ -34,7 +38,6 @@ _CLEARED: dict[str, dict[str, Any]] = {
     "-address": {"address": ""},
     "-check": {"check": ""},
     "-external": {"external_host": "", "tls_server_name": ""},
-    "-meta": {"meta": None},
     "-tag": {"tags": ()},
     "-upstream": {"upstreams": ()},
     "-upstream-bind": {"upstream_bind": ""},
@@ -57,9 +60,9 @@ def declare_all(definitions: Iterable[ServiceDefinition]) -> list[ServiceDeclara
 def _declare(definition: ServiceDefinition, sidecar: NodeService) -> ServiceDeclaration:
     service = definition.service
     proxy = sidecar.proxy
-    meta = dict(service.meta or {})
-    if service.port and (interval := _check_interval(definition)) != CHECK_INTERVAL:
-        meta[CHECK_INTERVAL_KEY] = interval
+    target = ExternalTarget.from_config(proxy.config, service.port)
+    meta = {key: value for key, value in (service.meta or {}).items() if key not in OPTION_KEYS}
+    meta |= _options(definition, target)
     upstreams = [row for row in proxy.upstreams or () if row.destination_type != "prepared_query"]
     hosts = (host for row in upstreams for host, _ in _aliases(row))
     declared = ServiceDeclaration(
@@ -75,10 +78,10 @@ def _declare(definition: ServiceDefinition, sidecar: NodeService) -> ServiceDecl
         tags=tuple(service.tags or ()),
         meta={key: meta[key] for key in sorted(meta.keys() - RESERVED_META)} or None,
     )
-    if not (target := ExternalTarget.from_config(proxy.config, service.port)):
+    if target is None:
         return declared
     secret = {
-        "-external": not target.host,
+        "-external": not target.host or (target.pin and not declared.tls_pin),
         "-tls-ca-file": target.ca_file,
         "-tls-cert-file": target.cert_file or target.key_file,
     }
@@ -90,6 +93,18 @@ def _declare(definition: ServiceDefinition, sidecar: NodeService) -> ServiceDecl
         tls_server_name=target.server_name,
         omitted=tuple(flag for flag, value in secret.items() if value),
     )
+
+
+def _options(definition: ServiceDefinition, target: ExternalTarget | None) -> dict[str, str]:
+    """Returns the flags that a declaration keeps in its `meta`."""
+    options = {}
+    if definition.service.port and (interval := _check_interval(definition)) != CHECK_INTERVAL:
+        options[CHECK_INTERVAL_KEY] = interval
+    if target and (pin := parse_fingerprint(target.pin)):
+        options[TLS_PIN_KEY] = pin
+    if target and target.proxy_headers:
+        options[PROXY_HEADERS_KEY] = "true"
+    return options
 
 
 def _check_target(definition: ServiceDefinition) -> str:
@@ -141,10 +156,14 @@ def _validated(service: ServiceDeclaration) -> ServiceDeclaration:
 
 def _omitting(service: ServiceDeclaration, flags: Iterable[str]) -> ServiceDeclaration:
     for flag in flags:
-        service = replace(
-            service, omitted=tuple(sorted({*service.omitted, flag})), **_CLEARED[flag]
-        )
+        cleared = {"meta": _only_options(service)} if flag == "-meta" else _CLEARED[flag]
+        service = replace(service, omitted=tuple(sorted({*service.omitted, flag})), **cleared)
     return service
+
+
+def _only_options(service: ServiceDeclaration) -> dict[str, str] | None:
+    """Invalid metadata must not take the pin with it."""
+    return {key: value for key, value in (service.meta or {}).items() if key in OPTION_KEYS} or None
 
 
 def only_names(service: ServiceDeclaration) -> ServiceDeclaration:

@@ -11,13 +11,13 @@ See docs/design/certificates.md.
 import asyncio
 import hashlib
 import socket
-import ssl
 from contextlib import suppress
 from copy import replace
 from pathlib import Path
 from typing import Any, NamedTuple
 
 from proconsul.agent.checks.network import ProbeError, external_probe
+from proconsul.host.services.tls_advice import explain_failure
 from proconsul.mesh.envoy.external_target import ExternalTarget
 from proconsul.mesh.external_tls import credentials_of
 from proconsul.runtime import atomic_file
@@ -88,9 +88,8 @@ def probe_of(target: ExternalTarget, check_path: str) -> dict[str, Any]:
     """Returns the fields for the service's `check`. Without a path, it only connects."""
     if not check_path:
         return {"tcp": target.address} | ({"tcp_use_tls": True} if target.uses_tls else {})
-    scheme = "https" if target.uses_tls else "http"
-    header = {"header": {"Host": [target.verified_name]}} if target.server_name else {}
-    return {"http": f"{scheme}://{target.address}{check_path}", **header}
+    header = {"header": {"Host": [target.authority]}} if target.authority != target.address else {}
+    return {"http": f"{target.scheme}://{target.address}{check_path}", **header}
 
 
 def accepts_connections(address: Address, timeout_s: float = CONNECT_TIMEOUT_S) -> bool:
@@ -109,14 +108,5 @@ def check_tls(target: ExternalTarget) -> None:
     try:
         asyncio.run(external_probe(target, TLS_TIMEOUT_S))
     except ProbeError as error:
-        raise CommandError(f"The TLS connection fails: {error}\n{_tls_remedy(error)}") from None
-
-
-def _tls_remedy(error: ProbeError) -> str:
-    if isinstance(error.__cause__, ssl.SSLCertVerificationError):
-        return "Give its CA with -tls-ca-file, or the name in its certificate with -tls-server-name"
-    return (
-        "If it demands a client certificate, give -tls-cert-file and -tls-key-file. PostgreSQL and"
-        " MySQL start TLS within their own protocol: leave the -tls options out, and let their"
-        " clients ask for it"
-    )
+        advice = explain_failure(target, error.__cause__)
+        raise CommandError(f"The TLS connection fails: {error}\n{advice}") from None

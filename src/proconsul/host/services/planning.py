@@ -219,6 +219,12 @@ def _dropped(request: InstanceRequest, old: Definition, new: Definition) -> Iter
         yield f"-check {old.check_path}"
     if request.check_interval is None and old.check_interval != new.check_interval:
         yield _interval_flag(old.check_interval)
+    if (
+        old.external
+        and old.external.proxy_headers
+        and not (new.external or old.external).proxy_headers
+    ):
+        yield "-proxy-headers"
     if old.timeout_ms and not new.timeout_ms and request.timeout_ms is None:
         yield f"-timeout {format_duration(old.timeout_ms / 1000)}"
     yield from (f"-tag {tag}" for tag in old.tags if tag not in new.tags)

@@ -74,8 +74,10 @@ def request_for(declared: ServiceDeclaration) -> InstanceRequest:
     external = ExternalTarget(
         host=declared.external_host,
         port=declared.port,
-        uses_tls=declared.tls or bool(declared.tls_server_name),
+        uses_tls=declared.tls or bool(declared.tls_server_name or declared.tls_pin),
         server_name=declared.tls_server_name,
+        pin=declared.tls_pin,
+        proxy_headers=declared.proxy_headers,
     )
     upstreams = (
         DeclaredUpstream(

@@ -16,7 +16,9 @@ class ExternalCredentials:
     """The name and the PEM texts for TLS connections to an external service."""
 
     server_name: str
-    roots_pem: str
+    roots_pem: str = ""
+    pin: str = ""
+    """Either the roots are set, or this fingerprint of the only acceptable certificate."""
     chain_pem: str = ""
     key_pem: str = field(default="", repr=False)
 
@@ -32,18 +34,25 @@ class ExternalTarget:
     """The name that the certificate must have. By default it equals `host`."""
     ca_file: str = ""
     """Empty for the system's CAs."""
+    pin: str = ""
+    """The SHA-256 fingerprint of the only acceptable certificate. It replaces all other checks."""
     cert_file: str = ""
     key_file: str = ""
+    proxy_headers: bool = False
+    """True if HTTP requests keep the headers that proxies have added, such as the caller's certificate."""
 
     @classmethod
     def from_config(cls, config: object, port: int) -> ExternalTarget | None:
         """Returns the target in a proxy's `config`, or None. Each TLS setting turns TLS on."""
         settings = Settings(config)
         host = settings.text("external_host")
-        names = ("server_name", "ca_file", "cert_file", "key_file")
+        names = ("server_name", "ca_file", "pin", "cert_file", "key_file")
         tls = {name: settings.text(f"external_tls_{name}") for name in names}
         uses_tls = settings.flag("external_tls") or any(tls.values())
-        return cls(host=host, port=port, uses_tls=uses_tls, **tls) if host or uses_tls else None
+        if not (host or uses_tls):
+            return None
+        proxy_headers = settings.flag("external_proxy_headers")
+        return cls(host=host, port=port, uses_tls=uses_tls, proxy_headers=proxy_headers, **tls)
 
     def as_config(self) -> dict[str, Any]:
         """Returns the settings for a proxy's `config`. The port is that of the service."""
@@ -52,8 +61,10 @@ class ExternalTarget:
             "external_tls": self.uses_tls,
             "external_tls_server_name": self.server_name,
             "external_tls_ca_file": self.ca_file,
+            "external_tls_pin": self.pin,
             "external_tls_cert_file": self.cert_file,
             "external_tls_key_file": self.key_file,
+            "external_proxy_headers": self.proxy_headers,
         }
         return {key: value for key, value in config.items() if value}
 
@@ -64,6 +75,16 @@ class ExternalTarget:
     @property
     def verified_name(self) -> str:
         return (self.server_name or self.host).removesuffix(".")
+
+    @property
+    def scheme(self) -> str:
+        return "https" if self.uses_tls else "http"
+
+    @property
+    def authority(self) -> str:
+        """The `Host` of HTTP requests. As in a browser, it has the port unless that is the scheme's."""
+        default_port = ":443" if self.uses_tls else ":80"
+        return host_port((self.verified_name, self.port)).removesuffix(default_port)
 
 
 def device_of(sidecar: NodeService) -> str:

@@ -20,15 +20,17 @@ from msgspec import Struct
 from proconsul.domain.catalog.types import ExposePath
 from proconsul.domain.mesh.config_entries.disconnects import Disconnect
 from proconsul.domain.mesh.config_entries.upstream_config import EXACT_BALANCE, balance_problems
+from proconsul.domain.mesh.discovery_chain.graph import HTTP_PROTOCOLS
 from proconsul.domain.mesh.discovery_chain.types import CompiledDiscoveryChain
 from proconsul.mesh.envoy import clusters, tls
 from proconsul.mesh.envoy.access import ServiceAccess
 from proconsul.mesh.envoy.assembly import Assembly, Part
 from proconsul.mesh.envoy.branch_callers import add_branches, fit_branches, without_branches
 from proconsul.mesh.envoy.callees import ALL_CHAINS, calling
+from proconsul.mesh.envoy.device_http import adapted_to_device
 from proconsul.mesh.envoy.endpoints import ClusterEndpoint
 from proconsul.mesh.envoy.escape_hatches import parse_resource
-from proconsul.mesh.envoy.external_target import ExternalCredentials
+from proconsul.mesh.envoy.external_target import ExternalCredentials, ExternalTarget
 from proconsul.mesh.envoy.http import http_filter, routes_resource, single_route, upstream_filter
 from proconsul.mesh.envoy.inbound import Inbound, caller_check, caller_leases, connection_guard
 from proconsul.mesh.envoy.jwt import with_keyless_fallback
@@ -77,8 +79,8 @@ class SidecarSnapshot(Struct, frozen=True):
     """Exposed checks may be called only from there, and from the loopback."""
     application_socket: str = ""
     """A Unix socket that replaces `application`, except for exposed paths."""
-    is_external: bool = False
-    """True if the application is on another host, whose name may have several addresses."""
+    device: ExternalTarget | None = None
+    """Set if the application is on another host, whose name may have several addresses."""
     application_tls: ExternalCredentials | None = None
     outbound: OutboundTargets | None = None
     interception: Interception | None = None
@@ -110,8 +112,9 @@ def sidecar_resources(snapshot: SidecarSnapshot, assembly: Assembly) -> Resource
         cluster=LOCAL_APP,
         server_names=(),
         request_timeout_s=timeout_s,
-        connect_attempts=SERVICE_ATTEMPTS_MAX if snapshot.is_external else 1,
-        rewrites_host=snapshot.is_external,
+        connect_attempts=SERVICE_ATTEMPTS_MAX if snapshot.device else 1,
+        # A hand-written cluster lacks the filter that gives a device its `Host`.
+        rewrites_host=bool(snapshot.device and settings.text("envoy_local_cluster_json")),
         idle_timeout_ms=settings.number("local_idle_timeout_ms"),
         disconnects=snapshot.disconnects,
         cutoffs=snapshot.trust.cutoffs,
@@ -120,7 +123,8 @@ def sidecar_resources(snapshot: SidecarSnapshot, assembly: Assembly) -> Resource
     assembly.add(service, tls.secrets, snapshot.trust, snapshot.leaf)
     assembly.add("the callers", tls.callers_secret, snapshot.trust)
     application = (snapshot.application, snapshot.application_socket, snapshot.has_ipv6)
-    assembly.add(LOCAL_APP, _application, *application, protocol, config, snapshot.application_tls)
+    last_hop = (snapshot.device, snapshot.application_tls)
+    assembly.add(LOCAL_APP, _application, *application, protocol, config, *last_hop)
     if snapshot.is_outbound_only:
         assembly.add(LIVENESS_LISTENER, gateway_listeners, (snapshot.public,), "sidecar", ())
     elif settings.text("envoy_public_listener_json"):
@@ -251,6 +255,7 @@ def _application(
     has_ipv6: bool,
     protocol: str,
     config: Mapping[str, Any] | None,
+    device: ExternalTarget | None,
     credentials: ExternalCredentials | None,
 ) -> Part:
     settings = Settings(config)
@@ -273,6 +278,8 @@ def _application(
             has_ipv6=has_ipv6,
             transport=transport,
         )
+    if device and protocol in HTTP_PROTOCOLS:
+        resource = adapted_to_device(resource, device)
     yield clusters.with_capacity(resource, settings.number("max_inbound_connections") or 0)
 
 

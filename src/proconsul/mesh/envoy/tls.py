@@ -262,6 +262,9 @@ def calling_target(credentials: ExternalCredentials, protocol: str) -> Transport
     roots = DataSource(inline_string=credentials.roots_pem)
     context = _host_context(credentials.server_name, roots, sends_sni=False)
     common = context.common_tls_context
+    if credentials.pin:  # Without a CA, Envoy checks neither the issuer nor the dates.
+        pinned = CertificateValidationContext(verify_certificate_hash=[credentials.pin])
+        common.validation_context.CopyFrom(pinned)
     common.alpn_protocols.extend(() if protocol == "tcp" else alpn_of(protocol))
     if credentials.chain_pem:
         common.tls_certificates.add(

@@ -48,7 +48,7 @@ def with_external_target(
         application=ClusterEndpoint(target.host, port, name=target.verified_name),
         application_socket="",
         application_tls=credentials,
-        is_external=True,
+        device=target,
         is_application_down=False,
     )
 

@@ -1,10 +1,8 @@
 """The definition, the files and the first TLS connection of `services add -external`."""
 
-import socket
 import ssl
-import threading
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from copy import replace
 from pathlib import Path
 
@@ -15,6 +13,7 @@ from proconsul.host.services import definition, external
 from proconsul.mesh.envoy.external_target import ExternalTarget
 from proconsul.util.command_errors import CommandError
 from tests.support.certs import CertificateFiles, TestAuthority
+from tests.support.fake_device import fake_device, self_signed
 
 
 @contextmanager
@@ -25,27 +24,22 @@ def tls_server(files: CertificateFiles) -> Iterator[int]:
     context.verify_mode = ssl.CERT_REQUIRED
     context.load_cert_chain(files.certificate, files.key)
 
-    def serve() -> None:
-        for _ in ("TCP", "TLS"):
-            with (
-                suppress(OSError),
-                listener.accept()[0] as plain,
-                context.wrap_socket(plain, server_side=True) as connection,
-            ):
-                connection.sendall(b"hello")
-                connection.recv(1)
+    with fake_device(tls=context) as device:
+        yield device.server_port
 
-    with socket.create_server(("127.0.0.1", 0)) as listener:
-        thread = threading.Thread(target=serve, daemon=True)
-        thread.start()
-        yield listener.getsockname()[1]
-        thread.join()
+
+def advice_for(served: ssl.SSLContext | None, pin: str = "") -> str:
+    """Returns what `services add -tls` says about a device, without OpenSSL's error."""
+    with fake_device(tls=served) as device, pytest.raises(CommandError) as refusal:
+        external.check_tls(
+            ExternalTarget(host="127.0.0.1", port=device.server_port, uses_tls=True, pin=pin)
+        )
+    return str(refusal.value).partition("\n")[2]
 
 
 def test_a_failing_tls_connection_is_refused_with_its_remedy(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("proconsul.agent.checks.network.TLS_ALERT_S", 60)
     authority = TestAuthority(tmp_path)
     files = authority.issue("db", ["db.test"])
     right = ExternalTarget(
@@ -58,7 +52,9 @@ def test_a_failing_tls_connection_is_refused_with_its_remedy(
         key_file=files.key,
     )
     with tls_server(files) as port:
+        monkeypatch.setattr("proconsul.agent.checks.network.TLS_ALERT_S", 0)
         external.check_tls(replace(right, port=port))
+    monkeypatch.setattr("proconsul.agent.checks.network.TLS_ALERT_S", 60)
     for served, target, message in (
         (files, replace(right, server_name=""), "-tls-server-name"),
         (files, replace(right, ca_file=TestAuthority(tmp_path, "other").ca_file), "-tls-ca-file"),
@@ -67,6 +63,56 @@ def test_a_failing_tls_connection_is_refused_with_its_remedy(
     ):
         with tls_server(served) as port, pytest.raises(CommandError, match=message):
             external.check_tls(replace(target, port=port))
+
+
+@pytest.mark.parametrize(("days_left", "defect"), [(1, "only a common name"), (-1, "has expired")])
+def test_the_advice_for_a_certificate_that_no_ca_can_verify_is_a_pin_that_works(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, days_left: int, defect: str
+) -> None:
+    monkeypatch.setattr("proconsul.agent.checks.network.TLS_ALERT_S", 0)
+    certificate = self_signed(tmp_path, days_left=days_left)
+    advice = advice_for(certificate.context())
+    assert defect in advice
+    assert "-tls-ca-file" not in advice
+    pin = advice.rpartition("-tls-pin ")[2]
+    assert pin == certificate.pin
+    with fake_device(tls=certificate.context()) as device:
+        external.check_tls(
+            ExternalTarget(host="127.0.0.1", port=device.server_port, uses_tls=True, pin=pin)
+        )
+    assert "has been replaced" in advice_for(self_signed(tmp_path).context(), pin)
+
+
+def test_a_pin_refuses_a_certificate_that_the_systems_cas_accept(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    files = TestAuthority(tmp_path).issue("hmi", ["127.0.0.1"])
+    monkeypatch.setenv("SSL_CERT_FILE", files.ca)
+    served = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    served.load_cert_chain(files.certificate, files.key)
+    assert "has been replaced" in advice_for(served, "ab" * 32)
+
+
+@pytest.mark.filterwarnings("ignore:ssl.TLSVersion.* is deprecated")
+@pytest.mark.parametrize(
+    ("version", "ciphers", "cause"),
+    [
+        (ssl.TLSVersion.TLSv1, "ALL", "speaks only TLS 1.0"),
+        (ssl.TLSVersion.TLSv1_1, "ALL", "speaks only TLS 1.1"),
+        (ssl.TLSVersion.TLSv1_2, "ECDHE-ECDSA-AES128-SHA256", "only old ciphers"),
+    ],
+)
+def test_a_device_with_old_tls_is_sent_the_way_by_tcp(
+    tmp_path: Path, version: ssl.TLSVersion, ciphers: str, cause: str
+) -> None:
+    certificate = self_signed(tmp_path)
+    served = certificate.context()
+    served.set_ciphers(f"{ciphers}:@SECLEVEL=0")
+    served.minimum_version = served.maximum_version = version
+    advice = advice_for(served, certificate.pin)
+    assert cause in advice
+    assert "-protocol tcp -tls=false" in advice
+    assert "PostgreSQL" not in advice
 
 
 @pytest.mark.parametrize("host", ["db.test", "127.0.0.1", "2001:db8::7"])

@@ -10,6 +10,9 @@ from envoy.extensions.transport_sockets.tls.v3.tls_pb2 import UpstreamTlsContext
 from proconsul.agent.local_state import LocalState
 from proconsul.agent.services.external_targets import ConfiguredTargets
 from proconsul.domain.catalog import types as c
+from proconsul.mesh.envoy.clusters import local_cluster
+from proconsul.mesh.envoy.device_http import adapted_to_device
+from proconsul.mesh.envoy.endpoints import ClusterEndpoint
 from proconsul.mesh.envoy.external_target import ExternalTarget
 from proconsul.mesh.envoy.resources import CLUSTER
 from proconsul.runtime.scope import TaskScope
@@ -68,13 +71,40 @@ async def test_a_configured_target_gets_verified_tls_whatever_is_registered_late
 
 async def test_no_other_sidecar_gets_a_key_or_calls_without_tls(target: ExternalTarget) -> None:
     unreadable = sidecar(replace(target, ca_file="/missing"))
+    damaged_pin = sidecar(replace(target, ca_file="", pin="abcd"))
+    pin_and_ca = sidecar(replace(target, pin="ab" * 32))
     for cluster in (
+        await cluster_of(damaged_pin, damaged_pin),
+        await cluster_of(pin_and_ca, pin_and_ca),
         await cluster_of(sidecar(target)),
         await cluster_of(sidecar(target, "intruder"), sidecar(target)),
         await cluster_of(unreadable, unreadable),
     ):
         assert not hosts(cluster)
         assert b"PRIVATE KEY" not in cluster.SerializeToString()
+
+
+def test_a_registered_host_cannot_become_part_of_the_script() -> None:
+    device = ExternalTarget(host='"; os.execute("id") --\n', port=80)
+    cluster = local_cluster("local_app", ClusterEndpoint(device.host, 80), 1, "http")
+    assert b"os.execute" not in adapted_to_device(cluster, device).body
+
+
+@pytest.mark.parametrize(
+    ("host", "port", "uses_tls", "authority"),
+    [
+        ("plc", 80, False, "plc"),
+        ("plc", 8080, False, "plc:8080"),
+        ("plc", 443, False, "plc:443"),
+        ("plc.", 443, True, "plc"),
+        ("plc", 80, True, "plc:80"),
+        ("2001:db8::80", 80, False, "[2001:db8::80]"),
+    ],
+)
+def test_the_host_of_requests_has_any_port_but_the_default(
+    host: str, port: int, uses_tls: bool, authority: str
+) -> None:
+    assert ExternalTarget(host=host, port=port, uses_tls=uses_tls).authority == authority
 
 
 @pytest.mark.parametrize(
