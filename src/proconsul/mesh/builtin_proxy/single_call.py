@@ -80,8 +80,6 @@ class SingleCall:
         read_secret: Callable[[], str] = str,
     ) -> None:
         """`warn` gets a message about a call that goes on. `read_secret` is that of `PersonSession`."""
-        self.output_ended: Callable[[], None] = lambda: None
-        """It runs once the service has closed its side, and all its data is written."""
         self._outcome = CallOutcome.FAILED
         self._has_outcome = asyncio.Event()
         self._warn = warn
@@ -117,13 +115,6 @@ class SingleCall:
             await reporting
         if failure:
             raise failure
-
-    async def foresee_denial(self, callee: CalledService) -> Refusal | None:
-        """Returns why the intentions would deny a call, without making it. Raises `CommandError`."""
-        await self._load_certificates()
-        datacenter = callee.datacenter or self._certificates.datacenter
-        denial = await self._denial(DialRoute(callee.name, datacenter, ()))
-        return Refusal(denial) if denial else None
 
     def _settle(self, outcome: CallOutcome) -> None:
         """Only the first outcome counts, because a call has one line in the history."""
@@ -212,7 +203,6 @@ class SingleCall:
                 await stdio.write_output(first, stream, self._output, self._note_received)
                 self._has_output_ended = True
                 self._has_responses.set()
-                self.output_ended()
             except CommandError, StreamError:
                 if sending.done() and isinstance(error := sending.result(), OSError):
                     raise error from None
