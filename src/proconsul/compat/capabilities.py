@@ -154,6 +154,8 @@ class Capability(Flag):
     """Admits the identities of people only by intentions that name them (docs/design/certificates.md)."""
     SSH_ENTRANCE = 1 << 77
     """Stores the SSH keys of people, and serves SSH entrances (docs/design/certificates.md)."""
+    DEVICE_PORTS = 1 << 81
+    """Stores the `DevicePort` of upstreams, and calls that port (docs/design/envoy.md)."""
 
     @property
     def names(self) -> list[str]:

@@ -9,7 +9,7 @@ data.
 import asyncio
 import hashlib
 import ssl
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from typing import cast
 
 from proconsul.domain.federation.server_names import URI_PREFIX
@@ -52,18 +52,22 @@ async def client_handshake(
     server_name: str | None = None,
     needed_name: str | None = None,
     alpn: str | None = None,
+    needed_alpns: Collection[str] = (),
 ) -> TlsStream:
     """Starts TLS as the client on `stream`, with `server_name` as SNI.
 
     `needed_name` must be in the peer's certificate (`TlsNameError`). `alpn` is the protocol that `context`
     offers and the peer must choose (`TlsAlpnError`). After a failure, closes `stream` and raises a
     `TlsError`. Raises ValueError immediately if `server_name` is not a host name.
+
+    With `needed_alpns`, a peer that chooses none of them (`TlsAlpnError`) does not even get the end of a
+    handshake of TLS 1.3, so it cannot act on the connection.
     """
     if server_name and not is_resolvable(server_name):
         raise ValueError("it must be ASCII, with at most 253 characters and 63 between two dots")
     tls = TlsStream(stream, context, server_side=False, server_name=server_name)
     try:
-        await tls.handshake(deadline)
+        await tls.handshake(deadline, needed_alpns)
         if needed_name is not None and not name_matches(needed_name, tls.peer.dns_names):
             raise TlsNameError(needed_name, tls.peer.dns_names)
         if alpn is not None and tls.peer.alpn != alpn:
@@ -141,12 +145,12 @@ class TlsStream:
         self.failure: StreamError | None = None
         """The reason why the connection failed; None while it works."""
 
-    async def handshake(self, deadline: float) -> None:
+    async def handshake(self, deadline: float, needed_alpns: Collection[str] = ()) -> None:
         """Completes the handshake before `deadline`. Raises `TlsError`."""
         try:
             self._lower.attach(self)
             async with asyncio.timeout_at(deadline):
-                await self._drive_handshake(deadline)
+                await self._drive_handshake(deadline, needed_alpns)
         except TimeoutError:
             self.failure = TlsTimeoutError("TLS handshake timed out")
         # In TLS 1.3, the server may also refuse our certificate after the handshake has ended for us.
@@ -306,7 +310,7 @@ class TlsStream:
             self._admitted_by = check
         return StreamError(_WITHDRAWN) if self._is_withdrawn() else None
 
-    async def _drive_handshake(self, deadline: float) -> None:
+    async def _drive_handshake(self, deadline: float, needed_alpns: Collection[str]) -> None:
         """Continues the handshake until it has succeeded or `failure` is set."""
         received = self._handshake_input
         assert received is not None
@@ -318,6 +322,10 @@ class TlsStream:
             error = await handshake_step(self._ssl, self._peer.address[0], begin_by)
             speaks_first = False
             begin_by = None
+            is_chosen = not needed_alpns or self._ssl.selected_alpn_protocol() in needed_alpns
+            if error is None and not is_chosen:  # Our last flight is never sent.
+                self.failure = TlsAlpnError("the peer chose none of the needed protocols")
+                return
             self._flush()
             if error is None:
                 self._establish(received)

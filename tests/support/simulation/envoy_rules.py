@@ -81,9 +81,9 @@ def select_chain(listener: Any, transport: str, name: str, protocols: tuple[str,
         ("transport_protocol", [transport]),
         ("application_protocols", protocols),
     ):
-        listed = [(chain, getattr(chain.filter_chain_match, field) or [None]) for chain in chains]
+        listed = [(chain, getattr(chain.filter_chain_match, field) or [""]) for chain in chains]
         listed = [(chain, [own] if isinstance(own, str) else own) for chain, own in listed]
-        fitting = ([chain for chain, own in listed if value in own] for value in (*values, None))
+        fitting = ([chain for chain, own in listed if value in own] for value in (*values, ""))
         chains = next(filter(None, fitting), [])
     return chains[0] if chains else listener.default_filter_chain
 

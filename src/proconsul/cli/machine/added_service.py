@@ -5,6 +5,7 @@ from collections.abc import Iterator
 from ipaddress import ip_address
 
 from proconsul.cli.command import out
+from proconsul.domain.mesh.device_ports import PortList
 from proconsul.domain.mesh.intentions.repair import DeniedCall
 from proconsul.domain.mesh.intentions.types import MATCH_DESTINATION, MATCH_SOURCE
 from proconsul.host.installed import Installed
@@ -136,6 +137,11 @@ def _application(machine: Installed, service: Definition) -> Iterator[str]:
     if service.external:
         security = "with TLS" if service.external.uses_tls else "and adds no TLS"
         yield f"The sidecar of {service.id} forwards calls to {service.endpoint} {security}"
+        if further := service.external.further_ports:
+            yield (
+                f"It forwards plain TCP to the further ports {PortList(further)}. Callers name one as"
+                f" {service.name}/{further[0]}, unless their intention has permissions or a JWT"
+            )
         if not service.check_interval:
             yield f"{service.id} is not checked, so it gets calls even while it is down"
         elif not ports.is_listening(service):

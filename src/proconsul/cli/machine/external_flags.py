@@ -4,13 +4,18 @@ import re
 
 from proconsul.config.goflags import Parsed, bool_flag, string_flag
 from proconsul.domain.catalog.definitions import is_any_address
+from proconsul.domain.mesh.device_ports import PORTS_MAX, PortList
 from proconsul.mesh.envoy.external_target import ExternalTarget
 from proconsul.net.pinning import parse_fingerprint
-from proconsul.util.address import is_ip, is_resolvable, parse_host_port
+from proconsul.util.address import is_ip, is_resolvable
 from proconsul.util.command_errors import UsageError
 
 EXTERNAL_FLAGS = (
-    string_flag("external", "HOST:PORT of a service that runs elsewhere, such as a database."),
+    string_flag(
+        "external",
+        f"HOST:PORT of a service that runs elsewhere, such as a database. A device may have {PORTS_MAX}"
+        " ports, as in HOST:80,5900-5903. The protocol, the check and TLS concern only the first.",
+    ),
     bool_flag(
         "tls",
         "Connect to -external with TLS, and verify it. Each -tls-* option implies it. These options stay"
@@ -34,7 +39,10 @@ EXTERNAL_FLAGS = (
 _TLS_FLAGS = ("tls", "tls-ca-file", "tls-pin", "tls-server-name", "tls-cert-file", "tls-key-file")
 _NONE = "none"
 _APPLICATION_FLAGS = ("port", "address", "upstream", "upstream-bind")
-_HOST_PORT = re.compile(r"(\[[\da-fA-F.]*:[\da-fA-F:.]+\]|[\w.-]+):\d{1,5}", re.ASCII)
+_HOST_PORTS = re.compile(r"(\[[\da-fA-F.]*:[\da-fA-F:.]+\]|[\w.-]+):(\d[^:]*)", re.ASCII)
+_FORMS = (
+    "-external must look like db.example.com:5432, [2001:db8::7]:5432 or 192.0.2.7:80,5900-5903"
+)
 
 
 def external_target(parsed: Parsed) -> ExternalTarget | None:
@@ -48,12 +56,7 @@ def external_target(parsed: Parsed) -> ExternalTarget | None:
     for name in _APPLICATION_FLAGS:
         if name in parsed.given:
             raise UsageError(f"-{name} is for an application of this machine, not for -external")
-    text = parsed["external"]
-    host, port = parse_host_port(text) if _HOST_PORT.fullmatch(text) else ("", 0)
-    if not (_is_host(host) and 0 < port < 1 << 16):
-        raise UsageError(
-            "-external must look like db.example.com:5432, 192.0.2.7:5432 or [2001:db8::7]:5432"
-        )
+    host, ports = _host_and_ports(parsed["external"])
     for name in tls_flags:
         if not parsed[name] and tls_flags != ["tls"]:
             raise UsageError(f"-{name} is empty or false: correct it, or leave it out")
@@ -66,7 +69,8 @@ def external_target(parsed: Parsed) -> ExternalTarget | None:
         raise UsageError("Give either -tls-pin or -tls-ca-file")
     return ExternalTarget(
         host=host.lower(),
-        port=port,
+        port=ports.first,
+        further_ports=ports.further,
         uses_tls=any(parsed[name] for name in tls_flags),
         server_name=values["tls-server-name"].lower(),
         ca_file=values["tls-ca-file"],
@@ -75,6 +79,16 @@ def external_target(parsed: Parsed) -> ExternalTarget | None:
         key_file=values["tls-key-file"],
         proxy_headers=parsed["proxy-headers"],
     )
+
+
+def _host_and_ports(text: str) -> tuple[str, PortList]:
+    match = _HOST_PORTS.fullmatch(text)
+    if not (match and _is_host(host := match[1].strip("[]"))):
+        raise UsageError(_FORMS)
+    try:
+        return host, PortList.parse(match[2].split(","))
+    except ValueError as error:
+        raise UsageError(f"{_FORMS}: {error}") from None
 
 
 def omitted_tls(parsed: Parsed) -> frozenset[str]:

@@ -22,7 +22,7 @@ from proconsul.config.goflags import (
     uint_flag,
 )
 from proconsul.domain.catalog.validate import check_service_meta
-from proconsul.domain.enrolment.declarations import NO_CHECK, OPTION_KEYS, RESERVED_META
+from proconsul.domain.enrolment.declarations import NO_CHECK, RESERVED_META, is_option_key
 from proconsul.domain.enrolment.grants import MANAGED_BY, name_problem
 from proconsul.domain.enrolment.namesakes import SEPARATE, SHARED
 from proconsul.domain.enrolment.token_claims import PROTOCOLS
@@ -70,7 +70,8 @@ _INSTANCE_FLAGS = {
         "A service that it calls, as NAME, NAME.DATACENTER or NAME.PEER.peer, optionally with :PORT."
         " NAME.mesh.consul:PORT sets only the port of its host name. One of these ports is required for"
         " a service that is in a branch, or is not registered yet. If another service of this machine"
-        " has that host name, give NAME.from.ID. May be repeated.",
+        " has that host name, give NAME.from.ID. /PORT after the name selects a device's port, as in"
+        " hmi.shop7/5900. May be repeated.",
     ),
     string_flag(
         "upstream-bind",
@@ -129,6 +130,7 @@ def add(parsed: Parsed) -> None:
     All such services share one Envoy:
 
     $ proconsul services add -external 192.0.2.7:502 -protocol tcp -check-interval 5m plc
+    $ proconsul services add -external 192.0.2.8:80,5900-5903 -protocol http hmi
     $ proconsul services add -external db.example.com:5432 -protocol tcp db
     $ proconsul services add -external cache.example.com:6380 -tls cache
 
@@ -227,13 +229,15 @@ def names(parsed: Parsed) -> None:
     rows = [
         {
             "Name": name,
-            "Port": call.upstream.port_at(call.address),
+            "Port": upstream.port_at(call.address),
             "Address": call.address,
-            "Upstream": call.upstream.label,
+            "Upstream": upstream.label,
             "Caller": call.caller.name,
             "CallerID": call.caller.id,
         }
         for name, call in sorted(calls.items())
+        for upstream in call.caller.upstreams
+        if name in upstream.host_names
     ]
     line = (
         "{Name}:{Port} ({Address}) calls {Upstream} as {Caller}, through the sidecar of {CallerID}"
@@ -334,7 +338,7 @@ def _meta(pairs: list[str]) -> dict[str, str]:
         key, equals, value = pair.partition("=")
         if not equals or key in meta:
             raise UsageError(f'-meta "{pair}" must be KEY=VALUE, with each key only once')
-        if key in RESERVED_META or key in OPTION_KEYS:
+        if key in RESERVED_META or is_option_key(key):
             raise UsageError(f"-meta {key} is set by this command: choose another key")
         meta[key] = value
     if problem := check_service_meta("", meta | MANAGED_BY | {NAME_PORT: ""}):

@@ -10,7 +10,7 @@ from proconsul.cli.command import (
 from proconsul.cli.mesh.intention_names import parse_sides, refuse_mistakes
 from proconsul.client import calls
 from proconsul.client.access import access_in
-from proconsul.config.goflags import Parsed
+from proconsul.config.goflags import Parsed, uint_flag
 from proconsul.domain.mesh.call.access import CallAccess
 from proconsul.util.command_errors import CommandError
 
@@ -21,7 +21,11 @@ _TEXTS = {
 }
 
 
-@command(*NAMESPACED_FLAGS, usage="[options] SRC DST")
+@command(
+    uint_flag("port", "The port of DST, if that is a device. Default: the first."),
+    *NAMESPACED_FLAGS,
+    usage="[options] SRC DST",
+)
 def check(parsed: Parsed) -> int:
     """Says whether SRC may connect to DST. The exit status is 0 if it may, 1 if not or if
     that depends on the HTTP request, and 2 if the command failed. A service is in this
@@ -30,19 +34,24 @@ def check(parsed: Parsed) -> int:
     $ proconsul intention check web db
     $ proconsul intention check peer:acme/web db
     $ proconsul intention check dc:shop7/till dc:dc1/orders
+    $ proconsul intention check -port 5900 admin dc:shop7/hmi
     """
     if len(parsed.args) != 2:
         err("Error: command requires exactly two arguments: src and dst")
         return 2
     source, destination = parsed.args
+    port = parsed["port"] if "port" in parsed.given else None
     call = calls.intention.check(
-        source=source, destination=destination, source_type="consul", requests=True
+        source=source, destination=destination, source_type="consul", requests=True, port=port
     )
     try:
         client = connect(parsed)
         if destination.startswith("peer:") or not set(".@").isdisjoint(source + destination):
             refuse_mistakes(client, parse_sides(source, destination))
-        access = access_in(client.execute(call))
+        result = client.execute(call)
+        if port and result.port != port:
+            raise CommandError("this agent cannot check a port: upgrade it")
+        access = access_in(result)
     except CommandError as error:
         err(f"Error checking the connection: {error}")
         return 2

@@ -20,7 +20,7 @@ _STANDARD_FILES = (0, 1)
     duration_flag("timeout", "The time limit for each attempt to connect.", CONNECT_TIMEOUT_S),
     DATACENTER_FLAG,
     *CLIENT_FLAGS,
-    usage="-service CALLER [options] SERVICE[.DATACENTER]",
+    usage="-service CALLER [options] SERVICE[.DATACENTER][/PORT]",
 )
 def run(parsed: Parsed) -> None:
     """Connects standard input and output to a service in any datacenter, through the
@@ -36,6 +36,10 @@ def run(parsed: Parsed) -> None:
 
         Host shop*
           ProxyCommand proconsul connect dial -service admin ssh.%h
+
+    A call to a device goes to its first port, unless you name another:
+
+    $ proconsul connect dial -service admin hmi.shop7/5900
 
     Calls fail over like those of an upstream, unless you name the datacenter. If
     the name of the service has a dot, give the datacenter with -datacenter.

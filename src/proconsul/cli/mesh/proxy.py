@@ -16,6 +16,7 @@ from proconsul.cli.mesh.renewed_token import renewed_token
 from proconsul.cli.startup_retry import WAIT_FLAG, startup_retry
 from proconsul.client import Client, ConnectionSettings
 from proconsul.config.goflags import Flag, Parsed, bool_flag, string_flag
+from proconsul.domain.mesh.device_ports import split_device_port, with_device_port
 from proconsul.mesh.builtin_proxy import process
 from proconsul.mesh.builtin_proxy.config import (
     ANY_ADDRESS,
@@ -57,6 +58,10 @@ HELP = """
 
     $ proconsul connect proxy -service web -upstream db.shop2:5432
 
+  Leads the local port 15900 to the port 5900 of a device:
+
+    $ proconsul connect proxy -service admin -upstream hmi.shop2/5900:15900
+
   Accepts calls for "db" at port 8443, and passes them to port 5432:
 
     $ proconsul connect proxy -service db -service-addr 127.0.0.1:5432 \\
@@ -71,8 +76,9 @@ def command() -> Command:
         string_flag("service", "Name of the service that the proxy represents."),
         Flag(
             "upstream",
-            "A service to call, as name[.datacenter]:[host:]port, or name.query:[host:]port for a"
-            " prepared query. May be given several times. With -datacenter, a name may have dots.",
+            "A service to call, as name[.datacenter][/device port]:[host:]port, or"
+            " name.query:[host:]port for a prepared query. May be given several times. With"
+            " -datacenter, a name may have dots.",
             _parse_upstream,
             (),
             many=True,
@@ -155,23 +161,28 @@ def _with_datacenter(upstream: UpstreamListener, datacenter: str) -> UpstreamLis
         callee = CalledService.parse(upstream.name, datacenter)
     except ValueError as error:
         raise UsageError(f"Invalid -upstream: {error}") from None
+    if callee.port:
+        raise UsageError(f'Invalid -upstream: "{upstream.name}" must end with its only device port')
     is_pinned = callee.is_pinned and not datacenter
     return replace(upstream, name=callee.name, datacenter=callee.datacenter, is_pinned=is_pinned)
 
 
 def _parse_upstream(text: str) -> UpstreamListener:
-    """Parses `name[.service|.query]:[host:]port`. Raises ValueError."""
+    """Parses `name[.service|.query][/device port]:[host:]port`. Raises ValueError."""
     target, colon, address = text.partition(":")
+    target, device_port = split_device_port(target)
     is_query = target.endswith(".query")
     name = target.removesuffix(".query" if is_query else ".service")
     if not colon or not name:
         raise ValueError(f'Upstream value should be name:addr in "{text}"')
     host, port = parse_address(address)
-    return UpstreamListener((host or LOOPBACK, port), name, PREPARED_QUERY if is_query else SERVICE)
+    kind = PREPARED_QUERY if is_query else SERVICE
+    return UpstreamListener((host or LOOPBACK, port), name, kind, device_port=device_port)
 
 
 def _label(upstream: UpstreamListener) -> str:
-    return f"{upstream.name}.{upstream.datacenter}" if upstream.is_pinned else upstream.name
+    name = f"{upstream.name}.{upstream.datacenter}" if upstream.is_pinned else upstream.name
+    return with_device_port(name, upstream.device_port)
 
 
 def _announce(config: ProxyConfig) -> None:

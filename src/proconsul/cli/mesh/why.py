@@ -67,6 +67,7 @@ def explain(parsed: Parsed) -> int:
 
     $ proconsul mesh why web api
     $ proconsul mesh why admin ssh.shop7
+    $ proconsul mesh why admin hmi.shop7/5900
     $ proconsul mesh why web ledger.bank.peer
     $ proconsul mesh why -datacenter dc2 -format json web api
     $ proconsul mesh why -source-peer acme web api

@@ -280,6 +280,7 @@ class IntentionOperations[ClientT](ApiGroup[ClientT]):
         destination: str,
         source_type: str | None = None,
         requests: bool = False,
+        port: int | None = None,
         dc: str | None = None,
         stale: bool = False,
         consistent: bool = False,
@@ -300,6 +301,7 @@ class IntentionOperations[ClientT](ApiGroup[ClientT]):
             destination: The called service
             source_type: Only `consul`, the default
             requests: Adds `Access`, the decision about HTTP requests
+            port: The port of a device. It is an error if no instance has it
         """
         return ApiCall(
             "GET",
@@ -309,6 +311,7 @@ class IntentionOperations[ClientT](ApiGroup[ClientT]):
                 "destination": destination,
                 "source-type": source_type or None,
                 "requests": requests or None,
+                "port": port,
                 "dc": dc or None,
                 "stale": flag(stale),
                 "consistent": flag(consistent),

@@ -487,6 +487,7 @@ class Upstream(Model):
     destination_partition: str | None = json_field("DestinationPartition")
     destination_peer: str | None = json_field("DestinationPeer")
     centrally_configured: bool | None = json_field("CentrallyConfigured")
+    device_port: int = json_field("DevicePort")
 
 
 class Weights(Model):

@@ -42,6 +42,7 @@ class IntentionCheckResult(Model):
 
     allowed: bool = json_field("Allowed")
     access: str = json_field("Access")
+    port: int = json_field("Port")
 
 
 class IntentionHTTPHeaderPermission(Model):

@@ -29,6 +29,7 @@ from proconsul.diagnostics.calls.intentions import intention_hop
 from proconsul.diagnostics.calls.measured import explain_denial, explain_silence, measure
 from proconsul.diagnostics.calls.names import spelling_in
 from proconsul.diagnostics.calls.peers import hops_to_peer, peer_intention_hop
+from proconsul.diagnostics.calls.ports import port_hops, ports_of
 from proconsul.diagnostics.calls.protocols import protocol_hops
 from proconsul.diagnostics.calls.report import Hop, Path, Report, Verdict, mixed, worst
 from proconsul.diagnostics.calls.source import Entrance, entrances
@@ -282,9 +283,11 @@ def _in_datacenter(facts: Facts, leg: Leg, branch: _Branch, earlier: list[Hop]) 
     if destination.has_cause(calls.NOT_REGISTERED) and needs_intention_to_see(facts, there):
         return _Hops([*earlier, hidden_hop(facts, name, there)], [], vacancy=Vacancy.ABSENT)
     serving = [explain_denial(facts, intention_hop(facts, name, there, healthy), name)]
-    serving += protocol_hops(facts, target, healthy, branch.protocol)
+    if not ports_of(healthy).is_further(facts.call.device_port):
+        serving += protocol_hops(facts, target, healthy, branch.protocol)
     serving += [external_hop(facts, target, leg.external)] if leg.external else []
     connecting = [*earlier, with_grant_hint(facts, destination), certificates_hop(facts, there)]
+    connecting += port_hops(facts, name, there, healthy)
     last = serving[-1] if leg.external else destination
     # ACLs may hide the instances that make it work.
     is_down = (leg.external or leg.proxies).is_down and not last.has_cause(calls.HIDDEN)

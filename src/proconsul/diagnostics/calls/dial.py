@@ -15,6 +15,7 @@ from proconsul.domain.catalog.types import CONNECT_PROXY, CRITICAL
 from proconsul.domain.diagnosis.causes import callers
 from proconsul.domain.federation.remedies import investigate
 from proconsul.domain.mesh.call.route import built_in_targets
+from proconsul.domain.mesh.device_ports import with_device_port
 from proconsul.domain.mesh.discovery_chain.types import DiscoveryTarget
 
 
@@ -122,6 +123,7 @@ def dial_caveat(call: MeshCall) -> str:
         return caveat
     if call.dial is Dial.PROXY:
         upstream = f"{call.destination}.{call.upstream_datacenter}".removesuffix(".")
+        upstream = with_device_port(upstream, call.device_port)
         return f"Its connect proxy needs an -upstream for {upstream}. {caveat}"
     return f"If {call.source} should have a sidecar, check its name and its datacenter. {caveat}"
 

@@ -64,6 +64,8 @@ class MeshCall(NamedTuple):
     path: str = ""
     """If it is set, only HTTP requests for this path count."""
     dial: Dial = Dial.NO
+    device_port: int = 0
+    """The port of the called device, or 0 for the first or only one."""
 
 
 class Fact(NamedTuple):

@@ -8,6 +8,7 @@ from msgspec import UNSET
 from proconsul.diagnostics.calls.conditions import conditions
 from proconsul.diagnostics.calls.evaluator import admit
 from proconsul.diagnostics.calls.facts import Fact, Facts
+from proconsul.diagnostics.calls.ports import ports_of
 from proconsul.diagnostics.calls.report import DETAILS_MAX, Hop
 from proconsul.domain.branch_config.entries import WITHHELD
 from proconsul.domain.diagnosis.causes import intentions
@@ -24,11 +25,13 @@ from proconsul.domain.mesh.call.access import (
     Enforcer,
     Policy,
     Reason,
+    at_further_port,
     decide,
 )
 from proconsul.domain.mesh.call.arrival import InstanceRows
 from proconsul.domain.mesh.called_sites import cannot_tell
 from proconsul.domain.mesh.caller_sites import CallerSite
+from proconsul.domain.mesh.config_entries.extensions.scope import inbound_guards
 from proconsul.domain.mesh.config_entries.intention_permissions import (
     IntentionPermission,
     provider_names,
@@ -61,14 +64,20 @@ def intention_hop(
     access, decision = admit(
         facts, caller, service, datacenter, policy=policy, proxies=lambda: proxies
     )
-    if decision.reason is Reason.NEEDS_HTTP:  # This verdict depends on the service's protocol.
+    seeing_requests = CalledSide(service, datacenter, Enforcer.ENVOY_HTTP)
+    is_further_port = ports_of(proxies).is_further(call.device_port)
+    # These verdicts depend on the service's protocol or extensions.
+    if decision.reason is Reason.NEEDS_HTTP or is_further_port:
         settings = facts.settings(service, datacenter)
         if settings.error:
             return settings.unknown_hop(hop, f"service:read on {quoted_string(service)}")
+        if is_further_port:
+            guards = inbound_guards(settings.response.envoy_extensions)
+            first = decide(caller, seeing_requests, policy)
+            decision = at_further_port(first, has_authorizer=bool(guards))
+            access = decision.access
     if datacenter in branches and facts.home not in ("", datacenter):
-        decision = _with_scope(
-            facts, decision, caller, CalledSide(service, datacenter, Enforcer.ENVOY_HTTP)
-        )
+        decision = _with_scope(facts, decision, caller, seeing_requests)
     remedy = allowing_remedy(facts, service, datacenter, decision.intention)
     if decision.reason is Reason.DEFAULT:
         # The servers answer for their own service of that name, which may have other intentions.
@@ -120,6 +129,14 @@ def _denial(
                 f"{denies} where {service} is served as tcp, because it has permissions or a JWT."
             )
             return intentions.NEEDS_HTTP.found(reason)
+        case Reason.PORT_PERMISSIONS:
+            reason = (
+                f"{denies} to the port {call.device_port}, because it has permissions or a JWT."
+            )
+            return intentions.FIRST_PORT_ONLY.found(reason)
+        case Reason.PORT_AUTHORIZER:
+            reason = f"{service} has an authorizer, which cannot check the port {call.device_port}."
+            return intentions.FIRST_PORT_ONLY.found(reason)
         case Reason.OTHER_SPELLING:
             return intentions.OTHER_SPELLING.found(
                 f"{denies}, because it restricts another spelling of {call.source}."

@@ -101,6 +101,8 @@ def explain_denial(facts: Facts, hop: Hop, service: str) -> Hop:
     there = hop.datacenter
     if not facts.can_measure or hop.verdict is not Verdict.FAILS or here == there:
         return hop
+    if hop.has_cause(intentions.FIRST_PORT_ONLY):  # Our copy does not know the device's ports.
+        return hop
     if intention_hop(facts, service, there, (), copy=here).verdict is not Verdict.WORKS:
         return hop
     report = _probe_report(facts, there, here).response

@@ -39,6 +39,7 @@ def resolve_names(facts: Facts) -> MeshCall | None:
         source_peer=source.peer or given.source_peer,
         upstream_port="" if target.port is None else str(target.port),
         dial=given.dial,
+        device_port=target.device_port,
     )
     is_consistent = (
         given.datacenter in (facts.home, datacenter)
@@ -48,6 +49,7 @@ def resolve_names(facts: Facts) -> MeshCall | None:
         and not (call.upstream_peer and (call.upstream_datacenter or call.source_peer))
         and not (call.source_peer and call.upstream_datacenter not in ("", datacenter))
         and source.port is None
+        and not source.device_port
         and not (call.dial and call.source_peer)
     )
     return call if is_consistent else None
@@ -66,7 +68,9 @@ def resolve_name(facts: Facts, text: str, datacenter: str, caller: str = "") -> 
 
 def _without_domain(text: str, caller: str) -> str:
     """Turns a host name such as `db.from.web.mesh.consul:5432` into `db`. Its port selects no upstream."""
-    return re.sub(rf"(?i)(\.from\.{re.escape(caller)})?\.mesh\.consul\.?(:\d+)?$", "", text)
+    return re.sub(
+        rf"(?i)(\.from\.{re.escape(caller)})?\.mesh\.consul\.?(/\d+)?(:\d+)?$", r"\2", text
+    )
 
 
 def split_name(text: str) -> UpstreamName:

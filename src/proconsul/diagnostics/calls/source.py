@@ -18,6 +18,7 @@ from proconsul.domain.diagnosis.causes import callers, calls, edge, intentions
 from proconsul.domain.diagnosis.edge_summary import EdgeQuery
 from proconsul.domain.diagnosis.findings import Finding
 from proconsul.domain.mesh.call.arrival import InstanceRows
+from proconsul.domain.mesh.device_ports import with_device_port
 from proconsul.domain.mesh.local_listeners import ALIASES
 from proconsul.domain.mesh.report_names import imported_name
 from proconsul.domain.mesh.requests import DiscoveryChainRequest
@@ -64,6 +65,9 @@ def entrances(facts: Facts) -> list[Entrance]:
     if proxies.error or plain.error:
         return [Entrance((proxies if proxies.error else plain).unknown_hop(hop))]
     rows = [*proxies.rows, *plain.rows]
+    if facts.call.device_port and any(row.service.is_gateway for row in plain.rows):
+        reason = "A gateway names no port, so it reaches only the first port of a device."
+        return [Entrance(hop.fails(calls.NO_PORT.found(reason, service=facts.call.destination)))]
     if gateways := [row for row in rows if row.service.kind == catalog.INGRESS_GATEWAY]:
         return [_of_ingress(facts, hop, gateways)]
     if gateways := [row for row in rows if row.service.kind == catalog.API_GATEWAY]:
@@ -108,7 +112,11 @@ def _of_sidecars(facts: Facts, hop: Hop, sidecars: InstanceRows) -> list[Entranc
             groups.setdefault(_of_upstream(hop, row.service.proxy, upstream), []).append(row)
         is_local = call.upstream_datacenter in {"", call.datacenter} and not call.upstream_port
         is_named = any(call.upstream_peer or not up.destination_peer for up in upstreams)
-        if not is_named and is_local and row.service.proxy.mode == catalog.TRANSPARENT:
+        if (
+            not (is_named or call.device_port)
+            and is_local
+            and row.service.proxy.mode == catalog.TRANSPARENT
+        ):
             groups.setdefault(_of_transparent(facts, hop, row.service.proxy), []).append(row)
         elif not upstreams:
             lacking.append(row)
@@ -123,7 +131,7 @@ def _of_sidecars(facts: Facts, hop: Hop, sidecars: InstanceRows) -> list[Entranc
 
 
 def _no_upstream(call: MeshCall, lacking: InstanceRows, total: int) -> Finding:
-    wanted = imported_name(call.destination, call.upstream_peer)
+    wanted = with_device_port(imported_name(call.destination, call.upstream_peer), call.device_port)
     wanted += call.upstream_datacenter and f" in {call.upstream_datacenter}"
     wanted += call.upstream_port and f" on port {call.upstream_port}"
     reason = f"{len(lacking)} of {total} sidecars have no upstream for {wanted}."
@@ -144,6 +152,7 @@ def _is_for(call: MeshCall, upstream: catalog.Upstream) -> bool:
         and call.upstream_datacenter in {"", datacenter}
         and go_lower(call.upstream_peer) in {"", go_lower(peer)}
         and call.upstream_port in {"", str(upstream.local_bind_port), *alias_ports}
+        and call.device_port == (upstream.device_port or 0)
     )
 
 

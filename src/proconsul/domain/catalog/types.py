@@ -159,6 +159,8 @@ class Upstream(GoStruct, frozen=True, gc=False):
     destination_partition: Later[str] = UNSET
     destination_peer: Later[str] = UNSET
     centrally_configured: Kept[bool] = UNSET
+    device_port: Annotated[Int64 | UnsetType, Tag.OMIT_EMPTY, Capability.DEVICE_PORTS] = UNSET
+    """The port of a device to which the calls go. Without it, they go to the first or only port."""
 
 
 class ExposePath(GoStruct, frozen=True, gc=False):

@@ -243,6 +243,7 @@ def _wrong_upstreams(upstreams: Iterable[Upstream]) -> Iterator[str]:
         key = (
             upstream.destination_type, upstream.destination_name,
             upstream.destination_namespace, upstream.datacenter, upstream.destination_peer or "",
+            str(upstream.device_port or 0),
         )  # fmt: skip
         address = upstream.local_bind_socket_path or host_port(
             (upstream.local_bind_address or "127.0.0.1", upstream.local_bind_port)
@@ -273,6 +274,8 @@ def _upstream_problem(upstream: Upstream) -> Refusal | None:
         return Refusal(
             "a prepared query cannot have a destination peer: name the peer in the query"
         )
+    if not 0 <= (upstream.device_port or 0) <= _PORT_MAX:
+        return Refusal(f"upstream device port must be between 1 and {_PORT_MAX}")
     path = upstream.local_bind_socket_path or ""
     mode = upstream.local_bind_socket_mode
     if upstream.local_bind_port == 0 and not path:

@@ -7,6 +7,7 @@ of flags, each in a narrow form, and no field for a command, a file or a secret.
 import re
 import shlex
 from collections.abc import Iterator, Sequence
+from contextlib import suppress
 from ipaddress import ip_address
 
 from msgspec import DecodeError, Struct, json
@@ -16,10 +17,10 @@ from proconsul.domain.catalog.validate import check_service_meta
 from proconsul.domain.enrolment import syntax
 from proconsul.domain.enrolment.grants import MANAGED_BY, name_problem
 from proconsul.domain.enrolment.token_claims import PROTOCOLS
+from proconsul.domain.mesh.device_ports import PortList
 from proconsul.domain.mesh.local_listeners import NAME_PORT, NAMES_NETWORK, OUTBOUND_ONLY
 from proconsul.domain.mesh.upstream_names import UpstreamName
 from proconsul.domain.options import WriteRequest
-from proconsul.util.address import host_port
 
 INSTANCES_MAX = 256
 SERVICES_BYTES_MAX = 48 << 10
@@ -37,19 +38,28 @@ cannot prevent that: nobody may reduce a signed row, and a branch does not know 
 """
 TLS_PIN_KEY = "proconsul-tls-pin"
 PROXY_HEADERS_KEY = "proconsul-proxy-headers"
-OPTION_KEYS = frozenset({CHECK_INTERVAL_KEY, TLS_PIN_KEY, PROXY_HEADERS_KEY})
-"""The keys in `meta` that stand for other flags than `-meta`, all for the same reason."""
+FURTHER_PORTS_KEY = "proconsul-further-ports"
+PORT_UPSTREAM_PREFIX = "proconsul-upstream-"
+"""With its local port, it is the key of an upstream that names a device's port. The value is its JSON."""
+PORT_UPSTREAMS_MAX = 56
+"""`meta` has at most 64 keys."""
 ALL_OPTIONS = "options"
 ESSENTIAL = frozenset({"-address", "-external", "-tls-ca-file", "-tls-cert-file", ALL_OPTIONS})
 """Without one of these, the calls would go elsewhere or be less secure."""
 OMISSIBLE = ESSENTIAL | {"-check", "-meta", "-tag", "-upstream", "-upstream-bind"}
 
 
+def is_option_key(key: str) -> bool:
+    """Returns True if a key in `meta` stands for another flag than `-meta`, as `CHECK_INTERVAL_KEY` does."""
+    fixed = (CHECK_INTERVAL_KEY, TLS_PIN_KEY, PROXY_HEADERS_KEY, FURTHER_PORTS_KEY)
+    return key in fixed or key.startswith(PORT_UPSTREAM_PREFIX)
+
+
 class UpstreamDeclaration(GoStruct, frozen=True, omit_defaults=True):
     """One `-upstream`, with the ports that the application calls."""
 
     name: str
-    """`api`, `api.dc2` or `api.acme.peer`."""
+    """`api`, `api.dc2` or `api.acme.peer`. Only one in `meta` may end with a device's port."""
     port: int
     """The port at 127.0.0.1."""
     name_port: int = 0
@@ -63,7 +73,7 @@ class UpstreamDeclaration(GoStruct, frozen=True, omit_defaults=True):
         return (
             parsed is not None
             and parsed.port is None
-            and syntax.is_dns_name(self.name)
+            and syntax.is_dns_name(self.name.partition("/")[0])
             and 1024 <= self.port < 1 << 16
             and 0 <= self.name_port < 1 << 16
         )
@@ -97,7 +107,9 @@ class ServiceDeclaration(GoStruct, frozen=True, omit_defaults=True):
         """Returns the flags with invalid values, and `ALL_OPTIONS` for any other invalid field."""
         ports = self.port, self.name_port
         hosts = filter(None, (self.external_host, self.tls_server_name))
-        labels = {row.name.lower() for row in self.upstreams if row.is_valid}
+        labels = {
+            row.name.lower() for row in self.upstreams if row.is_valid and "/" not in row.name
+        }
         verdicts = {
             "-address": _is_own_address(self.address),
             "-check": bool(re.fullmatch(r"(/[\w./~%:@+-]{0,255})?", self.check, re.ASCII)),
@@ -131,9 +143,30 @@ class ServiceDeclaration(GoStruct, frozen=True, omit_defaults=True):
         return PROXY_HEADERS_KEY in (self.meta or {})
 
     @property
+    def ports(self) -> PortList:
+        """Those of `-external`. An invalid list of further ports counts as none."""
+        further = (self.meta or {}).get(FURTHER_PORTS_KEY, "")
+        try:
+            return PortList.parse(f"{self.port},{further}".split(","))
+        except ValueError:
+            return PortList((self.port,))
+
+    @property
+    def all_upstreams(self) -> tuple[UpstreamDeclaration, ...]:
+        """Those of the field, and the valid ones in `meta`."""
+        found = {}
+        for key, value in (self.meta or {}).items():
+            if key.startswith(PORT_UPSTREAM_PREFIX):
+                with suppress(DecodeError):
+                    row = json.decode(value, type=UpstreamDeclaration)
+                    if row.is_valid and "/" in row.name:
+                        found[row.name.lower()] = row
+        return *self.upstreams, *found.values()
+
+    @property
     def own_meta(self) -> dict[str, str]:
         """The values of `-meta`."""
-        return {key: value for key, value in (self.meta or {}).items() if key not in OPTION_KEYS}
+        return {key: value for key, value in (self.meta or {}).items() if not is_option_key(key)}
 
     @property
     def has_valid_names(self) -> bool:
@@ -147,7 +180,7 @@ class ServiceDeclaration(GoStruct, frozen=True, omit_defaults=True):
     def describe(self, *notes: str) -> str:
         """Returns the line that operators check: `command`, and a comment with other values and `notes`."""
         remarks = [f"{flag} not passed on" for flag in self.omitted]
-        for row in self.upstreams:
+        for row in self.all_upstreams:
             if not row.name_port:
                 remarks.append(f"{row.name} has no host name")
             elif row.name_port != row.port:
@@ -165,7 +198,7 @@ class ServiceDeclaration(GoStruct, frozen=True, omit_defaults=True):
         values = {
             "-id": self.id if self.id != self.name else "",
             "-port": 0 if self.external_host else self.port,
-            "-external": self.external_host and host_port((self.external_host, self.port)),
+            "-external": self.external_host and self.ports.at(self.external_host),
             "-tls-server-name": self.tls_server_name,
             "-tls-pin": self.tls_pin,
             "-address": self.address,
@@ -177,7 +210,7 @@ class ServiceDeclaration(GoStruct, frozen=True, omit_defaults=True):
             "-upstream-bind": self.upstream_bind,
         }
         pairs = [(flag, str(value)) for flag, value in values.items() if value]
-        pairs += (("-upstream", f"{row.name}:{row.port}") for row in self.upstreams)
+        pairs += (("-upstream", f"{row.name}:{row.port}") for row in self.all_upstreams)
         pairs += (("-tag", tag) for tag in self.tags)
         pairs += (("-meta", f"{key}={value}") for key, value in self.own_meta.items())
         for pair in pairs:

@@ -3,7 +3,9 @@
 import re
 from typing import NamedTuple, Self
 
-_SYNTAX = re.compile(r"([\w-]+)(?:\.([a-z0-9_-]+)(\.peer)?)?(?::(\d{1,5}))?", re.ASCII)
+_SYNTAX = re.compile(
+    r"([\w-]+)(?:\.([a-z0-9_-]+)(\.peer)?)?(?:/([1-9]\d{0,4}))?(?::(\d{1,5}))?", re.ASCII
+)
 
 
 class UpstreamName(NamedTuple):
@@ -14,12 +16,15 @@ class UpstreamName(NamedTuple):
     peer: str = ""
     port: int | None = None
     """The port at which the caller's sidecar accepts the calls."""
+    device_port: int = 0
+    """The port of the called device, or 0 for the first or only one."""
 
     @classmethod
     def parse(cls, text: str) -> Self | None:
-        """Parses NAME[.DATACENTER|.PEER.peer][:PORT]. Returns None for any other string."""
+        """Parses NAME[.DATACENTER|.PEER.peer][/DEVICE_PORT][:PORT]. Returns None for any other string."""
         if not (match := _SYNTAX.fullmatch(text)):
             return None
-        service, place, is_peer, port = match.groups("")
+        service, place, is_peer, device_port, port = match.groups("")
         name = cls(service, peer=place) if is_peer else cls(service, datacenter=place)
-        return name._replace(port=int(port)) if port else name
+        name = name._replace(port=int(port) if port else None, device_port=int(device_port or 0))
+        return name if name.device_port < 1 << 16 else None

@@ -15,18 +15,22 @@ from proconsul.domain.enrolment.declarations import (
     ALL_OPTIONS,
     CHECK_INTERVAL,
     CHECK_INTERVAL_KEY,
+    FURTHER_PORTS_KEY,
     INSTANCES_MAX,
     NO_CHECK,
-    OPTION_KEYS,
+    PORT_UPSTREAM_PREFIX,
+    PORT_UPSTREAMS_MAX,
     PROXY_HEADERS_KEY,
     RESERVED_META,
     SERVICES_BYTES_MAX,
     TLS_PIN_KEY,
     ServiceDeclaration,
     UpstreamDeclaration,
+    is_option_key,
 )
 from proconsul.domain.enrolment.grants import MANAGED_BY
 from proconsul.domain.mesh import local_listeners as listeners
+from proconsul.domain.mesh.device_ports import PortList, with_device_port
 from proconsul.mesh.envoy.external_target import ExternalTarget
 from proconsul.mesh.envoy.settings import Settings
 from proconsul.net.pinning import parse_fingerprint
@@ -61,9 +65,12 @@ def _declare(definition: ServiceDefinition, sidecar: NodeService) -> ServiceDecl
     service = definition.service
     proxy = sidecar.proxy
     target = ExternalTarget.from_config(proxy.config, service.port)
-    meta = {key: value for key, value in (service.meta or {}).items() if key not in OPTION_KEYS}
+    meta = {key: value for key, value in (service.meta or {}).items() if not is_option_key(key)}
     meta |= _options(definition, target)
     upstreams = [row for row in proxy.upstreams or () if row.destination_type != "prepared_query"]
+    to_ports = [_upstream(row) for row in upstreams if row.device_port]
+    remembered = [row for row in to_ports if row.is_valid][:PORT_UPSTREAMS_MAX]
+    meta |= {f"{PORT_UPSTREAM_PREFIX}{row.port}": json.encode(row).decode() for row in remembered}
     hosts = (host for row in upstreams for host, _ in _aliases(row))
     declared = ServiceDeclaration(
         name=service.service,
@@ -71,12 +78,13 @@ def _declare(definition: ServiceDefinition, sidecar: NodeService) -> ServiceDecl
         port=service.port,
         address="" if proxy.local_service_address == _LOOPBACK else proxy.local_service_address,
         check=_check_target(definition),
-        upstreams=tuple(map(_upstream, upstreams)),
+        upstreams=tuple(_upstream(row) for row in upstreams if not row.device_port),
         upstream_bind=next((host for host in hosts if not _is_of_name(host)), ""),
         name_port=listeners.declared_port(meta),
         timeout_ms=Settings(proxy.config).number("local_request_timeout_ms") or 0,
         tags=tuple(service.tags or ()),
         meta={key: meta[key] for key in sorted(meta.keys() - RESERVED_META)} or None,
+        omitted=("-upstream",) if len(remembered) < len(to_ports) else (),
     )
     if target is None:
         return declared
@@ -91,7 +99,7 @@ def _declare(definition: ServiceDefinition, sidecar: NodeService) -> ServiceDecl
         external_host=target.host,
         tls=target.uses_tls,
         tls_server_name=target.server_name,
-        omitted=tuple(flag for flag, value in secret.items() if value),
+        omitted=(*(flag for flag, value in secret.items() if value), *declared.omitted),
     )
 
 
@@ -102,6 +110,8 @@ def _options(definition: ServiceDefinition, target: ExternalTarget | None) -> di
         options[CHECK_INTERVAL_KEY] = interval
     if target and (pin := parse_fingerprint(target.pin)):
         options[TLS_PIN_KEY] = pin
+    if target and target.further_ports:
+        options[FURTHER_PORTS_KEY] = str(PortList(target.further_ports))
     if target and target.proxy_headers:
         options[PROXY_HEADERS_KEY] = "true"
     return options
@@ -135,10 +145,11 @@ def _is_of_name(host: str) -> bool:
 def _upstream(upstream: Upstream) -> UpstreamDeclaration:
     peer = upstream.destination_peer
     place = f"{peer}.peer" if peer else upstream.datacenter
+    callee = f"{upstream.destination_name}.{place}".rstrip(".")
     port = upstream.local_bind_port
     named = [number for host, number in _aliases(upstream) if _is_of_name(host)]
     return UpstreamDeclaration(
-        name=f"{upstream.destination_name}.{place}".rstrip("."),
+        name=with_device_port(callee, upstream.device_port or 0),
         port=port,
         name_port=next((number for number in named if number != port), port if named else 0),
         leaves_short_name=len(Settings(upstream.config).texts(listeners.HOST_NAMES)) == 1,
@@ -148,7 +159,11 @@ def _upstream(upstream: Upstream) -> UpstreamDeclaration:
 def _validated(service: ServiceDeclaration) -> ServiceDeclaration:
     """Leaves out the values that the operator's edits have put beyond the forms of a declaration."""
     if "-upstream" in service.invalid_parts():
-        valid = {row.name.lower(): row for row in service.upstreams if row.is_valid}
+        valid = {
+            row.name.lower(): row
+            for row in service.upstreams
+            if row.is_valid and "/" not in row.name
+        }
         service = replace(_omitting(service, ["-upstream"]), upstreams=tuple(valid.values()))
     invalid = service.invalid_parts()
     return only_names(service) if ALL_OPTIONS in invalid else _omitting(service, invalid)
@@ -163,7 +178,7 @@ def _omitting(service: ServiceDeclaration, flags: Iterable[str]) -> ServiceDecla
 
 def _only_options(service: ServiceDeclaration) -> dict[str, str] | None:
     """Invalid metadata must not take the pin with it."""
-    return {key: value for key, value in (service.meta or {}).items() if key in OPTION_KEYS} or None
+    return {key: value for key, value in (service.meta or {}).items() if is_option_key(key)} or None
 
 
 def only_names(service: ServiceDeclaration) -> ServiceDeclaration:

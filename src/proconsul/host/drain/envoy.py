@@ -15,6 +15,8 @@ from proconsul.mesh.envoy_process import admin
 from proconsul.util.command_errors import CommandError
 
 TIMEOUT_S = 10.0
+_OF_APPLICATION = r"local_app(~\d+)?"
+"""A device has a cluster for each further port."""
 _OF_SERVICES = r"(?!transit~).+\.(internal|external)\.[^.]+\.consul"
 _OF_SERVERS = r"(?!transit~)(?!.*\.(internal|external|peering)\.)(.+\.)?server\..+"
 _LISTENERS = r"public_listener|mesh_gateway_local_peered\..+|ingress_upstream_.+"
@@ -44,7 +46,7 @@ def parse_load(statistics: str, *, is_sidecar: bool) -> Load:
     def total(pattern: str) -> int:
         return sum(int(value) for name, value in rows if re.fullmatch(pattern, name))
 
-    clusters = rf"cluster\.({'local_app' if is_sidecar else _OF_SERVICES})\.upstream_rq"
+    clusters = rf"cluster\.({_OF_APPLICATION if is_sidecar else _OF_SERVICES})\.upstream_rq"
     listeners = _LISTENERS if is_sidecar else rf"{_LISTENERS}|upstream\..+"
     http = rf"http\.({listeners})\.downstream"
     # A relay's clusters also carry checks, but its connection limits count only calls.

@@ -71,14 +71,14 @@ def application_addresses(service: Definition) -> list[Address]:
     if not (service.port and (address := _ip_address(service))):
         return []
     hosts = (LOOPBACK, "::1") if address == LOOPBACK else (address,)  # "localhost" means both.
-    return [(name, service.port) for name in hosts]
+    return [(name, port) for name in hosts for port in service.ports]
 
 
 def is_open_to_all(service: Definition, allowed: AllowedUsers) -> bool:
     """Returns True if a guarded application now listens on all addresses. The rules cover only its own."""
     if allowed.is_everybody or not local_address(service):
         return False
-    return any(row.address.is_unspecified for row in listeners(service.port))
+    return any(row.address.is_unspecified for port in service.ports for row in listeners(port))
 
 
 def path_of(folder: Path, service_id: str) -> Path:

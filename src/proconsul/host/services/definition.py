@@ -10,6 +10,7 @@ from typing import Any
 
 from proconsul.domain.enrolment.declarations import CHECK_INTERVAL, RESERVED_META
 from proconsul.domain.enrolment.grants import MANAGED_BY
+from proconsul.domain.mesh.device_ports import with_device_port
 from proconsul.domain.mesh.local_listeners import (
     ALIASES,
     HOST_NAMES,
@@ -52,31 +53,39 @@ class DeclaredUpstream:
     """The `local_bind_address`. No flag sets it, but the operator may edit the file."""
     leaves_short_name: bool = False
     """True in a request that reserves the name `api.mesh.consul` for another service."""
+    device_port: int = 0
+    """The port of the called device, or 0 for the first or only one."""
 
     @classmethod
     def parse(cls, text: str, domain: str = "consul", caller_id: str = "") -> DeclaredUpstream:
-        """Parses NAME[.DATACENTER|.PEER.peer][.from.ID][.mesh.DOMAIN][:PORT]. Raises `CommandError`.
+        """Parses NAME[.DATACENTER|.PEER.peer][.from.ID][.mesh.DOMAIN][/DEVICE_PORT][:PORT].
 
-        ID must be `caller_id`. DOMAIN is the machine's `domain`, or `consul` as in the examples.
+        ID must be `caller_id`. DOMAIN is the machine's `domain`, or `consul` as in the examples. Raises
+        `CommandError`.
         """
-        suffix = rf"(?i)\.mesh\.(consul|{re.escape(domain.strip('.'))})\.?(?=:|$)"
+        suffix = rf"(?i)\.mesh\.(consul|{re.escape(domain.strip('.'))})\.?(?=[/:]|$)"
         plain, is_host_name = re.subn(suffix, "", text)
-        plain, is_own_name = re.subn(rf"(?i)\.from\.{re.escape(caller_id)}(?=:|$)", "", plain)
+        plain, is_own_name = re.subn(rf"(?i)\.from\.{re.escape(caller_id)}(?=[/:]|$)", "", plain)
         is_host_name += is_own_name
         name = UpstreamName.parse(plain)
         lowest = 1 if is_host_name else 1024
         if name is None or not (name.port is None or lowest <= name.port < 1 << 16):
             raise CommandError(
                 f'-upstream "{text}" must look like api, api.dc2, api.acme.peer, api.dc2.mesh.consul:80,'
-                f" api.from.{caller_id or 'ID'}, or api:5000 with a port from 1024"
+                f" api.from.{caller_id or 'ID'}, device/5900, or api:5000 with a port from 1024"
             )
+        upstream = cls(name.service, name.datacenter, 0, name.peer, device_port=name.device_port)
         if is_host_name:
-            upstream = cls(name.service, name.datacenter, 0, name.peer, name_port=name.port or 0)
-            return replace(upstream, leaves_short_name=bool(is_own_name))
-        return cls(name.service, name.datacenter, name.port or 0, name.peer)
+            return replace(upstream, name_port=name.port or 0, leaves_short_name=bool(is_own_name))
+        return replace(upstream, port=name.port or 0)
 
     @property
     def label(self) -> str:
+        return with_device_port(self.callee, self.device_port)
+
+    @property
+    def callee(self) -> str:
+        """The service and its place. The upstreams for all ports of a device share the host names."""
         place = f"{self.peer}.peer" if self.peer else self.datacenter
         return f"{self.name}.{place}".rstrip(".")
 
@@ -93,6 +102,7 @@ class DeclaredUpstream:
             local_bind_port=self.port,
             datacenter=self.datacenter,
             destination_peer=self.peer,
+            device_port=self.device_port,
             config=_without_empty(**config),
         )
 
@@ -143,6 +153,12 @@ class Definition:
     def endpoint(self) -> str:
         """The application's address and port."""
         return host_port((self.address, self.port))
+
+    @property
+    def ports(self) -> tuple[int, ...]:
+        """All ports to which the sidecar leads. Only a device has more than one."""
+        further = self.external.further_ports if self.external else ()
+        return (self.port, *further) if self.port else ()
 
     @property
     def upstream_addresses(self) -> list[Address]:
@@ -262,6 +278,7 @@ def _parse_upstream(entry: Document) -> DeclaredUpstream:
         datacenter=entry.get("datacenter", ""),
         port=int(entry["local_bind_port"]),
         peer=entry.get("destination_peer", ""),
+        device_port=int(entry.get("device_port", 0)),
         aliases=tuple(filter(None, map(parse_alias, config.get(ALIASES, ())))),
         host_names=tuple(sorted(config.get(HOST_NAMES, ()), key=len)),
         address=entry.get("local_bind_address") or LOOPBACK,

@@ -74,12 +74,15 @@ def named_calls(folder: Path, leaving_id: str = "") -> dict[str, NamedCall]:
             base.stat().st_mtime_ns if base.exists() else 0,
         )
 
-    calls = (
+    named = [
         NamedCall(service, upstream)
         for service in definition.read_all(folder)
         for upstream in service.upstreams
-        if names.address_of(upstream) and not interception(upstream)
-    )
+        if names.address_of(upstream)
+    ]
+    # The upstreams for the ports of a device share one address.
+    intercepted = {call.address for call in named if interception(call.upstream)}
+    calls = (call for call in named if call.address not in intercepted)
     return {
         name: call for call in sorted(calls, key=preference) for name in call.upstream.host_names
     }

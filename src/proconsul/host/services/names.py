@@ -15,6 +15,7 @@ from copy import replace
 from ipaddress import ip_address
 from itertools import count, product
 
+from proconsul.domain.mesh.device_ports import with_device_port
 from proconsul.domain.mesh.local_listeners import NAMES_NETWORK
 from proconsul.host.installed import Installed
 from proconsul.host.progress import Progress
@@ -45,7 +46,7 @@ def bind_of(upstreams: Sequence[DeclaredUpstream]) -> str:
 
 def short_name(machine: Installed, upstream: DeclaredUpstream) -> str:
     """Returns the name that only one service of a machine can have, such as `db.mesh.consul`."""
-    return _in_domain(machine, upstream.label)
+    return _in_domain(machine, upstream.callee)
 
 
 def _in_domain(machine: Installed, prefix: str) -> str:
@@ -113,8 +114,10 @@ class _Namer:
         """The service that has each host name."""
         self._users: dict[Address, str] = {(service.address, service.port): service.id}
         """The purpose of each address that is taken, even if nothing listens there now."""
+        self._addresses: dict[str, str] = {}
+        """The address of this instance's host names for each callee."""
         for added in definition.read_all(machine.folder):
-            self._users[added.address, added.port] = added.id
+            self._users |= {(added.address, port): added.id for port in added.ports}
             if added.id == service.id:
                 self._pinned |= _pinned_ports(machine, added)
             elif added.name == service.name:
@@ -128,6 +131,8 @@ class _Namer:
     def _reserve(self, service: Definition, upstream: DeclaredUpstream) -> None:
         purpose = f"the calls of {service.id} to {upstream.label}"
         self._users |= dict.fromkeys(upstream.aliases, purpose)
+        if service.id == self._service.id and (address := address_of(upstream)):
+            self._addresses.setdefault(upstream.callee.lower(), address)
 
     def check_short_name(self, upstream: DeclaredUpstream) -> None:
         """Raises `CommandError` if a new upstream asks for a name that leads to another service's sidecar."""
@@ -140,24 +145,27 @@ class _Namer:
         ):
             return
         own = self._own_name(upstream)
+        spelling = with_device_port(own, upstream.device_port)
         port = f":{upstream.name_port}" if upstream.name_port else ""
         raise CommandError(
             f"On this machine, calls to {short} have the identity of {owner}. Let {self._service.id}"
-            f" call {own} instead, and confirm that with -upstream {own}{port}"
+            f" call {own} instead, and confirm that with -upstream {spelling}{port}"
         )
 
     def _own_name(self, upstream: DeclaredUpstream) -> str:
-        return _in_domain(self._machine, f"{upstream.label}.from.{self._service.id}")
+        return _in_domain(self._machine, f"{upstream.callee}.from.{self._service.id}")
 
     def _requested_name(self, upstream: DeclaredUpstream) -> str:
-        if upstream.leaves_short_name:
-            return self._own_name(upstream)
-        return short_name(self._machine, upstream)
+        is_own = upstream.leaves_short_name
+        name = self._own_name(upstream) if is_own else short_name(self._machine, upstream)
+        return with_device_port(name, upstream.device_port)
 
     def port_for(self, upstream: DeclaredUpstream, *, is_required: bool) -> int:
         """Returns the port of the upstream's name. If it is unknown, it raises or returns 0."""
         own = self._service.name_port if upstream.label == self._service.name else 0
-        known = upstream.name_port or self._pinned.get(upstream.label) or own
+        known = (
+            upstream.name_port or self._pinned.get(upstream.label) or upstream.device_port or own
+        )
         is_required = is_required and upstream.label not in self._earlier
         port = known or name_ports.of_upstream(self._machine, upstream, waits=is_required)
         if not isinstance(port, Refusal):
@@ -175,6 +183,7 @@ class _Namer:
     def name(self, upstream: DeclaredUpstream, name_port: int, bind: str) -> DeclaredUpstream:
         """Returns the upstream with its aliases. It has names only if they can have `name_port`."""
         address = address_of(self._earlier.get(upstream.label, upstream))
+        address = address or self._addresses.get(upstream.callee.lower())
         address = address or self._new_address(upstream)
         if name_port and not self._admits(upstream, (address, name_port)):
             name_port = 0
@@ -193,7 +202,7 @@ class _Namer:
     def _new_address(self, upstream: DeclaredUpstream) -> str:
         """Returns a free address. It is a hash of the call, so that a cached one is not soon reused."""
         service = self._service
-        call = f"{self._machine.name} {service.name} {service.id} {upstream.label}"
+        call = f"{self._machine.name} {service.name} {service.id} {upstream.callee}"
         first = int.from_bytes(hashlib.sha256(call.encode()).digest()[:4], "big")
         taken = {host for host, _ in self._users}
         candidates = (str(NAMES_NETWORK[at % NAMES_NETWORK.num_addresses]) for at in count(first))

@@ -13,6 +13,7 @@ from proconsul.domain.enrolment.declarations import CHECK_INTERVAL, NO_CHECK
 from proconsul.domain.enrolment.machines import EDGE, EDGE_SERVICE
 from proconsul.domain.error_decoder import GroupNameError
 from proconsul.domain.mesh.config_entries.datacenter_group import USE_FAILOVER
+from proconsul.domain.mesh.device_ports import PortList
 from proconsul.host.installed import Installed
 from proconsul.host.progress import Progress
 from proconsul.host.services import definition, edits, external, name_ports, names, ports, sidecar
@@ -147,7 +148,7 @@ def _with_name_port(
 def _requested(request: InstanceRequest, old: Definition | None) -> Definition:
     if old and old.external and not request.external:
         raise UsageError(
-            f"To change {old.id}, give all its options, including -external {old.endpoint}."
+            f"To change {old.id}, give all its options, including -external {old.external.flag_value}."
             " To replace it by an application of this machine, give that another -id"
         )
     if old and old.port and request.port is None and not request.external:
@@ -215,6 +216,8 @@ def _dropped(request: InstanceRequest, old: Definition, new: Definition) -> Iter
         yield f"-upstream-bind {bind}"
     if old.address != new.address == LOOPBACK and not old.external:
         yield f"-address {old.address}"
+    if old.external and (removed := [port for port in old.ports[1:] if port not in new.ports]):
+        yield f"the ports {PortList(tuple(removed))} of -external"
     if old.check_path and new.check_interval and not new.check_path:
         yield f"-check {old.check_path}"
     if request.check_interval is None and old.check_interval != new.check_interval:
@@ -267,10 +270,9 @@ def _check_port(machine: Installed, wanted: Definition) -> None:
             )
     agent = machine.config.ports
     address = LOOPBACK if wanted.address == "localhost" else wanted.address
-    if wanted.port in (agent.http, agent.grpc, agent.server) and can_bind(address):
-        raise CommandError(
-            f"The port {wanted.port} is the agent's own: give that of the application"
-        )
+    own = {agent.http, agent.grpc, agent.server}.intersection(wanted.ports)
+    if own and can_bind(address):
+        raise CommandError(f"The port {min(own)} is the agent's own: give that of the application")
 
 
 def instances_of(machine: Installed, name: str) -> list[Definition]:

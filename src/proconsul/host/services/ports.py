@@ -6,6 +6,7 @@ from copy import replace
 from proconsul.client import models
 from proconsul.domain.diagnosis.causes.machine import APPLICATION_EXPOSED
 from proconsul.domain.diagnosis.findings import Finding
+from proconsul.domain.mesh.device_ports import with_device_port
 from proconsul.host.services.definition import LOOPBACK, Definition
 from proconsul.host.services.external import accepts_connections
 from proconsul.mesh.envoy.external_target import ExternalTarget
@@ -51,9 +52,10 @@ def with_ports(
     for row in (row for row in upstreams if row.port):
         is_new = row.port not in kept.values()
         if row.port in taken or (is_new and _is_occupied_on_loopback(row.port)):
+            host_name = with_device_port(f"{row.callee}.mesh.consul", row.device_port)
             raise CommandError(
                 f"The port {row.port} is in use: choose another with -upstream {row.label}:PORT, or"
-                f" give it only to the upstream's name with -upstream {row.label}.mesh.consul:{row.port}."
+                f" give it only to the upstream's name with -upstream {host_name}:{row.port}."
                 " Each instance needs its own, so that its calls do not depend on another's sidecar"
             )
         taken.add(row.port)

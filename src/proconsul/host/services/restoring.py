@@ -74,6 +74,7 @@ def request_for(declared: ServiceDeclaration) -> InstanceRequest:
     external = ExternalTarget(
         host=declared.external_host,
         port=declared.port,
+        further_ports=declared.ports.further,
         uses_tls=declared.tls or bool(declared.tls_server_name or declared.tls_pin),
         server_name=declared.tls_server_name,
         pin=declared.tls_pin,
@@ -84,11 +85,12 @@ def request_for(declared: ServiceDeclaration) -> InstanceRequest:
             name=name.service,
             datacenter=name.datacenter,
             peer=name.peer,
+            device_port=name.device_port,
             port=row.port,
             name_port=row.name_port,
             leaves_short_name=row.leaves_short_name,
         )
-        for row in declared.upstreams
+        for row in declared.all_upstreams
         if (name := UpstreamName.parse(row.name))
     )
     return InstanceRequest(

@@ -247,7 +247,10 @@ class _AgentObserver:
         destination = with_datacenter("" if is_local else called.datacenter, called.service)
         access = None
         if not leaves_branch:
-            result = client.intention.check(source=source, destination=destination, requests=True)
+            port = upstream.device_port if called.proxies else 0
+            result = client.intention.check(
+                source=source, destination=destination, requests=True, port=port or None
+            )
             access = access_in(result)
         route = ObservedUpstream(targets, access, chain.protocol, leaves_branch)
         if access is CallAccess.ALLOWED:

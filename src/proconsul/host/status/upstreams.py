@@ -48,6 +48,8 @@ def _missing_port(upstream: DeclaredUpstream, route: ObservedUpstream) -> int:
 
     The files that `services add` of release 0.2.0 wrote have such names.
     """
+    if upstream.device_port:
+        return 0
     if not upstream.host_names or upstream.port_at(names.address_of(upstream)) != upstream.port:
         return 0
     instances = [row.service for target in route.targets for row in target.instances]

@@ -1,5 +1,6 @@
 """`/v1/connect/intentions/check` (`agent/intentions_endpoint.go`)."""
 
+import re
 from contextlib import suppress
 from copy import replace
 from typing import Any
@@ -15,11 +16,14 @@ from proconsul.domain.mesh.call.access import (
     Decision,
     Enforcer,
     Policy,
+    at_further_port,
     decide,
 )
+from proconsul.domain.mesh.config_entries.extensions.scope import inbound_guards
 from proconsul.domain.mesh.destination_names import SCOPE_PREFIXES, Scope
 from proconsul.domain.mesh.intentions import types as ixn
 from proconsul.domain.mesh.source_names import DATACENTER_PREFIXES
+from proconsul.domain.options import ServiceSpecificRequest
 from proconsul.interfaces.http.api import HttpApi
 from proconsul.interfaces.http.errors import (
     HttpError,
@@ -35,6 +39,7 @@ from proconsul.interfaces.http.intention_names import (
 from proconsul.interfaces.http.options import is_set, query_options
 from proconsul.interfaces.http.query import ApiRequest
 from proconsul.interfaces.http.shapes.mesh import IntentionCheckResult
+from proconsul.mesh.envoy.external_target import ServicePorts
 from proconsul.net.http import Response
 from proconsul.rpc import methods
 from proconsul.util.goquote import go_quote
@@ -58,6 +63,12 @@ async def check(api: HttpApi, req: ApiRequest) -> Response:
     source, destination = sides
     # The servers' check takes neither a peer nor a site.
     names_site = source.startswith(_SITE_PREFIXES) or destination.startswith(_SITE_PREFIXES)
+    if "port" in req.params:
+        port = _port(req.params["port"][0])
+        decision = await _decide_port(api, options, source, destination, port)
+        return api.json(
+            req, IntentionCheckResult(decision.allows_connection, decision.access, port)
+        )
     if kind == ixn.SOURCE_CONSUL and (names_site or parse_source(source)[0]):
         decision = await _decide(api, options, source, destination)
         result = IntentionCheckResult(decision.allows_connection, decision.access)
@@ -66,6 +77,12 @@ async def check(api: HttpApi, req: ApiRequest) -> Response:
     return api.json(
         req, result if is_set(req, "requests") else IntentionCheckResult(result.allowed)
     )
+
+
+def _port(text: str) -> int:
+    if not (re.fullmatch("[0-9]{1,5}", text) and 0 < int(text) < 1 << 16):
+        raise refused("port must be from 1 to 65535")
+    return int(text)
 
 
 def _refuse_namespace(parameter: str, text: str) -> None:
@@ -96,6 +113,28 @@ async def _ask_servers(
     return IntentionCheckResult(
         out.allowed, CallAccess.ALLOWED if out.allowed else CallAccess.DENIED
     )
+
+
+async def _decide_port(
+    api: HttpApi, options: dict[str, Any], source: str, destination: str, port: int
+) -> Decision:
+    """Decides a call to one port of a device. Only the catalog of its datacenter knows which is the first."""
+    first = await _decide(api, options, source, destination)
+    target, rest = called_datacenter("destination", destination)
+    service = parse_service("destination", rest).name
+    request = ServiceSpecificRequest(
+        service_name=service, connect=True, merge_central_config=True, **options
+    )
+    request = replace(request, datacenter=target or request.datacenter, min_query_index=0)
+    found = await api.agent.rpc(methods.HEALTH_SERVICE_NODES, request)
+    proxies = [row.service.proxy for row in found.nodes or ()]
+    ports = ServicePorts.behind(proxies)
+    if absence := ports.absence(service, port):
+        raise refused(absence.reason)
+    if not ports.is_further(port):
+        return first
+    has_authorizer = any(inbound_guards(proxy.envoy_extensions) for proxy in proxies)
+    return at_further_port(first, has_authorizer=has_authorizer)
 
 
 async def _decide(api: HttpApi, options: dict[str, Any], source: str, destination: str) -> Decision:

@@ -7,11 +7,14 @@ from collections.abc import Mapping
 
 from proconsul.client.models import CARootList, IssuedCert
 from proconsul.domain.mesh.ca import spiffe
-from proconsul.mesh.envoy.names import caller_hints
+from proconsul.mesh.envoy.names import PORT_OPTIONAL, PORT_REQUIRED, caller_hints, port_hints
 from proconsul.net import trust
 from proconsul.net.stream import PeerInfo, StreamError
 
 log = logging.getLogger("proconsul.proxy")
+
+CONTEXTS_MAX = 128
+"""A person at the SSH entrance can ask for any number of ports."""
 
 
 class Certificates:
@@ -24,8 +27,8 @@ class Certificates:
         self.service = ""
         self.datacenter = ""
         self.accepting = _restricted(trust.server_context([], verify=True))
-        self._calling: dict[str, ssl.SSLContext] = {}
-        """By the name of a branch, or "" for all other datacenters."""
+        self._calling: dict[tuple[str, tuple[str, ...]], ssl.SSLContext] = {}
+        """By the name of a branch, or "" for all other datacenters, and by the offered ALPN names."""
         self._branches: Mapping[str, str] = {}
         self._roots_pem = ""
         self._anchors_pem = ""
@@ -63,21 +66,35 @@ class Certificates:
         """Returns True if the datacenter is a branch, and not our own."""
         return datacenter in self._branches
 
-    def calling(self, datacenter: str) -> ssl.SSLContext:
-        """Returns the context for calls to a datacenter, once `ready` is set. Raises `StreamError`."""
+    def alpn(self, port: int = 0, *, is_port_optional: bool = False) -> tuple[str, ...]:
+        """Returns the ALPN names that select a filter chain of Envoy, for the fields of a `CalledService`."""
+        hints = caller_hints(self.service, self.datacenter)
+        # Go's servers refuse a list without a name that they know.
+        to_first_port = (*hints, "http/1.1")
+        if not (port or is_port_optional):
+            return to_first_port
+        otherwise = (PORT_OPTIONAL, *to_first_port) if is_port_optional else (PORT_REQUIRED,)
+        return *port_hints(port, hints), *otherwise
+
+    def calling(self, datacenter: str, alpn: tuple[str, ...] = ()) -> ssl.SSLContext:
+        """Returns the context for calls to a datacenter, once `ready` is set. Raises `StreamError`.
+
+        By default, it offers the ALPN names of a call that names no port.
+        """
         branch = datacenter if self.is_other_branch(datacenter) else ""
-        if branch not in self._calling:
+        alpn = alpn or self.alpn()
+        if (branch, alpn) not in self._calling:
             roots = self._branches[branch] if branch else self._anchors_pem or self._roots_pem
             if not (roots and self._leaf):
                 raise StreamError(f"{datacenter} has not published its root certificate yet")
             # Services are identified by a URI.
             context = _restricted(trust.client_context([roots], check_name=False))
             trust.load_pair(context, self._leaf.cert_pem, self._leaf.private_key_pem)
-            # The hints select a filter chain of Envoy. Go's servers refuse a list without a name they know.
-            hints = caller_hints(self._leaf.service, self.datacenter)
-            context.set_alpn_protocols([*hints, "http/1.1"])
-            self._calling[branch] = context
-        return self._calling[branch]
+            context.set_alpn_protocols(alpn)
+            if len(self._calling) >= CONTEXTS_MAX:
+                del self._calling[next(iter(self._calling))]
+            self._calling[branch, alpn] = context
+        return self._calling[branch, alpn]
 
     def _renew(self) -> None:
         if not self._roots_pem or not self._leaf:

@@ -46,6 +46,7 @@ class UpstreamListener:
     gateway_mode: str = ""
     is_pinned: bool = False
     """If True, calls do not fail over from `datacenter`."""
+    device_port: int = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -127,4 +128,5 @@ def _listener(upstream: Upstream, proxy: ConnectProxyConfig) -> UpstreamListener
         datacenter=upstream.datacenter,
         connect_timeout_s=timeout_s or CONNECT_TIMEOUT_S,
         gateway_mode=next(filter(None, modes), ""),
+        device_port=upstream.device_port,
     )

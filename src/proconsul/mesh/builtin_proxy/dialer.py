@@ -16,7 +16,7 @@ from proconsul.mesh.envoy.names import is_valid_sni, service_sni
 from proconsul.net import tcp
 from proconsul.net.stream import PushStream, StreamError
 from proconsul.net.tls import client_handshake
-from proconsul.net.tls_errors import TlsEofError
+from proconsul.net.tls_errors import TlsAlpnError, TlsEofError
 from proconsul.util.address import Address, host_port
 from proconsul.util.command_errors import CommandError
 
@@ -38,6 +38,10 @@ class DialError(CommandError):
     def __init__(self, reason: str, route: DialRoute) -> None:
         super().__init__(reason)
         self.route = route
+
+
+class MissingPortError(DialError):
+    """The called proxy has answered, but leads this caller to no such port."""
 
 
 class MeshDialer:
@@ -111,6 +115,7 @@ class MeshDialer:
 
     async def _connect_by(self, route: DialRoute) -> PushStream:
         reason = "it has no healthy instance that the token may read"
+        lacks_port = False
         for address in random.sample(route.addresses, min(len(route.addresses), ATTEMPTS_MAX)):
             try:
                 if route.gateways_of == self._certificates.datacenter:
@@ -119,9 +124,11 @@ class MeshDialer:
             except StreamError as error:
                 hop = "mesh gateway" if route.gateways_of else "instance"
                 what = "the connection was closed" if isinstance(error, TlsEofError) else error
+                if lacks_port := bool(self._callee.port) and isinstance(error, TlsAlpnError):
+                    what = f"it has no port {self._callee.port} for this caller"
                 reason = f"{what} (dialled the {hop} at {host_port(address)})"
                 log.info("failed to dial %s in %s: %s", route.service, route.datacenter, reason)
-        raise DialError(reason, route)
+        raise (MissingPortError if lacks_port else DialError)(reason, route)
 
     async def _dial_own_gateway(self, route: DialRoute, address: Address) -> PushStream:
         """A refusal looks like any closed connection, so we probe at first and after each failure."""
@@ -139,7 +146,10 @@ class MeshDialer:
     async def _dial(self, route: DialRoute, address: Address) -> PushStream:
         """Raises `StreamError`, also if another service, datacenter or mesh answers."""
         deadline = asyncio.get_running_loop().time() + self._timeout_s
-        context = self._certificates.calling(route.datacenter)
+        port = self._callee.port
+        is_optional = self._callee.is_port_optional
+        alpn = self._certificates.alpn(port, is_port_optional=is_optional)
+        context = self._certificates.calling(route.datacenter, alpn)
         # Mesh gateways and terminating gateways choose the service by this name.
         domain = self._certificates.trust_domain
         sni = service_sni(route.service, route.datacenter, domain, subset=route.subset)
@@ -148,6 +158,8 @@ class MeshDialer:
             context,
             deadline=deadline,
             server_name=sni if is_valid_sni(sni) else None,
+            # A proxy that knows no ports would pass the call to its only one.
+            needed_alpns=alpn if port and not is_optional else (),
         )
         try:
             shown = service_of(callee.peer)

@@ -38,6 +38,7 @@ class Outbound:
             is_query,
             config.gateway_mode,
             is_pinned=config.is_pinned,
+            port=config.device_port,
         )
         self._dialer = MeshDialer(self.callee, config.connect_timeout_s, agent, certificates)
         labels = (("src", source), ("dst_type", config.kind), ("dst", config.name))

@@ -28,6 +28,7 @@ from proconsul.domain.mesh.call.route import (
     built_in_targets,
     route,
 )
+from proconsul.domain.mesh.device_ports import split_device_port
 from proconsul.mesh.builtin_proxy.certificates import Certificates
 from proconsul.util.address import Address
 from proconsul.util.command_errors import CommandError
@@ -58,21 +59,26 @@ class CalledService(NamedTuple):
     """It overrides that of the config entries."""
     is_pinned: bool = False
     """If True, calls do not fail over, and do not wait for the catalog of another datacenter."""
+    port: int = 0
+    """The port of a device, or 0 for the first or only one."""
+    is_port_optional: bool = False
+    """If True, a service that has only one port is reached there, whatever `port` is."""
 
     @classmethod
     def parse(cls, text: str, datacenter: str = "") -> Self:
-        """Parses SERVICE[.DATACENTER]. With a `datacenter`, all of the text is the service's name.
+        """Parses SERVICE[.DATACENTER][/PORT]. With a `datacenter`, a dot belongs to the service's name.
 
         A call to a named datacenter is pinned. Raises ValueError.
         """
-        name = text
         if not datacenter and (scoped := re.fullmatch("dc:([^/]+)/(.+)", text)):
             raise ValueError(f'"{text}" is for intentions: write {scoped[2]}.{scoped[1]} here')
+        text, port = split_device_port(text)
+        name = text
         if "." in text and not datacenter:
             name, _, datacenter = text.rpartition(".")
         if not name or text.endswith("."):
             raise ValueError(f'"{text}" is neither SERVICE nor SERVICE.DATACENTER')
-        return cls(name, datacenter.lower(), is_pinned=bool(datacenter))
+        return cls(name, datacenter.lower(), is_pinned=bool(datacenter), port=port)
 
 
 class DialRoute(NamedTuple):

@@ -16,7 +16,7 @@ from proconsul.domain.mesh.source_names import with_datacenter
 from proconsul.mesh.builtin_proxy import stdio
 from proconsul.mesh.builtin_proxy.call_reports import report_call
 from proconsul.mesh.builtin_proxy.certificates import Certificates
-from proconsul.mesh.builtin_proxy.dialer import DialError, MeshDialer
+from proconsul.mesh.builtin_proxy.dialer import DialError, MeshDialer, MissingPortError
 from proconsul.mesh.builtin_proxy.http_exchanges import HttpExchanges
 from proconsul.mesh.builtin_proxy.http_mismatch import (
     CallerOpening,
@@ -43,6 +43,7 @@ lazy from proconsul.domain.mesh.call.access import (
     decide,
 )
 lazy from proconsul.mesh.builtin_proxy.inbound import as_stored
+lazy from proconsul.mesh.envoy.external_target import ServicePorts
 
 REQUEST_S = 30.0
 DIAGNOSIS_S = 3.0
@@ -92,6 +93,7 @@ class SingleCall:
         self._has_output_ended = False
         self._has_sent_all = False
         self._source = source
+        self._port = 0
         own = settings._replace(datacenter="", timeout_s=REQUEST_S, keep_alive=False)
         self._agent = _Agent(Client(own))
         self._session = PersonSession(settings.token, read_secret, self._agent.execute_as)
@@ -133,12 +135,14 @@ class SingleCall:
 
     async def _call(self, callee: CalledService, timeout_s: float) -> None:
         await self._load_certificates()
+        self._port = callee.port
         dialer = MeshDialer(callee, timeout_s, self._agent, self._certificates)
         try:
             with error_prefix(f"Cannot look up {callee.name}", ApiError):
                 stream, route = await dialer.connect()
         except DialError as error:
-            raise await self._failure(error.route, str(error)) from None
+            has_answered = isinstance(error, MissingPortError)
+            raise await self._failure(error.route, str(error), has_answered=has_answered) from None
         try:
             await self._session.guard(self._exchange_until_cut(stream, route))
         except StreamError as error:
@@ -310,14 +314,17 @@ class SingleCall:
         return Refusal(describe_mismatch(route.service, protocol)) if protocol else None
 
     async def _listed_protocols(self, route: DialRoute) -> list[str]:
-        """Returns the protocol of each called sidecar that the catalog shows."""
+        """Returns the protocol at the called port of each sidecar that the catalog shows."""
         instances = calls.health.connect(
             route.service, dc=route.datacenter, stale=True, merge_central_config=True
         )
         with suppress(ApiError, TimeoutError):
             async with asyncio.timeout(DIAGNOSIS_S):
                 entries = await self._agent.execute(instances)
-            return [Settings(row.service.proxy.config).text("protocol") for row in entries]
+            proxies = [row.service.proxy for row in entries]
+            if self._port and ServicePorts.behind(proxies).is_further(self._port):
+                return ["tcp"]
+            return [Settings(proxy.config).text("protocol") for proxy in proxies]
         return []
 
     async def _own_protocol(self, route: DialRoute) -> list[str]:
@@ -343,6 +350,9 @@ class SingleCall:
         if has_answered and (denial := await self._denial(route)):
             self._settle(CallOutcome.REFUSED)
             return denial
+        if has_answered and self._port and (refusal := await self._port_refusal(route)):
+            self._settle(CallOutcome.REFUSED)
+            return refusal.reason
         is_suspect = has_answered and self._opening.is_other_protocol
         if is_suspect and (mismatch := await self._mismatch(route)):
             return mismatch.reason
@@ -376,6 +386,23 @@ class SingleCall:
                 return f"no intention allows the call. Allow it with {await self._remedy(route)}."
         return None
 
+    async def _port_refusal(self, route: DialRoute) -> Refusal | None:
+        """Returns a diagnosis if the service is known to lack the named port, or to deny it."""
+        with suppress(ApiError, TimeoutError):
+            async with asyncio.timeout(DIAGNOSIS_S):
+                instances = calls.health.connect(route.service, dc=route.datacenter, stale=True)
+                entries = await self._agent.execute(instances)
+                ports = ServicePorts.behind(row.service.proxy for row in entries)
+                if entries and (absence := ports.absence(route.service, self._port)):
+                    return Refusal(f"{absence.reason}.")
+                result = await self._agent.execute(self._check(route, self._port))
+            if access_in(result) is CallAccess.DENIED:
+                return Refusal(
+                    f"permissions, a JWT or an authorizer restrict {self._source}, which therefore gets"
+                    " only its first port."
+                )
+        return None
+
     async def _doubt(self, route: DialRoute) -> str | None:
         """Returns a sentence if this is a branch, which lacks the intentions of the called datacenter."""
         try:
@@ -406,10 +433,10 @@ class SingleCall:
             return self._source, route.service
         return with_datacenter(here, self._source), with_datacenter(route.datacenter, route.service)
 
-    def _check(self, route: DialRoute) -> ApiCall[models.IntentionCheckResult]:
+    def _check(self, route: DialRoute, port: int = 0) -> ApiCall[models.IntentionCheckResult]:
         source, destination = self._sides(route)
         return calls.intention.check(
-            source=source, destination=destination, requests=True, stale=True
+            source=source, destination=destination, requests=True, stale=True, port=port or None
         )
 
     async def _remedy(self, route: DialRoute) -> str:

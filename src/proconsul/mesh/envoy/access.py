@@ -2,10 +2,17 @@
 
 from collections.abc import Iterable, Mapping, Sequence
 from copy import replace
+from functools import partial
 
 from msgspec import Struct
 
-from proconsul.domain.mesh.call.access import Grant, Policy, allows_something, grants
+from proconsul.domain.mesh.call.access import (
+    Grant,
+    Policy,
+    allows_further_ports,
+    allows_something,
+    grants,
+)
 from proconsul.domain.mesh.config_entries.kinds import JWTProviderConfigEntry
 from proconsul.domain.mesh.intentions.types import (
     ClaimForwarding,
@@ -99,6 +106,29 @@ class ServiceAccess(Struct, frozen=True):
             origin=self.origin,
             datacenters={name: own.without_permissions() for name, own in self.datacenters.items()},
             datacenter=self.datacenter,
+        )
+
+    def to_further_ports(self, *, has_authorizer: bool) -> ServiceAccess:
+        """Returns the access to the other ports of a device, if this is the access to its first."""
+        allows = partial(allows_further_ports, has_authorizer=has_authorizer)
+
+        def reduced(parts: Mapping[str, ServiceAccess]) -> dict[str, ServiceAccess]:
+            return {
+                name: part.to_further_ports(has_authorizer=has_authorizer)
+                for name, part in parts.items()
+            }
+
+        others = allows(self.others)
+        granted = {name: allows(grant) for name, grant in self.sources.items()}
+        return replace(
+            self,
+            sources=_exceptions(granted, others),
+            others=others,
+            providers=(),
+            peers=reduced(self.peers),
+            other_peers=allows(self.other_peers),
+            datacenters=reduced(self.datacenters),
+            branches=reduced(self.branches),
         )
 
 

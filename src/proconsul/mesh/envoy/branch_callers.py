@@ -19,8 +19,8 @@ from proconsul.domain.mesh.source_names import ALL_BRANCHES
 from proconsul.mesh.envoy import tls
 from proconsul.mesh.envoy.access import ServiceAccess
 from proconsul.mesh.envoy.assembly import Assembly
-from proconsul.mesh.envoy.inbound import Inbound, add_inbound
-from proconsul.mesh.envoy.resources import RESOURCE_BYTES_MAX, ResourceTooLargeError
+from proconsul.mesh.envoy.inbound import Inbound, add_inbound, fit_chains
+from proconsul.mesh.envoy.resources import RESOURCE_BYTES_MAX
 
 
 def add_branches(
@@ -50,16 +50,7 @@ def add_branches(
 def fit_branches(assembly: Assembly, groups: list[list[bytes]], others: list[bytes]) -> list[bytes]:
     """Returns the chains of `add_branches` that fit into a listener beside those of the other callers."""
     free_bytes = RESOURCE_BYTES_MAX - sum(map(len, others))
-    # If not all fit, each branch keeps only its first chain. If those do not fit, none is kept.
-    for count, part in (
-        (None, "the filter chain of each caller in a branch"),
-        (1, "access for branches"),
-    ):
-        chains = [chain for group in groups for chain in group[:count]]
-        if not chains or sum(map(len, chains)) <= free_bytes:
-            return chains
-        assembly.leave_out(part, ResourceTooLargeError())
-    return []
+    return fit_chains(assembly, groups, free_bytes, "in a branch", "access for branches")
 
 
 def without_branches(inbound: Inbound) -> Inbound:

@@ -3,12 +3,18 @@
 They are the keys `external_*` of the proxy's `config`, which Consul does not have.
 """
 
+from collections.abc import Iterable
 from dataclasses import dataclass, field
+from itertools import chain
 from typing import Any
 
+from proconsul.domain.mesh.device_ports import PortList
 from proconsul.mesh.envoy.settings import Settings
 from proconsul.util.address import HOST_CHARS_MAX, host_port
+from proconsul.util.refusal import Refusal
 lazy from proconsul.domain.catalog.types import NodeService
+
+FURTHER_PORTS = "external_further_ports"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -29,6 +35,8 @@ class ExternalTarget:
 
     host: str
     port: int
+    further_ports: tuple[int, ...] = ()
+    """They get plain TCP. All other fields but `host` concern only `port`."""
     uses_tls: bool = False
     server_name: str = ""
     """The name that the certificate must have. By default it equals `host`."""
@@ -51,13 +59,20 @@ class ExternalTarget:
         uses_tls = settings.flag("external_tls") or any(tls.values())
         if not (host or uses_tls):
             return None
-        proxy_headers = settings.flag("external_proxy_headers")
-        return cls(host=host, port=port, uses_tls=uses_tls, proxy_headers=proxy_headers, **tls)
+        return cls(
+            host=host,
+            port=port,
+            further_ports=_further_ports(settings, port),
+            uses_tls=uses_tls,
+            proxy_headers=settings.flag("external_proxy_headers"),
+            **tls,
+        )
 
     def as_config(self) -> dict[str, Any]:
         """Returns the settings for a proxy's `config`. The port is that of the service."""
         config = {
             "external_host": self.host,
+            FURTHER_PORTS: list(PortList(self.further_ports).texts()),
             "external_tls": self.uses_tls,
             "external_tls_server_name": self.server_name,
             "external_tls_ca_file": self.ca_file,
@@ -69,8 +84,17 @@ class ExternalTarget:
         return {key: value for key, value in config.items() if value}
 
     @property
+    def ports(self) -> PortList:
+        return PortList((self.port, *self.further_ports))
+
+    @property
     def address(self) -> str:
         return host_port((self.host, self.port))
+
+    @property
+    def flag_value(self) -> str:
+        """The host and all ports, as `-external` takes them."""
+        return self.ports.at(self.host)
 
     @property
     def verified_name(self) -> str:
@@ -85,6 +109,54 @@ class ExternalTarget:
         """The `Host` of HTTP requests. As in a browser, it has the port unless that is the scheme's."""
         default_port = ":443" if self.uses_tls else ":80"
         return host_port((self.verified_name, self.port)).removesuffix(default_port)
+
+
+def _further_ports(settings: Settings, first: int) -> tuple[int, ...]:
+    """Returns none if the list is invalid. A number from JSON is a float."""
+    texts = (text.removesuffix(".0") for text in settings.texts(FURTHER_PORTS))
+    try:
+        return PortList.parse(chain([str(first)], texts)).further
+    except ValueError:
+        return ()
+
+
+def device_ports(config: object, port: int) -> PortList | None:
+    """Returns the ports behind a proxy with this `config` and local port, or None unless it is a device's."""
+    target = ExternalTarget.from_config(config, port)
+    return target.ports if target else None
+
+
+@dataclass(frozen=True, slots=True)
+class ServicePorts:
+    """What the catalog says about the ports that the callers of one service can name."""
+
+    lists: tuple[PortList | None, ...]
+    """One for each instance. None stands for one that is no device."""
+
+    @classmethod
+    def behind(cls, proxies: Iterable[Any]) -> ServicePorts:
+        """Reads the `proxy` of each instance, as a struct or as the client's model."""
+        return cls(tuple(device_ports(row.config, row.local_service_port) for row in proxies))
+
+    def count(self, port: int) -> int:
+        """Returns how many instances have the port."""
+        return sum(port in ports.tcp for ports in self.lists if ports)
+
+    def is_further(self, port: int) -> bool:
+        """Returns True if some instance has the port, but not as its first."""
+        return any(port in ports.further for ports in self.lists if ports)
+
+    def absence(self, service: str, port: int) -> Refusal | None:
+        """Returns why a call cannot name the port, unless some instance has it."""
+        if self.count(port):
+            return None
+        if not self.lists:
+            return Refusal(
+                f"the catalog shows no instance of {service}, so its ports are not known"
+            )
+        if ports := next(filter(None, self.lists), None):
+            return Refusal(f"{service} has no port {port}, but {ports}")
+        return Refusal(f"{service} is no device, so a call cannot name its port")
 
 
 def device_of(sidecar: NodeService) -> str:

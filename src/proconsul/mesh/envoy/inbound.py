@@ -13,10 +13,10 @@ sends. TCP chains therefore check the identity in the handshake, too. Envoy coun
 listener's `ssl.fail_verify_san`, and not in `rbac.denied`. A denied name of more than 256 characters is left
 to the filter.
 
-Retired chains share the routes, and so the intentions for HTTP. Three changes rename the routes: of the set
-of JWT providers, from HTTP to TCP, and the end of the last export. A connection then keeps its earlier
-intentions for up to 45 s or one more HTTP/1 request, because the new rules would deny tokens that the old
-chain cannot verify.
+Retired chains share the routes, and so the intentions for HTTP. Four changes rename the routes: of the set
+of JWT providers, of a device's first port, from HTTP to TCP, and the end of the last export. A connection then
+keeps its earlier intentions for up to 45 s or one more HTTP/1 request, because the new rules would deny
+tokens that the old chain cannot verify.
 """
 
 from collections.abc import Iterator
@@ -30,6 +30,7 @@ from envoy.extensions.filters.network.http_connection_manager.v3.http_connection
     HttpConnectionManager,
 )
 from envoy.extensions.filters.network.rbac.v3 import rbac_pb2
+from envoy.extensions.filters.network.tcp_proxy.v3.tcp_proxy_pb2 import TcpProxy
 from envoy.extensions.transport_sockets.tls.v3.common_pb2 import CertificateValidationContext
 from envoy.type.matcher.v3.string_pb2 import StringMatcher
 from msgspec import Struct
@@ -50,7 +51,8 @@ from proconsul.mesh.envoy.http import RBAC_FILTER, http_filter, routes_resource,
 from proconsul.mesh.envoy.jwt import keys_cluster
 from proconsul.mesh.envoy.leases import Leases, holding, set_leases
 from proconsul.mesh.envoy.listeners import connect_after_handshake, network_filter, tcp_filter
-from proconsul.mesh.envoy.names import datacenter_hint, source_hint
+from proconsul.mesh.envoy.names import NO_HINT, datacenter_hint, port_hint, source_hint
+from proconsul.mesh.envoy.port_subsets import port_subset
 from proconsul.mesh.envoy.rbac import allowed_identities, any_service, rules
 from proconsul.mesh.envoy.resources import (
     RESOURCE_BYTES_MAX,
@@ -64,6 +66,18 @@ from proconsul.mesh.envoy.resources import (
 from proconsul.mesh.envoy.single_identity import identity_filter
 
 _DIGEST_BYTES = 8
+type ChainGroups = list[list[bytes]]
+"""Several results of `add_inbound`."""
+
+
+class ServedPort(Struct, frozen=True):
+    """The port of a device to which an inbound leads."""
+
+    number: int
+    is_first: bool
+    """True if the chains also take the calls that name no port."""
+    knows_curve: bool
+    """False if this Envoy lacks `tls.PORT_CURVE`, so that other Envoys cannot name the port."""
 
 
 class Inbound(Struct, frozen=True):
@@ -99,6 +113,12 @@ class Inbound(Struct, frozen=True):
     cutoffs: Cutoffs = Cutoffs()
     is_application_down: bool = False
     """If True, a TCP proxy connects first. The handshake then fails, and the caller tries elsewhere."""
+    port: ServedPort | None = None
+    """It is set for a device."""
+
+    @property
+    def is_further_port(self) -> bool:
+        return self.port is not None and not self.port.is_first
 
     @property
     def key(self) -> str:
@@ -109,9 +129,8 @@ class Inbound(Struct, frozen=True):
     def routes(self) -> str:
         """The name of the routes. A retired chain must not get rules for tokens that it cannot verify."""
         names = sorted(provider.name for provider in self.access.providers)
-        return (
-            f"{self.key}~{digest_of(ascii(names).encode(), _DIGEST_BYTES)}" if names else self.key
-        )
+        name = f"{self.key}~{self.port.number}" if self.port else self.key
+        return f"{name}~{digest_of(ascii(names).encode(), _DIGEST_BYTES)}" if names else name
 
 
 class _Guard(Struct, frozen=True):
@@ -137,6 +156,8 @@ def add_inbound(assembly: Assembly, inbound: Inbound) -> list[bytes]:
     The first chain enforces all intentions even without the others. If the rules cannot be built, all
     callers are denied, because Envoy keeps routes that are removed, and with them the earlier rules.
     """
+    if inbound.is_further_port and not inbound.access.admits_anybody:
+        return []
     for provider in inbound.access.providers:
         assembly.add(f"the jwt-provider {provider.name}", keys_cluster, provider)
     if chains := _add_chains(assembly, f"the access to {inbound.key}", inbound):
@@ -164,6 +185,21 @@ def _add_chains(assembly: Assembly, name: str, inbound: Inbound) -> list[bytes]:
             f"the filter chain of each caller of {inbound.service}", ResourceTooLargeError()
         )
     return chains
+
+
+def fit_chains(
+    assembly: Assembly, groups: ChainGroups, free_bytes: int, callers: str, access: str
+) -> list[bytes]:
+    """Returns all chains of several `add_inbound` if they fit, or else the first of each, or else none.
+
+    `callers` and `access` name what is left out, for the log.
+    """
+    for count, part in ((None, f"the filter chain of each caller {callers}"), (1, access)):
+        chains = [chain for group in groups for chain in group[:count]]
+        if not chains or sum(map(len, chains)) <= free_bytes:
+            return chains
+        assembly.leave_out(part, ResourceTooLargeError())
+    return []
 
 
 def caller_leases(inbound: Inbound) -> CallerLeases:
@@ -258,6 +294,9 @@ def _chains(
         )
         if not inbound.is_application_down:
             connect_after_handshake([proxy])
+        if inbound.port and inbound.port.is_first:
+            for settings in edit_configs([proxy], TcpProxy):
+                settings.metadata_match.CopyFrom(port_subset(inbound.port.number))
     callers = caller_leases(inbound)
     chains = []
     size = 0
@@ -290,6 +329,16 @@ def _guarded_filter(inbound: Inbound) -> Filter:
 
 
 def _leases(callers: CallerLeases, guard: _Guard, inbound: Inbound) -> Leases:
+    leases = _leases_of_callers(callers, guard, inbound)
+    if inbound.port is None:
+        return leases
+    if inbound.port.is_first:
+        return leases | holding("first-port", str(inbound.port.number))
+    # The first port's chains renew the callers' leases, because only they know the permissions.
+    return Leases(leases.held) | holding("further-port", str(inbound.port.number))
+
+
+def _leases_of_callers(callers: CallerLeases, guard: _Guard, inbound: Inbound) -> Leases:
     if guard.peer:
         return callers.of_forwarded(guard.peer)
     if guard.datacenter:
@@ -304,11 +353,17 @@ def _leases(callers: CallerLeases, guard: _Guard, inbound: Inbound) -> Leases:
 
 def _chain(inbound: Inbound, guard: _Guard, proxy: Filter, leases: Leases) -> bytes:
     callers = CertificateValidationContext.FromString(guard.validation)
+    port = None if guard.peer else inbound.port  # Our gateways name no port.
+    hints = guard.hints
+    for_port: tuple[str, ...] = ()
+    if port:
+        hints = hints or (NO_HINT,)
+        for_port = tuple(port_hint(port.number, hint) for hint in hints)
     chain = listener_components_pb2.FilterChain(
         name="~".join((inbound.key, *guard.hints)),
         filter_chain_match={
             "server_names": inbound.server_names,
-            "application_protocols": guard.hints,
+            "application_protocols": for_port if inbound.is_further_port else hints + for_port,
         },
         transport_socket_connect_timeout=duration(10),
         transport_socket=tls.accepting(
@@ -317,6 +372,8 @@ def _chain(inbound: Inbound, guard: _Guard, proxy: Filter, leases: Leases) -> by
             callers=callers,
             peer=inbound.peer,
             branch=inbound.branch,
+            port_hints=for_port,
+            has_port_curve=bool(port and port.knows_curve),
         ),
         filters=[*map(Filter.FromString, guard.filters), proxy],
     )
@@ -332,6 +389,8 @@ def _guarded_routes(inbound: Inbound, allowed: bytes) -> XdsResource:
     action = host.routes[0].route
     action.idle_timeout.CopyFrom(duration((inbound.idle_timeout_ms or 0) / 1000))
     balance_route(action, inbound.balancer)
+    if inbound.port:
+        action.metadata_match.CopyFrom(port_subset(inbound.port.number))
     if inbound.protocol in profile.HTTP2_PROTOCOLS:
         # The request has crossed the application's GOAWAY, and was not executed (RFC 9113, 8.7).
         action.retry_policy.retry_on = "refused-stream"

@@ -18,6 +18,12 @@ _LABELS = re.compile(r"(?:[!-)+-\-0-~]{1,63}\.)+")
 """Printable ASCII without space, `*` and `/`."""
 UNREACHED_HEADER = "x-proconsul-unreached"
 """A proxy adds it to its own error if it could not connect to the application. The caller then retries."""
+NO_HINT = ""
+"""Among the ALPN names of a filter chain, it stands for all callers whose hints select no other chain."""
+PORT_REQUIRED = "proconsul-port"
+"""A caller offers this ALPN name after its `port_hints`. A device that lacks the port then refuses it."""
+PORT_OPTIONAL = "proconsul-ports"
+"""Like `PORT_REQUIRED`, but only a device with several ports refuses it."""
 SHADOWED = "a subset of another service has the same server name, so rename one of them"
 """A gateway cannot tell the service `v1.db` from the subset `v1` of `db`. The subset wins, so that a mere
 registration cannot take away its calls."""
@@ -89,6 +95,21 @@ def caller_hints(service: str, datacenter: str) -> tuple[str, ...]:
     if not datacenter:
         return (source_hint(service),)
     return datacenter_hint(datacenter, service), datacenter_hint(datacenter), source_hint(service)
+
+
+def port_hint(port: int, hint: str = "") -> str:
+    """Returns the ALPN name that selects a device's port, and there the filter chain of one `hint`."""
+    return f"{PORT_REQUIRED}-{port}{hint.removeprefix('proconsul')}"
+
+
+def port_hints(port: int, hints: Iterable[str]) -> tuple[str, ...]:
+    """Returns the ALPN names by which a caller with these `caller_hints` asks for a port."""
+    return tuple(port_hint(port, hint) for hint in (*hints, ""))
+
+
+def hint_precedence(name: str) -> tuple[bool, int]:
+    """Returns the sort key of ALPN names. Our callers offer the highest first."""
+    return name.startswith(PORT_REQUIRED), len(name)
 
 
 def _digest(name: str) -> str:

@@ -77,6 +77,11 @@ def _delaying_chain(inbound: Inbound, peers: Iterable[str]) -> bytes:
     return encode(chain)
 
 
+def names_for_peer(peer: tls.PeerTrust, domains: Iterable[str], service: str) -> tuple[str, ...]:
+    """Returns the server names under which a peer calls a service, or with `*` any."""
+    return tuple(exported_sni(service, peer.name, domain).lower() for domain in sorted(domains))
+
+
 def add_peer(
     assembly: Assembly, inbound: Inbound, peer: tls.PeerTrust, domains: Iterable[str], service: str
 ) -> list[bytes]:
@@ -85,11 +90,10 @@ def add_peer(
     `service` is the exported name that leads here, or `*` for any. `domains` are our trust domains.
     """
     assembly.add(f"the roots of the peer {peer.name}", tls.peer_secret, peer)
-    names = [exported_sni(service, peer.name, domain).lower() for domain in sorted(domains)]
     own = replace(
         inbound,
         access=inbound.access.of_peer(peer),
-        server_names=tuple(names),
+        server_names=names_for_peer(peer, domains, service),
         peer=peer.name,
         cutoffs=Cutoffs(),
         variant=f"{service}@{peer.name}",

@@ -33,6 +33,7 @@ from envoy.extensions.transport_sockets.tls.v3.tls_pb2 import DownstreamTlsConte
 from proconsul.mesh.envoy import pools
 from proconsul.mesh.envoy.assembly import Assembly
 from proconsul.mesh.envoy.http import CALLER_CONNECTION_S_MAX, RBAC_FILTER
+from proconsul.mesh.envoy.names import NO_HINT
 from proconsul.mesh.envoy.resources import (
     FILTER,
     FROM_AGENT,
@@ -152,12 +153,13 @@ def _chain_for_pools(listener: Listener, chain: FilterChain) -> FilterChain:
     Envoy counts connections for each chain, so a chain with a limit gets no copy.
     """
     has_limit = any(entry.name.endswith(".connection_limit") for entry in chain.filters)
-    if has_limit or chain.filter_chain_match.application_protocols:
+    hints = chain.filter_chain_match.application_protocols
+    if has_limit or (hints and NO_HINT not in hints):
         return chain
     copy = listener.filter_chains.add()
     copy.CopyFrom(chain)
     copy.name += f"~{pools.POOL_HINT}"
-    copy.filter_chain_match.application_protocols.append(pools.POOL_HINT)
+    copy.filter_chain_match.application_protocols[:] = [pools.POOL_HINT]
     return copy
 
 

@@ -28,11 +28,23 @@ from proconsul.mesh.envoy.assembly import Assembly, Part
 from proconsul.mesh.envoy.branch_callers import add_branches, fit_branches, without_branches
 from proconsul.mesh.envoy.callees import ALL_CHAINS, calling
 from proconsul.mesh.envoy.device_http import adapted_to_device
+from proconsul.mesh.envoy.device_ports import (
+    DevicePorts,
+    fit_further_ports,
+    port_cluster,
+    refusing_chains,
+)
 from proconsul.mesh.envoy.endpoints import ClusterEndpoint
 from proconsul.mesh.envoy.escape_hatches import parse_resource
 from proconsul.mesh.envoy.external_target import ExternalCredentials, ExternalTarget
 from proconsul.mesh.envoy.http import http_filter, routes_resource, single_route, upstream_filter
-from proconsul.mesh.envoy.inbound import Inbound, caller_check, caller_leases, connection_guard
+from proconsul.mesh.envoy.inbound import (
+    ChainGroups,
+    Inbound,
+    caller_check,
+    caller_leases,
+    connection_guard,
+)
 from proconsul.mesh.envoy.jwt import with_keyless_fallback
 from proconsul.mesh.envoy.leases import Leases, allow_earlier_inspection, set_leases
 from proconsul.mesh.envoy.listeners import (
@@ -46,6 +58,7 @@ from proconsul.mesh.envoy.listeners import (
 )
 from proconsul.mesh.envoy.names import target_cluster
 from proconsul.mesh.envoy.peer_callers import add_local, add_peer
+from proconsul.mesh.envoy.port_subsets import with_port_subsets
 from proconsul.mesh.envoy.resources import (
     RESOURCE_BYTES_MAX,
     ResourceSet,
@@ -81,6 +94,10 @@ class SidecarSnapshot(Struct, frozen=True):
     """A Unix socket that replaces `application`, except for exposed paths."""
     device: ExternalTarget | None = None
     """Set if the application is on another host, whose name may have several addresses."""
+    device_ports: DevicePorts | None = None
+    """Those of the device's ports that the sidecar serves."""
+    has_authorizer: bool = False
+    """True if an extension decides about the calls to the service."""
     application_tls: ExternalCredentials | None = None
     outbound: OutboundTargets | None = None
     interception: Interception | None = None
@@ -119,6 +136,7 @@ def sidecar_resources(snapshot: SidecarSnapshot, assembly: Assembly) -> Resource
         disconnects=snapshot.disconnects,
         cutoffs=snapshot.trust.cutoffs,
         is_application_down=snapshot.is_application_down,
+        port=snapshot.device_ports.first if snapshot.device_ports else None,
     )
     assembly.add(service, tls.secrets, snapshot.trust, snapshot.leaf)
     assembly.add("the callers", tls.callers_secret, snapshot.trust)
@@ -131,6 +149,8 @@ def sidecar_resources(snapshot: SidecarSnapshot, assembly: Assembly) -> Resource
         assembly.add(PUBLIC_LISTENER, _custom_public_listener, without_branches(inbound), config)
         if snapshot.interception and snapshot.interception.is_permissive:
             assembly.leave_out("permissive mode", "remove envoy_public_listener_json to use it")
+        if snapshot.device and snapshot.device.further_ports:
+            assembly.leave_out("each further port", "remove envoy_public_listener_json to use it")
         if snapshot.peers:
             assembly.leave_out("access for peers", "remove envoy_public_listener_json to allow it")
         if any(own.admits_anybody for own in snapshot.access.branches.values()):
@@ -176,7 +196,44 @@ def sidecar_resources(snapshot: SidecarSnapshot, assembly: Assembly) -> Resource
 
 
 def _add_callers(assembly: Assembly, inbound: Inbound, snapshot: SidecarSnapshot) -> list[bytes]:
-    """Envoy counts connections for each filter chain, so with a limit each cluster has only its first."""
+    """Returns the filter chains of the public listener. If not all fit, those of the first port do."""
+    groups, of_branches = _add_groups(assembly, inbound, snapshot)
+    chains = [chain for group in groups for chain in group]
+    if ports := snapshot.device_ports:
+        chains += refusing_chains(ports.served, snapshot.peers, snapshot.trust)
+    chains += fit_branches(assembly, of_branches, chains)
+    if ports and ports.served.further:
+        chains += _add_further_ports(assembly, inbound, snapshot, ports, chains)
+    return chains
+
+
+def _add_further_ports(
+    assembly: Assembly,
+    first: Inbound,
+    snapshot: SidecarSnapshot,
+    ports: DevicePorts,
+    others: list[bytes],
+) -> list[bytes]:
+    """Adds a cluster for each further port, and returns their filter chains."""
+    timeout_s = _connect_timeout_s(Settings(snapshot.config))
+    groups: ChainGroups = []
+    of_branches: ChainGroups = []
+    for inbound, port in ports.further(first, has_authorizer=snapshot.has_authorizer):
+        endpoint = replace(snapshot.application, port=port)
+        assembly.add(inbound.cluster, port_cluster, inbound.cluster, endpoint, timeout_s)
+        own, own_of_branches = _add_groups(assembly, inbound, snapshot)
+        groups += own
+        of_branches += own_of_branches
+    return fit_further_ports(assembly, groups, of_branches, others)
+
+
+def _add_groups(
+    assembly: Assembly, inbound: Inbound, snapshot: SidecarSnapshot
+) -> tuple[ChainGroups, ChainGroups]:
+    """Returns the chains of one port for our own cluster and each peer, and those for each branch.
+
+    Envoy counts connections for each filter chain, so with a limit each group has only its first.
+    """
     groups = [add_local(assembly, without_branches(inbound), snapshot.peers, snapshot.datacenter)]
     groups += (
         add_peer(
@@ -190,8 +247,7 @@ def _add_callers(assembly: Assembly, inbound: Inbound, snapshot: SidecarSnapshot
     )
     count = 1 if Settings(snapshot.config).number("max_inbound_connections") else None
     of_branches = add_branches(assembly, inbound, snapshot.trust)
-    needed = [chain for chains in groups for chain in chains[:count]]
-    return needed + fit_branches(assembly, [chains[:count] for chains in of_branches], needed)
+    return [chains[:count] for chains in groups], [chains[:count] for chains in of_branches]
 
 
 def _is_balanced(assembly: Assembly, config: Mapping[str, Any] | None, key: str) -> bool:
@@ -280,6 +336,8 @@ def _application(
         )
     if device and protocol in HTTP_PROTOCOLS:
         resource = adapted_to_device(resource, device)
+    if device:
+        resource = with_port_subsets(resource)
     yield clusters.with_capacity(resource, settings.number("max_inbound_connections") or 0)
 
 

@@ -39,6 +39,14 @@ type TlsContext = tls_pb2.DownstreamTlsContext | tls_pb2.UpstreamTlsContext
 ROOTS_SECRET = "roots"
 CALLERS_SECRET = "callers"
 LEAF_PREFIX = "leaf:"
+PORT_CURVE = "MLKEM1024"
+"""The only key exchange that an Envoy offers when it names a port, since it cannot check the chosen ALPN name.
+
+Only the filter chains of devices accept it. Any other proxy, which would lead the call to its only port,
+fails the handshake. So the entry `mesh` must never allow it.
+"""
+_PORT_CURVE_ENVOY_MIN = (1, 40)
+_DEFAULT_CURVES = (HYBRID_CURVE, "X25519", "P-256")
 _PEER_ROOTS = "roots:"
 _BRANCH_ROOTS = "branch:"
 _SOCKET = "envoy.transport_sockets.tls"
@@ -140,6 +148,11 @@ def branch_secret(branch: str, roots_pem: str) -> Part:
     yield XdsResource.of(secret.name, secret)
 
 
+def knows_port_curve(envoy_version: tuple[int, ...]) -> bool:
+    """Returns False if this Envoy could reject a resource with `PORT_CURVE`. The version may be unknown."""
+    return not envoy_version or envoy_version >= _PORT_CURVE_ENVOY_MIN
+
+
 def accepting(
     service: str,
     protocol: str,
@@ -147,16 +160,21 @@ def accepting(
     callers: CertificateValidationContext,
     peer: str = "",
     branch: str = "",
+    port_hints: Sequence[str] = (),
+    has_port_curve: bool = False,
 ) -> TransportSocket:
     """Returns the transport socket of a listener that shows the certificate of `service`.
 
     It trusts the roots of `peer` or `branch`, or ours. `callers` is the `validation` of the certificates.
     Native gRPC clients insist on the ALPN name `h2`.
-    `http/1.1` is never selected, because a calling TCP proxy offers it for any protocol.
+    `http/1.1` is never selected, because a calling TCP proxy offers it for any protocol. A caller that names
+    a device's port insists on one of the `port_hints`, or on `PORT_CURVE`.
     """
-    alpn = ("h2",) if protocol in HTTP2_PROTOCOLS else ()
+    common = _common(service, (*port_hints, *(["h2"] if protocol in HTTP2_PROTOCOLS else [])))
+    if has_port_curve:
+        common.tls_params.ecdh_curves.extend((*_DEFAULT_CURVES, PORT_CURVE))
     roots = _BRANCH_ROOTS + branch if branch else _callers_secret(peer)
-    return _socket(verifying_callers(), _common(service, alpn), callers, roots)
+    return _socket(verifying_callers(), common, callers, roots)
 
 
 def verifying_callers() -> tls_pb2.DownstreamTlsContext:
@@ -213,6 +231,7 @@ def calling(
     alpn: Sequence[str],
     *,
     awaits_application: bool = False,
+    names_port: bool = False,
     peer: str = "",
     branch: str = "",
 ) -> TransportSocket:
@@ -223,11 +242,15 @@ def calling(
     With `awaits_application`, the handshake fails if the called Envoy cannot connect to its TCP application.
     That Envoy answers the first message immediately, but reads no second one before it has connected. So the
     caller begins with a curve that Envoy does not prefer, and is asked again (RFC 8446, 4.1.4).
+
+    With `names_port`, the handshake fails unless a device answers.
     """
     # The catalog finds a service regardless of case.
     called = validation(StringMatcher(exact=uri, ignore_case=True) for uri in identities)
     common = _common(service, alpn)
-    if awaits_application:
+    if names_port:
+        common.tls_params.ecdh_curves.append(PORT_CURVE)
+    elif awaits_application:
         common.tls_params.ecdh_curves.extend(("P-256", "X25519"))
     roots = _PEER_ROOTS + peer if peer else ROOTS_SECRET
     roots = _BRANCH_ROOTS + branch if branch else roots
@@ -317,10 +340,12 @@ def restrict(context: TlsContext, options: TlsOptions, unknown_curves: Container
         parameters.tls_maximum_protocol_version = version_of(options.tls_max_version)
     suites = dict.fromkeys(options.cipher_suites or ())
     parameters.cipher_suites.extend(CIPHER_SUITES[suite] for suite in suites)
-    if curves := dict.fromkeys(options.ecdh_curves or ()):
-        parameters.ecdh_curves[:] = [curve for curve in curves if curve not in unknown_curves]
-        if not parameters.ecdh_curves:
-            raise ValueError("this Envoy knows none of the ECDHCurves: upgrade it, or add X25519")
+    curves = dict.fromkeys(options.ecdh_curves or ())
+    if not curves or parameters.ecdh_curves == [PORT_CURVE]:
+        return
+    if not (known := [curve for curve in curves if curve not in unknown_curves]):
+        raise ValueError("this Envoy knows none of the ECDHCurves: upgrade it, or add X25519")
+    parameters.ecdh_curves[:] = known + [PORT_CURVE] * (PORT_CURVE in parameters.ecdh_curves)
 
 
 def restrict_caller(

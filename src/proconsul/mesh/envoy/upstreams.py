@@ -33,7 +33,13 @@ from proconsul.mesh.envoy.ejection import Ejection, default_ejection, outlier_de
 from proconsul.mesh.envoy.endpoints import ClusterEndpoint, Priority, assignment
 from proconsul.mesh.envoy.escape_hatches import parse_resource
 from proconsul.mesh.envoy.leases import ANY, Leases, lease_name
-from proconsul.mesh.envoy.names import caller_hints, entry_cluster, target_cluster
+from proconsul.mesh.envoy.names import (
+    PORT_REQUIRED,
+    caller_hints,
+    entry_cluster,
+    port_hints,
+    target_cluster,
+)
 from proconsul.mesh.envoy.resources import XdsResource
 from proconsul.mesh.envoy.settings import Settings
 from proconsul.mesh.splicer_plan import VISITOR_HINT
@@ -92,6 +98,13 @@ class ResolvedUpstream(Struct, frozen=True):
     config: Mapping[str, Any] | None = None
     is_for_visitors: bool = False
     """True at an API or ingress gateway."""
+    device_port: int = 0
+    """The port that every target must have, or 0 for the first or only one."""
+
+    def to_device_port(self, port: int) -> ResolvedUpstream:
+        """Returns the upstream for one port of a device, with clusters of its own."""
+        prefix = f"port-{port}-{self.chain.customization_hash}".removesuffix("-")
+        return replace(self, chain=replace(self.chain, customization_hash=prefix), device_port=port)
 
     @property
     def leases(self) -> Leases:
@@ -152,6 +165,7 @@ class _Cluster(Struct, frozen=True):
     dials_wan: bool
     marks_visitors: bool
     pool: pools.KeptPool | None
+    device_port: int
 
 
 def callees_of(upstreams: Iterable[ResolvedUpstream]) -> frozenset[Callee]:
@@ -271,6 +285,7 @@ def _add_stage(
         marks_visitors=upstream.is_for_visitors and targets[0].is_remote,
         dials_wan=any(row.is_remote and not row.has_local_endpoints for row in targets),
         pool=_pool(stages),
+        device_port=upstream.device_port,
     )
     # Endpoints change often. If they are a part of their own, the cluster is not computed again.
     are_separate = assembly.add(name, _separate_endpoints, cluster, targets)
@@ -325,17 +340,24 @@ def _priorities(targets: Sequence[UpstreamTarget]) -> tuple[Priority, ...]:
     )
 
 
-def _cluster(wanted: _Cluster, targets: Sequence[UpstreamTarget]) -> Part:
-    settings = Settings(wanted.config)
-    priorities = _priorities(targets)
-    is_custom = wanted.is_plain and settings.text("envoy_cluster_json")
+def _alpn(wanted: _Cluster, *, is_custom: bool) -> tuple[str, ...]:
+    hints = caller_hints(wanted.source, wanted.caller_datacenter)
+    if wanted.device_port:
+        return *port_hints(wanted.device_port, hints), PORT_REQUIRED
     # Servers in Go refuse a handshake that offers no protocol that they know.
-    alpn = (
-        *caller_hints(wanted.source, wanted.caller_datacenter),
+    return (
+        *hints,
         *([VISITOR_HINT] if wanted.marks_visitors else []),
         *([pools.POOL_HINT] if wanted.pool and not is_custom else []),
         *clusters.alpn_of(wanted.protocol),
     )
+
+
+def _cluster(wanted: _Cluster, targets: Sequence[UpstreamTarget]) -> Part:
+    settings = Settings(wanted.config)
+    priorities = _priorities(targets)
+    is_custom = wanted.is_plain and bool(settings.text("envoy_cluster_json"))
+    alpn = _alpn(wanted, is_custom=is_custom)
     if is_custom:
         cluster = parse_resource(settings, "envoy_cluster_json", Cluster)
         socket = tls.calling(
@@ -364,6 +386,7 @@ def _cluster(wanted: _Cluster, targets: Sequence[UpstreamTarget]) -> Part:
         wanted.identities,
         alpn,
         awaits_application=awaits,
+        names_port=bool(wanted.device_port),
         peer=wanted.peer,
         branch=wanted.branch,
     )

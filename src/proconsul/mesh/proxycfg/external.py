@@ -4,9 +4,13 @@ import asyncio
 from copy import replace
 
 from proconsul.domain.catalog.types import NodeService
+from proconsul.domain.mesh.device_ports import PORTS_MAX
+from proconsul.mesh.envoy.device_ports import DevicePorts
 from proconsul.mesh.envoy.endpoints import ClusterEndpoint
-from proconsul.mesh.envoy.external_target import ExternalCredentials, ExternalTarget
+from proconsul.mesh.envoy.external_target import FURTHER_PORTS, ExternalCredentials, ExternalTarget
+from proconsul.mesh.envoy.settings import Settings
 from proconsul.mesh.envoy.sidecar import SidecarSnapshot
+from proconsul.mesh.envoy.tls import knows_port_curve
 from proconsul.mesh.external_tls import credentials_of
 from proconsul.mesh.proxycfg.destinations import leads_to_admin
 from proconsul.mesh.proxycfg.environment import ProxyEnvironment
@@ -49,8 +53,20 @@ def with_external_target(
         application_socket="",
         application_tls=credentials,
         device=target,
+        device_ports=_ports(target, sidecar, agent, inputs),
         is_application_down=False,
     )
+
+
+def _ports(
+    target: ExternalTarget, sidecar: NodeService, agent: ProxyEnvironment, inputs: ProxyInputs
+) -> DevicePorts:
+    if not target.further_ports and Settings(sidecar.proxy.config).texts(FURTHER_PORTS):
+        remedy = f"give at most {PORTS_MAX} different ports in all, such as 443 or 5900-5903"
+        inputs.leave_out(FURTHER_PORTS, remedy)
+    further = target.further_ports
+    closed = {port for port in further if leads_to_admin(agent, inputs, target.host, port)}
+    return DevicePorts(target.ports, knows_port_curve(inputs.envoy_version), frozenset(closed))
 
 
 async def _credentials(query: ProxyQuery, target: ExternalTarget) -> ExternalCredentials | Refusal:

@@ -18,7 +18,7 @@ def overrides_of(upstream: Upstream, datacenter: str, default_mode: str) -> Disc
         evaluate_in_datacenter=upstream.datacenter or datacenter,
         evaluate_in_namespace=DEFAULT_NAMESPACE,
         override_mesh_gateway=MeshGatewayConfig(upstream.mesh_gateway.mode or default_mode),
-        override_protocol=settings.text("protocol").lower(),
+        override_protocol="tcp" if upstream.device_port else settings.text("protocol").lower(),
         override_connect_timeout_ns=round(settings.seconds("connect_timeout_ms") * 1e9),
         without_nearest=has_json or UNSET,
     )

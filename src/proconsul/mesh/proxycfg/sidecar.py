@@ -2,6 +2,8 @@
 
 from proconsul.domain.catalog.types import TRANSPARENT, ExposePath, NodeService, Upstream
 from proconsul.domain.mesh.config_entries.disconnects import disconnects_of
+from proconsul.domain.mesh.config_entries.extensions.scope import inbound_guards
+from proconsul.domain.mesh.device_ports import with_device_port
 from proconsul.domain.mesh.discovery_chain.graph import HTTP_PROTOCOLS
 from proconsul.domain.mesh.local_listeners import (
     ALIASES,
@@ -15,7 +17,13 @@ from proconsul.mesh.envoy.endpoints import ClusterEndpoint
 from proconsul.mesh.envoy.listeners import Bind
 from proconsul.mesh.envoy.registrations import ANY_ADDRESS
 from proconsul.mesh.envoy.settings import Settings
-from proconsul.mesh.envoy.sidecar import LIVENESS_LISTENER, PUBLIC_LISTENER, SidecarSnapshot
+from proconsul.mesh.envoy.sidecar import (
+    LIVENESS_LISTENER,
+    PUBLIC_LISTENER,
+    UPSTREAM_HATCHES,
+    SidecarSnapshot,
+)
+from proconsul.mesh.envoy.tls import knows_port_curve
 from proconsul.mesh.envoy.upstreams import ResolvedUpstream
 from proconsul.mesh.proxycfg import fetch
 from proconsul.mesh.proxycfg.callers import calling_peers
@@ -29,6 +37,7 @@ from proconsul.mesh.proxycfg.transparent import collect_transparent
 from proconsul.mesh.proxycfg.upstreams import Upstreams
 from proconsul.util import socket_paths
 from proconsul.util.address import is_ip
+from proconsul.util.refusal import Refusal
 from proconsul.util.steps import Steps
 
 LOOPBACK = "127.0.0.1"
@@ -56,6 +65,9 @@ def sidecar_snapshot(
     for wanted in () if is_member else proxy.upstreams or ():
         bind = _bind_of(wanted, agent)
         if _is_forbidden(bind.socket_path, agent, inputs):
+            continue
+        if wanted.device_port and (problem := _port_problem(wanted, inputs)):
+            inputs.leave_out(bind.listener, problem.reason)
             continue
         with inputs.section(bind.listener) as upstream:
             upstream.value = collector.collect(wanted, proxy.mesh_gateway.mode)
@@ -94,8 +106,18 @@ def sidecar_snapshot(
         is_application_down=_is_application_down(sidecar, protocol, agent, inputs),
         disconnects=disconnects_of(mesh.meta, leaf.service),
         is_outbound_only=is_outbound_only(sidecar.meta),
+        has_authorizer=bool(inbound_guards(central.extensions or proxy.envoy_extensions)),
     )
     return with_external_target(snapshot, sidecar, agent, inputs)
+
+
+def _port_problem(upstream: Upstream, inputs: ProxyInputs) -> Refusal | None:
+    """Returns why the calls of an upstream could not be kept to the port that it names."""
+    if hatch := next(filter(Settings(upstream.config).text, UPSTREAM_HATCHES), None):
+        return Refusal(f"remove either {hatch} or device_port")
+    if not knows_port_curve(inputs.envoy_version):
+        return Refusal("this Envoy is too old for device_port, so use the bundled one")
+    return None
 
 
 def _public_bind(sidecar: NodeService, agent: ProxyEnvironment) -> Bind:
@@ -167,6 +189,7 @@ def _bind_of(upstream: Upstream, agent: ProxyEnvironment) -> Bind:
     datacenter = f"?dc={upstream.datacenter}" if upstream.datacenter else ""
     peer = f"?peer={upstream.destination_peer}" if upstream.destination_peer else ""
     name = f"{kind}{upstream.destination_name}{peer or datacenter}"
+    name = with_device_port(name, upstream.device_port or 0)
     if path := upstream.local_bind_socket_path:
         return Bind(
             name=name,

@@ -62,6 +62,12 @@ class Upstreams:
 
     def collect(self, wanted: catalog.Upstream, default_mode: str = "") -> ResolvedUpstream | None:
         """Returns None while its chain is not known. `default_mode` is the proxy's gateway mode."""
+        found = self._to_first_port(wanted, default_mode)
+        return found.to_device_port(wanted.device_port) if found and wanted.device_port else found
+
+    def _to_first_port(
+        self, wanted: catalog.Upstream, default_mode: str
+    ) -> ResolvedUpstream | None:
         overrides = overrides_of(wanted, self._datacenter, default_mode)
         if wanted.destination_type == PREPARED_QUERY:
             return self._of_query(wanted, overrides)

@@ -2,8 +2,8 @@
 
 Only with a matcher can a listener have chains that no new connection reaches. The result follows Envoy's
 documentation of `FilterChainMatch`: each property in turn selects the most specific chains, without
-backtracking. If a client offers the protocols of several chains, the longest name wins, and then the
-first chain. Without a matcher the client's order decides, so our proxies offer their longest hint first.
+backtracking. If a client offers the protocols of several chains, `hint_precedence` decides, and then the
+first chain wins. Without a matcher the client's order decides, so our proxies offer their hints in that order.
 """
 
 from collections.abc import Callable, Iterable, Sequence
@@ -19,6 +19,7 @@ from xds.core.v3.extension_pb2 import TypedExtensionConfig
 from xds.type.matcher.v3.ip_pb2 import IPMatcher
 from xds.type.matcher.v3.matcher_pb2 import Matcher
 
+from proconsul.mesh.envoy.names import hint_precedence
 from proconsul.mesh.envoy.resources import pack
 
 _DEFAULT = "default"
@@ -103,7 +104,8 @@ def _by_protocol(
     source: TypedExtensionConfig, branches: _Branches, others: Matcher.OnMatch
 ) -> Matcher:
     """Envoy presents the offered protocols as one string, such as `'h2','http/1.1'`."""
-    quoted = {f"'{name}'": branches[name] for name in sorted(branches, key=len, reverse=True)}
+    ordered = sorted(branches, key=hint_precedence, reverse=True)
+    quoted = {f"'{name}'": branches[name] for name in ordered}
     return _in_order(source, "contains", quoted, others)
 
 

@@ -99,6 +99,13 @@ NOT_REGISTERED = Cause(
     "The destination is not registered where the call goes.",
     investigate("add {service}, or name its datacenter in the upstream or in a service-resolver"),
 )
+NO_PORT = Cause(
+    "no-port",
+    Component.SERVICES,
+    Severity.CRITICAL,
+    "The call names a port that the destination lacks.",
+    investigate("name another port or none, or add it to the -external of {service}"),
+)
 HTTP_ONLY = Cause(
     "http-only",
     Component.CONFIGURATION,

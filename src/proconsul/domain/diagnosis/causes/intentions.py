@@ -119,6 +119,13 @@ NEEDS_HTTP = Cause(
         'set Protocol = "http" in its service-defaults, and no other protocol in its sidecars'
     ),
 )
+FIRST_PORT_ONLY = Cause(
+    "first-port-only",
+    Component.INTENTIONS,
+    Severity.CRITICAL,
+    "Permissions, a JWT or an authorizer restrict the caller, so it gets only a device's first port.",
+    investigate("add the port as a device of its own, with its own intentions"),
+)
 DEFAULT_DIFFERS = Cause(
     "default-differs",
     Component.CONFIGURATION,

@@ -42,6 +42,10 @@ class Reason(StrEnum):
     """The intention has permissions or a JWT, but the callee's proxy does not see requests."""
     NEEDS_ENVOY = "needs-envoy"
     """The call leaves a branch, and only Envoy can tell which CA has signed the caller's certificate."""
+    PORT_PERMISSIONS = "port-permissions"
+    """The call is for a further port of a device, and the intention has permissions or a JWT."""
+    PORT_AUTHORIZER = "port-authorizer"
+    """The call is for a further port of a device whose first port has an authorizer."""
 
 
 class Decision(Struct, frozen=True):

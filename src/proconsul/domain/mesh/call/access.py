@@ -8,6 +8,9 @@ the meaning that intentions have in Consul since 1.9.
 A *personal identity* is one that was created for people. Only an intention that names it admits it. An
 allowance from `*` and the default policy do not, while the restrictions from `*` still bind it.
 
+Permissions, JWTs and authorizers see only the first port of a device. A caller whom they restrict gets no
+*further port*, where it could do what they forbid.
+
 `decide` answers for one caller. `grants` answers for all callers of a service, for a proxy to enforce.
 """
 
@@ -36,7 +39,8 @@ from proconsul.util.gocase import go_lower
 
 __all__ = [
     "REQUIRE_JWT", "CallAccess", "CalledSide", "Caller", "Decision", "Enforcer", "Grant", "Grants", "Policy",
-    "Reason", "admits_branch", "allowed_destinations", "allows_something", "decide", "grants",
+    "Reason", "admits_branch", "allowed_destinations", "allows_further_ports", "allows_something",
+    "at_further_port", "decide", "grants",
 ]  # fmt: skip
 
 
@@ -180,6 +184,23 @@ def decide(caller: Caller, callee: CalledSide, policy: Policy) -> Decision:
     if decision.grant is not True:
         return Decision(Reason.NEEDS_HTTP, decision.intention, False)
     return decision
+
+
+def allows_further_ports(grant: Grant, *, has_authorizer: bool) -> bool:
+    """Returns True if a caller with this grant may connect to all ports of a device.
+
+    `has_authorizer` is True if the device has one of the `inbound_guards`, which restrict every caller.
+    """
+    return grant is True and not has_authorizer
+
+
+def at_further_port(first: Decision, *, has_authorizer: bool) -> Decision:
+    """Decides a call to a further port, from the decision about the first one for `Enforcer.ENVOY_HTTP`."""
+    is_allowed = allows_further_ports(first.grant, has_authorizer=has_authorizer)
+    if is_allowed or first.access is CallAccess.DENIED:
+        return first
+    reason = Reason.PORT_AUTHORIZER if first.grant is True else Reason.PORT_PERMISSIONS
+    return Decision(reason, first.intention, False)
 
 
 def grants(policy: Policy, *, peer: str, origin: str, called: str) -> Grants:

@@ -1371,6 +1371,7 @@ export interface Upstream {
   DestinationPartition?: string | null;
   DestinationPeer?: string | null;
   CentrallyConfigured?: boolean | null;
+  DevicePort?: number;
 }
 
 export interface UpstreamConfiguration {

@@ -107,6 +107,9 @@ OPERATIONS = (
             DESTINATION,
             QueryParameter("source-type", str, "Only `consul`, the default"),
             QueryParameter("requests", PRESENCE, "Adds `Access`, the decision about HTTP requests"),
+            QueryParameter(
+                "port", int, "The port of a device. It is an error if no instance has it"
+            ),
         ],
         returns=IntentionCheckResult,
         example_query="source=shop&destination=db",

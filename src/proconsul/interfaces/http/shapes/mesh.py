@@ -98,6 +98,8 @@ class IntentionCheckResult(GoStruct, frozen=True):
     allowed: bool
     access: CallAccess | UnsetType = UNSET
     """With `requests`: `allow`, `deny`, or `depends` if only some HTTP requests are allowed."""
+    port: int | UnsetType = UNSET
+    """The `port` of the request. An agent that ignores that parameter leaves it out."""
 
 
 class ConnectAuthorization(GoStruct, frozen=True):

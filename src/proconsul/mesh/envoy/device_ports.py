@@ -1,0 +1,87 @@
+"""How a sidecar serves the ports of a device (docs/design/envoy.md).
+
+A caller names a port in the handshake (ALPN), which gateways pass on unread. The filter chains of the first
+port take both the calls that name it and those that name none, so a device with one port needs no further TLS
+context. Each further port has a cluster and chains of its own, which end with the port or with their caller.
+One more chain refuses all other ports.
+"""
+
+from collections.abc import Iterable, Iterator
+from copy import replace
+
+from envoy.config.listener.v3.listener_components_pb2 import FilterChain
+from envoy.extensions.filters.network.direct_response.v3.config_pb2 import Config as DirectResponse
+from msgspec import Struct
+
+from proconsul.domain.mesh.device_ports import PortList
+from proconsul.mesh.envoy import clusters, tls
+from proconsul.mesh.envoy.assembly import Assembly, Part
+from proconsul.mesh.envoy.endpoints import ClusterEndpoint
+from proconsul.mesh.envoy.inbound import ChainGroups, Inbound, ServedPort, fit_chains
+from proconsul.mesh.envoy.listeners import network_filter
+from proconsul.mesh.envoy.names import PORT_OPTIONAL, PORT_REQUIRED
+from proconsul.mesh.envoy.peer_callers import names_for_peer
+from proconsul.mesh.envoy.resources import RESOURCE_BYTES_MAX, encode
+
+FURTHER_BYTES_MAX = 1 << 20
+"""The limit for the chains of all further ports of a device. These are about 900 chains."""
+_NO_APPLICATION_PROTOCOL = bytes((21, 3, 3, 0, 2, 2, 120))
+"""A TLS record with the fatal alert of RFC 7301, section 3.2."""
+
+
+class DevicePorts(Struct, frozen=True):
+    """The ports of the device behind one sidecar."""
+
+    served: PortList
+    knows_curve: bool
+    """False if this Envoy lacks `tls.PORT_CURVE`."""
+    closed: frozenset[int] = frozenset()
+    """The further ports that would lead to an admin interface of this machine."""
+
+    @property
+    def first(self) -> ServedPort:
+        return ServedPort(self.served.first, is_first=True, knows_curve=self.knows_curve)
+
+    def further(self, first: Inbound, *, has_authorizer: bool) -> Iterator[tuple[Inbound, int]]:
+        """Yields the inbound and the number of each further port, from the inbound of the first."""
+        access = first.access.to_further_ports(has_authorizer=has_authorizer)
+        for number in self.served.further:
+            if number not in self.closed:
+                port = ServedPort(number, is_first=False, knows_curve=self.knows_curve)
+                cluster = f"{first.cluster}~{number}"
+                yield (
+                    replace(first, protocol="tcp", access=access, cluster=cluster, port=port),
+                    number,
+                )
+
+
+def port_cluster(name: str, endpoint: ClusterEndpoint, connect_timeout_s: float) -> Part:
+    """Yields the cluster of a further port."""
+    yield clusters.local_cluster(name, endpoint, connect_timeout_s, "tcp")
+
+
+def fit_further_ports(
+    assembly: Assembly, groups: ChainGroups, of_branches: ChainGroups, others: list[bytes]
+) -> list[bytes]:
+    """Returns the chains of the further ports that fit beside the `others`. Those of branches come last."""
+    free_bytes = min(RESOURCE_BYTES_MAX - sum(map(len, others)), FURTHER_BYTES_MAX)
+    chains = fit_chains(assembly, groups, free_bytes, "of a further port", "each further port")
+    free_bytes -= sum(map(len, chains))
+    names = "of a further port in a branch", "the access of branches to further ports"
+    return chains + fit_chains(assembly, of_branches, free_bytes, *names)
+
+
+def refusing_chains(
+    ports: PortList, peers: Iterable[tls.PeerTrust], trust: tls.ProxyTrust
+) -> Iterator[bytes]:
+    """Yields the chains for the calls that name another port. Each peer has server names of its own."""
+    hints = (PORT_REQUIRED, PORT_OPTIONAL) if ports.further else (PORT_REQUIRED,)
+    alert = DirectResponse(response={"inline_bytes": _NO_APPLICATION_PROTOCOL})
+    of_peers = {f"@{peer.name}": names_for_peer(peer, trust.domains, "*") for peer in peers}
+    for suffix, server_names in {"": (), **of_peers}.items():
+        chain = FilterChain(
+            name=f"other-ports{suffix}",
+            filter_chain_match={"server_names": server_names, "application_protocols": hints},
+            filters=[network_filter("direct_response", alert)],
+        )
+        yield encode(chain)

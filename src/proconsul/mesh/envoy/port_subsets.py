@@ -1,0 +1,34 @@
+"""Binds the filter chains of a device's first port to that port.
+
+The cluster `local_app` keeps its name when the first port changes, and Envoy updates clusters before
+listeners. In between, a call that has named the old port would reach the new one. So the endpoint is in a
+subset that is named after its port, and each chain asks for that subset.
+"""
+
+from envoy.config.cluster.v3.cluster_pb2 import Cluster
+from envoy.config.core.v3.base_pb2 import Metadata
+
+from proconsul.mesh.envoy.resources import XdsResource
+
+_BALANCER = "envoy.lb"
+_KEY = "port"
+
+
+def port_subset(port: int) -> Metadata:
+    """Returns the `metadata_match` of a route or a TCP proxy that leads only to this port."""
+    metadata = Metadata()
+    metadata.filter_metadata[_BALANCER][_KEY] = str(port)
+    return metadata
+
+
+def with_port_subsets(resource: XdsResource) -> XdsResource:
+    """Returns the cluster with these subsets. A chain that asks for none still gets any endpoint."""
+    cluster = Cluster.FromString(resource.body)
+    for group in cluster.load_assignment.endpoints:
+        for member in group.lb_endpoints:
+            port = member.endpoint.address.socket_address.port_value
+            member.metadata.MergeFrom(port_subset(port))
+    subsets = cluster.lb_subset_config
+    subsets.fallback_policy = subsets.ANY_ENDPOINT
+    subsets.subset_selectors.add(keys=[_KEY], fallback_policy="NO_FALLBACK")
+    return XdsResource.of(resource.name, cluster)
