@@ -156,6 +156,8 @@ class Capability(Flag):
     """Stores the SSH keys of people, and serves SSH entrances (docs/design/certificates.md)."""
     CONNECTION_RECORD = 1 << 80
     """Keeps the record of connections through SSH entrances (docs/design/diagnosis.md)."""
+    DEVICE_PORTS = 1 << 81
+    """Stores the `DevicePort` of upstreams, and calls that port (docs/design/envoy.md)."""
 
     @property
     def names(self) -> list[str]:

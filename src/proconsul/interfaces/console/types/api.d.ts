@@ -1415,6 +1415,7 @@ export interface Upstream {
   DestinationPartition?: string | null;
   DestinationPeer?: string | null;
   CentrallyConfigured?: boolean | null;
+  DevicePort?: number;
 }
 
 export interface UpstreamConfiguration {
