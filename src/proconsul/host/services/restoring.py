@@ -74,19 +74,23 @@ def request_for(declared: ServiceDeclaration) -> InstanceRequest:
     external = ExternalTarget(
         host=declared.external_host,
         port=declared.port,
-        uses_tls=declared.tls or bool(declared.tls_server_name),
+        further_ports=declared.ports.further,
+        uses_tls=declared.tls or bool(declared.tls_server_name or declared.tls_pin),
         server_name=declared.tls_server_name,
+        pin=declared.tls_pin,
+        proxy_headers=declared.proxy_headers,
     )
     upstreams = (
         DeclaredUpstream(
             name=name.service,
             datacenter=name.datacenter,
             peer=name.peer,
+            device_port=name.device_port,
             port=row.port,
             name_port=row.name_port,
             leaves_short_name=row.leaves_short_name,
         )
-        for row in declared.upstreams
+        for row in declared.all_upstreams
         if (name := UpstreamName.parse(row.name))
     )
     return InstanceRequest(
