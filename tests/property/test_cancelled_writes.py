@@ -18,6 +18,11 @@ from cryptography.hazmat.primitives.serialization import Encoding
 from msgspec.structs import asdict
 
 from proconsul.domain.acl.ssh_access import SshChange
+from proconsul.domain.diagnosis.connections import (
+    ConnectionDelivery,
+    ConnectionPage,
+    RecordedConnection,
+)
 from proconsul.domain.enrolment.agent_ca import SignedRequest
 from proconsul.domain.enrolment.declarations import Declarations, ServiceDeclaration
 from proconsul.domain.enrolment.retirement import RetireRequest
@@ -35,6 +40,7 @@ from tests.property.cancellations import Canceller
 from tests.property.plain_server import start_plain_server
 from tests.support.issuer_support import Issuer
 from tests.support.oidc_support import Provider
+from tests.support.simulation.entrances import Entrance
 from tests.support.simulation.federation import Federation, simulate
 from tests.support.simulation.machine import Machine
 from tests.support.simulation.people import begin, configure, finish
@@ -282,6 +288,16 @@ def people(server: Machine, name: str) -> None:
     call(server, "People.Remove", name=name)
 
 
+def connections(server: Machine, name: str) -> None:
+    if "e1" not in server.federation.machines:
+        server.federation.add_datacenter("dc1", e1="ssh")
+    now_ns = int(server.wall() * 1e9)
+    row = RecordedConnection(0, "contractor", "SHA256:key", "192.0.2.7:1", "plc", 502, now_ns)
+    delivery = ConnectionDelivery(1, 1, (ConnectionPage(name, now_ns, (row,)),))
+    token = Entrance(server.federation["e1"]).token
+    call(server, "Entrance.Record", token=token, delivery=delivery)
+
+
 def alerts(server: Machine, _name: str) -> None:
     send(server, "PUT", "operator/federation/test-alerts")
 
@@ -332,7 +348,7 @@ def add_other_cluster(federation: Federation) -> None:
 STEPS = (
     expiring_sessions, sessions, data, acls, bootstrap, mesh, agent, operator, raft_peers, peering,
     introductions, lost_tokens, promotion, agent_ca, mesh_ca, machines, federation_settings, leadership,
-    confinement, people, alerts,
+    confinement, people, alerts, connections,
 )  # fmt: skip
 
 

@@ -59,7 +59,7 @@ class EntranceSite:
             "server": True, "bootstrap_expect": 1, "datacenter": "hub", "node_name": "s1",
             "bind_addr": LOOPBACK, "ports": {**self._ports, "dns": -1},
             "data_dir": str(self.directory / "data"), "acl": acl,
-            "agent_ca": {"enabled": True}, "connect": {"enabled": True},
+            "agent_ca": {"enabled": True}, "connect": {"enabled": True}, "ui_config": {"enabled": True},
         }  # fmt: skip
         name = AgentName("hub", "s1", True, (LOOPBACK,))
         tls_files.create_first(self.directory / "data", name=name, roles=("server", "ssh"))

@@ -190,7 +190,7 @@ def test_one_command_exports_all_datacenters_and_a_silent_one_is_a_gap(
     assert not rows(federation["u1"])
 
     monkeypatch.setattr(connection_report, "ROWS_MAX", 2)
-    report = json.loads(t1.run("people connections -json"))
+    report = json.loads(t1.run("people connections -format json"))
     assert [row["Target"] for row in report["Connections"]] == targets
     entrances = [
         (row["Datacenter"], row["Name"], row["FailedLogins"]) for row in report["Entrances"]

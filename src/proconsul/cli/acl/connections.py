@@ -50,7 +50,7 @@ def show(parsed: Parsed) -> None:
     if parsed.args:
         raise UsageError("This command takes no arguments: use -person or -target")
     if parsed["csv"] and wants_json(parsed):
-        raise UsageError("Choose either -csv or -json")
+        raise UsageError("Choose either -csv or -format json")
     with error_prefix("Error reading the record of connections"):
         report = _whole_report(parsed)
     if parsed["csv"]:

@@ -101,7 +101,7 @@ async def test_a_failing_disk_refuses_the_connection_with_the_cause_until_it_wor
     await start(recorder)
     with monkeypatch.context() as full:
         full.setattr(portable, "sync_file", fail)
-        with pytest.raises(RecordingError, match="cannot write its record.*No space left"):
+        with pytest.raises(RecordingError, match=r"cannot write its record.*No space left"):
             await start(recorder)
     await start(recorder)
     await ConnectionRecorder(servers, tmp_path).aclose()

@@ -90,7 +90,10 @@ function connectionTable(rows) {
     [
       { name: "Began (UTC)", width: "min(170px, 26vw)", cell: (row) => moment(row.Began) },
       { name: "Ended", kind: "wide", width: "170px", cell: (row) => (row.Ended ? moment(row.Ended) : row.End) },
-      { name: "Person", cell: (row) => titled(row.Person, `${row.Person} as ${row.Identity}, with the key ${row.Key}`) },
+      {
+        name: "Person",
+        cell: (row) => titled(row.Person, `${row.Person} as ${row.Identity}, with the key ${row.Key}`),
+      },
       { name: "Target", cell: (row) => titled(row.Target) },
       { name: "Outcome", width: "min(120px, 22vw)", cell: outcome },
       { name: "Sent / received", kind: "wide", width: "150px", cell: sizes },
