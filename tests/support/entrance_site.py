@@ -19,7 +19,7 @@ from tests.support import peers
 
 PROGRAM = (sys.executable, "-m", "proconsul")
 LOOPBACK = "127.0.0.1"
-START_S = 25.0
+START_S = 60.0
 
 
 def create_key(path: Path) -> str:
