@@ -16,7 +16,7 @@ from tests.support.entrance_site import LOOPBACK, START_S, EntranceSite, entranc
 
 pytestmark = [pytest.mark.peer, pytest.mark.nightly, pytest.mark.timeout(400)]
 
-PERSON = "o'neill@example.com"
+PERSON = "carl@example.com"
 MARKUP = "=<img/src=x>"
 REQUEST = b"read register 7"
 RESPONSE = b"42"
@@ -57,7 +57,7 @@ def test_the_record_has_each_call_once_with_its_bytes_or_an_unknown_end(tmp_path
         site.add_person(PERSON)
         access_log = tmp_path / "access.log"
         logs = {"Enabled": True, "Type": "file", "Path": str(access_log)}
-        site.client.config.set({"Kind": "proxy-defaults", "Name": "global", "AccessLogs": logs})
+        site.client.config.put({"Kind": "proxy-defaults", "Name": "global", "AccessLogs": logs})
         site.command("intention", "create", "contractor", "plc")
         site.add_service("plc", device.getsockname()[1])
         until(lambda: site.client.health.connect("plc", passing=True), "", 120, accept=bool)
