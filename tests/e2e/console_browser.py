@@ -28,6 +28,7 @@ SCREENS = {
     "federation": ("federation", "Replication lag"),
     "peers": ("peers", "No peers"),
     "history": ("history", "Leader"),
+    "connections": ("connections", "No entrance has reported"),
     "path-test": ("path-test?from=virginia&to=singapore", "offered name"),
     "path-of-services": (
         "path-test?from=service:reports@virginia&to=service:payments",
@@ -54,7 +55,6 @@ SCREENS = {
     "policies": ("policies?name=deploy", "shop/secrets/"),
     "roles": ("roles", "on-call"),
     "auth-methods": ("auth-methods?name=pipelines", "role: on-call"),
-    "connections": ("connections", "No entrance has reported"),
     "servers": ("servers", "Memory"),
 }
 """The address of every screen, and a text that it shows about the shop of `console_world`."""

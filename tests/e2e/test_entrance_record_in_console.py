@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from proconsul.dev.waiting import until
-from tests.e2e.console_browser import PHONE, chromium, tab
+from tests.e2e.console_browser import chromium, tab
 from tests.support.entrance_site import LOOPBACK, START_S, EntranceSite, entrance_site
 
 pytestmark = [pytest.mark.peer, pytest.mark.nightly, pytest.mark.timeout(400)]
@@ -23,7 +23,7 @@ RESPONSE = b"42"
 
 
 def _rows(site: EntranceSite) -> list[Any]:
-    """Returns the connections that the entrance has not refused or failed, the oldest first."""
+    """Returns the answered connections, the oldest first."""
     report = json.loads(site.command("people", "connections", "-format=json"))
     rows = reversed(report["Connections"])
     return [row for row in rows if row["Outcome"] == "answered"]
@@ -77,7 +77,6 @@ def test_the_record_has_each_call_once_with_its_bytes_or_an_unknown_end(tmp_path
         assert (first["BytesSent"], first["BytesReceived"]) == (len(REQUEST), len(RESPONSE))
         assert first["Key"] in subprocess.check_output(["ssh-keygen", "-lf", site.key], text=True)
         assert (second["BytesSent"], second["Ended"]) == (None, "")
-        print(site.command("people", "connections"))
 
         def callers() -> list[str]:
             lines = access_log.read_text().splitlines()
@@ -98,9 +97,6 @@ def test_the_record_has_each_call_once_with_its_bytes_or_an_unknown_end(tmp_path
             "hub/s1",
         ):
             console.shows(text)
-        console.page.screenshot(path=tmp_path / "desktop.png")
-        console.resize(PHONE)
-        console.page.screenshot(path=tmp_path / "phone.png")
         console.page.get_by_role("textbox", name="Target").fill(MARKUP)
         console.press("Show")
         console.shows("1 connection")

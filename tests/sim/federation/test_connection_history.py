@@ -145,6 +145,12 @@ def test_rows_outlast_absent_servers_a_power_cut_and_a_restore_and_come_once(
     Recording(e1, recording.token)
     assert "lost its spool" in federation.until(lambda: gaps(s1))[0][2]
 
+    e1.power_off()
+    s1.run("machines revoke e1")
+    federation.sleep(200)
+    assert "the entrance was removed" in gaps(s1)[-1][2]
+    assert not s1.get(f"{RECORD}?since=2m")["Gaps"]
+
 
 @pytest.mark.ci
 @starts_from(three_servers_and_entrance)

@@ -196,6 +196,13 @@ class EntranceLog(GoStruct, frozen=True):
     """In the order of their ends. Rows may be missing between them, and after the last."""
     failed_logins: tuple[FailedLogins, ...] = ()
     dropped: tuple[DroppedRows, ...] = ()
+    left_ns: int = 0
+    """When a server noticed that the machine is no entrance any more. It counts only after `reported_ns`."""
+
+    @property
+    def reported_ns(self) -> int:
+        """The time of its last complete delivery, or 0."""
+        return self.spools[-1].until_ns if self.spools else 0
 
     def merged(self, *others: EntranceLog) -> EntranceLog:
         """Returns all that the parts know, within the limits. Merging a part again changes nothing."""
@@ -213,6 +220,7 @@ class EntranceLog(GoStruct, frozen=True):
             tuple(spools[-SPOOLS_MAX:]),
             latest_logins(row for part in parts for row in part.failed_logins),
             tuple(row for _, row in sorted(dropped.items())),
+            max(part.left_ns for part in parts),
         )
 
 

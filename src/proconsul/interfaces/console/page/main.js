@@ -50,6 +50,7 @@ const MENU = [
       { name: "federation", label: "Federation", view: federation },
       { name: "peers", label: "Peers", view: peers },
       { name: "history", label: "History", view: findingHistory },
+      { name: "connections", label: "Connections", view: connections },
     ],
   },
   {
@@ -103,7 +104,6 @@ const MENU = [
       { name: "policies", label: "Policies", view: policies },
       { name: "roles", label: "Roles", view: roles },
       { name: "auth-methods", label: "Auth methods", view: authMethods },
-      { name: "connections", label: "Connections", view: connections },
     ],
   },
 ];

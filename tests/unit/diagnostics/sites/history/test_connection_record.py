@@ -54,7 +54,7 @@ async def read(
     store: ConnectionStore, reader: Authorizer = READER, **query: Any
 ) -> r.ConnectionReport:
     selection = ConnectionSelection(store, "hub", r.ConnectionQuery(**query), reader, NOW_NS)
-    return await selection.report()
+    return await selection.report({})
 
 
 async def test_no_later_version_changes_a_start_an_answer_or_an_end(tmp_path: Path) -> None:

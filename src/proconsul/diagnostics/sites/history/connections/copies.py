@@ -16,6 +16,7 @@ from proconsul.diagnostics.sites.history.connections.store import ConnectionStor
 from proconsul.diagnostics.sites.history.copies import HistoryCopies
 from proconsul.domain.diagnosis import connections as c
 from proconsul.domain.diagnosis import history as h
+from proconsul.domain.enrolment.machines import SSH
 from proconsul.domain.errors import DomainError
 from proconsul.rpc.dialer import Destination
 from proconsul.runtime.scope import run_concurrently
@@ -51,6 +52,12 @@ class ConnectionCopies:
             await asyncio.sleep(COPY_S)
             await self._refresh
             await self.store.expire(self._context.unix_ns())
+            await self._note_former_entrances()
+
+    def listed_entrances(self) -> dict[str, int]:
+        """Returns the active entrances of this datacenter, each with the time of its enrolment."""
+        machines = self._context.membership.current.members(self._context.datacenter)
+        return {row.node: row.enrolled_s * c.SECOND_NS for row in machines if SSH in row.roles}
 
     async def accept(self, entrance: str, delivery: c.ConnectionDelivery) -> None:
         """Returns once the entrance may forget the rows. Raises `DomainError` if it must repeat them."""
@@ -99,6 +106,14 @@ class ConnectionCopies:
         else:
             response = self.store.news(exchange.version if epoch == self._history.epoch else 0)
         return h.HistoryCopy(epoch=self._history.epoch, connections=response)
+
+    async def _note_former_entrances(self) -> None:
+        """Ends the gap of an entrance that was removed. Otherwise, every report would have it for a year."""
+        present = {name for name, row in self.store.logs.items() if row.left_ns <= row.reported_ns}
+        if present and (former := present - self.listed_entrances().keys()):
+            now_ns = self._context.unix_ns()
+            logs = tuple(c.EntranceLog(name, left_ns=now_ns) for name in sorted(former))
+            await self._keep(c.ConnectionExchange(logs=logs))
 
     def _copies_needed(self) -> int:
         """Two servers tolerate no failure anyway, and the second may be a read replica that is gone."""

@@ -9,7 +9,6 @@ from proconsul.diagnostics.sites.history.connections.selection import Connection
 from proconsul.diagnostics.sites.parts import SiteParts
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.diagnosis import connection_report as r
-from proconsul.domain.enrolment.machines import SSH
 from proconsul.domain.errors import DomainError
 from proconsul.rpc import methods
 from proconsul.runtime.scope import gather_in_order, run_concurrently
@@ -34,10 +33,6 @@ async def read_connections(
     )
     if not has_all_copies:
         own.add_gap("this server could not copy the rows of the datacenter's other servers")
-    for machine in context.membership.current.members(context.datacenter):
-        if SSH in machine.roles and machine.node not in copies.store.logs:
-            reason = "the entrance has never reported"
-            own.add_gap(reason, machine.enrolled_s * 10**9, entrance=machine.node)
     reports = []
     for name, response in zip(names, responses, strict=True):
         if isinstance(response, r.ConnectionReport):
@@ -45,7 +40,7 @@ async def read_connections(
         else:
             cause = str(response) or "it has timed out"
             own.add_gap(f"the datacenter has not sent its record: {cause}", datacenter=name)
-    report = await own.report()
+    report = await own.report(copies.listed_entrances())
     return report if query.is_local else _joined(report, reports, query.limit)
 
 

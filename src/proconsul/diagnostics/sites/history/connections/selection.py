@@ -6,7 +6,7 @@ The rule is that of a person's calls in the history: `acl:read`, which the endpo
 
 import math
 from bisect import bisect_right
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from itertools import pairwise
 
 from proconsul.diagnostics.sites.history.connections.retention import KeptPage
@@ -62,12 +62,17 @@ class ConnectionSelection:
             where = datacenter or self._datacenter
             self._gaps.append(r.RecordGap(began, until, where, reason, entrance, person))
 
-    async def report(self) -> r.ConnectionReport:
-        """Returns the newest rows, and one more than the limit if there is one. Raises `DomainError`."""
+    async def report(self, listed: Mapping[str, int]) -> r.ConnectionReport:
+        """Returns the newest rows, and one more than the limit if there is one. Raises `DomainError`.
+
+        `listed` has the datacenter's present entrances, each with the time of its enrolment.
+        """
+        for name in sorted(listed.keys() - self._store.logs.keys()):
+            self.add_gap("the entrance has never reported", listed[name], entrance=name)
         if not self._authorizer.reads_all("service"):
             self.add_gap("the token sees only the identities for which it has service:read")
         connections = await self._connections()
-        entrances = [self._entrance(log) for log in self._store.logs.values()]
+        entrances = [self._entrance(log, listed) for log in self._store.logs.values()]
         return r.ConnectionReport(
             since=_time(self._since_ns),
             until=_time(min(self._until_ns, self._now_ns)),
@@ -116,12 +121,13 @@ class ConnectionSelection:
         for row in page.rows:
             host = f"{row.host}.{self._datacenter}" if row.is_local else row.host
             target = host_port((host, row.port))
+            if not _is_named(target, self._query.target):
+                continue
             place = f"{self._datacenter}/{page.entrance}/{page.opened_ns}/{row.number:03}"
             row_id = f"{_sortable(row.began_ns)}/{place}"
             if (
                 self._overlaps(row.began_ns, row.ended_ns or max(open_until_ns, row.began_ns))
                 and (not self._query.before or row_id < self._query.before)
-                and _is_named(target, self._query.target)
                 and self._authorizer.service_read(row.identity)
             ):
                 yield r.ConnectionEntry(
@@ -142,17 +148,20 @@ class ConnectionSelection:
                     bytes_received=row.received_bytes if row.ended_ns else None,
                 )
 
-    def _entrance(self, log: c.EntranceLog) -> r.EntranceEntry | None:
+    def _entrance(self, log: c.EntranceLog, listed: Mapping[str, int]) -> r.EntranceEntry | None:
         """Adds the gaps of an entrance. Returns None if it was last heard over a year ago."""
         name = log.name
-        reported_ns = _reported_ns(log)
+        reported_ns = log.reported_ns
         if 0 < reported_ns < self._now_ns - c.KEPT_DAYS * c.DAY_NS:
             return None
         for earlier, later in pairwise(log.spools):
             began_ns = earlier.until_ns or earlier.began_ns
             reason = "the entrance has lost its spool, with any rows that it had not delivered"
             self.add_gap(reason, began_ns, max(began_ns, later.began_ns), entrance=name)
-        if self._is_silent(name):
+        if log.left_ns > reported_ns and name not in listed:
+            reason = "the entrance was removed, and may not have delivered its last rows"
+            self.add_gap(reason, reported_ns, log.left_ns, entrance=name)
+        elif self._is_silent(name):
             reason = "the entrance is stopped, or has not delivered its rows yet"
             self.add_gap(reason, reported_ns, entrance=name)
         for row in log.dropped:
@@ -175,7 +184,7 @@ class ConnectionSelection:
         return runs_ns[following] if following < len(runs_ns) else self._now_ns
 
     def _is_silent(self, entrance: str) -> bool:
-        return self._now_ns - _reported_ns(self._log(entrance)) > SILENT_NS
+        return self._now_ns - self._log(entrance).reported_ns > SILENT_NS
 
     def _log(self, entrance: str) -> c.EntranceLog:
         return self._store.logs.get(entrance) or c.EntranceLog(entrance)
@@ -187,10 +196,6 @@ class ConnectionSelection:
 def _is_named(target: str, wanted: str) -> bool:
     """Returns True for `plc.factory1:502` and each of "", `plc`, `plc.factory1` and the whole target."""
     return not wanted or f"{go_lower(target)}:".startswith((f"{wanted}.", f"{wanted}:"))
-
-
-def _reported_ns(log: c.EntranceLog) -> int:
-    return log.spools[-1].until_ns if log.spools else 0
 
 
 def _sortable(unix_ns: int) -> str:

@@ -95,7 +95,7 @@ function connectionTable(rows) {
         cell: (row) => titled(row.Person, `${row.Person} as ${row.Identity}, with the key ${row.Key}`),
       },
       { name: "Target", cell: (row) => titled(row.Target) },
-      { name: "Outcome", width: "min(120px, 22vw)", cell: outcome },
+      { name: "Outcome", width: "min(120px, 27vw)", cell: outcome },
       { name: "Sent / received", kind: "wide", width: "150px", cell: sizes },
       {
         name: "From",
