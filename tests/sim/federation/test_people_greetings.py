@@ -148,10 +148,11 @@ def test_only_her_own_sign_in_with_her_role_counts_and_the_entrance_gets_no_toke
 
 @pytest.mark.ci
 @starts_from(one_entrance)
-def test_the_verdict_follows_redirects_and_http_rules(federation: Federation) -> None:
+def test_she_is_told_of_redirects_http_rules_and_ports(federation: Federation) -> None:
     server = federation["s1"]
     add_with_key(server, "-identity contractor carl")
-    register(server, "api", 8080)
+    for name in ("api", "hmi"):
+        register(server, name, 8080, external_host="192.0.2.7", external_further_ports=["5900"])
     rule = {"Action": "allow", "HTTP": {"PathPrefix": "/public"}}
     sources = [{"Name": "contractor", "Permissions": [rule]}]
     for entry in (
@@ -161,11 +162,14 @@ def test_the_verdict_follows_redirects_and_http_rules(federation: Federation) ->
         {"Kind": "service-resolver", "Name": "old", "Redirect": {"Service": "payroll"}},
     ):
         server.put("/v1/config", entry)
-    allow(server, "contractor old")
+    allow(server, "contractor old", "contractor hmi")
     carl = Conversation(federation["e1"], "carl")
-    assert names_in(carl.open()) == ["api.dc1 (only some HTTP requests)"]
+    screen = carl.open()
+    assert names_in(screen) == ["api.dc1 (only some HTTP requests)", "hmi.dc1"]
+    assert re.findall(r"-L \d+:(\S+)", screen) == ["api.dc1:8080", "hmi.dc1:8080", "hmi.dc1:5900"]
+    assert carl.failure("api", 5900) == "You may not reach the port 5900 of api, but only: 8080."
     assert list(filter(carl.is_refused, ("api", "alias", "old"))) == ["old"]
-    assert "You may reach alias, but" in carl.failure("alias")
+    assert "You may reach alias, but" in carl.failure("alias", 8080)
 
     server.power_off()
     federation.sleep(ALLOWED_S)

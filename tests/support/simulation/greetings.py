@@ -18,10 +18,12 @@ from tests.support.simulation.machine import Machine
 PROMPT = r"Ctrl-C ends|Enter tries again|Paste the address|To try again|signed in as"
 
 
-def register(machine: Machine, name: str, port: int, status: str = "passing") -> None:
+def register(
+    machine: Machine, name: str, port: int, status: str = "passing", **config: object
+) -> None:
     """Puts a service and its sidecar into the catalog of the machine's datacenter."""
     node = {"Node": "device", "Address": "192.0.2.9"}
-    proxy = {"DestinationServiceName": name, "LocalServicePort": port}
+    proxy = {"DestinationServiceName": name, "LocalServicePort": port, "Config": config}
     sidecar = f"{name}-sidecar-proxy"
     service = {"Service": sidecar, "Kind": "connect-proxy", "Port": 21000, "Proxy": proxy}
     check = {"Name": sidecar, "ServiceID": sidecar, "Status": status}
@@ -84,9 +86,9 @@ class Conversation:
         """Returns True if the entrance would not even dial."""
         return bool(self._wait(self._greeter.foresee(self._visitor, SshTarget.parse(host, 1))))
 
-    def failure(self, host: str) -> str:
+    def failure(self, host: str, port: int = 1) -> str:
         """Returns what she would read after a failed dial."""
-        return self._wait(self._greeter.explain_failure(self._visitor, SshTarget.parse(host, 1)))
+        return self._wait(self._greeter.explain_failure(self._visitor, SshTarget.parse(host, port)))
 
     def browse(self, path: str) -> str:
         """Returns the HTTP response that her browser gets at localhost:8550."""

@@ -54,9 +54,11 @@ class ReachedService(GoStruct, frozen=True):
     datacenter: str = ""
     presence: Presence = Presence.UNKNOWN
     ports: tuple[int, ...] = ()
-    """Those at which the service itself listens, as far as they are known."""
+    """The ports of the service itself that she may use, as far as they are known."""
     only_some_requests: bool = False
     """True if HTTP rules or a JWT decide each request."""
+    checks_port: bool = False
+    """True for a device with several ports. A call to any other service may name any port."""
 
     @property
     def is_placeholder(self) -> bool:

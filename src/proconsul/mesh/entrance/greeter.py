@@ -133,7 +133,7 @@ class SshGreeter:
             return wording.reason(Obstacle.DENIED, target)
         if not found.services:
             return wording.reason(Obstacle.DENIED, target)
-        return wording.failure(found.services[0].presence, target)
+        return wording.failure(found.services[0], target)
 
     async def _tried_by(self, callee: CalledService) -> list[str]:
         """Returns the services that a dial tries after redirects and failover. Their intentions decide."""

@@ -9,7 +9,7 @@ from datetime import UTC, datetime
 from proconsul.client import ApiError
 from proconsul.domain.acl.redirects import CALLBACK_ADDRESS, CALLBACK_PORT
 from proconsul.domain.acl.ssh_access import SshAccess
-from proconsul.domain.mesh.reach import Presence
+from proconsul.domain.mesh.reach import Presence, ReachedService
 from proconsul.mesh.entrance.visit import Obstacle, SshTarget, Visitor
 from proconsul.util.printable import plain_name, plain_text
 
@@ -56,9 +56,13 @@ def reason(obstacle: Obstacle, target: SshTarget | None) -> str:
     return _REASONS[obstacle].format(target=plain_name(target.host) if target else "The target")
 
 
-def failure(presence: Presence, target: SshTarget) -> str:
+def failure(service: ReachedService, target: SshTarget) -> str:
     """Returns one line that says why a call has failed that her intentions allow."""
-    return _FAILURES[presence].format(target=plain_name(target.host))
+    name = plain_name(target.host)
+    if service.checks_port and target.port not in service.ports:
+        ports = ", ".join(map(str, service.ports))
+        return f"You may not reach the port {target.port} of {name}, but only: {ports}."
+    return _FAILURES[service.presence].format(target=name)
 
 
 def welcome(access: SshAccess) -> str:

@@ -12,18 +12,21 @@ from copy import replace
 from functools import cached_property
 from itertools import zip_longest
 
-from proconsul.domain.catalog.types import SIDECAR_SUFFIX, CheckServiceNode, mesh_name
+from proconsul.domain.catalog.types import SIDECAR_SUFFIX, CheckServiceNode, NodeService, mesh_name
 from proconsul.domain.mesh import requests as m
 from proconsul.domain.mesh.call.access import (
     CallAccess,
     CalledSide,
     Caller,
+    Decision,
     Enforcer,
     Policy,
     allowed_destinations,
+    at_further_port,
     decide,
 )
 from proconsul.domain.mesh.call.arrival import arrive
+from proconsul.domain.mesh.config_entries.extensions.scope import inbound_guards
 from proconsul.domain.mesh.intentions import types as ixn
 from proconsul.domain.mesh.reach import (
     REACHED_MAX,
@@ -35,6 +38,7 @@ from proconsul.domain.mesh.reach import (
     SiteService,
 )
 from proconsul.domain.options import DCSpecificRequest, ServiceSpecificRequest
+from proconsul.mesh.envoy.external_target import device_ports
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Cost, Endpoint, Method
 from proconsul.runtime.scheduler import checkpoint, run_steps
@@ -51,6 +55,7 @@ LOOKUPS_MAX = 2 * REACHED_MAX
 IN_FLIGHT_MAX = 32
 LIST_S = 7.0
 """What is not known after this time is reported as unknown. An entrance waits for 10 s."""
+_BEST_FIRST = (CallAccess.ALLOWED, CallAccess.DEPENDS, CallAccess.DENIED)
 
 
 class _Permissions:
@@ -77,20 +82,19 @@ class _Permissions:
     def with_default(self, *, allows: bool) -> _Permissions:
         return _Permissions(self._caller, replace(self._policy, default_allows=allows))
 
-    def of_spelling(self, service: str, datacenter: str) -> CallAccess:
+    def of_spelling(self, service: str, datacenter: str) -> Decision:
         """Assumes a proxy that sees requests, which denies the least."""
         callee = CalledSide(service, datacenter, Enforcer.ENVOY_HTTP)
-        return decide(self._caller, callee, self._policy).access
+        return decide(self._caller, callee, self._policy)
 
-    def of_name(self, service: str, datacenter: str) -> CallAccess:
-        """Returns the best result of all spellings, because any of them may be the registered one."""
+    def of_name(self, service: str, datacenter: str) -> Decision:
+        """Returns the best decision of all spellings, because any of them may be the registered one."""
         spellings = (service, *self._spellings.get(go_lower(service), ()))
-        results = {self.of_spelling(name, datacenter) for name in spellings}
-        best_first = (CallAccess.ALLOWED, CallAccess.DEPENDS, CallAccess.DENIED)
-        return next(access for access in best_first if access in results)
+        decisions = (self.of_spelling(name, datacenter) for name in spellings)
+        return min(decisions, key=lambda decision: _BEST_FIRST.index(decision.access))
 
     def denies(self, target: SiteService) -> bool:
-        return self.of_name(target.service, target.datacenter) is CallAccess.DENIED
+        return self.of_name(target.service, target.datacenter).access is CallAccess.DENIED
 
 
 class _SiteQueries:
@@ -184,27 +188,34 @@ class _Listing:
         """Returns None for a service that is not in the mesh, or is denied under its registered spelling."""
         site = target.datacenter
         name = go_lower(target.service)
+        decision = self._permissions.of_name(name, site)
+        found = ReachedService(name, site, Presence.UNKNOWN)
+        proxies = None if found.is_placeholder else await self._proxies_of(name, site)
+        if proxies is not None:
+            if not proxies:
+                return None
+            healthy = arrive(proxies, only_passing=False).healthy
+            proxy = (healthy or proxies)[0].service
+            if spelled := mesh_name(proxy):  # A terminating gateway has none.
+                decision = self._permissions.of_spelling(spelled, site)
+            found = replace(found, presence=Presence.UP if healthy else Presence.DOWN)
+            found = _with_ports(found, proxy, decision)
+        if decision.access is CallAccess.DENIED:
+            return None
+        return replace(found, only_some_requests=decision.access is CallAccess.DEPENDS)
+
+    async def _proxies_of(self, name: str, site: str) -> Sequence[CheckServiceNode] | None:
+        """Returns None if the datacenter does not respond."""
         request = ServiceSpecificRequest(
-            datacenter=site, token=self._token, allow_stale=True, service_name=name, connect=True
+            datacenter=site,
+            token=self._token,
+            allow_stale=True,
+            service_name=name,
+            connect=True,
+            merge_central_config=True,
         )
-        response = None
-        if name != ixn.WILDCARD:
-            response = await self._queries.send(methods.HEALTH_SERVICE_NODES, request)
-        if response is None:
-            access = self._permissions.of_name(name, site)
-            found = ReachedService(name, site, Presence.UNKNOWN)
-        elif proxies := response.nodes:
-            # A terminating gateway does not tell the spelling.
-            spelled = mesh_name(proxies[0].service)
-            decided = self._permissions.of_spelling if spelled else self._permissions.of_name
-            access = decided(spelled or name, site)
-            presence = Presence.UP if arrive(proxies, only_passing=False).healthy else Presence.DOWN
-            found = ReachedService(name, site, presence, _ports_of(proxies[0]))
-        else:
-            return None
-        if access is CallAccess.DENIED:
-            return None
-        return replace(found, only_some_requests=access is CallAccess.DEPENDS)
+        response = await self._queries.send(methods.HEALTH_SERVICE_NODES, request)
+        return None if response is None else response.nodes or ()
 
 
 def _without_sidecars(names: Iterable[str]) -> set[str]:
@@ -212,11 +223,17 @@ def _without_sidecars(names: Iterable[str]) -> set[str]:
     return {go_lower(name).removesuffix(SIDECAR_SUFFIX) for name in names}
 
 
-def _ports_of(proxy: CheckServiceNode) -> tuple[int, ...]:
-    """Returns the ports of the service behind a proxy. A terminating gateway tells none."""
-    service = proxy.service
-    port = service.port if service.connect.native else service.proxy.local_service_port
-    return (port,) if 0 < port < 1 << 16 else ()
+def _with_ports(found: ReachedService, proxy: NodeService, decision: Decision) -> ReachedService:
+    """Adds the ports behind a proxy that she may use. A terminating gateway tells none."""
+    port = proxy.port if proxy.connect.native else proxy.proxy.local_service_port
+    if not 0 < port < 1 << 16:
+        return found
+    device = device_ports(proxy.proxy.config, port)
+    if not (device and device.further):
+        return replace(found, ports=(port,))
+    has_authorizer = bool(inbound_guards(proxy.proxy.envoy_extensions))
+    has_all = at_further_port(decision, has_authorizer=has_authorizer).is_allowed
+    return replace(found, ports=device.tcp if has_all else (port,), checks_port=True)
 
 
 class _Reach:

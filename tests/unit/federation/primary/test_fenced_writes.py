@@ -39,6 +39,7 @@ NOT_SHARED = {
     "Federation.Promote", "Federation.CatchUp",
     # These reach the fence only after their validation.
     "ACL.Login", "ACL.OIDCCallback", "Federation.Remove", "Federation.RepeatDeletions",
+    "Entrance.FinishSignIn",
 }  # fmt: skip
 SHARED_WRITES = [
     name

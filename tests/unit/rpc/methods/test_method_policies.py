@@ -37,15 +37,15 @@ def test_the_primary_owns_the_data_that_secondaries_replicate() -> None:
         "Invitation.Revoke", "AgentCA.Rotate", "Federation.Remove", "Federation.Relays",
         "Federation.Confine", "ConfigEntry.Transact", "ACL.OIDCCallback", "ACL.BranchLogout",
         "People.Add", "People.Remove", "People.Restrict", "People.SetSshAccess",
-        "Federation.RepeatDeletions",
+        "Federation.RepeatDeletions", "Entrance.FinishSignIn",
     }  # fmt: skip
 
 
-def test_only_five_writes_to_the_primary_begin_outside_the_fence() -> None:
+def test_only_six_writes_to_the_primary_begin_outside_the_fence() -> None:
     shared = _names(lambda m: m.owner is Owner.PRIMARY or m.route is Routing.PRIMARY)
     assert shared - _names(lambda m: m.is_read or m.is_fenced) == {
         "ACL.Login", "ACL.OIDCCallback", "Federation.Remove", "FederationState.Apply",
-        "Federation.RepeatDeletions",
+        "Federation.RepeatDeletions", "Entrance.FinishSignIn",
     }  # fmt: skip
 
 
