@@ -5,8 +5,8 @@ drops the headers that proxies have added, and translates between the caller's n
 device's own. Bodies never change. Terminating gateways do none of this.
 
 The script is a filter of the device's cluster, and not of its listener. It therefore runs after all rules,
-authorizers and routes, which see the caller's request. A device also needs only one Lua state for each
-thread, however many filter chains its callers have.
+authorizers and routes, which see the caller's request. All devices share one Lua state in each
+thread, since a state of its own would cost each device about 115 KB there.
 
 A redirect becomes a path without a host, because no proxy knows the scheme by which `connect dial` or an
 SSH client is reached. The scheme of `Origin` is not compared for the same reason.
@@ -20,11 +20,13 @@ from envoy.extensions.upstreams.http.v3.http_protocol_options_pb2 import HttpPro
 
 from proconsul.mesh.envoy.clusters import set_pool_options
 from proconsul.mesh.envoy.external_target import ExternalTarget
-from proconsul.mesh.envoy.resources import XdsResource, pack
+from proconsul.mesh.envoy.resources import XdsResource, digest_of, pack
 from proconsul.util.address import is_ip
 
 _DIALLED_HEADER = "x-proconsul-dialled"
 """Tells the script the IP address and port behind a host name. It never leaves the proxy."""
+_SHARED_VM_ID = b"\x4a"
+"""The tag of the string field 9, `Lua.shared_vm_id`. Envoy 1.40 has it, but `xds-protos` does not yet."""
 _SCRIPT = r"""
 local DEFAULT_PORTS = {http = 80, https = 443}
 local UUID = "^" .. ("%x"):rep(8) .. ("%-%x%x%x%x"):rep(3) .. "%-" .. ("%x"):rep(12) .. "$"
@@ -85,13 +87,14 @@ end
 
 function envoy_on_request(handle)
   local headers = handle:headers()
+  local device = handle:filterContext():get("device")
   local host = headers:get(":authority")
 
   -- Returns the device's own URL for one that has the request's host, and the part after the host.
   local function follow_host(url)
     local scheme, named, rest = split(url)
     if scheme and named == endpoint(scheme, host) then
-      return SCHEME .. "://" .. AUTHORITY .. rest, rest
+      return device.scheme .. "://" .. device.authority .. rest, rest
     end
   end
 
@@ -100,24 +103,25 @@ function envoy_on_request(handle)
     local own, rest = follow_host(origin)
     return rest == "" and own or nil
   end)
-  headers:replace(":authority", AUTHORITY)
-  if not PASSES_PROXY_HEADERS then
+  headers:replace(":authority", device.authority)
+  if not device.proxy_headers then
     remove_proxy_headers(headers)
   end
 end
 
 function envoy_on_response(handle)
   local headers = handle:headers()
-  local device = {}
-  for _, authority in ipairs({AUTHORITY, ADDRESS, headers:get(DIALLED_HEADER)}) do
-    device[endpoint(SCHEME, authority)] = true
+  local device = handle:filterContext():get("device")
+  local is_device = {}
+  for _, name in ipairs({device.authority, device.address, headers:get(device.dialled_header)}) do
+    is_device[endpoint(device.scheme, name)] = true
   end
-  headers:remove(DIALLED_HEADER)
+  headers:remove(device.dialled_header)
 
   -- Another scheme or port is another server, and its path would redirect to itself for ever.
   local function as_path(url)
-    local scheme, named, rest = split((url:gsub("^//", SCHEME .. "://")))
-    if scheme == SCHEME and device[named] then
+    local scheme, named, rest = split((url:gsub("^//", device.scheme .. "://")))
+    if scheme == device.scheme and is_device[named] then
       local path = "/" .. rest:gsub("^/", "")
       return path:match("^/[/\\%s]") and "/." .. path or path -- Browsers read //name as a host.
     end
@@ -140,8 +144,7 @@ def adapted_to_device(resource: XdsResource, device: ExternalTarget) -> XdsResou
     packed = cluster.typed_extension_protocol_options[HttpProtocolOptions.DESCRIPTOR.full_name]
     options = HttpProtocolOptions.FromString(packed.value)
     add = options.http_filters.add
-    script = Lua(default_source_code={"inline_string": _constants(device) + _SCRIPT})
-    add(name="proconsul.device", typed_config=pack(script))
+    add(name="proconsul.device", typed_config=pack(_script_filter(device)))
     if not is_ip(device.host):  # A response passes the filters from the last to the first.
         add(name="proconsul.dialled", typed_config=pack(_name_dialled_address()))
     add(name="envoy.filters.http.upstream_codec", typed_config=pack(UpstreamCodec()))
@@ -158,16 +161,17 @@ def _name_dialled_address() -> HeaderMutation:
     return mutation
 
 
-def _constants(device: ExternalTarget) -> str:
-    return (
-        f"local SCHEME = {_lua_string(device.scheme)}\n"
-        f"local AUTHORITY = {_lua_string(device.authority)}\n"
-        f"local ADDRESS = {_lua_string(device.address)}\n"
-        f"local DIALLED_HEADER = {_lua_string(_DIALLED_HEADER)}\n"
-        f"local PASSES_PROXY_HEADERS = {'true' if device.proxy_headers else 'false'}\n"
-    )
-
-
-def _lua_string(text: str) -> str:
-    """Escapes every byte, because any token for a service can register the host."""
-    return '"' + "".join(f"\\{byte:03}" for byte in text.encode(errors="replace")) + '"'
+def _script_filter(device: ExternalTarget) -> Lua:
+    """The device's names are data and not code, because any token for a service can register them."""
+    script = Lua(default_source_code={"inline_string": _SCRIPT})
+    script.filter_context["device"] = {
+        "scheme": device.scheme,
+        "authority": device.authority,
+        "address": device.address,
+        "dialled_header": _DIALLED_HEADER,
+        "proxy_headers": device.proxy_headers,
+    }
+    # A retired cluster may still run the script of an earlier release.
+    name = f"proconsul.device.{digest_of(_SCRIPT.encode(), 8)}".encode()
+    script.MergeFromString(_SHARED_VM_ID + bytes([len(name)]) + name)
+    return script

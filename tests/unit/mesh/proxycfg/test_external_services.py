@@ -10,9 +10,6 @@ from envoy.extensions.transport_sockets.tls.v3.tls_pb2 import UpstreamTlsContext
 from proconsul.agent.local_state import LocalState
 from proconsul.agent.services.external_targets import ConfiguredTargets
 from proconsul.domain.catalog import types as c
-from proconsul.mesh.envoy.clusters import local_cluster
-from proconsul.mesh.envoy.device_http import adapted_to_device
-from proconsul.mesh.envoy.endpoints import ClusterEndpoint
 from proconsul.mesh.envoy.external_target import ExternalTarget
 from proconsul.mesh.envoy.resources import CLUSTER
 from proconsul.runtime.scope import TaskScope
@@ -82,12 +79,6 @@ async def test_no_other_sidecar_gets_a_key_or_calls_without_tls(target: External
     ):
         assert not hosts(cluster)
         assert b"PRIVATE KEY" not in cluster.SerializeToString()
-
-
-def test_a_registered_host_cannot_become_part_of_the_script() -> None:
-    device = ExternalTarget(host='"; os.execute("id") --\n', port=80)
-    cluster = local_cluster("local_app", ClusterEndpoint(device.host, 80), 1, "http")
-    assert b"os.execute" not in adapted_to_device(cluster, device).body
 
 
 @pytest.mark.parametrize(
