@@ -275,11 +275,16 @@ def test_a_proxy_that_knows_no_ports_leads_a_named_port_nowhere(factory: Factory
     for name, port in first_ports.items():
         factory.reaches(local[name, 0], port)
 
-    before = factory.log(factory.box), factory.log(factory.old)
+    def events() -> list[str]:
+        """Consul's proxy connects to its application before any handshake."""
+        lines = (*factory.log(factory.box), *factory.log(factory.old))
+        return [line for line in lines if line != "accepted 7085"]
+
+    before = events()
     for name in first_ports:
         assert factory.call(local[name, 7081]) is None, name
         assert "Cannot reach" in factory.dial("poller", f"{name}.factory/7081"), name
-    assert (factory.log(factory.box), factory.log(factory.old)) == before
+    assert events() == before
 
 
 def test_the_built_in_proxy_names_a_port_and_the_previous_release_refuses_to(

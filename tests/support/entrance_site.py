@@ -93,10 +93,10 @@ class EntranceSite:
             not_yet=(ApiError,),
         )
 
-    def add_service(self, name: str, port: int) -> None:
-        """Registers a local port as a service, and starts its Envoy."""
+    def add_service(self, name: str, port: int, **config: object) -> None:
+        """Registers a local port as a service, and starts its Envoy with this `config`."""
         sidecar_port, admin_port = free_ports(2)
-        sidecar = {"Port": sidecar_port, "Proxy": {"Config": {"bind_address": LOOPBACK}}}
+        sidecar = {"Port": sidecar_port, "Proxy": {"Config": {"bind_address": LOOPBACK, **config}}}
         definition = {"Name": name, "Port": port, "Connect": {"SidecarService": sidecar}}
         self.client.agent.register_service(name, body=definition)
         self.run(

@@ -45,6 +45,9 @@ def test_a_refused_command_and_a_removal_leave_nothing(
         ("api -external db:1 -check-interval 0", "from 1s to 24h"),
         ("api -external db:1 -check none -check-interval 1m", "Give either"),
         ("api -external localhost:8500", "agent's own"),
+        ("api -external localhost:80,8500", "agent's own"),
+        ("api -external db:80,1000-1063", "at most 64"),
+        ("api -upstream db/0", "must look like"),
         *((f"api -external {text}", "must look like") for text in malformed),
     ):
         result = app.as_root(f"services add {options}")
@@ -126,3 +129,34 @@ def test_devices_share_an_envoy_unless_an_edit_needs_a_whole_one(federation: Fed
     assert json.loads(path.read_text()) == json.loads(unedited)
     assert "Stop its sidecar" not in s1.as_root("services remove scale").output
     assert "Stop its sidecar" in s1.as_root("services remove plc").output
+
+
+@pytest.mark.ci
+def test_the_upstreams_for_the_ports_of_a_device_share_its_host_name(
+    federation: Federation,
+) -> None:
+    s1 = federation["s1"]
+    assert "hmi/5900" in s1.as_root(f"services add hmi -external {s1.address}:80,5900-5902").output
+    assert f"-external {s1.address}:80,5900-5902" in s1.as_root("services add hmi -tag a").output
+    added = s1.as_root("services add web -upstream hmi,hmi/5900,hmi.mesh.consul/5901:81")
+    assert added, added.output
+    names = json.loads(s1.as_root("services names -format=json").stdout)
+    short = [row for row in names if row["Name"] == "hmi.mesh.consul"]
+    assert {row["Upstream"]: row["Port"] for row in short} == {
+        "hmi": 80,
+        "hmi/5900": 5900,
+        "hmi/5901": 81,
+    }
+    upstreams = s1.http("GET", "/v1/agent/service/web-sidecar-proxy").json()["Proxy"]["Upstreams"]
+    assert [row.get("DevicePort") for row in upstreams] == [None, 5900, 5901]
+    assert len({row["Config"]["local_bind_aliases"][0].partition(":")[0] for row in upstreams}) == 1
+    before = files_of(s1)
+    assert s1.as_root("services add web")
+    assert files_of(s1) == before
+
+    fewer = s1.as_root(f"services add hmi -external {s1.address}:80,5900")
+    assert "the ports 5901-5902" in fewer.output
+    assert (
+        "hmi has no port 5901, but 80,5900"
+        in s1.as_root("intention check -port 5901 web hmi").output
+    )

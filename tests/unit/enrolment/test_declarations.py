@@ -95,6 +95,27 @@ def test_an_external_service_keeps_its_tls_but_no_file() -> None:
     assert b"/etc" not in msgspec.json.encode(declaration)
 
 
+def test_a_replacement_gets_all_ports_although_the_signed_row_has_no_field_for_them() -> None:
+    upstreams = tuple(map(DeclaredUpstream.parse, ("hmi.dc2:20000", "hmi.dc2/5900:20001")))
+    documents = external(further_ports=(22, 5900, 5901)), changed(WEB, id="b", upstreams=upstreams)
+    device, caller = declared(*(row.document() for row in documents))
+    assert are_valid([device, caller])
+    assert request_for(device).external == documents[0].external
+    assert "-external db.example.com:5432,22,5900-5901" in device.command()
+    assert request_for(caller).upstreams == upstreams
+    assert not request_for(caller).meta
+    assert "-upstream hmi.dc2/5900:20001" in caller.command()
+    # An earlier release reads only this field, so it restores no call to the wrong port.
+    assert [row.name for row in caller.upstreams] == ["hmi.dc2"]
+
+
+def test_upstreams_for_more_ports_than_fit_are_reported_as_omitted() -> None:
+    upstreams = tuple(DeclaredUpstream.parse(f"hmi/{port}:{port}") for port in range(2000, 2064))
+    (caller,) = declared(changed(WEB, upstreams=upstreams).document())
+    assert are_valid([caller])
+    assert (len(caller.all_upstreams), caller.omitted) == (56, ("-upstream",))
+
+
 def test_a_replacement_gets_the_pin_or_else_no_service() -> None:
     pinned = external(uses_tls=True, pin="ab" * 32, proxy_headers=True)
     [declaration] = declared(pinned.document())

@@ -173,6 +173,19 @@ async def test_no_common_application_protocol(authority: TestAuthority) -> None:
     assert isinstance(server, TlsAlpnError)
 
 
+async def test_a_server_that_ignores_the_needed_protocols_never_completes_its_handshake(
+    authority: TestAuthority,
+) -> None:
+    both = contexts(authority.server("s1", "dc1"))
+    near, far = memory_pair()
+    deadline = asyncio.get_running_loop().time() + 60
+    accepting = server_handshake(far, both.server(client_certificate=True), deadline=deadline)
+    dialling = client_handshake(near, both.client(alpn="a"), deadline=deadline, needed_alpns=["a"])
+    client, server = await asyncio.gather(_outcome(dialling), _outcome(accepting))
+    assert isinstance(client, TlsAlpnError)
+    assert isinstance(server, TlsError)
+
+
 async def test_end_before_server_hello(authority: TestAuthority) -> None:
     near, far = memory_pair()
     await far.write_eof()

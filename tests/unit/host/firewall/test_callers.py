@@ -182,8 +182,8 @@ def test_the_applications_port_is_guarded_however_it_listened_when_it_was_added(
     ]
 
 
-def device(host_name: str, port: int) -> Definition:
-    target = ExternalTarget(host=host_name, port=port)
+def device(host_name: str, port: int, *further: int) -> Definition:
+    target = ExternalTarget(host=host_name, port=port, further_ports=further)
     return replace(WEB, port=port, upstreams=(), address=host_name, external=target)
 
 
@@ -195,6 +195,13 @@ def test_a_device_is_guarded_although_a_local_program_has_its_port(
         add(tmp_path, device("192.0.2.7", port))
     enforcement.enforce(tmp_path)
     assert firewall.rules_at(tables.SERVICES, f"192.0.2.7 . {port}") == admitting()
+
+
+def test_every_port_of_a_device_is_guarded(tmp_path: Path, firewall: FakeFirewall) -> None:
+    add(tmp_path, device("192.0.2.7", 80, 5900, 5901))
+    enforcement.enforce(tmp_path)
+    for port in (80, 5900, 5901):
+        assert firewall.rules_at(tables.SERVICES, f"192.0.2.7 . {port}") == admitting()
 
 
 def test_the_status_says_that_a_host_name_is_not_guarded(tmp_path: Path) -> None:

@@ -54,7 +54,8 @@ async def test_a_connection_has_her_identity_and_is_recorded() -> None:
         writer.write_eof()
         assert await reader.read() == b"hello"
         await until(lambda: row.end)
-    assert rig.mesh.calls == [("contractor", CalledService("plc", "factory1", is_pinned=True))]
+    callee = CalledService("plc", "factory1", is_pinned=True, port=502, is_port_optional=True)
+    assert rig.mesh.calls == [("contractor", callee)]
     assert row.visitor[:3] == ("carl", "contractor", rig.keys["carl"].get_fingerprint())
     assert row.end == (ConnectionOutcome.ANSWERED, 5, 5)
     assert rig.recorder.failed_logins == 0

@@ -29,7 +29,7 @@ async def why(api: HttpApi, req: ApiRequest) -> Response:
         call = call._replace(dial=Dial.GIVEN)
     if not call.source or not call.destination:
         raise refused("name two services with ?source= and ?destination=")
-    if max(map(len, call)) > NAME_CHARS_MAX:
+    if max(len(str(part)) for part in call) > NAME_CHARS_MAX:
         raise refused(f"a name has more than {NAME_CHARS_MAX} characters")
     token = api.token(req)
     facts = await facts_of(api, token, call)
