@@ -50,7 +50,12 @@ DISRUPTIVE = (
     "PUT /v1/operator/agent-ca/rotate",
     LEAVE,
 )
-READS = [name for name in OPERATIONS if name.startswith("GET ")]
+FOR_ENTRANCES = [
+    name for name, row in OPERATIONS.items() if row.needs == ["the token of an SSH entrance"]
+]
+"""No policy grants these. The tests of the entrance use them."""
+BY_POLICY = [name for name in OPERATIONS if name not in FOR_ENTRANCES]
+READS = [name for name in BY_POLICY if name.startswith("GET ")]
 
 
 @pytest.fixture(scope="module")
@@ -120,11 +125,20 @@ def check_permissions(world: DocumentedObjects, name: str) -> None:
         assert subject not in reply.body, fewer
 
 
-@pytest.mark.parametrize("name", [name for name in OPERATIONS if name not in DISRUPTIVE])
+@pytest.mark.parametrize("name", [name for name in BY_POLICY if name not in DISRUPTIVE])
 def test_a_route_needs_exactly_its_documented_permissions(
     world: DocumentedObjects, name: str
 ) -> None:
     check_permissions(world, name)
+
+
+@pytest.mark.parametrize("name", FOR_ENTRANCES)
+def test_a_route_for_entrances_refuses_even_the_management_token(
+    world: DocumentedObjects, name: str
+) -> None:
+    operation = OPERATIONS[name]
+    reply = world.send(operation.method, *world.prepare(operation), MASTER)
+    assert is_denied(reply), reply
 
 
 @pytest.mark.parametrize("name", READS)

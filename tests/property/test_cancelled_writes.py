@@ -35,6 +35,7 @@ from tests.property.cancellations import Canceller
 from tests.property.plain_server import start_plain_server
 from tests.support.issuer_support import Issuer
 from tests.support.oidc_support import Provider
+from tests.support.simulation.entrances import Entrance
 from tests.support.simulation.federation import Federation, simulate
 from tests.support.simulation.machine import Machine
 from tests.support.simulation.people import begin, configure, finish
@@ -282,6 +283,23 @@ def people(server: Machine, name: str) -> None:
     call(server, "People.Remove", name=name)
 
 
+def entrances(server: Machine, name: str) -> None:
+    federation = server.federation
+    if "e1" not in federation.machines:
+        federation.add("dc1", "e1", "ssh")
+        rule = {"BindType": "role", "BindName": "people-dial"}
+        server.put("/v1/acl/binding-rule", {"AuthMethod": "staff", **rule})
+    token = Entrance(federation["e1"]).token
+    person = f"{name}@example.com"
+    change = SshChange(person, (public_key(person),), "people", auth_method="staff")
+    call(server, "People.SetSshAccess", change=change)
+    with mock.patch.object(json_client, "fetch", PROVIDER.fetch):
+        url = send(server, "POST", "entrance/auth-url", {"Person": person}, token)["AuthURL"]
+        state, code = PROVIDER.authorize(url, email=person)
+        body = {"Person": person, "State": state, "Code": code}
+        send(server, "POST", "entrance/callback", body, token)
+
+
 def alerts(server: Machine, _name: str) -> None:
     send(server, "PUT", "operator/federation/test-alerts")
 
@@ -332,7 +350,7 @@ def add_other_cluster(federation: Federation) -> None:
 STEPS = (
     expiring_sessions, sessions, data, acls, bootstrap, mesh, agent, operator, raft_peers, peering,
     introductions, lost_tokens, promotion, agent_ca, mesh_ca, machines, federation_settings, leadership,
-    confinement, people, alerts,
+    confinement, people, entrances, alerts,
 )  # fmt: skip
 
 

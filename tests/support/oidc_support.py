@@ -7,8 +7,10 @@ import base64
 import hashlib
 import json
 import secrets
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+import threading
+from collections.abc import AsyncIterator, Iterator
+from contextlib import asynccontextmanager, contextmanager
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from typing import Any
 from urllib.parse import parse_qsl, urlsplit
@@ -28,9 +30,9 @@ ADA = {"sub": "1", "email": "Ada@example.com", "email_verified": True, "groups":
 class Provider:
     """Its `fetch` replaces that of `json_client`."""
 
-    def __init__(self) -> None:
+    def __init__(self, url: str = "") -> None:
         self.issuer = Issuer()
-        url = self.issuer.url
+        url = self.issuer.url = url or self.issuer.url
         self.issuer.documents[DISCOVERY] = {
             "issuer": url,
             "jwks_uri": f"{url}/keys",
@@ -68,7 +70,7 @@ class Provider:
             raise ConnectionRefusedError("the provider is down")
         path = urlsplit(url.absolute).path
         if path == "/token":
-            body = self._redeem(dict(parse_qsl(chunks[0].decode())), headers)
+            body = self.redeem(dict(parse_qsl(chunks[0].decode())), headers)
         else:
             body = self.issuer.documents[path]
         if isinstance(body, ClientResponse):
@@ -76,7 +78,7 @@ class Provider:
         status = {None: 200, "invalid_client": 401}.get(body.get("error"), 400)
         return ClientResponse(status, "", "", json.dumps(body).encode())
 
-    def _redeem(self, form: dict[str, str], headers: dict[str, list[str]]) -> dict[str, str]:
+    def redeem(self, form: dict[str, str], headers: dict[str, list[str]]) -> dict[str, str]:
         credentials = f"{form.get('client_id')}:{form.get('client_secret')}"
         if "Authorization" in headers:
             credentials = base64.b64decode(headers["Authorization"][0].split()[1]).decode()
@@ -92,6 +94,33 @@ class Provider:
             return {"error": "invalid_grant"}
         assert form["redirect_uri"] == query["redirect_uri"]
         return {"id_token": self.issuer.sign(**claims), "access_token": self.access_token}
+
+
+@contextmanager
+def serving_provider() -> Iterator[Provider]:
+    """Yields a provider that real agents reach on loopback."""
+
+    class Handler(BaseHTTPRequestHandler):
+        def do_GET(self) -> None:
+            self._respond(provider.issuer.documents[self.path])
+
+        def do_POST(self) -> None:
+            form = dict(parse_qsl(self.rfile.read(int(self.headers["Content-Length"])).decode()))
+            headers = {name: [value] for name, value in self.headers.items()}
+            self._respond(provider.redeem(form, headers))
+
+        def _respond(self, document: dict[str, Any]) -> None:
+            self.send_response(400 if "error" in document else 200)
+            self.end_headers()
+            self.wfile.write(json.dumps(document).encode())
+
+    with ThreadingHTTPServer(("127.0.0.1", 0), Handler) as server:
+        provider = Provider(f"http://127.0.0.1:{server.server_port}")
+        threading.Thread(target=server.serve_forever, args=[0.05], daemon=True).start()
+        try:
+            yield provider
+        finally:
+            server.shutdown()
 
 
 class Staff:
