@@ -106,12 +106,13 @@ def test_she_signs_in_by_pasting_or_by_her_browser_until_she_is_removed(tmp_path
         terminal.type("login\r")
         url = terminal.shows(r"(?s)login\s.*(http://\S+/authorize\S+)")
         terminal.type(f"http://localhost:8550{return_path(provider, url)}\r")
-        command = shlex.split(terminal.shows(r"ssh -N .*"))
+        *start, forward, destination = shlex.split(terminal.shows(r"ssh -N .*"))
 
         # The command from her list works. Its local port is taken here, by the service itself.
+        assert start == ["ssh", "-N", "-p", str(site.port), "-L"]
+        assert destination == f"{ADA}@{LOOPBACK}"
         local, callback = free_ports(2)
-        assert command[:5] + command[6:] == ["ssh", "-N", "-p", str(site.port), "-L", f"{ADA}@{LOOPBACK}"]  # fmt: skip
-        tunnel = f"{LOOPBACK}:{local}:{command[5].partition(':')[2]}"
+        tunnel = f"{LOOPBACK}:{local}:{forward.partition(':')[2]}"
         browser = f"{LOOPBACK}:{callback}:localhost:8550"
         piped = stack.enter_context(session(site, "piped", "-T", "-L", tunnel, "-L", browser))
         piped.shows("Ctrl-C ends")
