@@ -22,11 +22,15 @@ class Dated[T](NamedTuple):
     at_ns: int
     value: T
 
+    def __bool__(self) -> bool:
+        """A setting that was never given is empty."""
+        return self.at_ns != 0
+
 
 class SshGrant(Struct, frozen=True):
     """It counts if it has keys, and no operator has removed her since they were given."""
 
-    name: str
+    name: Annotated[str, Capability.SSH_ENTRANCE] = ""
     keys: Annotated[Dated[tuple[str, ...]], Capability.SSH_ENTRANCE] = Dated(0, ())
     identity: Annotated[Dated[str], Capability.SSH_ENTRANCE] = Dated(0, "")
     expires_s: Annotated[Dated[int], Capability.SSH_ENTRANCE] = Dated(0, 0)

@@ -157,9 +157,15 @@ class PersonalLeaves:
                     removal = PersonRemoval(person.name, closed_ns)
                     cutoffs = map(removal.cutoff_of_service, _closable(person, removals))
                     await context.membership.commit(*cutoffs)
-                    settle = partial(_after_closing, context, closed_ns)
+                    settle = partial(self._settled, closed_ns)
                     await context.update_record(CERTIFIED_PEOPLE, settle, person.name)
             await next_change([watch])
+
+    def _settled(self, closed_ns: int, note: CertifiedPerson | None) -> CertifiedPerson | None:
+        """If she has SSH keys, an entrance may have got a leaf since the removal, so her note stays."""
+        if note and ssh_access_of(self._context.membership.refresh(), note.name):
+            return replace(note, closed_ns=closed_ns)
+        return _after_closing(closed_ns, note)
 
 
 def _closable(person: CertifiedPerson, removals: RemovedPerson) -> tuple[str, ...]:
@@ -174,12 +180,7 @@ def _closable(person: CertifiedPerson, removals: RemovedPerson) -> tuple[str, ..
     return person.identities
 
 
-def _after_closing(
-    context: ServerContext, closed_ns: int, person: CertifiedPerson | None
-) -> CertifiedPerson | None:
-    """Keeps the note only if she has got a leaf with a later token, or an entrance may have got one."""
-    if person is None:
-        return None
-    has_keys = ssh_access_of(context.membership.refresh(), person.name)
-    is_back = has_keys or person.signed_in_ns > closed_ns
-    return replace(person, closed_ns=closed_ns) if is_back else None
+def _after_closing(closed_ns: int, person: CertifiedPerson | None) -> CertifiedPerson | None:
+    """Keeps the note only if she has got a leaf with a later token."""
+    is_back = person and person.signed_in_ns > closed_ns
+    return replace(person, closed_ns=closed_ns) if person and is_back else None
