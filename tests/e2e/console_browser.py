@@ -54,6 +54,7 @@ SCREENS = {
     "policies": ("policies?name=deploy", "shop/secrets/"),
     "roles": ("roles", "on-call"),
     "auth-methods": ("auth-methods?name=pipelines", "role: on-call"),
+    "connections": ("connections", "No entrance has reported"),
     "servers": ("servers", "Memory"),
 }
 """The address of every screen, and a text that it shows about the shop of `console_world`."""

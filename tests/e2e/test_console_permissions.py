@@ -32,7 +32,9 @@ MENU = [
     "Key-value",
     "Access",
 ]
-ONLY_READING = {"Copy", "Details", "Run the test", "Show", "Try", "Use another token"}
+ONLY_READING = {
+    "Copy", "Details", "Export CSV", "Export JSON", "Run the test", "Show", "Try", "Use another token",
+}  # fmt: skip
 """Any other button counts as a change, unless it is a switch of the view."""
 CHANGES = {
     "peers": {"Use a token", "Generate a token", "New token", "Delete"},

@@ -49,6 +49,8 @@ ELSEWHERE = {
     "Federation.Findings",
     "Federation.Status",
     "Federation.ReportDial",
+    "Entrance.Record",
+    "Entrance.Connections",
     "Federation.TestAlerts",
     "Status.History",
     "Federation.FindingHistory",

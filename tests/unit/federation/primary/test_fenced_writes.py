@@ -32,7 +32,7 @@ NOT_SHARED = {
     "ACL.AuthMethodSet", "Federation.DiscardConflicts", "AgentCA.Renew",
     "Machines.Declare", "Machines.Retire", "Machines.Revoke", "Machines.Withdraw", "Peering",
     "AgentCA.SignIntermediate", "AgentCA.Readmit", "Enrolment.GossipKeys",
-    "Federation.ReportDial", "Federation.TestAlerts",
+    "Federation.ReportDial", "Federation.TestAlerts", "Entrance.Record",
     # Each datacenter publishes its state again.
     "FederationState.Apply",
     # The handover itself needs these.

@@ -71,7 +71,9 @@ class _PlainMesh:
         self.devices: dict[str, Address] = {}
         self.calls: list[tuple[str, CalledService]] = []
 
-    async def connect(self, visitor: Visitor, callee: CalledService) -> tuple[PushStream, DialRoute]:
+    async def connect(
+        self, visitor: Visitor, callee: CalledService
+    ) -> tuple[PushStream, DialRoute]:
         self.calls.append((visitor.identity, callee))
         if callee.name not in self.devices:
             raise CommandError("the secret catalog has no such service")
@@ -190,6 +192,7 @@ class Rig:
     async def knock(self, source: str) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
         """Opens a plain connection from an address of the loopback."""
         reader, writer = await asyncio.open_connection(*self.address, local_addr=(source, 0))
+        self.stack.callback(writer.close)
         self.stack.callback(writer.transport.abort)
         return reader, writer
 
