@@ -115,6 +115,7 @@ class ReachedService(Model):
     presence: str = json_field("Presence")
     ports: list[int] = json_field("Ports")
     only_some_requests: bool = json_field("OnlySomeRequests")
+    checks_port: bool = json_field("ChecksPort")
 
 
 class RecordGap(Model):
