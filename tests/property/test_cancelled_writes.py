@@ -18,6 +18,11 @@ from cryptography.hazmat.primitives.serialization import Encoding
 from msgspec.structs import asdict
 
 from proconsul.domain.acl.ssh_access import SshChange
+from proconsul.domain.diagnosis.connections import (
+    ConnectionDelivery,
+    ConnectionPage,
+    RecordedConnection,
+)
 from proconsul.domain.enrolment.agent_ca import SignedRequest
 from proconsul.domain.enrolment.declarations import Declarations, ServiceDeclaration
 from proconsul.domain.enrolment.retirement import RetireRequest
@@ -300,6 +305,16 @@ def entrances(server: Machine, name: str) -> None:
         send(server, "POST", "entrance/callback", body, token)
 
 
+def connections(server: Machine, name: str) -> None:
+    if "e1" not in server.federation.machines:
+        server.federation.add_datacenter("dc1", e1="ssh")
+    now_ns = int(server.wall() * 1e9)
+    row = RecordedConnection(0, "contractor", "SHA256:key", "192.0.2.7:1", "plc", 502, now_ns)
+    delivery = ConnectionDelivery(1, 1, (ConnectionPage(name, now_ns, (row,)),))
+    token = Entrance(server.federation["e1"]).token
+    call(server, "Entrance.Record", token=token, delivery=delivery)
+
+
 def alerts(server: Machine, _name: str) -> None:
     send(server, "PUT", "operator/federation/test-alerts")
 
@@ -350,7 +365,7 @@ def add_other_cluster(federation: Federation) -> None:
 STEPS = (
     expiring_sessions, sessions, data, acls, bootstrap, mesh, agent, operator, raft_peers, peering,
     introductions, lost_tokens, promotion, agent_ca, mesh_ca, machines, federation_settings, leadership,
-    confinement, people, entrances, alerts,
+    confinement, people, alerts, entrances, connections,
 )  # fmt: skip
 
 

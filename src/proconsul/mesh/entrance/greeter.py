@@ -72,7 +72,10 @@ class SshGreeter:
         if self._signs_in(visitor) and line == wording.LOGIN:
             await terminal.write(await self._invitation(visitor))
         elif self._signs_in(visitor) and (url := SignInUrl.parse(line)).is_response:
-            await terminal.write((await self._finish_sign_in(visitor, url))[1])
+            is_extension = not self._needs_sign_in(visitor)
+            _, text = await self._finish_sign_in(visitor, url)
+            if is_extension or self._needs_sign_in(visitor):  # Otherwise her list says it.
+                await terminal.write(text)
         elif self._needs_sign_in(visitor):
             await terminal.write(wording.NOT_THE_ADDRESS)
         elif line:
