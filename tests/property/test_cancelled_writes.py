@@ -288,6 +288,23 @@ def people(server: Machine, name: str) -> None:
     call(server, "People.Remove", name=name)
 
 
+def entrances(server: Machine, name: str) -> None:
+    federation = server.federation
+    if "e1" not in federation.machines:
+        federation.add("dc1", "e1", "ssh")
+        rule = {"BindType": "role", "BindName": "people-dial"}
+        server.put("/v1/acl/binding-rule", {"AuthMethod": "staff", **rule})
+    token = Entrance(federation["e1"]).token
+    person = f"{name}@example.com"
+    change = SshChange(person, (public_key(person),), "people", auth_method="staff")
+    call(server, "People.SetSshAccess", change=change)
+    with mock.patch.object(json_client, "fetch", PROVIDER.fetch):
+        url = send(server, "POST", "entrance/auth-url", {"Person": person}, token)["AuthURL"]
+        state, code = PROVIDER.authorize(url, email=person)
+        body = {"Person": person, "State": state, "Code": code}
+        send(server, "POST", "entrance/callback", body, token)
+
+
 def connections(server: Machine, name: str) -> None:
     if "e1" not in server.federation.machines:
         server.federation.add_datacenter("dc1", e1="ssh")
@@ -348,7 +365,7 @@ def add_other_cluster(federation: Federation) -> None:
 STEPS = (
     expiring_sessions, sessions, data, acls, bootstrap, mesh, agent, operator, raft_peers, peering,
     introductions, lost_tokens, promotion, agent_ca, mesh_ca, machines, federation_settings, leadership,
-    confinement, people, alerts, connections,
+    confinement, people, alerts, entrances, connections,
 )  # fmt: skip
 
 

@@ -68,6 +68,7 @@ def test_a_recovering_datacenter_responds_to_everybody_only_about_its_status() -
 def test_only_heartbeats_and_status_calls_are_writes_without_an_audit_record() -> None:
     assert _names(lambda m: m.is_routine and not m.is_read) == {
         "Coordinate.Update", "Session.Renew", "ACL.ReplicationStatus", "Internal.ReplicationProblems",
+        "Entrance.Record",
     }  # fmt: skip
 
 
