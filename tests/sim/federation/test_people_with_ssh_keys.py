@@ -7,7 +7,7 @@ from unittest import mock
 
 import pytest
 
-from proconsul.cli.acl.ssh_people import Takeover, take_over
+from proconsul.cli.acl.ssh_people import AccountTakeover, take_over
 from proconsul.client import Client
 from proconsul.compat.capabilities import Capability
 from proconsul.domain.acl.ssh_access import SshAccess
@@ -45,7 +45,8 @@ def provider(monkeypatch: pytest.MonkeyPatch) -> Provider:
 
 @starts_from(one_entrance)
 def test_an_entrance_gets_only_the_certificates_of_people_with_keys(federation: Federation) -> None:
-    s1, e1 = federation["s1"], federation["e1"]
+    s1 = federation["s1"]
+    e1 = federation["e1"]
     entrance = Entrance(e1)
     printed = add_with_key(e1, "-identity contractor -expires 10m carl")
     assert "ssh -J carl@HUB:2222" in printed
@@ -196,7 +197,8 @@ def test_proxies_refuse_an_entrances_certificate_and_close_its_calls(
 def test_a_machine_that_drops_the_role_loses_its_token_and_certificates(
     federation: Federation,
 ) -> None:
-    s1, e1 = federation["s1"], federation["e1"]
+    s1 = federation["s1"]
+    e1 = federation["e1"]
     db = AddedService(s1, "db")
     add_with_key(s1, "-identity contractor carl")
     s1.run("intention create contractor db")
@@ -237,7 +239,8 @@ def test_an_entrance_works_without_the_primary_and_after_a_promotion(
 @pytest.mark.ci
 @starts_from(entrance_in_secondary)
 def test_a_blocking_query_returns_within_seconds_of_a_removal(federation: Federation) -> None:
-    s1, e2 = federation["s1"], federation["e2"]
+    s1 = federation["s1"]
+    e2 = federation["e2"]
     add_with_key(s1, "-identity contractor carl")
     entrance = Entrance(e2)
     federation.sleep(ENDED_S)
@@ -271,7 +274,8 @@ def test_an_entrance_regains_its_token_after_the_restore_of_an_earlier_snapshot(
 
 @starts_from(hub_and_branch)
 def test_a_branch_gets_neither_the_role_nor_the_keys(federation: Federation) -> None:
-    s1, t1 = federation["s1"], federation["t1"]
+    s1 = federation["s1"]
+    t1 = federation["t1"]
     assert "cannot have an SSH entrance" in s1.try_run("federation invite -role ssh dc2").output
     assert "no entrance yet" in add_with_key(s1, "-identity contractor carl")
     federation.sleep(ENDED_S)
@@ -315,8 +319,8 @@ def test_a_takeover_brings_back_no_access_that_has_ended(federation: Federation)
     granted_s = int(s1.wall())
     text = f"{public_key('old')}\n{rsa_key(1024)}\n"
 
-    def account_of(name: str, lasts_s: int = 3600) -> Takeover:
-        def take() -> Takeover:
+    def account_of(name: str, lasts_s: int = 3600) -> AccountTakeover:
+        def take() -> AccountTakeover:
             return take_over(
                 Client(address="127.0.0.1:8500", token=s1.token, keep_alive=False),
                 name=name,
@@ -333,14 +337,14 @@ def test_a_takeover_brings_back_no_access_that_has_ended(federation: Federation)
     delete_token(s1, tokens["dora"])
     add_with_key(s1, "eve")
     s1.try_run("people remove ada")
-    assert account_of("ada") == Takeover(None, "she was removed", is_removed=True)
-    assert account_of("bob", lasts_s=-1) == Takeover(None, "her access has expired")
-    assert account_of("dora") == Takeover(None, "her token has expired or was deleted")
-    assert account_of("eve") == Takeover(None, "she has got other keys since, which stay")
+    assert account_of("ada") == AccountTakeover(None, "she was removed", is_removed=True)
+    assert account_of("bob", lasts_s=-1) == AccountTakeover(None, "her access has expired")
+    assert account_of("dora") == AccountTakeover(None, "her token has expired or was deleted")
+    assert account_of("eve") == AccountTakeover(None, "she has got other keys since, which stay")
     taken = SshAccess("carl", (public_key("old"),), "contractor", granted_s + 3600)
     weak = f"these keys are too weak, and were left out: {fingerprint(rsa_key(1024))}"
     for _ in range(2):
-        assert account_of("carl") == Takeover(taken, weak)
+        assert account_of("carl") == AccountTakeover(taken, weak)
     assert not works(s1, tokens["carl"])
     assert account_of("fay").access.auth_method == "staff"
 

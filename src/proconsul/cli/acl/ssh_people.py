@@ -157,7 +157,7 @@ def _describe(report: SshChangeReport) -> Iterator[str]:
         yield "Warning: There is no entrance yet. Set one up with `proconsul setup -role ssh`."
 
 
-class Takeover(NamedTuple):
+class AccountTakeover(NamedTuple):
     """What has become of an account."""
 
     access: SshAccess | None
@@ -177,7 +177,7 @@ def take_over(
     auth_method: str,
     token_secret: str,
     granted_s: int,
-) -> Takeover:
+) -> AccountTakeover:
     """Stores the keys of an account from `granted_s`, unless its access has ended. It may be repeated.
 
     `key_file_text` has lines of `TYPE BASE64`. An account without an `auth_method` has a token, which is then
@@ -186,9 +186,9 @@ def take_over(
     all_keys = list(filter(None, key_file_text.splitlines()))
     keys = list(filter(is_usable, all_keys))
     if not 0 < len(keys) <= KEYS_MAX:
-        return Takeover(None, f"she has {len(keys)} usable keys, and needs 1 to {KEYS_MAX}")
+        return AccountTakeover(None, f"she has {len(keys)} usable keys, and needs 1 to {KEYS_MAX}")
     if expires_s <= time.time():
-        return Takeover(None, "her access has expired")
+        return AccountTakeover(None, "her access has expired")
     send = partial(
         client.operator.set_ssh_access,
         name=name,
@@ -203,16 +203,18 @@ def take_over(
     accessor = _accessor_of(client, token_secret)
     if report.outcome == SshOutcome.STORED:
         if not (auth_method or accessor):
-            return Takeover(None, "her token has expired or was deleted")
+            return AccountTakeover(None, "her token has expired or was deleted")
         report = decode_report(send().raw, SshChangeReport)
     if report.outcome == SshOutcome.REMOVED:
-        return Takeover(None, "she was removed", is_removed=True)
+        return AccountTakeover(None, "she was removed", is_removed=True)
     if accessor:
         client.acl.delete_token(accessor)
     if set(report.access.keys) != set(keys):
-        return Takeover(None, "she has got other keys since, which stay")
+        return AccountTakeover(None, "she has got other keys since, which stay")
     weak = ", ".join(fingerprint(key) for key in all_keys if key not in keys)
-    return Takeover(report.access, weak and f"these keys are too weak, and were left out: {weak}")
+    return AccountTakeover(
+        report.access, weak and f"these keys are too weak, and were left out: {weak}"
+    )
 
 
 def _accessor_of(client: Client, secret: str) -> str:

@@ -105,7 +105,7 @@ def _read_line(line: str) -> str:
 
 def _read_block(lines: Iterator[str]) -> str:
     """Reads the format of RFC 4716, from after its first line. A backslash continues a header."""
-    data = []
+    data: list[str] = []
     continues_header = False
     for line in lines:
         if line == _END:

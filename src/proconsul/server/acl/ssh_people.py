@@ -116,7 +116,7 @@ def _provider(system: AclSystem, change: s.SshChange) -> str:
     name = change.auth_method
     if not name or (change.granted_s and AUTH_METHOD_NAME.fullmatch(name)):
         return name
-    method = system.rows.stored(AUTH_METHODS, name)
+    method = system.rows.by_name(AUTH_METHODS, name).value
     if method is None or method.type != oidc.TYPE or not method.is_global:
         raise RequestError(
             f"{name[:128]!r} is no global auth method of the type oidc in {system.context.datacenter}:"
