@@ -3,6 +3,7 @@
 import asyncio
 from datetime import datetime
 from functools import partial
+from typing import Any
 from unittest import mock
 
 import pytest
@@ -27,6 +28,7 @@ from tests.support.simulation.entrances import (
 )
 from tests.support.simulation.federation import Federation
 from tests.support.simulation.forger import HeldCall
+from tests.support.simulation.machine import Machine
 from tests.support.simulation.people import LEAF, add, begin, configure, delete_token, finish
 from tests.support.simulation.services import AddedService
 from tests.support.ssh_keys import public_key, rsa_key
@@ -41,6 +43,23 @@ def provider(monkeypatch: pytest.MonkeyPatch) -> Provider:
     provider = Provider()
     monkeypatch.setattr(json_client, "fetch", provider.fetch)
     return provider
+
+
+def woken_by(machine: Machine, command: str, entrance: Entrance) -> list[dict[str, Any]]:
+    """Returns the people of a blocking query that waits for a command, and ends soon after it."""
+    federation = machine.federation
+
+    async def run_later() -> None:
+        await asyncio.sleep(1)
+        await run_command(command.split(), machine.token)
+
+    index = entrance.query().headers["x-consul-index"]
+    began = federation.now
+    running = machine.spawn(run_later())
+    response = entrance.query(f"index={index}&wait=50s")
+    assert 1 <= federation.now - began < ENDED_S
+    federation.until(running.done)
+    return response.json()["People"]
 
 
 @starts_from(one_entrance)
@@ -91,7 +110,9 @@ def test_a_repetition_changes_only_what_it_names_and_no_restore_undoes_it(
     s1.run("people add -identity support carl")
     s1.run("people remove dora")
     assert fingerprint(public_key("new")) in s1.run("people list")
-    assert "changed the SSH access of a person" in s1.run("federation history")
+    history = s1.run("federation history -format json")
+    assert "changed the SSH access of a person" in history
+    assert fingerprint(public_key("new")) in history
 
     s1.run(f"snapshot restore -access=restore {snapshot}")
     [carl] = entrance.people().values()
@@ -128,8 +149,8 @@ def test_she_needs_a_sign_in_with_the_role_of_her_identity(
     assert entrance.people()[ADA].until_s == int(ends.timestamp())
     assert entrance.request_leaf(ADA)
 
-    delete_token(s1, token["SecretID"])
-    assert entrance.people()[ADA].until_s == 0
+    [row] = woken_by(s1, f"acl token delete -id {token['AccessorID']}", entrance)
+    assert row["SignedInUntilS"] == 0
     assert entrance.request_leaf(ADA).status == 403
 
 
@@ -240,21 +261,10 @@ def test_an_entrance_works_without_the_primary_and_after_a_promotion(
 @starts_from(entrance_in_secondary)
 def test_a_blocking_query_returns_within_seconds_of_a_removal(federation: Federation) -> None:
     s1 = federation["s1"]
-    e2 = federation["e2"]
     add_with_key(s1, "-identity contractor carl")
-    entrance = Entrance(e2)
+    entrance = Entrance(federation["e2"])
     federation.sleep(ENDED_S)
-    index = entrance.query().headers["x-consul-index"]
-    began = federation.now
-
-    async def remove_later() -> None:
-        await asyncio.sleep(3)
-        await run_command(["people", "remove", "carl"], s1.token)
-
-    removal = s1.spawn(remove_later())
-    assert entrance.query(f"index={index}&wait=50s").json()["People"] == []
-    assert 3 <= federation.now - began < 3 + ENDED_S
-    federation.until(removal.done)
+    assert woken_by(s1, "people remove carl", entrance) == []
 
 
 @pytest.mark.ci
