@@ -2,9 +2,9 @@
 
     python -m bench.entrance
 
-The client is OpenSSH with its default algorithms. Through the entrance, a connection also passes mutual TLS
-and the service's Envoy, and is written to the record. OpenSSH's server dials the service directly. All
-programs share this machine, so the figures for one core are those that other load hardly changes.
+The client is OpenSSH with X25519 and its default ciphers. Through the entrance, a connection also passes
+mutual TLS and the service's Envoy, and is written to the record. OpenSSH's server dials the service directly.
+All programs share this machine. The figures for one core are those that other load hardly changes.
 """
 
 import argparse
@@ -20,6 +20,7 @@ from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
+from subprocess import PIPE
 from typing import override
 
 from proconsul.dev.ports import free_port
@@ -33,7 +34,7 @@ CHUNK = bytes(MIB)
 ECHO, DOWNLOAD, UPLOAD = b"e", b"d", b"u"
 """The first byte of a connection tells the service what to do."""
 PEOPLE = ("ada", "bob", "carl", "dora")
-REPEATS = 15
+REPEATS = 11
 KEYSTROKES = 200
 _SSHD = """
 for package in "$1"/openssh-server_*.deb "$1"/libwrap0_*.deb; do dpkg-deb -x "$package" sshd; done
@@ -71,7 +72,8 @@ class JumpHost:
     target: str
 
     def ssh(self, *options: str, number: int = 0) -> list[str]:
-        return self.site.ssh(self.users[number % len(self.users)], *options, port=self.port)
+        user = self.users[number % len(self.users)]
+        return self.site.ssh(user, "-oKexAlgorithms=curve25519-sha256", *options, port=self.port)
 
     def cpu_s(self) -> float:
         """Returns the CPU time of the server's living processes."""
@@ -85,7 +87,7 @@ class JumpHost:
         return sum(int(re.findall(r"(?m)^Pss: +(\d+)", text)[0]) for text in rollups) / 1024
 
     @contextmanager
-    def tunnel(self, number: int = 0) -> Iterator[Callable[[bytes], socket.socket]]:
+    def tunnel(self) -> Iterator[Callable[[bytes], socket.socket]]:
         """Runs one session with `-L`. The block gets the function that opens a connection for a task."""
         port = free_port()
 
@@ -97,11 +99,26 @@ class JumpHost:
                 raise SystemExit(f"The service does not respond through {self.server.name}")
             return connection
 
-        command = self.ssh("-qN", "-L", f"{LOOPBACK}:{port}:{self.target}", number=number)
+        command = self.ssh("-qN", "-L", f"{LOOPBACK}:{port}:{self.target}")
         with subprocess.Popen(command) as session, ExitStack() as stack:
             stack.callback(session.kill)
             until(lambda: connect(ECHO), interval_s=0.01).close()
             yield connect
+
+    @contextmanager
+    def open_session(self, number: int) -> Iterator[None]:
+        """Keeps a session with one connection open, once the service has responded."""
+        command = self.ssh("-qW", self.target, number=number)
+        with subprocess.Popen(command, stdin=PIPE, stdout=PIPE, bufsize=0) as session:
+            assert session.stdin
+            assert session.stdout
+            try:
+                session.stdin.write(ECHO)
+                if session.stdout.read(1) != ECHO:
+                    raise SystemExit(f"Session {number} through {self.server.name} has failed")
+                yield
+            finally:
+                session.kill()
 
     def call_once(self) -> bool:
         """Logs in with `-W`. Returns True if the service has responded."""
@@ -172,7 +189,7 @@ def measure(host: JumpHost, mib: int, sessions: int) -> dict[str, str]:
     rows = {"Memory without sessions, MiB": f"{host.memory_mib():.0f}"}
     with ExitStack() as stack:
         for number in range(sessions):
-            stack.enter_context(stack.enter_context(host.tunnel(number))(ECHO))
+            stack.enter_context(host.open_session(number))
         rows[f"Memory with {sessions} sessions of one connection, MiB"] = f"{host.memory_mib():.0f}"
     for name, task in (("Download", DOWNLOAD), ("Upload", UPLOAD)):
         by_time, by_cpu = _transfer(host, task, mib)
@@ -190,7 +207,7 @@ def measure(host: JumpHost, mib: int, sessions: int) -> dict[str, str]:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--mib", type=int, default=500, help="the size of each transfer")
+    parser.add_argument("--mib", type=int, default=300, help="the size of each transfer")
     parser.add_argument("--sessions", type=int, default=200, help="up to 250")
     options = parser.parse_args()
     if os.geteuid():

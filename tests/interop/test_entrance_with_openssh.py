@@ -97,6 +97,10 @@ def test_openssh_forwards_as_the_intentions_allow_until_she_is_removed(tmp_path:
         site.command("people", "remove", "carl")
         assert session.wait(START_S)
         assert b"Permission denied (publickey)" in refusal("digest:80")
+        until(
+            lambda: site.command("people", "connections", "-csv"),
+            accept=lambda rows: rows.count(f",{len(UPLOAD)},{len(DIGEST)}") == 3,
+        )
         site.entrance.signal(signal.SIGTERM)
         assert site.entrance.wait(START_S)
         assert site.entrance.status == 0

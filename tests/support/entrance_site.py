@@ -109,7 +109,9 @@ class EntranceSite:
     def command(self, *arguments: str) -> str:
         """Runs `proconsul` as the operator, and returns its output."""
         environment = {"CONSUL_HTTP_ADDR": self._address, "CONSUL_HTTP_TOKEN": self._management}
-        return subprocess.check_output([*PROGRAM, *arguments], env=environment, text=True)
+        return subprocess.check_output(
+            [*PROGRAM, *arguments], env=environment, text=True, stderr=subprocess.STDOUT
+        )
 
     def ssh(self, user: str, *options: str, port: int = 0) -> list[str]:
         """Returns the command line of OpenSSH for the entrance, or for the server at another port."""

@@ -4,10 +4,12 @@ tests/unit/mesh/entrance fails if a release of the library changes one of these 
 """
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import override
 
 import asyncssh
+from asyncssh.constants import MSG_IGNORE
+from asyncssh.packet import SSHPacketLogger
 
 from proconsul.mesh.entrance.limits import EntranceLimits
 from proconsul.util.command_errors import CommandError
@@ -15,7 +17,7 @@ from proconsul.util.command_errors import CommandError
 KEY_EXCHANGES = ("mlkem768x25519-sha256", "curve25519-sha256", "curve25519-sha256@libssh.org")
 """Each costs a stranger's handshake less than a millisecond, unlike the groups of Diffie-Hellman."""
 CIPHERS = ("aes128-gcm@openssh.com", "aes256-gcm@openssh.com", "aes256-ctr")
-"""The client chooses. OpenSSH would prefer ChaCha20, which is slow in AsyncSSH and open to Terrapin."""
+"""CTR is for the libraries of database tools. ChaCha20 is slow in AsyncSSH, and open to Terrapin."""
 MACS = ("hmac-sha2-256-etm@openssh.com", "hmac-sha2-512-etm@openssh.com")
 SIGNATURES = (
     "ssh-ed25519",
@@ -107,6 +109,21 @@ class KeyOnlyConnection(asyncssh.SSHServerConnection):
     @override
     async def reload_config(self) -> None:
         """No option depends on the user. The library would build them all again, in a thread."""
+
+    @override
+    def _send_kexinit(self) -> None:
+        """Offers OpenSSH only GCM. Older releases would prefer CTR, whose MAC costs as much as all else."""
+        if self._client_version.startswith(b"SSH-2.0-OpenSSH"):
+            self._enc_algs = [name for name in self._enc_algs if b"-gcm" in name]
+        super()._send_kexinit()
+
+    @override
+    def _send_packet(
+        self, pkttype: int, args: Sequence[bytes], handler: SSHPacketLogger | None = None
+    ) -> None:
+        """Leaves out the empty packet before each other one. It protects only CBC, and is not free."""
+        if pkttype != MSG_IGNORE:
+            super()._send_packet(pkttype, args, handler)
 
     @override
     async def validate_public_key(

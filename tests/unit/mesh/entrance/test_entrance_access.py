@@ -5,9 +5,11 @@ import time
 from collections.abc import Callable
 from pathlib import Path
 from types import SimpleNamespace
+from typing import Any
 
 import asyncssh
 import pytest
+from asyncssh.packet import Boolean, String, UInt32
 
 from proconsul.client import ApiCall, ApiError, ApiResponse, NoResponseError
 from proconsul.domain.acl.ssh_keys import key_of_blob
@@ -124,6 +126,16 @@ async def test_weak_and_costly_algorithms_are_refused(options: dict[str, list[st
             await rig.enter(**options)
 
 
+@pytest.mark.parametrize(
+    ("client", "cipher"), [("OpenSSH_9.2", "aes256-gcm@openssh.com"), ("PuTTY", "aes256-ctr")]
+)
+async def test_openssh_gets_the_cheaper_cipher(client: str, cipher: str) -> None:
+    async with entrance() as rig:
+        preferred = ["aes256-ctr", "aes256-gcm@openssh.com"]
+        session = await rig.enter(client_version=client, encryption_algs=preferred)
+        assert session.get_extra_info("recv_cipher") == cipher
+
+
 async def test_everything_but_forwarding_to_a_name_is_refused(tmp_path: Path) -> None:
     async with entrance() as rig:
         session = await rig.enter()
@@ -140,6 +152,10 @@ async def test_everything_but_forwarding_to_a_name_is_refused(tmp_path: Path) ->
             await session.forward_remote_port(LOOPBACK, 0, *rig.mesh.devices["plc"])
         with pytest.raises(asyncssh.ChannelListenError):
             await session.forward_remote_path(str(tmp_path / "socket"), str(tmp_path / "other"))
+        channel: Any = (await session.create_process()).channel
+        cookie = Boolean(False), String("MIT-MAGIC-COOKIE-1"), String("00"), UInt32(0)
+        for name, *fields in ((b"x11-req", *cookie), (b"auth-agent-req@openssh.com",)):
+            assert not await channel._make_request(name, *fields)
         command = await session.run(f"touch {tmp_path}/file")
         assert (command.exit_status, command.stdout, bool(command.stderr)) == (1, "", True)
     assert not rig.mesh.calls
