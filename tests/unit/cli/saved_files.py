@@ -127,6 +127,7 @@ READERS = (
 
 ELSEWHERE = {
     "config apply", "config diff", "config export",  # in `gitops/test_saved_entries.py`, with real state
+    "-host-key-file",  # in `mesh/entrance/test_entrance_command.py`
     # They pass the path to `net.trust`, which the rows with -ca-file and -client-cert cover.
     "-grpc-ca-path", "-prometheus-ca-path", "-tls-ca-file", "-tls-cert-file", "-tls-key-file",
 }  # fmt: skip

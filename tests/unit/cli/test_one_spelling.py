@@ -32,8 +32,8 @@ CONSULS = re.compile(
     r"|monitor|reload|rtt|validate|version|watch"
 )
 """The commands that Consul has. They keep its flags and its output."""
-STREAMS = {"connect dial"}
-"""Our commands whose standard output carries an application's bytes."""
+STREAMS = {"connect dial", "connect entrance"}
+"""Our commands whose standard output carries an application's bytes, or a server's log."""
 OWN = [name for name in COMMANDS if not CONSULS.fullmatch(name) and name not in STREAMS]
 
 

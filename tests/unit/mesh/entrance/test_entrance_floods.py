@@ -92,6 +92,20 @@ async def test_a_flood_of_handshakes_is_bounded_and_keeps_nobody_out(
         assert await is_echoed(tunnel)
 
 
+async def test_a_session_works_during_a_flood_of_failing_logins() -> None:
+    async with entrance() as rig:
+        before = _ssh_connections()
+        tunnel = await (await rig.enter()).open_connection("plc", 502)
+        logins = (rig.enter(client_keys=[new_key()]) for _ in range(20))
+        flood = asyncio.gather(*logins, return_exceptions=True)
+        while not flood.done():
+            assert await is_echoed(tunnel)
+        assert {type(error) for error in await flood} == {asyncssh.PermissionDenied}
+        await until(lambda: rig.recorder.failed_logins == 20)
+        assert await is_echoed(tunnel)
+        assert _ssh_connections() - before <= 2  # The lobby's loop still names the last one.
+
+
 async def test_a_stranger_cannot_send_more_than_a_handshake() -> None:
     async with entrance() as rig:
         reader, writer = await rig.knock("127.1.0.1")
