@@ -120,7 +120,7 @@ class Company(ExitStack):
 
     def record(self) -> list[dict[str, Any]]:
         """Returns the rows of all entrances, the oldest first."""
-        report = json.loads(self.hub.run("proconsul people connections -json"))
+        report = json.loads(self.hub.run("proconsul people connections -format json"))
         return list(reversed(report["Connections"]))
 
     def capture(self) -> list[Captured]:
