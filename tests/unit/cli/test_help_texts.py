@@ -13,6 +13,7 @@ from proconsul.cli.groups import GROUPS
 from proconsul.cli.main import COMMANDS, load_command, main
 from proconsul.config.goflags import parse
 from tests.support.age_keys import PUBLIC_KEY
+from tests.support.ssh_keys import public_key
 
 type Output = pytest.CaptureFixture[str]
 _EXAMPLE = re.compile(r"^ +\$ ((?:.*\\\n)*.*)$", re.MULTILINE)
@@ -51,6 +52,7 @@ _NOT_ALONE = (
 them."""
 FILES = {
     "operators.pub": PUBLIC_KEY,
+    "carl.pub": public_key("carl"),
     **dict.fromkeys(("rules.hcl", "operators.hcl", "west.hcl"), 'operator = "read"'),
     "old-rules.hcl": 'key "" { policy = "write" }',
     "default.token": "0bc6bc46-f25e-4262-b2d9-ffbe1d96be6f",

@@ -14,6 +14,7 @@ from proconsul.cli.command import connect, err, out_result
 from proconsul.cli.reports import decode_report
 from proconsul.client import ApiError, Client
 from proconsul.config.goflags import Parsed, bool_flag, string_flag, strings_flag
+from proconsul.domain.acl.people import ssh_user_of
 from proconsul.domain.acl.ready_roles import DEFAULT_IDENTITY, dialling_role, identity_of
 from proconsul.domain.acl.ssh_access import SshAccess, SshChangeReport, SshOutcome
 from proconsul.domain.acl.ssh_keys import (
@@ -25,6 +26,7 @@ from proconsul.domain.acl.ssh_keys import (
 )
 from proconsul.domain.errors import AclNotFoundError
 from proconsul.runtime import text_file
+from proconsul.util.address import host_port
 from proconsul.util.command_errors import CommandError, UsageError, error_prefix, file_errors
 from proconsul.util.defaults import SSH_PORT
 from proconsul.util.listing import some_names
@@ -91,8 +93,9 @@ def command_lines(
     name: str, host: str = "HUB", port: int = SSH_PORT, *, has_sign_in: bool = False
 ) -> str:
     """Returns the indented commands for a person's laptop."""
-    login = shell_word(f"{name}@{host}")
-    jump = shell_word(f"{name}@[{host}]:{port}" if ":" in host else f"{name}@{host}:{port}")
+    user = ssh_user_of(name)
+    login = shell_word(f"{user}@{host}")
+    jump = shell_word(f"{user}@{host_port((host, port))}")
     first = f"ssh -p {port} {login}  # lists what she may reach"
     if has_sign_in:
         first = f"ssh -p {port} -L 8550:localhost:8550 {login}  # signs her in, and lists what she may reach"

@@ -28,6 +28,16 @@ def folded(name: str) -> str:
     return name.lower() if name.isascii() else name
 
 
+def ssh_user_of(name: str) -> str:
+    """Returns a person's SSH user name. OpenSSH refuses an apostrophe in it, and no name has a `=`."""
+    return name.replace("'", "=")
+
+
+def name_of_ssh_user(user: str) -> str:
+    """Returns the name that an SSH user name stands for. It may be invalid."""
+    return folded(user).replace("=", "'")
+
+
 def description_of(name: str) -> str:
     """Returns the description of a person's tokens. The caller has checked the name against `NAME`."""
     return _PREFIX + name

@@ -9,7 +9,7 @@ import msgspec
 from proconsul.client import ApiError, AsyncClient, calls
 from proconsul.client.recipes.asynchronous import run_routine
 from proconsul.client.recipes.watch import Watcher
-from proconsul.domain.acl.people import folded
+from proconsul.domain.acl.people import name_of_ssh_user
 from proconsul.domain.acl.ssh_access import EntranceRoster, SshAccess
 from proconsul.domain.acl.ssh_keys import key_of_blob
 from proconsul.mesh.builtin_proxy.agent_api import PAUSE_S, REQUEST_S, RETRY_S_MAX, is_refusal
@@ -49,7 +49,7 @@ class Entrants:
     def holder(self, user: str, key: bytes) -> SshAccess | None:
         """Returns the person with this SSH user name, if she has this key in its form on the wire."""
         offered = key_of_blob(key)  # first, so that an unknown name takes as long as a wrong key
-        access = self.get(folded(user))
+        access = self.get(name_of_ssh_user(user))
         return access if access and offered in access.keys else None
 
     async def changed(self, timeout_s: float | None = None) -> None:

@@ -7,6 +7,8 @@ import pytest
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
+from proconsul.cli.acl.ssh_people import command_lines
+from proconsul.domain.acl.people import name_of_ssh_user
 from proconsul.domain.acl.ssh_keys import SshKeyError, fingerprint, read_public_keys
 from proconsul.domain.federation.membership import Membership
 from proconsul.domain.federation.removed_people import PersonRemoval, ssh_access_of
@@ -80,6 +82,13 @@ def test_any_other_text_is_refused_with_its_cause(text: str, cause: str) -> None
 
 def test_a_fingerprint_is_that_of_ssh_keygen() -> None:
     assert fingerprint(KEY) == "SHA256:vakRQ7n0e6b7FplW1hH27KI9MUrRDLwvGo08pCurHlM"
+
+
+def test_her_commands_have_no_apostrophe_because_openssh_refuses_it() -> None:
+    assert "ssh -J o=neill@example.com@HUB:2222" in command_lines("o'neill@example.com").replace(
+        "'", ""
+    )
+    assert name_of_ssh_user("O=Neill@example.com") == "o'neill@example.com"
 
 
 GRANT = SshGrant("carl", Dated(1, (KEY,)), Dated(1, "contractor"), Dated(1, 100), Dated(1, ""))
