@@ -165,6 +165,7 @@ def factory(worlds: Worlds, tmp_path_factory: pytest.TempPathFactory) -> Iterato
         proof.ready(world, 3 * WAIT_TIMEOUT_S)
         factory = Factory(Mesh(world), previous)
         proof.ready(world, 3 * WAIT_TIMEOUT_S)
+        factory.caller("idle")  # A gateway admits only the machines that have a sidecar.
         yield factory
 
 

@@ -1,4 +1,4 @@
-"""The port that OpenSSH or `connect dial` names selects that of a device behind a real Envoy."""
+"""The port that OpenSSH names at an entrance selects that of a device behind a real Envoy."""
 
 import socketserver
 import subprocess

@@ -158,5 +158,5 @@ def test_the_upstreams_for_the_ports_of_a_device_share_its_host_name(
     assert "the ports 5901-5902" in fewer.output
     assert (
         "hmi has no port 5901, but 80,5900"
-        in s1.as_root("intention check -port 5901 web hmi").output
+        in s1.try_run("intention check -port 5901 web hmi").output
     )

@@ -6,7 +6,7 @@ They are not Consul's `Service.Ports`, which are the named ports of an applicati
 import re
 from collections.abc import Iterable, Iterator
 from itertools import groupby
-from typing import Self
+from typing import Self, override
 
 from msgspec import Struct
 
@@ -54,6 +54,7 @@ class PortList(Struct, frozen=True):
         """Returns HOST:PORTS."""
         return f"[{host}]:{self}" if ":" in host else f"{host}:{self}"
 
+    @override
     def __str__(self) -> str:
         return ",".join(self.texts())
 

@@ -183,7 +183,7 @@ class _Namer:
     def name(self, upstream: DeclaredUpstream, name_port: int, bind: str) -> DeclaredUpstream:
         """Returns the upstream with its aliases. It has names only if they can have `name_port`."""
         address = address_of(self._earlier.get(upstream.label, upstream))
-        address = address or self._addresses.get(upstream.callee.lower())
+        address = address or self._addresses.get(upstream.callee.lower(), "")
         address = address or self._new_address(upstream)
         if name_port and not self._admits(upstream, (address, name_port)):
             name_port = 0

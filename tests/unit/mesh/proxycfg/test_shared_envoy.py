@@ -114,7 +114,8 @@ async def test_each_member_is_read_with_its_own_token_and_refers_only_to_its_own
     (route,) = resources.of_type(ROUTE).values()
     for name in ("leaf:camera@camera", "callers@camera", route.name, *resources.of_type(FILTER)):
         assert name.encode() in listener.body
-    assert route.body.count(b"local_app@camera") == 2
+    assert route.name == "local_app~502@camera"
+    assert b"local_app@camera" in route.body
     assert Listener.FromString(listener.body).name == listener.name
 
 
