@@ -64,6 +64,7 @@ class Factory:
         self.folder = folder
         self.devices: dict[str, FakeDevice] = {}
         self.http_port = free_port()
+        self.admin_ports: dict[str, int] = {}
         self._services: list[Any] = []
         self._upstreams: dict[str, int] = {}
 
@@ -102,7 +103,7 @@ class Factory:
         self._stack.callback(lambda: runner.run(envoys.aclose()))
         for proxy_id in (SHARED_ID, "scada-sidecar-proxy"):
             envoy = running_envoy(proxy_id, ports["grpc"], self.folder)
-            runner.run(envoys.enter_async_context(envoy))
+            self.admin_ports[proxy_id] = runner.run(envoys.enter_async_context(envoy)).admin[1]
 
     def port_of(self, name: str) -> int:
         """Returns the caller's port for a device, once calls arrive there."""
@@ -332,6 +333,13 @@ def test_each_of_several_headers_is_judged_alone(factory: Factory, header: str) 
     reply = get(factory.port_of("ipv4"), f"/?{urlencode([*values, *cookies])}")
     assert ",".join(reply.headers.get_all(header, [])) == "/a,http://other.test/b"
     assert reply.headers.get_all("Set-Cookie") == [value for _, value in cookies]
+
+
+def test_devices_share_the_memory_of_their_script(factory: Factory) -> None:
+    factory.port_of("ipv4")
+    factory.port_of("named")
+    statistics = get(factory.admin_ports[SHARED_ID], "/stats?filter=lua_vm_count").body
+    assert statistics == "lua.lua_vm_count: 2\n"  # for the main thread and the only worker
 
 
 @pytest.mark.parametrize("name", ["pinned", "expired"])

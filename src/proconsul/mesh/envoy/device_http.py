@@ -13,6 +13,7 @@ SSH client is reached. The scheme of `Origin` is not compared for the same reaso
 """
 
 from envoy.config.cluster.v3.cluster_pb2 import Cluster
+from envoy.config.core.v3.base_pb2 import HeaderValue
 from envoy.extensions.filters.http.header_mutation.v3.header_mutation_pb2 import HeaderMutation
 from envoy.extensions.filters.http.lua.v3.lua_pb2 import Lua
 from envoy.extensions.filters.http.upstream_codec.v3.upstream_codec_pb2 import UpstreamCodec
@@ -153,7 +154,7 @@ def adapted_to_device(resource: XdsResource, device: ExternalTarget) -> XdsResou
 
 
 def _name_dialled_address() -> HeaderMutation:
-    header = {"key": _DIALLED_HEADER, "value": "%UPSTREAM_REMOTE_ADDRESS%"}
+    header = HeaderValue(key=_DIALLED_HEADER, value="%UPSTREAM_REMOTE_ADDRESS%")
     mutation = HeaderMutation()
     mutation.mutations.response_mutations.add(
         append={"header": header, "append_action": "OVERWRITE_IF_EXISTS_OR_ADD"}
