@@ -20,7 +20,7 @@ EXTERNAL_FLAGS = (
     string_flag(
         "tls-pin",
         "The SHA-256 fingerprint of the only certificate that -external may show, whatever its issuer,"
-        " names and dates. This option and -tls-ca-file replace each other.",
+        " names and dates. It replaces the CAs, and giving CAs replaces it.",
     ),
     string_flag("tls-server-name", "The name in the certificate of -external. Default: its HOST."),
     string_flag("tls-cert-file", "A client certificate for -external."),

@@ -100,7 +100,7 @@ def _lenient_handshake(target: ExternalTarget) -> _Handshake | None:
     """Offers all versions, and then only the oldest, because some devices refuse an offer of newer ones."""
     for newest in (ssl.TLSVersion.MAXIMUM_SUPPORTED, ssl.TLSVersion.MINIMUM_SUPPORTED):
         context = trust.client_context(verify=False)
-        context.set_ciphers("ALL:!aNULL:@SECLEVEL=0")
+        context.set_ciphers("ALL:!aNULL:@SECLEVEL=0")  # codespell:ignore anull
         context.options |= ssl.OP_LEGACY_SERVER_CONNECT
         context.minimum_version = ssl.TLSVersion.MINIMUM_SUPPORTED
         context.maximum_version = newest
