@@ -59,7 +59,7 @@ class EntranceSite:
             "server": True, "bootstrap_expect": 1, "datacenter": "hub", "node_name": "s1",
             "bind_addr": LOOPBACK, "ports": {**self._ports, "dns": -1},
             "data_dir": str(self.directory / "data"), "acl": acl,
-            "agent_ca": {"enabled": True}, "connect": {"enabled": True},
+            "agent_ca": {"enabled": True}, "connect": {"enabled": True}, "ui_config": {"enabled": True},
         }  # fmt: skip
         name = AgentName("hub", "s1", True, (LOOPBACK,))
         tls_files.create_first(self.directory / "data", name=name, roles=("server", "ssh"))
@@ -109,7 +109,9 @@ class EntranceSite:
     def command(self, *arguments: str) -> str:
         """Runs `proconsul` as the operator, and returns its output."""
         environment = {"CONSUL_HTTP_ADDR": self._address, "CONSUL_HTTP_TOKEN": self._management}
-        return subprocess.check_output([*PROGRAM, *arguments], env=environment, text=True)
+        return subprocess.check_output(
+            [*PROGRAM, *arguments], env=environment, text=True, stderr=subprocess.STDOUT
+        )
 
     def ssh(self, user: str, *options: str, port: int = 0) -> list[str]:
         """Returns the command line of OpenSSH for the entrance, or for the server at another port."""

@@ -178,7 +178,7 @@ def test_she_is_told_of_redirects_http_rules_and_ports(federation: Federation) -
     assert "is unknown" in carl.type("")
 
 
-@pytest.mark.ci
+@pytest.mark.nightly
 @starts_from(entrances_and_branch)
 def test_the_list_covers_all_sites_and_says_what_is_unknown(
     federation: Federation, monkeypatch: pytest.MonkeyPatch

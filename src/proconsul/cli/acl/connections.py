@@ -6,7 +6,15 @@ from copy import replace
 
 import msgspec
 
-from proconsul.cli.command import CLIENT_FLAGS, JSON_FLAG, command, connect, err, out_result, wants_json
+from proconsul.cli.command import (
+    CLIENT_FLAGS,
+    JSON_FLAG,
+    command,
+    connect,
+    err,
+    out_result,
+    wants_json,
+)
 from proconsul.cli.reports import decode_report, table
 from proconsul.config.goflags import Parsed, bool_flag, string_flag
 from proconsul.domain.diagnosis import connection_report as r
@@ -42,7 +50,7 @@ def show(parsed: Parsed) -> None:
     if parsed.args:
         raise UsageError("This command takes no arguments: use -person or -target")
     if parsed["csv"] and wants_json(parsed):
-        raise UsageError("Choose either -csv or -json")
+        raise UsageError("Choose either -csv or -format json")
     with error_prefix("Error reading the record of connections"):
         report = _whole_report(parsed)
     if parsed["csv"]:

@@ -117,7 +117,7 @@ def test_a_state_is_bound_to_its_origin_and_its_time() -> None:
         (origin, pending.state, 1600),
         (origin, pending.state.replace("1600", "9600", 1), 1000),
         (origin, "²." + "9" * 5000, 1000),
-        (origin._replace(branch=""), pending.state, 1000),
+        (origin._replace(forwarder=""), pending.state, 1000),
         (origin._replace(auth_method="guests"), pending.state, 1000),
     ):
         with pytest.raises(ProconsulError, match="sign in again"):
