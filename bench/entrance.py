@@ -31,7 +31,9 @@ from tests.support.entrance_site import LOOPBACK, START_S, EntranceSite, entranc
 
 MIB = 1 << 20
 CHUNK = bytes(MIB)
-ECHO, DOWNLOAD, UPLOAD = b"e", b"d", b"u"
+ECHO = b"e"
+DOWNLOAD = b"d"
+UPLOAD = b"u"
 """The first byte of a connection tells the service what to do."""
 PEOPLE = ("ada", "bob", "carl", "dora")
 REPEATS = 11

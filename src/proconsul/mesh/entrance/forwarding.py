@@ -27,7 +27,7 @@ from proconsul.util.errors import ProconsulError
 log = logging.getLogger("proconsul.entrance")
 
 
-class Forwarding:
+class ForwardedConnection:
     """One channel of the type `direct-tcpip` (RFC 4254, section 7.2)."""
 
     def __init__(

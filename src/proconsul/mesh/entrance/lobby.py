@@ -40,35 +40,35 @@ class Lobby:
         self.create_connection = create_connection
         self._known: dict[str, None] = {}
         """The sources from which somebody has authenticated, the latest last."""
-        self._places = FairCapacity[str, Arrival](limits.handshakes, self._known.__contains__)
-        self._turns: dict[str, dict[Arrival, None]] = {}
-        """The arrivals that have work, by source. Both levels are queues."""
+        self._places = FairCapacity[str, Newcomer](limits.handshakes, self._known.__contains__)
+        self._turns: dict[str, dict[Newcomer, None]] = {}
+        """The newcomers that have work, by source. Both levels are queues."""
         self._has_work = Signal()
 
     def __len__(self) -> int:
         return len(self._places)
 
-    def enter(self, arrival: Arrival) -> None:
+    def enter(self, newcomer: Newcomer) -> None:
         """Gives a new connection a place, or closes it if its source has too many."""
-        if self._places.count(arrival.source) >= self.limits.handshakes_per_source:
-            arrival.abort()
+        if self._places.count(newcomer.source) >= self.limits.handshakes_per_source:
+            newcomer.abort()
             return
-        self.request_turn(arrival)
-        if displaced := self._places.add(arrival.source, arrival):
+        self.request_turn(newcomer)
+        if displaced := self._places.add(newcomer.source, newcomer):
             displaced.abort()
 
-    def leave(self, arrival: Arrival) -> None:
+    def leave(self, newcomer: Newcomer) -> None:
         """Frees the place of a connection, if it has one."""
-        self._places.discard(arrival.source, arrival)
-        if (queue := self._turns.get(arrival.source)) is not None:
-            queue.pop(arrival, None)
+        self._places.discard(newcomer.source, newcomer)
+        if (queue := self._turns.get(newcomer.source)) is not None:
+            queue.pop(newcomer, None)
             if not queue:
-                del self._turns[arrival.source]
+                del self._turns[newcomer.source]
 
     def close(self) -> None:
         """Closes all connections."""
-        for arrival in list(self._places):
-            arrival.abort()
+        for newcomer in list(self._places):
+            newcomer.abort()
 
     def remember(self, source: str) -> None:
         """Favours a source from now on, so that a flood from many other sources does not displace it."""
@@ -77,9 +77,9 @@ class Lobby:
         if len(self._known) > KNOWN_SOURCES_MAX:
             del self._known[next(iter(self._known))]
 
-    def request_turn(self, arrival: Arrival) -> None:
-        """Queues one call of `arrival.step`."""
-        self._turns.setdefault(arrival.source, {})[arrival] = None
+    def request_turn(self, newcomer: Newcomer) -> None:
+        """Queues one call of `newcomer.step`."""
+        self._turns.setdefault(newcomer.source, {})[newcomer] = None
         self._has_work.fire()
 
     async def run(self) -> None:
@@ -89,15 +89,15 @@ class Lobby:
                 await self._has_work.wait(None)
             source = next(iter(self._turns))
             queue = self._turns.pop(source)
-            arrival = next(iter(queue))
-            del queue[arrival]
+            newcomer = next(iter(queue))
+            del queue[newcomer]
             if queue:
                 self._turns[source] = queue
-            arrival.step()
+            newcomer.step()
             await asyncio.sleep(0)
 
 
-class Arrival(asyncio.Protocol):
+class Newcomer(asyncio.Protocol):
     """One accepted socket. After authentication, it only passes the events on."""
 
     _transport: asyncio.Transport

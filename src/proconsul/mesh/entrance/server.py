@@ -8,7 +8,7 @@ import asyncssh
 
 from proconsul.mesh.entrance import ssh_library
 from proconsul.mesh.entrance.context import EntranceContext
-from proconsul.mesh.entrance.lobby import Arrival, Lobby
+from proconsul.mesh.entrance.lobby import Lobby, Newcomer
 from proconsul.mesh.entrance.session import EntranceSession
 from proconsul.mesh.entrance.visit import Obstacle
 from proconsul.net.dual_stack import bound_address, listen_tcp
@@ -33,7 +33,7 @@ class EntranceServer:
 
         When the block has ended, so have all sessions, and the recorder knows the end of each connection.
         """
-        listeners = await listen_tcp(lambda: Arrival(self.lobby), address)
+        listeners = await listen_tcp(lambda: Newcomer(self.lobby), address)
         async with self._context.scope as scope:
             _ = scope.supervise("lobby", self.lobby.run)
             _ = scope.supervise("review", self._review)

@@ -13,7 +13,7 @@ import asyncssh
 
 from proconsul.domain.acl.ssh_keys import fingerprint, key_of_blob
 from proconsul.mesh.entrance.context import EntranceContext, free_place, take_place
-from proconsul.mesh.entrance.forwarding import Forwarding
+from proconsul.mesh.entrance.forwarding import ForwardedConnection
 from proconsul.mesh.entrance.ssh_library import ForwardChannel, KeyOnlyConnection
 from proconsul.mesh.entrance.terminal import SshTerminal
 from proconsul.mesh.entrance.visit import Obstacle, SshTarget, Visitor
@@ -48,7 +48,7 @@ class EntranceSession(asyncssh.SSHServer):
         self._key = ""
         self._is_signed_in = False
         """True also for a person who needs no sign-in. It never becomes False again."""
-        self._forwardings: dict[Forwarding, asyncio.Task[Any]] = {}
+        self._forwardings: dict[ForwardedConnection, asyncio.Task[Any]] = {}
         self._terminals: set[SshTerminal] = set()
 
     def review(self) -> None:
@@ -174,7 +174,7 @@ class EntranceSession(asyncssh.SSHServer):
             self._refuse(Obstacle.TOO_MANY)
         channel = ForwardChannel(self.connection)
         target = SshTarget.parse(dest_host, dest_port)
-        forwarding = Forwarding(context, self._visitor, target, channel, self._notify)
+        forwarding = ForwardedConnection(context, self._visitor, target, channel, self._notify)
 
         def forget(_task: object) -> None:
             forwarding.abandon()  # The task may have been cancelled before it began.

@@ -12,7 +12,7 @@ import pytest
 from proconsul.domain.diagnosis.connections import ConnectionOutcome
 from proconsul.mesh.entrance.capacity import FairCapacity
 from proconsul.mesh.entrance.limits import EntranceLimits
-from proconsul.mesh.entrance.lobby import CHUNK_BYTES, Arrival, Lobby, source_of
+from proconsul.mesh.entrance.lobby import CHUNK_BYTES, Lobby, Newcomer, source_of
 from proconsul.mesh.entrance.ssh_library import WINDOW_BYTES, KeyOnlyConnection
 from tests.unit.mesh.entrance.entrance_support import Rig, entrance, is_echoed, new_key, until
 
@@ -52,9 +52,9 @@ async def test_sources_take_turns_and_other_work_runs_between_any_two() -> None:
 
     lobby = Lobby(EntranceLimits(), lambda _: Connection())
     for host, mark in [("192.0.2.1", b"f")] * 20 + [("192.0.2.2", b"p")]:
-        arrival = Arrival(lobby)
-        arrival.connection_made(Wire({"peername": (host, 1)}))
-        arrival.data_received(mark * 3 * CHUNK_BYTES)
+        newcomer = Newcomer(lobby)
+        newcomer.connection_made(Wire({"peername": (host, 1)}))
+        newcomer.data_received(mark * 3 * CHUNK_BYTES)
     turns = asyncio.ensure_future(lobby.run())
     for _ in range(8):  # Its start and its three chunks alternate with the flood's turns.
         before = len(events)
