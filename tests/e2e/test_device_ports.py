@@ -73,7 +73,9 @@ class Factory:
     def device(self, name: str, *ports: int | str, host: Host | None = None, **config: str) -> None:
         """Adds a device or changes its ports. Without further ones, it has the registration of 0.5.0."""
         further = {"external_further_ports": list(ports[1:])} if ports[1:] else {}
-        self.service(name, int(ports[0]), host, external_host="127.0.0.1", **further, **config)
+        self.service(
+            name, int(ports[0]), host, **{"external_host": "127.0.0.1", **further, **config}
+        )
 
     def service(self, name: str, port: int, host: Host | None = None, **config: object) -> None:
         host = host or self.box
@@ -291,7 +293,7 @@ def test_a_proxy_that_knows_no_ports_leads_a_named_port_nowhere(factory: Factory
 def test_the_built_in_proxy_names_a_port_and_the_previous_release_refuses_to(
     factory: Factory,
 ) -> None:
-    factory.device("press", 7090, 7091)
+    factory.device("press", 7090, 7091, 7093, external_host="localhost")
     factory.allow("press", tool=ALLOW)
     ports = {port: factory.mesh.port() for port in (7091, 7092)}
     flags = [f"-upstream=press.factory/{port}:{local}" for port, local in ports.items()]

@@ -15,8 +15,8 @@ from proconsul.mesh.envoy_process import admin
 from proconsul.util.command_errors import CommandError
 
 TIMEOUT_S = 10.0
-_OF_APPLICATION = r"local_app(~\d+)?"
-"""A device has a cluster for each further port."""
+_OF_APPLICATION = "local_app(~further)?"
+"""The further ports of a device have a cluster of their own."""
 _OF_SERVICES = r"(?!transit~).+\.(internal|external)\.[^.]+\.consul"
 _OF_SERVERS = r"(?!transit~)(?!.*\.(internal|external|peering)\.)(.+\.)?server\..+"
 _LISTENERS = r"public_listener|mesh_gateway_local_peered\..+|ingress_upstream_.+"

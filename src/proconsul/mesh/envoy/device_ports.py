@@ -2,8 +2,8 @@
 
 A caller names a port in the handshake (ALPN), which gateways pass on unread. The filter chains of the first
 port take both the calls that name it and those that name none, so a device with one port needs no further TLS
-context. Each further port has a cluster and chains of its own, which end with the port or with their caller.
-One more chain refuses all other ports.
+context. Each further port has chains of its own, which end with the port or with their caller. One more
+chain refuses all other ports.
 """
 
 from collections.abc import Iterable, Iterator
@@ -16,13 +16,15 @@ from msgspec import Struct
 from proconsul.domain.mesh.device_ports import PortList
 from proconsul.mesh.envoy import clusters, tls
 from proconsul.mesh.envoy.assembly import Assembly, Part
-from proconsul.mesh.envoy.endpoints import ClusterEndpoint
+from proconsul.mesh.envoy.endpoints import ClusterEndpoint, Priority
 from proconsul.mesh.envoy.inbound import ChainGroups, Inbound, ServedPort, fit_chains
 from proconsul.mesh.envoy.listeners import network_filter
 from proconsul.mesh.envoy.names import PORT_OPTIONAL, PORT_REQUIRED
 from proconsul.mesh.envoy.peer_callers import names_for_peer
+from proconsul.mesh.envoy.port_subsets import with_port_subsets
 from proconsul.mesh.envoy.resources import RESOURCE_BYTES_MAX, encode
 
+FURTHER_CLUSTER = "local_app~further"
 FURTHER_BYTES_MAX = 1 << 20
 """The limit for the chains of all further ports of a device. These are about 900 chains."""
 _NO_APPLICATION_PROTOCOL = bytes((21, 3, 3, 0, 2, 2, 120))
@@ -42,22 +44,24 @@ class DevicePorts(Struct, frozen=True):
     def first(self) -> ServedPort:
         return ServedPort(self.served.first, is_first=True, knows_curve=self.knows_curve)
 
-    def further(self, first: Inbound, *, has_authorizer: bool) -> Iterator[tuple[Inbound, int]]:
-        """Yields the inbound and the number of each further port, from the inbound of the first."""
+    @property
+    def further(self) -> tuple[int, ...]:
+        return tuple(port for port in self.served.further if port not in self.closed)
+
+    def further_inbounds(self, first: Inbound, *, has_authorizer: bool) -> Iterator[Inbound]:
+        """Yields the inbound of each further port, from that of the first."""
         access = first.access.to_further_ports(has_authorizer=has_authorizer)
-        for number in self.served.further:
-            if number not in self.closed:
-                port = ServedPort(number, is_first=False, knows_curve=self.knows_curve)
-                cluster = f"{first.cluster}~{number}"
-                yield (
-                    replace(first, protocol="tcp", access=access, cluster=cluster, port=port),
-                    number,
-                )
+        for number in self.further:
+            port = ServedPort(number, is_first=False, knows_curve=self.knows_curve)
+            yield replace(first, protocol="tcp", access=access, cluster=FURTHER_CLUSTER, port=port)
 
 
-def port_cluster(name: str, endpoint: ClusterEndpoint, connect_timeout_s: float) -> Part:
-    """Yields the cluster of a further port."""
-    yield clusters.local_cluster(name, endpoint, connect_timeout_s, "tcp")
+def further_cluster(host: str, ports: Iterable[int], connect_timeout_s: float) -> Part:
+    """Yields the cluster of all further ports. One for each would take Envoy seconds to create."""
+    cluster = clusters.new_cluster(FURTHER_CLUSTER, connect_timeout_s)
+    cluster.ClearField("outlier_detection")
+    endpoints = Priority(tuple(ClusterEndpoint(host, port) for port in ports))
+    yield with_port_subsets(clusters.with_inline_endpoints(cluster, (endpoints,)))
 
 
 def fit_further_ports(

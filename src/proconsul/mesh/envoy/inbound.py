@@ -123,7 +123,8 @@ class Inbound(Struct, frozen=True):
     @property
     def key(self) -> str:
         """The prefix for the names of the filter chains and of the routes."""
-        return f"{self.cluster}~{self.variant}" if self.variant else self.cluster
+        port = self.port.number if self.port and self.is_further_port else None
+        return "~".join(str(part) for part in (self.cluster, port, self.variant) if part)
 
     @property
     def routes(self) -> str:
@@ -294,7 +295,7 @@ def _chains(
         )
         if not inbound.is_application_down:
             connect_after_handshake([proxy])
-        if inbound.port and inbound.port.is_first:
+        if inbound.port:
             for settings in edit_configs([proxy], TcpProxy):
                 settings.metadata_match.CopyFrom(port_subset(inbound.port.number))
     callers = caller_leases(inbound)

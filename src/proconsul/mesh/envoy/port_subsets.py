@@ -1,8 +1,8 @@
-"""Binds the filter chains of a device's first port to that port.
+"""Binds each filter chain of a device to one port.
 
-The cluster `local_app` keeps its name when the first port changes, and Envoy updates clusters before
-listeners. In between, a call that has named the old port would reach the new one. So the endpoint is in a
-subset that is named after its port, and each chain asks for that subset.
+The endpoints of a cluster are in subsets that are named after their ports, and a chain asks for one subset.
+The first port needs that too. Its cluster keeps its name when the port changes, and Envoy updates clusters
+before listeners. In between, a call that has named the old port would reach the new one.
 """
 
 from envoy.config.cluster.v3.cluster_pb2 import Cluster
@@ -22,7 +22,7 @@ def port_subset(port: int) -> Metadata:
 
 
 def with_port_subsets(resource: XdsResource) -> XdsResource:
-    """Returns the cluster with these subsets. A chain that asks for none still gets any endpoint."""
+    """Returns the cluster with these subsets. A chain from before an upgrade asks for none, and gets any."""
     cluster = Cluster.FromString(resource.body)
     for group in cluster.load_assignment.endpoints:
         for member in group.lb_endpoints:

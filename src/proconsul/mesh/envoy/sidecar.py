@@ -29,9 +29,10 @@ from proconsul.mesh.envoy.branch_callers import add_branches, fit_branches, with
 from proconsul.mesh.envoy.callees import ALL_CHAINS, calling
 from proconsul.mesh.envoy.device_http import adapted_to_device
 from proconsul.mesh.envoy.device_ports import (
+    FURTHER_CLUSTER,
     DevicePorts,
     fit_further_ports,
-    port_cluster,
+    further_cluster,
     refusing_chains,
 )
 from proconsul.mesh.envoy.endpoints import ClusterEndpoint
@@ -202,7 +203,7 @@ def _add_callers(assembly: Assembly, inbound: Inbound, snapshot: SidecarSnapshot
     if ports := snapshot.device_ports:
         chains += refusing_chains(ports.served, snapshot.peers, snapshot.trust)
     chains += fit_branches(assembly, of_branches, chains)
-    if ports and ports.served.further:
+    if ports and ports.further:
         chains += _add_further_ports(assembly, inbound, snapshot, ports, chains)
     return chains
 
@@ -214,13 +215,14 @@ def _add_further_ports(
     ports: DevicePorts,
     others: list[bytes],
 ) -> list[bytes]:
-    """Adds a cluster for each further port, and returns their filter chains."""
+    """Adds the cluster of the further ports, and returns their filter chains."""
     timeout_s = _connect_timeout_s(Settings(snapshot.config))
+    assembly.add(
+        FURTHER_CLUSTER, further_cluster, snapshot.application.host, ports.further, timeout_s
+    )
     groups: ChainGroups = []
     of_branches: ChainGroups = []
-    for inbound, port in ports.further(first, has_authorizer=snapshot.has_authorizer):
-        endpoint = replace(snapshot.application, port=port)
-        assembly.add(inbound.cluster, port_cluster, inbound.cluster, endpoint, timeout_s)
+    for inbound in ports.further_inbounds(first, has_authorizer=snapshot.has_authorizer):
         own, own_of_branches = _add_groups(assembly, inbound, snapshot)
         groups += own
         of_branches += own_of_branches

@@ -227,3 +227,8 @@ def test_a_link_to_the_admin_socket_of_another_user_is_refused(tmp_path: Path) -
     other = portable.shorten_socket_path(str(tmp_path / "other"))
     with socket.create_server(other, family=socket.AF_UNIX), pytest.raises(PermissionError):
         admin.request(f"unix://{own}/admin", "POST", "/healthcheck/fail", 5)
+
+
+def test_the_calls_to_all_ports_of_a_device_count() -> None:
+    lines = (f"cluster.{name}.upstream_rq_active: 1" for name in ("local_app", "local_app~further"))
+    assert parse_load("\n".join(lines), is_sidecar=True).calls == 2

@@ -7,6 +7,7 @@ import pytest
 from envoy.config.cluster.v3.cluster_pb2 import Cluster
 from envoy.config.listener.v3.listener_components_pb2 import FilterChain
 from envoy.config.listener.v3.listener_pb2 import Listener
+from envoy.config.route.v3.route_pb2 import RouteConfiguration
 
 from proconsul.domain.catalog.types import NodeService
 from proconsul.domain.mesh.call.access import (
@@ -29,7 +30,7 @@ from proconsul.mesh.envoy.external_target import ExternalTarget
 from proconsul.mesh.envoy.listeners import Bind
 from proconsul.mesh.envoy.names import hint_precedence
 from proconsul.mesh.envoy.options import ProxyOptions, apply_options
-from proconsul.mesh.envoy.resources import CLUSTER, LISTENER, ResourceSet, XdsResource
+from proconsul.mesh.envoy.resources import CLUSTER, LISTENER, ROUTE, ResourceSet, XdsResource
 from proconsul.mesh.envoy.sidecar import SidecarSnapshot, sidecar_resources
 from tests.support.access import envoy_access, policy_of
 from tests.support.simulation.envoy_rules import allows, select_chain, settings
@@ -90,13 +91,13 @@ def reached(
         return None
     if "rbac" in filters and not allows(filters["rbac"].rules, identity):
         return None
-    name = filters["tcp_proxy"].cluster if "tcp_proxy" in filters else "local_app"
-    cluster = Cluster.FromString(resources.of_type(CLUSTER)[name].body)
-    return (
-        cluster.load_assignment.endpoints[0]
-        .lb_endpoints[0]
-        .endpoint.address.socket_address.port_value
-    )
+    if not (action := filters.get("tcp_proxy")):
+        routes = resources.of_type(ROUTE)[filters["http_connection_manager"].rds.route_config_name]
+        action = RouteConfiguration.FromString(routes.body).virtual_hosts[0].routes[0].route
+    cluster = Cluster.FromString(resources.of_type(CLUSTER)[action.cluster].body)
+    members = cluster.load_assignment.endpoints[0].lb_endpoints
+    (member,) = (row for row in members if row.metadata == action.metadata_match)
+    return member.endpoint.address.socket_address.port_value
 
 
 def test_a_list_keeps_its_order_and_prints_as_ranges() -> None:
