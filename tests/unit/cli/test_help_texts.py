@@ -26,6 +26,7 @@ _NOT_ALONE = (
     "operator raft move",
     "operator raft recover",
     "operator raft skip-entry",
+    "connect entrance",
     "connect envoy",
     "connect proxy",
     "lock",
