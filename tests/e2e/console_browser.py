@@ -28,6 +28,7 @@ SCREENS = {
     "federation": ("federation", "Replication lag"),
     "peers": ("peers", "No peers"),
     "history": ("history", "Leader"),
+    "connections": ("connections", "No entrance has reported"),
     "path-test": ("path-test?from=virginia&to=singapore", "offered name"),
     "path-of-services": (
         "path-test?from=service:reports@virginia&to=service:payments",

@@ -152,6 +152,12 @@ class Capability(Flag):
     """Remembers the earlier versions of the config entries that a directory has applied."""
     PERSONAL_IDENTITIES = 1 << 76
     """Admits the identities of people only by intentions that name them (docs/design/certificates.md)."""
+    SSH_ENTRANCE = 1 << 77
+    """Stores the SSH keys of people, and serves SSH entrances (docs/design/certificates.md)."""
+    CONNECTION_RECORD = 1 << 80
+    """Keeps the record of connections through SSH entrances (docs/design/diagnosis.md)."""
+    DEVICE_PORTS = 1 << 81
+    """Stores the `DevicePort` of upstreams, and calls that port (docs/design/envoy.md)."""
 
     @property
     def names(self) -> list[str]:

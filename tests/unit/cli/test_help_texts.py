@@ -13,6 +13,7 @@ from proconsul.cli.groups import GROUPS
 from proconsul.cli.main import COMMANDS, load_command, main
 from proconsul.config.goflags import parse
 from tests.support.age_keys import PUBLIC_KEY
+from tests.support.ssh_keys import public_key
 
 type Output = pytest.CaptureFixture[str]
 _EXAMPLE = re.compile(r"^ +\$ ((?:.*\\\n)*.*)$", re.MULTILINE)
@@ -25,6 +26,7 @@ _NOT_ALONE = (
     "operator raft move",
     "operator raft recover",
     "operator raft skip-entry",
+    "connect entrance",
     "connect envoy",
     "connect proxy",
     "lock",
@@ -46,12 +48,12 @@ _NOT_ALONE = (
     "services restore",
     "status",
     "acl recover",
-    "people ssh-command",
 )
 """Commands that go on running, wait for the agent, need larger files or change the machine. Other tests run
 them."""
 FILES = {
     "operators.pub": PUBLIC_KEY,
+    "carl.pub": public_key("carl"),
     **dict.fromkeys(("rules.hcl", "operators.hcl", "west.hcl"), 'operator = "read"'),
     "old-rules.hcl": 'key "" { policy = "write" }',
     "default.token": "0bc6bc46-f25e-4262-b2d9-ffbe1d96be6f",

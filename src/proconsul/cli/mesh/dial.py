@@ -20,14 +20,15 @@ _STANDARD_FILES = (0, 1)
     duration_flag("timeout", "The time limit for each attempt to connect.", CONNECT_TIMEOUT_S),
     DATACENTER_FLAG,
     *CLIENT_FLAGS,
-    usage="-service CALLER [options] SERVICE[.DATACENTER]",
+    usage="-service CALLER [options] SERVICE[.DATACENTER][/PORT]",
 )
 def run(parsed: Parsed) -> None:
     """Connects standard input and output to a service in any datacenter, through the
     mesh. The token needs service:write on the caller's name, which need not be
     registered, or a role of `people add` that dials as that name. Each direction
-    ends on its own, and errors go to standard error. A person's call ends once she has
-    no valid token, but goes on if she signs in again before that.
+    ends on its own, but an HTTP request first gets its response. Errors go to
+    standard error. A person's call ends once she has no valid token,
+    but goes on if she signs in again before that.
 
     $ proconsul connect dial -service admin ssh.shop7
 
@@ -35,6 +36,10 @@ def run(parsed: Parsed) -> None:
 
         Host shop*
           ProxyCommand proconsul connect dial -service admin ssh.%h
+
+    A call to a device goes to its first port, unless you name another:
+
+    $ proconsul connect dial -service admin hmi.shop7/5900
 
     Calls fail over like those of an upstream, unless you name the datacenter. If
     the name of the service has a dot, give the datacenter with -datacenter.

@@ -1,8 +1,8 @@
 """Says which tokens belong to people.
 
-There is no directory of users. A person exists as long as a global token's description names her, in the same
-way as for machines. Only `acl:write` or a sign-in can set such a description. A workload's login cannot,
-because its description always has another prefix. This module does no I/O.
+There is no directory of users. A person exists as long as she has SSH keys, or a global token's description
+names her, as for machines. Only `acl:write` or a sign-in can set such a description. A workload's login
+cannot, because its description always has another prefix. This module does no I/O.
 
 No update can change a person's description. Two providers that give the same name give one person, whose
 tokens have the roles of their own method. An administrator can still create tokens that do not name her.
@@ -26,6 +26,16 @@ _PREFIX = "person "
 def folded(name: str) -> str:
     """Returns an ASCII name in lower case. Others stay invalid: the Kelvin sign must not become a `k`."""
     return name.lower() if name.isascii() else name
+
+
+def ssh_user_of(name: str) -> str:
+    """Returns a person's SSH user name. OpenSSH refuses an apostrophe in it, and no name has a `=`."""
+    return name.replace("'", "=")
+
+
+def name_of_ssh_user(user: str) -> str:
+    """Returns the name that an SSH user name stands for. It may be invalid."""
+    return folded(user).replace("=", "'")
 
 
 def description_of(name: str) -> str:

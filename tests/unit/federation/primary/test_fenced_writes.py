@@ -32,13 +32,14 @@ NOT_SHARED = {
     "ACL.AuthMethodSet", "Federation.DiscardConflicts", "AgentCA.Renew",
     "Machines.Declare", "Machines.Retire", "Machines.Revoke", "Machines.Withdraw", "Peering",
     "AgentCA.SignIntermediate", "AgentCA.Readmit", "Enrolment.GossipKeys",
-    "Federation.ReportDial", "Federation.TestAlerts",
+    "Federation.ReportDial", "Federation.TestAlerts", "Entrance.Record",
     # Each datacenter publishes its state again.
     "FederationState.Apply",
     # The handover itself needs these.
     "Federation.Promote", "Federation.CatchUp",
     # These reach the fence only after their validation.
     "ACL.Login", "ACL.OIDCCallback", "Federation.Remove", "Federation.RepeatDeletions",
+    "Entrance.FinishSignIn",
 }  # fmt: skip
 SHARED_WRITES = [
     name

@@ -68,13 +68,34 @@ async def test_a_configured_target_gets_verified_tls_whatever_is_registered_late
 
 async def test_no_other_sidecar_gets_a_key_or_calls_without_tls(target: ExternalTarget) -> None:
     unreadable = sidecar(replace(target, ca_file="/missing"))
+    damaged_pin = sidecar(replace(target, ca_file="", pin="abcd"))
+    pin_and_ca = sidecar(replace(target, pin="ab" * 32))
     for cluster in (
+        await cluster_of(damaged_pin, damaged_pin),
+        await cluster_of(pin_and_ca, pin_and_ca),
         await cluster_of(sidecar(target)),
         await cluster_of(sidecar(target, "intruder"), sidecar(target)),
         await cluster_of(unreadable, unreadable),
     ):
         assert not hosts(cluster)
         assert b"PRIVATE KEY" not in cluster.SerializeToString()
+
+
+@pytest.mark.parametrize(
+    ("host", "port", "uses_tls", "authority"),
+    [
+        ("plc", 80, False, "plc"),
+        ("plc", 8080, False, "plc:8080"),
+        ("plc", 443, False, "plc:443"),
+        ("plc.", 443, True, "plc"),
+        ("plc", 80, True, "plc:80"),
+        ("2001:db8::80", 80, False, "[2001:db8::80]"),
+    ],
+)
+def test_the_host_of_requests_has_any_port_but_the_default(
+    host: str, port: int, uses_tls: bool, authority: str
+) -> None:
+    assert ExternalTarget(host=host, port=port, uses_tls=uses_tls).authority == authority
 
 
 @pytest.mark.parametrize(

@@ -36,15 +36,16 @@ def test_the_primary_owns_the_data_that_secondaries_replicate() -> None:
         "Machines.ClaimTokens", "Machines.Grant", "Machines.ReturnTokens",
         "Invitation.Revoke", "AgentCA.Rotate", "Federation.Remove", "Federation.Relays",
         "Federation.Confine", "ConfigEntry.Transact", "ACL.OIDCCallback", "ACL.BranchLogout",
-        "People.Add", "People.Remove", "People.Restrict", "Federation.RepeatDeletions",
+        "People.Add", "People.Remove", "People.Restrict", "People.SetSshAccess",
+        "Federation.RepeatDeletions", "Entrance.FinishSignIn",
     }  # fmt: skip
 
 
-def test_only_five_writes_to_the_primary_begin_outside_the_fence() -> None:
+def test_only_six_writes_to_the_primary_begin_outside_the_fence() -> None:
     shared = _names(lambda m: m.owner is Owner.PRIMARY or m.route is Routing.PRIMARY)
     assert shared - _names(lambda m: m.is_read or m.is_fenced) == {
         "ACL.Login", "ACL.OIDCCallback", "Federation.Remove", "FederationState.Apply",
-        "Federation.RepeatDeletions",
+        "Federation.RepeatDeletions", "Entrance.FinishSignIn",
     }  # fmt: skip
 
 
@@ -67,6 +68,7 @@ def test_a_recovering_datacenter_responds_to_everybody_only_about_its_status() -
 def test_only_heartbeats_and_status_calls_are_writes_without_an_audit_record() -> None:
     assert _names(lambda m: m.is_routine and not m.is_read) == {
         "Coordinate.Update", "Session.Renew", "ACL.ReplicationStatus", "Internal.ReplicationProblems",
+        "Entrance.Record",
     }  # fmt: skip
 
 

@@ -16,6 +16,7 @@ import { guardUnsaved } from "./parts/unsaved.js";
 import { authMethods } from "./screens/auth-methods.js";
 import { certificates } from "./screens/certificates.js";
 import { configEntries } from "./screens/config-entries.js";
+import { connections } from "./screens/connections.js";
 import { edge } from "./screens/edge.js";
 import { federation } from "./screens/federation.js";
 import { intentions } from "./screens/intentions.js";
@@ -49,6 +50,7 @@ const MENU = [
       { name: "federation", label: "Federation", view: federation },
       { name: "peers", label: "Peers", view: peers },
       { name: "history", label: "History", view: findingHistory },
+      { name: "connections", label: "Connections", view: connections },
     ],
   },
   {

@@ -15,10 +15,12 @@ from proconsul.interfaces.http.routes import (
     agent_services,
     catalog,
     config_entries,
+    connections,
     coordinates,
     events,
     federation,
     federation_reports,
+    greeting,
     health,
     intentions,
     introspection,
@@ -78,7 +80,7 @@ AREAS = (
             "Changes and reports that concern several datacenters. Of these routes, Consul has "
             "only those for federation states."
         ),
-        operations=federation.OPERATIONS + federation_reports.OPERATIONS,
+        operations=federation.OPERATIONS + federation_reports.OPERATIONS + connections.OPERATIONS,
     ),
     ApiArea(
         name="kv",
@@ -105,7 +107,10 @@ AREAS = (
             "Raft, autopilot, snapshots, gossip keys and the agents' CA. [Operating "
             "proconsul](../how-to/machines.md) says when to use them."
         ),
-        operations=operator.OPERATIONS + machines.OPERATIONS + people.OPERATIONS,
+        operations=operator.OPERATIONS
+        + machines.OPERATIONS
+        + people.OPERATIONS
+        + greeting.OPERATIONS,
     ),
     ApiArea(
         name="overviews",
