@@ -306,8 +306,7 @@ def entrances(server: Machine, name: str) -> None:
 
 
 def connections(server: Machine, name: str) -> None:
-    if "e1" not in server.federation.machines:
-        server.federation.add_datacenter("dc1", e1="ssh")
+    """It needs the machine that `entrances` has added."""
     now_ns = int(server.wall() * 1e9)
     row = RecordedConnection(0, "contractor", "SHA256:key", "192.0.2.7:1", "plc", 502, now_ns)
     delivery = ConnectionDelivery(1, 1, (ConnectionPage(name, now_ns, (row,)),))

@@ -105,6 +105,8 @@ class EntranceOperations[ClientT](ApiGroup[ClientT]):
         """Stores the connections of an SSH entrance on its datacenter's servers.
 
         Only the entrance uses it.
+
+        Permissions: the token of an SSH entrance.
         """
         return ApiCall(
             "PUT",

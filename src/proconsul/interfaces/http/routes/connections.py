@@ -48,8 +48,8 @@ OPERATIONS = (
             "Stores the connections of an SSH entrance on its datacenter's servers. Only the entrance "
             "uses it."
         ),
-        needs=[],
-        acl_note="It needs the token of an entrance, and writes only the rows of that machine.",
+        needs=["the token of an SSH entrance"],
+        acl_note="It writes only the rows of that machine.",
         body=ConnectionDelivery,
         returns=bool,
         statuses=[NOT_IMPLEMENTED],
