@@ -3,11 +3,12 @@
 import asyncio
 from datetime import datetime
 from functools import partial
+from typing import Any
 from unittest import mock
 
 import pytest
 
-from proconsul.cli.acl.ssh_people import Takeover, take_over
+from proconsul.cli.acl.ssh_people import AccountTakeover, take_over
 from proconsul.client import Client
 from proconsul.compat.capabilities import Capability
 from proconsul.domain.acl.ssh_access import SshAccess
@@ -27,6 +28,7 @@ from tests.support.simulation.entrances import (
 )
 from tests.support.simulation.federation import Federation
 from tests.support.simulation.forger import HeldCall
+from tests.support.simulation.machine import Machine
 from tests.support.simulation.people import LEAF, add, begin, configure, delete_token, finish
 from tests.support.simulation.services import AddedService
 from tests.support.ssh_keys import public_key, rsa_key
@@ -43,9 +45,27 @@ def provider(monkeypatch: pytest.MonkeyPatch) -> Provider:
     return provider
 
 
+def woken_by(machine: Machine, command: str, entrance: Entrance) -> list[dict[str, Any]]:
+    """Returns the people of a blocking query that waits for a command, and ends soon after it."""
+    federation = machine.federation
+
+    async def run_later() -> None:
+        await asyncio.sleep(1)
+        await run_command(command.split(), machine.token)
+
+    index = entrance.query().headers["x-consul-index"]
+    began = federation.now
+    running = machine.spawn(run_later())
+    response = entrance.query(f"index={index}&wait=50s")
+    assert 1 <= federation.now - began < ENDED_S
+    federation.until(running.done)
+    return response.json()["People"]
+
+
 @starts_from(one_entrance)
 def test_an_entrance_gets_only_the_certificates_of_people_with_keys(federation: Federation) -> None:
-    s1, e1 = federation["s1"], federation["e1"]
+    s1 = federation["s1"]
+    e1 = federation["e1"]
     entrance = Entrance(e1)
     printed = add_with_key(e1, "-identity contractor -expires 10m carl")
     assert "ssh -J carl@HUB:2222" in printed
@@ -90,7 +110,9 @@ def test_a_repetition_changes_only_what_it_names_and_no_restore_undoes_it(
     s1.run("people add -identity support carl")
     s1.run("people remove dora")
     assert fingerprint(public_key("new")) in s1.run("people list")
-    assert "changed the SSH access of a person" in s1.run("federation history")
+    history = s1.run("federation history -format json")
+    assert "changed the SSH access of a person" in history
+    assert fingerprint(public_key("new")) in history
 
     s1.run(f"snapshot restore -access=restore {snapshot}")
     [carl] = entrance.people().values()
@@ -127,8 +149,8 @@ def test_she_needs_a_sign_in_with_the_role_of_her_identity(
     assert entrance.people()[ADA].until_s == int(ends.timestamp())
     assert entrance.request_leaf(ADA)
 
-    delete_token(s1, token["SecretID"])
-    assert entrance.people()[ADA].until_s == 0
+    [row] = woken_by(s1, f"acl token delete -id {token['AccessorID']}", entrance)
+    assert row["SignedInUntilS"] == 0
     assert entrance.request_leaf(ADA).status == 403
 
 
@@ -196,7 +218,8 @@ def test_proxies_refuse_an_entrances_certificate_and_close_its_calls(
 def test_a_machine_that_drops_the_role_loses_its_token_and_certificates(
     federation: Federation,
 ) -> None:
-    s1, e1 = federation["s1"], federation["e1"]
+    s1 = federation["s1"]
+    e1 = federation["e1"]
     db = AddedService(s1, "db")
     add_with_key(s1, "-identity contractor carl")
     s1.run("intention create contractor db")
@@ -237,21 +260,11 @@ def test_an_entrance_works_without_the_primary_and_after_a_promotion(
 @pytest.mark.ci
 @starts_from(entrance_in_secondary)
 def test_a_blocking_query_returns_within_seconds_of_a_removal(federation: Federation) -> None:
-    s1, e2 = federation["s1"], federation["e2"]
+    s1 = federation["s1"]
     add_with_key(s1, "-identity contractor carl")
-    entrance = Entrance(e2)
+    entrance = Entrance(federation["e2"])
     federation.sleep(ENDED_S)
-    index = entrance.query().headers["x-consul-index"]
-    began = federation.now
-
-    async def remove_later() -> None:
-        await asyncio.sleep(3)
-        await run_command(["people", "remove", "carl"], s1.token)
-
-    removal = s1.spawn(remove_later())
-    assert entrance.query(f"index={index}&wait=50s").json()["People"] == []
-    assert 3 <= federation.now - began < 3 + ENDED_S
-    federation.until(removal.done)
+    assert woken_by(s1, "people remove carl", entrance) == []
 
 
 @pytest.mark.ci
@@ -271,7 +284,8 @@ def test_an_entrance_regains_its_token_after_the_restore_of_an_earlier_snapshot(
 
 @starts_from(hub_and_branch)
 def test_a_branch_gets_neither_the_role_nor_the_keys(federation: Federation) -> None:
-    s1, t1 = federation["s1"], federation["t1"]
+    s1 = federation["s1"]
+    t1 = federation["t1"]
     assert "cannot have an SSH entrance" in s1.try_run("federation invite -role ssh dc2").output
     assert "no entrance yet" in add_with_key(s1, "-identity contractor carl")
     federation.sleep(ENDED_S)
@@ -315,8 +329,8 @@ def test_a_takeover_brings_back_no_access_that_has_ended(federation: Federation)
     granted_s = int(s1.wall())
     text = f"{public_key('old')}\n{rsa_key(1024)}\n"
 
-    def account_of(name: str, lasts_s: int = 3600) -> Takeover:
-        def take() -> Takeover:
+    def account_of(name: str, lasts_s: int = 3600) -> AccountTakeover:
+        def take() -> AccountTakeover:
             return take_over(
                 Client(address="127.0.0.1:8500", token=s1.token, keep_alive=False),
                 name=name,
@@ -333,14 +347,14 @@ def test_a_takeover_brings_back_no_access_that_has_ended(federation: Federation)
     delete_token(s1, tokens["dora"])
     add_with_key(s1, "eve")
     s1.try_run("people remove ada")
-    assert account_of("ada") == Takeover(None, "she was removed", is_removed=True)
-    assert account_of("bob", lasts_s=-1) == Takeover(None, "her access has expired")
-    assert account_of("dora") == Takeover(None, "her token has expired or was deleted")
-    assert account_of("eve") == Takeover(None, "she has got other keys since, which stay")
+    assert account_of("ada") == AccountTakeover(None, "she was removed", is_removed=True)
+    assert account_of("bob", lasts_s=-1) == AccountTakeover(None, "her access has expired")
+    assert account_of("dora") == AccountTakeover(None, "her token has expired or was deleted")
+    assert account_of("eve") == AccountTakeover(None, "she has got other keys since, which stay")
     taken = SshAccess("carl", (public_key("old"),), "contractor", granted_s + 3600)
     weak = f"these keys are too weak, and were left out: {fingerprint(rsa_key(1024))}"
     for _ in range(2):
-        assert account_of("carl") == Takeover(taken, weak)
+        assert account_of("carl") == AccountTakeover(taken, weak)
     assert not works(s1, tokens["carl"])
     assert account_of("fay").access.auth_method == "staff"
 

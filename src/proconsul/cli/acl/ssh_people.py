@@ -14,6 +14,7 @@ from proconsul.cli.command import connect, err, out_result
 from proconsul.cli.reports import decode_report
 from proconsul.client import ApiError, Client
 from proconsul.config.goflags import Parsed, bool_flag, string_flag, strings_flag
+from proconsul.domain.acl.people import ssh_user_of
 from proconsul.domain.acl.ready_roles import DEFAULT_IDENTITY, dialling_role, identity_of
 from proconsul.domain.acl.ssh_access import SshAccess, SshChangeReport, SshOutcome
 from proconsul.domain.acl.ssh_keys import (
@@ -25,6 +26,7 @@ from proconsul.domain.acl.ssh_keys import (
 )
 from proconsul.domain.errors import AclNotFoundError
 from proconsul.runtime import text_file
+from proconsul.util.address import host_port
 from proconsul.util.command_errors import CommandError, UsageError, error_prefix, file_errors
 from proconsul.util.defaults import SSH_PORT
 from proconsul.util.listing import some_names
@@ -91,8 +93,9 @@ def command_lines(
     name: str, host: str = "HUB", port: int = SSH_PORT, *, has_sign_in: bool = False
 ) -> str:
     """Returns the indented commands for a person's laptop."""
-    login = shell_word(f"{name}@{host}")
-    jump = shell_word(f"{name}@[{host}]:{port}" if ":" in host else f"{name}@{host}:{port}")
+    user = ssh_user_of(name)
+    login = shell_word(f"{user}@{host}")
+    jump = shell_word(f"{user}@{host_port((host, port))}")
     first = f"ssh -p {port} {login}  # lists what she may reach"
     if has_sign_in:
         first = f"ssh -p {port} -L 8550:localhost:8550 {login}  # signs her in, and lists what she may reach"
@@ -157,7 +160,7 @@ def _describe(report: SshChangeReport) -> Iterator[str]:
         yield "Warning: There is no entrance yet. Set one up with `proconsul setup -role ssh`."
 
 
-class Takeover(NamedTuple):
+class AccountTakeover(NamedTuple):
     """What has become of an account."""
 
     access: SshAccess | None
@@ -177,7 +180,7 @@ def take_over(
     auth_method: str,
     token_secret: str,
     granted_s: int,
-) -> Takeover:
+) -> AccountTakeover:
     """Stores the keys of an account from `granted_s`, unless its access has ended. It may be repeated.
 
     `key_file_text` has lines of `TYPE BASE64`. An account without an `auth_method` has a token, which is then
@@ -186,9 +189,9 @@ def take_over(
     all_keys = list(filter(None, key_file_text.splitlines()))
     keys = list(filter(is_usable, all_keys))
     if not 0 < len(keys) <= KEYS_MAX:
-        return Takeover(None, f"she has {len(keys)} usable keys, and needs 1 to {KEYS_MAX}")
+        return AccountTakeover(None, f"she has {len(keys)} usable keys, and needs 1 to {KEYS_MAX}")
     if expires_s <= time.time():
-        return Takeover(None, "her access has expired")
+        return AccountTakeover(None, "her access has expired")
     send = partial(
         client.operator.set_ssh_access,
         name=name,
@@ -203,16 +206,18 @@ def take_over(
     accessor = _accessor_of(client, token_secret)
     if report.outcome == SshOutcome.STORED:
         if not (auth_method or accessor):
-            return Takeover(None, "her token has expired or was deleted")
+            return AccountTakeover(None, "her token has expired or was deleted")
         report = decode_report(send().raw, SshChangeReport)
     if report.outcome == SshOutcome.REMOVED:
-        return Takeover(None, "she was removed", is_removed=True)
+        return AccountTakeover(None, "she was removed", is_removed=True)
     if accessor:
         client.acl.delete_token(accessor)
     if set(report.access.keys) != set(keys):
-        return Takeover(None, "she has got other keys since, which stay")
+        return AccountTakeover(None, "she has got other keys since, which stay")
     weak = ", ".join(fingerprint(key) for key in all_keys if key not in keys)
-    return Takeover(report.access, weak and f"these keys are too weak, and were left out: {weak}")
+    return AccountTakeover(
+        report.access, weak and f"these keys are too weak, and were left out: {weak}"
+    )
 
 
 def _accessor_of(client: Client, secret: str) -> str:

@@ -12,7 +12,7 @@ import pytest
 from proconsul.domain.diagnosis.connections import ConnectionOutcome
 from proconsul.mesh.entrance.capacity import FairCapacity
 from proconsul.mesh.entrance.limits import EntranceLimits
-from proconsul.mesh.entrance.lobby import CHUNK_BYTES, Arrival, Lobby, source_of
+from proconsul.mesh.entrance.lobby import CHUNK_BYTES, Lobby, Newcomer, source_of
 from proconsul.mesh.entrance.ssh_library import WINDOW_BYTES, KeyOnlyConnection
 from tests.unit.mesh.entrance.entrance_support import Rig, entrance, is_echoed, new_key, until
 
@@ -52,9 +52,9 @@ async def test_sources_take_turns_and_other_work_runs_between_any_two() -> None:
 
     lobby = Lobby(EntranceLimits(), lambda _: Connection())
     for host, mark in [("192.0.2.1", b"f")] * 20 + [("192.0.2.2", b"p")]:
-        arrival = Arrival(lobby)
-        arrival.connection_made(Wire({"peername": (host, 1)}))
-        arrival.data_received(mark * 3 * CHUNK_BYTES)
+        newcomer = Newcomer(lobby)
+        newcomer.connection_made(Wire({"peername": (host, 1)}))
+        newcomer.data_received(mark * 3 * CHUNK_BYTES)
     turns = asyncio.ensure_future(lobby.run())
     for _ in range(8):  # Its start and its three chunks alternate with the flood's turns.
         before = len(events)
@@ -90,6 +90,20 @@ async def test_a_flood_of_handshakes_is_bounded_and_keeps_nobody_out(
         assert _ssh_connections() - before <= places + 2
         assert await is_echoed(await (await rig.enter("ada")).open_connection("plc", 502))
         assert await is_echoed(tunnel)
+
+
+async def test_a_session_works_during_a_flood_of_failing_logins() -> None:
+    async with entrance() as rig:
+        before = _ssh_connections()
+        tunnel = await (await rig.enter()).open_connection("plc", 502)
+        logins = (rig.enter(client_keys=[new_key()]) for _ in range(20))
+        flood = asyncio.gather(*logins, return_exceptions=True)
+        while not flood.done():
+            assert await is_echoed(tunnel)
+        assert {type(error) for error in await flood} == {asyncssh.PermissionDenied}
+        await until(lambda: rig.recorder.failed_logins == 20)
+        assert await is_echoed(tunnel)
+        assert _ssh_connections() - before <= 2  # The lobby's loop still names the last one.
 
 
 async def test_a_stranger_cannot_send_more_than_a_handshake() -> None:
