@@ -38,7 +38,6 @@ REFUSED_FOR_ANOTHER_REASON = {
     "DELETE /v1/operator/machines/services": "was not granted",
     "POST /v1/peering/establish": "server addresses value is empty",
     "PUT /v1/internal/machine-retirement": "must be a request",
-    "PUT /v1/entrance/connections": "must be a delivery",
     "PUT /v1/internal/machine-tokens": "must be a claim",
     "POST /v1/acl/oidc/auth-url": 'auth method "staff" not found',
     "POST /v1/acl/oidc/callback": 'auth method "staff" not found',

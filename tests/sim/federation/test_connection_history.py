@@ -79,7 +79,8 @@ def gaps(machine: Machine) -> list[tuple[str, str, str]]:
 def test_only_an_entrance_writes_and_only_its_own_rows_and_an_auditor_reads(
     federation: Federation,
 ) -> None:
-    s1, e1 = federation["s1"], federation["e1"]
+    s1 = federation["s1"]
+    e1 = federation["e1"]
     assert gaps(s1) == [("dc1", "e1", "the entrance has never reported")]
     entrance = Entrance(e1)
     now_ns = int(s1.wall()) * 10**9
@@ -113,7 +114,8 @@ def test_only_an_entrance_writes_and_only_its_own_rows_and_an_auditor_reads(
 def test_rows_outlast_absent_servers_a_power_cut_and_a_restore_and_come_once(
     federation: Federation,
 ) -> None:
-    s1, e1 = federation["s1"], federation["e1"]
+    s1 = federation["s1"]
+    e1 = federation["e1"]
     snapshot = s1.http("GET", "/v1/snapshot").body
     recording = Recording(e1)
     recording.connect("ada", "hmi.f1")
@@ -184,8 +186,10 @@ def test_a_confirmed_row_is_on_two_disks_and_reaches_the_third(federation: Feder
 def test_one_command_exports_all_datacenters_and_a_silent_one_is_a_gap(
     federation: Federation, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    s1, t1 = federation["s1"], federation["t1"]
-    first, second = Recording(federation["e1"]), Recording(federation["e2"])
+    s1 = federation["s1"]
+    t1 = federation["t1"]
+    first = Recording(federation["e1"])
+    second = Recording(federation["e2"])
     first.connect("carl", "a.f1", "b.f1", "c.f1")
     second.connect("ada", "=d")
     first.connect("carl", "e.f1")

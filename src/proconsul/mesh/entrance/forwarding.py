@@ -16,7 +16,7 @@ from proconsul.mesh.builtin_proxy.open_calls import CallCutError
 from proconsul.mesh.builtin_proxy.routes import CalledService
 from proconsul.mesh.entrance.browser import BrowserRequest
 from proconsul.mesh.entrance.context import EntranceContext
-from proconsul.mesh.entrance.recorder import Ticket
+from proconsul.mesh.entrance.recorder import RecordTicket
 from proconsul.mesh.entrance.relay import ChannelRelay
 from proconsul.mesh.entrance.ssh_library import ForwardChannel
 from proconsul.mesh.entrance.visit import Obstacle, SshTarget, Visitor
@@ -108,7 +108,7 @@ class ForwardedConnection:
             outcome = ConnectionOutcome.ANSWERED if received else self._outcome
             recorder.end(ticket, outcome, sent=sent, received=received, reason=self.reason)
 
-    async def _call(self, callee: CalledService, ticket: Ticket) -> None:
+    async def _call(self, callee: CalledService, ticket: RecordTicket) -> None:
         context = self._context
         open_calls = context.mesh.open_calls
         cutoffs = open_calls.cutoffs

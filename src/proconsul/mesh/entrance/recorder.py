@@ -40,7 +40,7 @@ class RecordingError(ProconsulError):
 
 
 @dataclass(slots=True)
-class Ticket:
+class RecordTicket:
     """One recorded connection, in its latest version."""
 
     key: RowKey
@@ -63,7 +63,7 @@ class ConnectionRecorder:
         self._pages: dict[str, _OpenPage] = {}
         self._has_news = asyncio.Event()
 
-    async def start(self, visitor: Visitor, target: SshTarget) -> Ticket:
+    async def start(self, visitor: Visitor, target: SshTarget) -> RecordTicket:
         """Returns once the start is on disk. Raises `RecordingError`. Only a returned ticket needs `end`."""
         try:
             await self._spool.open()
@@ -80,7 +80,7 @@ class ConnectionRecorder:
             ) from error
         return ticket
 
-    def note_answer(self, ticket: Ticket) -> None:
+    def note_answer(self, ticket: RecordTicket) -> None:
         """Records that a byte has come back, so that the outcome is known even after a crash."""
         if ticket.row.outcome is None:
             ticket.row = replace(ticket.row, outcome=c.ConnectionOutcome.ANSWERED)
@@ -88,7 +88,7 @@ class ConnectionRecorder:
 
     def end(
         self,
-        ticket: Ticket,
+        ticket: RecordTicket,
         outcome: c.ConnectionOutcome,
         *,
         sent: int,
@@ -136,7 +136,7 @@ class ConnectionRecorder:
                 await self._deliver()
         await self._spool.aclose()
 
-    def _add(self, visitor: Visitor, target: SshTarget) -> Ticket:
+    def _add(self, visitor: Visitor, target: SshTarget) -> RecordTicket:
         """Puts a new row into the person's page. Raises `RecordingError` if the spool is full."""
         is_hers = self._spool.waiting[visitor.person] >= WAITING_PER_PERSON_MAX
         if is_hers or len(self._spool) >= WAITING_MAX:
@@ -162,11 +162,11 @@ class ConnectionRecorder:
             is_local=callee is not None and not callee.datacenter,
         )
         page.rows += 1
-        ticket = Ticket(RowKey(visitor.person, page.opened_ns, row.number), row)
+        ticket = RecordTicket(RowKey(visitor.person, page.opened_ns, row.number), row)
         self._put(ticket)
         return ticket
 
-    def _put(self, ticket: Ticket) -> None:
+    def _put(self, ticket: RecordTicket) -> None:
         self._spool.put(ticket.key, ticket.row)
         self._has_news.set()
 

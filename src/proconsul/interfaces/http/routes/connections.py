@@ -53,5 +53,6 @@ OPERATIONS = (
         body=ConnectionDelivery,
         returns=bool,
         statuses=[NOT_IMPLEMENTED],
+        example_body='{"Spool": 1, "Run": 1}',
     ),
 )
