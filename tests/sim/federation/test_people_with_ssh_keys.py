@@ -3,7 +3,7 @@
 import asyncio
 from datetime import datetime
 from functools import partial
-from typing import Any
+from typing import Any, cast
 from unittest import mock
 
 import pytest
@@ -13,9 +13,16 @@ from proconsul.client import Client
 from proconsul.compat.capabilities import Capability
 from proconsul.domain.acl.ssh_access import SshAccess
 from proconsul.domain.acl.ssh_keys import fingerprint
+from proconsul.mesh.entrance.entrants import Entrants
 from proconsul.mesh.envoy.names import caller_hints
 from proconsul.net.http import json_client
-from tests.sim.federation.layouts import hub_and_branch, one_server, starts_from, two_datacenters
+from tests.sim.federation.layouts import (
+    hub_and_branch,
+    one_server,
+    starts_from,
+    three_servers,
+    two_datacenters,
+)
 from tests.sim.federation.test_people_changes import works
 from tests.support.oidc_support import Provider
 from tests.support.simulation.commands import run_blocking, run_command
@@ -265,6 +272,44 @@ def test_a_blocking_query_returns_within_seconds_of_a_removal(federation: Federa
     entrance = Entrance(federation["e2"])
     federation.sleep(ENDED_S)
     assert woken_by(s1, "people remove carl", entrance) == []
+
+
+@pytest.mark.ci
+@starts_from(three_servers)
+def test_an_entrance_leaves_a_server_that_is_cut_off_and_never_returns_to_its_list(
+    federation: Federation,
+) -> None:
+    e1 = federation.add("dc1", "e1", "ssh")
+    isolated, *majority = federation.servers("dc1")
+    add_with_key(isolated, "-identity contractor carl")
+    federation.cut([e1], majority)
+    entrants = Entrants(valid_s=90)
+    following = e1.spawn(entrants.follow(cast("Any", Entrance(e1))))
+
+    async def look_up() -> tuple[str, ...]:
+        return access.keys if (access := entrants.get("carl")) else ()
+
+    def keys() -> Any:
+        return e1.wait(look_up())  # by the machine's own clock
+
+    def isolate(*, with_entrance: bool) -> None:
+        federation.heal()
+        federation.cut([isolated], majority)
+        federation.cut(majority, [isolated])
+        federation.cut([e1], majority if with_entrance else [])
+
+    federation.until(keys)
+    federation.sleep(10)
+    isolate(with_entrance=False)
+    federation.sleep(10)
+    add_with_key(majority[0], "carl", key="new")
+    federation.until(lambda: keys() == (public_key("new"),), 30)
+
+    isolate(with_entrance=True)
+    for _ in range(30):
+        federation.sleep(5)
+        assert keys() == (public_key("new"),)
+    assert not following.done()
 
 
 @pytest.mark.ci

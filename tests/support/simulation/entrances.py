@@ -1,8 +1,11 @@
 """What an SSH entrance asks of its agent in the simulated federation. The process itself does not run."""
 
 from proconsul.cli.reports import decode_report
+from proconsul.client import ApiCall, Client, ConnectionSettings
+from proconsul.client.call import ApiResponse
 from proconsul.domain.acl.ssh_access import EntranceRoster, SshAccess
 from proconsul.domain.mesh.ca.types import IssuedCert
+from tests.support.simulation.commands import run_blocking
 from tests.support.simulation.federation import Federation
 from tests.support.simulation.machine import Machine, Response
 from tests.support.simulation.people import LEAF
@@ -33,6 +36,11 @@ class Entrance:
     def __init__(self, machine: Machine) -> None:
         self.machine = machine
         self.token = (machine.config / "tokens/ssh").read_text().strip()
+
+    async def send[T](self, call: ApiCall[T]) -> ApiResponse[T]:
+        """Stands for `AsyncClient.send` in a task of this machine."""
+        client = Client(ConnectionSettings("127.0.0.1:8500", "http", self.token, keep_alive=False))
+        return await run_blocking(lambda: client.send(call))
 
     def query(self, options: str = "") -> Response:
         return self.machine.http("GET", f"{ROSTER}?stale&{options}", token=self.token)

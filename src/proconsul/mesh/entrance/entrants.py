@@ -3,10 +3,13 @@
 import logging
 import math
 import time
+from copy import replace
+from typing import Any
 
 import msgspec
 
 from proconsul.client import ApiError, AsyncClient, calls
+from proconsul.client.call import ApiResponse
 from proconsul.client.recipes.asynchronous import run_routine
 from proconsul.client.recipes.watch import Watcher
 from proconsul.domain.acl.people import name_of_ssh_user
@@ -19,8 +22,8 @@ from proconsul.util.command_errors import CommandError
 
 log = logging.getLogger("proconsul.entrance")
 
-WAIT_S = 20.0
-"""The wait of each blocking query. Its end confirms the list."""
+WAIT_S = 10.0
+"""The wait of each blocking query. Its end confirms the list, or shows that the server has lost its leader."""
 REFUSED_S_MAX = 60.0
 """After its token was refused for this long, the process ends. Its successor reads the token again."""
 
@@ -67,11 +70,13 @@ class Entrants:
         """Runs until it is cancelled. Raises `CommandError` if the servers go on refusing the token."""
         watcher = Watcher(calls.entrance.people(stale=True).with_timeout(REQUEST_S), time.monotonic)
         backoff = Backoff(PAUSE_S, RETRY_S_MAX)
+        newest = EntranceRoster()
         refused_at = math.inf
         while True:
             try:
                 response = await run_routine(client, watcher.poll(WAIT_S))
-                self.take(msgspec.convert(response.json(), EntranceRoster))
+                newest = await _newest_list(client, response, newest)
+                self.take(newest)
             except (ApiError, msgspec.ValidationError) as error:
                 log.warning("cannot read who may enter, trying again: %s", error)
                 if is_refusal(error):
@@ -84,3 +89,24 @@ class Entrants:
             else:
                 backoff.reset()
                 refused_at = math.inf
+
+
+async def _newest_list(
+    client: AsyncClient, response: ApiResponse[Any], last: EntranceRoster
+) -> EntranceRoster:
+    """Returns the list that counts after a stale query. Raises `ApiError` and `msgspec.ValidationError`.
+
+    A server that lags, or is cut off from its leader, still responds. Its list may have a replaced key. So
+    only the leader can lower the index, as after a restore. Asking for it also makes the agent leave a server
+    that is cut off.
+    """
+    is_older = response.index < last.index
+    if is_older or response.headers.get("x-consul-knownleader") == "false":
+        try:
+            response = await client.send(calls.entrance.people().with_timeout(REQUEST_S))
+        except ApiError as error:
+            if is_refusal(error):
+                raise
+            if is_older:
+                return last
+    return replace(msgspec.convert(response.json(), EntranceRoster), index=response.index)
