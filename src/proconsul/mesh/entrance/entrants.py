@@ -23,7 +23,7 @@ from proconsul.util.command_errors import CommandError
 log = logging.getLogger("proconsul.entrance")
 
 WAIT_S = 10.0
-"""The wait of each blocking query. Its end confirms the list, or shows that the server has lost its leader."""
+"""The wait of each blocking query. Its end confirms the list, and shows a lost leader."""
 REFUSED_S_MAX = 60.0
 """After its token was refused for this long, the process ends. Its successor reads the token again."""
 
