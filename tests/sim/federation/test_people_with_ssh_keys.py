@@ -274,7 +274,7 @@ def test_a_blocking_query_returns_within_seconds_of_a_removal(federation: Federa
     assert woken_by(s1, "people remove carl", entrance) == []
 
 
-@pytest.mark.ci
+@pytest.mark.nightly
 @starts_from(three_servers)
 def test_an_entrance_leaves_a_server_that_is_cut_off_and_never_returns_to_its_list(
     federation: Federation,
@@ -392,7 +392,7 @@ def test_a_takeover_brings_back_no_access_that_has_ended(federation: Federation)
     delete_token(s1, tokens["dora"])
     add_with_key(s1, "eve")
     s1.try_run("people remove ada")
-    assert account_of("ada") == AccountTakeover(None, "she was removed", is_removed=True)
+    assert account_of("ada") == AccountTakeover(None, "she was removed")
     assert account_of("bob", lasts_s=-1) == AccountTakeover(None, "her access has expired")
     assert account_of("dora") == AccountTakeover(None, "her token has expired or was deleted")
     assert account_of("eve") == AccountTakeover(None, "she has got other keys since, which stay")

@@ -16,6 +16,7 @@ from proconsul.client import ApiError, Client
 from proconsul.config.goflags import Parsed, bool_flag, string_flag, strings_flag
 from proconsul.domain.acl.people import ssh_user_of
 from proconsul.domain.acl.ready_roles import DEFAULT_IDENTITY, dialling_role, identity_of
+from proconsul.domain.acl.redirects import CALLBACK_ADDRESS, CALLBACK_PORT
 from proconsul.domain.acl.ssh_access import SshAccess, SshChangeReport, SshOutcome
 from proconsul.domain.acl.ssh_keys import (
     KEYS_MAX,
@@ -81,7 +82,9 @@ def set_access(parsed: Parsed, name: str, roles: Sequence[str]) -> int:
         document = send().raw
     report = decode_report(document, SshChangeReport)
     lines = command_lines(name, has_sign_in=bool(report.access.auth_method))
-    head = f"{name} runs these, with the address of an entrance as HUB:"
+    head = (
+        f"{name} runs these, with the address of an entrance as HUB, and its port if that differs:"
+    )
     out_result(parsed, document, f"{head}\n\n{lines}\n")
     for line in (*_describe(report), *notes):
         err(line)
@@ -98,7 +101,8 @@ def command_lines(
     jump = shell_word(f"{user}@{host_port((host, port))}")
     first = f"ssh -p {port} {login}  # lists what she may reach"
     if has_sign_in:
-        first = f"ssh -p {port} -L 8550:localhost:8550 {login}  # signs her in, and lists what she may reach"
+        callback = f"{CALLBACK_PORT}:{CALLBACK_ADDRESS}"
+        first = f"ssh -p {port} -L {callback} {login}  # signs her in, and lists what she may reach"
     lines = (
         first,
         f"ssh -N -p {port} -L 5020:SERVICE.SITE:PORT {login}",
@@ -167,7 +171,6 @@ class AccountTakeover(NamedTuple):
     """None if she has got no access by it."""
     reason: str = ""
     """Why not. With an access, it may say what was left out."""
-    is_removed: bool = False
 
 
 def take_over(
@@ -209,7 +212,7 @@ def take_over(
             return AccountTakeover(None, "her token has expired or was deleted")
         report = decode_report(send().raw, SshChangeReport)
     if report.outcome == SshOutcome.REMOVED:
-        return AccountTakeover(None, "she was removed", is_removed=True)
+        return AccountTakeover(None, "she was removed")
     if accessor:
         client.acl.delete_token(accessor)
     if set(report.access.keys) != set(keys):
