@@ -28,6 +28,7 @@ from proconsul.runtime.channel import Channel
 from proconsul.runtime.scheduler import checkpoint
 from proconsul.runtime.scope import TaskScope
 from proconsul.server.context import ServerContext
+from proconsul.util.lru import store_newest
 
 HEARTBEAT_S = 15.0
 SILENCE_S = 60.0
@@ -156,9 +157,7 @@ class PeeringSession:
             resource=pb.Response.Resource(type_url=url, value=payload),
             operation=pb.Response.UPSERT,
         )
-        self._unacknowledged[nonce] = name
-        if len(self._unacknowledged) > UNACKNOWLEDGED_MAX:
-            del self._unacknowledged[next(iter(self._unacknowledged))]
+        store_newest(self._unacknowledged, nonce, name, UNACKNOWLEDGED_MAX)
         await self._send(pb.ReplicationMessage(response=response))
         record.last_send_ns = time.time_ns()
         if url == r.SERVICE_LIST_URL:

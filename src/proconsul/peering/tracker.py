@@ -14,6 +14,7 @@ from msgspec import Raw
 from proconsul.domain.base import NIL, raw_time
 from proconsul.domain.errors import DomainError
 from proconsul.domain.peering import types as p
+from proconsul.util.lru import store_newest
 from proconsul.util.printable import printable
 
 DETAIL_CHARS_MAX = 300
@@ -147,9 +148,7 @@ def note_outcome(refusals: dict[str, str], resource: str, reason: str | None) ->
     """Records why a resource was refused, or with None that it was accepted. The oldest entry is evicted."""
     refusals.pop(name := sanitized(resource), None)
     if reason is not None:
-        refusals[name] = sanitized(reason)
-        if len(refusals) > REFUSALS_MAX:
-            del refusals[next(iter(refusals))]
+        store_newest(refusals, name, sanitized(reason), REFUSALS_MAX)
 
 
 def sanitized(string: str) -> str:

@@ -23,6 +23,7 @@ from proconsul.pki.ca import LeafSubject, SignedLeaf, check_leaf
 from proconsul.pki.certificates import facts_of, load_certificate
 from proconsul.runtime.workers import compute
 from proconsul.server.context import ServerContext
+from proconsul.util.lru import store_newest
 
 log = logging.getLogger("proconsul.connect.ca")
 
@@ -70,11 +71,8 @@ class VaultKeys:
     def client(self, access: VaultAccess) -> VaultClient:
         """Returns the client for these settings. Recently used ones keep their logins."""
         own_files = auth_params(self._context.config.connect.ca_config).values()
-        known = self._clients.pop(access, None)
-        self._clients[access] = known or VaultClient(access, own_files)
-        if len(self._clients) > CLIENTS_MAX:
-            del self._clients[next(iter(self._clients))]
-        return self._clients[access]
+        client = self._clients.get(access) or VaultClient(access, own_files)
+        return store_newest(self._clients, access, client, CLIENTS_MAX)
 
     def client_for(self, key: VaultKey) -> VaultClient:
         """Prefers the current credentials to those with which the key was created."""

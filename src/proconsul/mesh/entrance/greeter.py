@@ -24,6 +24,7 @@ from proconsul.mesh.entrance.visit import Obstacle, SshTarget, Terminal, Visitor
 from proconsul.runtime.scheduler import FairSemaphore
 from proconsul.runtime.scope import TaskScope
 from proconsul.util.command_errors import CommandError, error_prefix
+from proconsul.util.lru import store_newest
 
 log = logging.getLogger("proconsul.entrance")
 
@@ -113,9 +114,8 @@ class SshGreeter:
                 check = calls.entrance.check(person=visitor.person, target=names)
                 if (await self._agent.execute(check)).denied:
                     return Obstacle.DENIED
-        if len(self._allowed_until) >= ALLOWED_MAX:
-            self._allowed_until.clear()
-        self._allowed_until[key] = asyncio.get_running_loop().time() + ALLOWED_S
+        until = asyncio.get_running_loop().time() + ALLOWED_S
+        store_newest(self._allowed_until, key, until, ALLOWED_MAX)
         return None
 
     @staticmethod

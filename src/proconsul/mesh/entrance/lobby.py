@@ -15,6 +15,7 @@ from typing import cast, override
 from proconsul.mesh.entrance.capacity import FairCapacity
 from proconsul.mesh.entrance.limits import EntranceLimits
 from proconsul.runtime.wakeup import Signal
+from proconsul.util.lru import store_newest
 
 CHUNK_BYTES = 2048
 """It holds a key exchange, or a hundred empty packets. Either takes a few milliseconds."""
@@ -72,10 +73,7 @@ class Lobby:
 
     def remember(self, source: str) -> None:
         """Favours a source from now on, so that a flood from many other sources does not displace it."""
-        self._known.pop(source, None)
-        self._known[source] = None
-        if len(self._known) > KNOWN_SOURCES_MAX:
-            del self._known[next(iter(self._known))]
+        store_newest(self._known, source, None, KNOWN_SOURCES_MAX)
 
     def request_turn(self, newcomer: Newcomer) -> None:
         """Queues one call of `newcomer.step`."""

@@ -16,6 +16,7 @@ from proconsul.net.stream import PushStream
 from proconsul.runtime.scope import TaskScope
 from proconsul.runtime.time_limit import wait_for_event
 from proconsul.util.command_errors import CommandError
+from proconsul.util.lru import store_newest
 
 log = logging.getLogger("proconsul.entrance")
 
@@ -58,12 +59,12 @@ class MeshCalls:
     ) -> tuple[PushStream, DialRoute]:
         """Returns a connection whose handshake has ended. Raises `CommandError`."""
         key = visitor.person, visitor.identity
-        caller = _use(self._callers, key, self._callers.get(key) or _Caller(), CALLERS_MAX)
+        caller = store_newest(self._callers, key, self._callers.get(key) or _Caller(), CALLERS_MAX)
         await self._load_certificates(caller, visitor)
         dialer = caller.dialers.get(callee) or MeshDialer(
             callee, CONNECT_TIMEOUT_S, self._agent, caller.certificates, visitor.person
         )
-        return await _use(caller.dialers, callee, dialer, DIALERS_MAX).connect()
+        return await store_newest(caller.dialers, callee, dialer, DIALERS_MAX).connect()
 
     async def _load_certificates(self, caller: _Caller, visitor: Visitor) -> None:
         """Asks the agent each time, because it replaces a leaf that the called proxies no longer accept."""
@@ -100,12 +101,3 @@ class MeshCalls:
         self.open_calls.take_cutoffs(anchors)
         if self._roots is not None:
             self._is_ready.set()
-
-
-def _use[K, V](cache: dict[K, V], key: K, value: V, size: int) -> V:
-    """Stores a value as the most recently used, and drops the least recently used beyond `size`."""
-    cache.pop(key, None)
-    cache[key] = value
-    if len(cache) > size:
-        del cache[next(iter(cache))]
-    return value

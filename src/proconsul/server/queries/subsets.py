@@ -32,6 +32,7 @@ from proconsul.server.context import ServerContext
 from proconsul.server.queries.selection import selected
 from proconsul.util.errors import ProconsulError
 from proconsul.util.gocase import go_lower
+from proconsul.util.lru import store_newest
 from proconsul.util.steps import run_to_completion
 
 log = logging.getLogger("proconsul.prepared_query")
@@ -159,12 +160,10 @@ class SubsetAnnouncer:
         """Returns the latest response of a datacenter. Only the first announcement is waited for."""
         key = datacenter, subset_name(query)
         # Without a response the subset is worth a try, since an earlier announcement may have arrived.
-        state = self._announcements.pop(key, None) or _Announcement(
+        state = self._announcements.get(key) or _Announcement(
             asyncio.Event(), q.AnnouncedSubset(is_accepted=True)
         )
-        self._announcements[key] = state
-        if len(self._announcements) > ANNOUNCEMENTS_MAX:
-            del self._announcements[next(iter(self._announcements))]
+        store_newest(self._announcements, key, state, ANNOUNCEMENTS_MAX)
         if asyncio.get_running_loop().time() >= state.due_at and not self._context.is_stopping:
             state.due_at = float("inf")
             request = q.SubsetAnnouncement(datacenter=datacenter, conditions=conditions_of(query))
