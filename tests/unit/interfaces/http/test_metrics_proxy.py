@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+from contextlib import closing, suppress
 from types import SimpleNamespace
 from typing import Any
 
@@ -41,11 +42,10 @@ async def proxied(
     received: list[bytes] = []
 
     async def backend(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        try:
+        # A short time limit may end before the request is sent.
+        with closing(writer), suppress(asyncio.IncompleteReadError):
             received.append(await reader.readuntil(b"\r\n\r\n"))
             writer.write(reply or await reader.read())
-        finally:
-            writer.close()
 
     async def permissions(_token: str) -> Any:
         return authorizer([parse_rules(rules)], default_allow=False)
