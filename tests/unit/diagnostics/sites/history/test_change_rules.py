@@ -52,10 +52,10 @@ def test_each_write_that_controls_access_is_recorded_or_listed_here() -> None:
         "ConnectCA.SignIntermediate", "Federation.CatchUp", "Machines.ClaimTokens", "Machines.Declare",
         "Machines.Retire", "Machines.ReturnTokens", "Machines.Withdraw",
         # A sign-in is noted where its token is issued. A branch records its logouts itself.
-        "ACL.OIDCCallback", "ACL.BranchLogout",
+        "ACL.OIDCCallback", "ACL.BranchLogout", "Entrance.FinishSignIn",
         # These change neither intentions, config entries, ACLs nor the membership.
         "ConnectCA.ConfigurationSet", "Federation.DiscardConflicts", "Peering.Delete", "Peering.Establish",
-        "Peering.GenerateToken", "Federation.TestAlerts",
+        "Peering.GenerateToken", "Federation.TestAlerts", "Entrance.Record",
     }  # fmt: skip
 
 
