@@ -75,6 +75,9 @@ class Company(ExitStack):
             some_machines(self._directory, range(1, 5), FIREWALL)
         )
         start_router(router)
+        router.types(
+            "iptables -A FORWARD -i bridge -o bridge -j ACCEPT"
+        )  # from the box to the devices
         self._devices = self.enter_context(behind(router, self._directory / "devices", 101))
         self._devices.types("ip address flush dev lan")
         for address in DEVICES.values():
@@ -102,6 +105,7 @@ class Company(ExitStack):
         )
         box.run(f"hostname box; proconsul setup -role {box.roles} -join {_invitation_in(invited)}")
         for name, address in DEVICES.items():
+            box.run(f"timeout 20 bash -c ': < /dev/tcp/{address.replace(':', '/')}'")
             box.until(f"proconsul services add {name} -external {address} -protocol tcp")
         box.until("proconsul services add ssh -port 22 -protocol tcp")
         box.run(f"mkdir -p /root/.ssh; echo {self.laptop.key} > /root/.ssh/authorized_keys")
