@@ -42,7 +42,7 @@ REQUEST = b"GET /status HTTP/1.1\r\nHost: device\r\n\r\n"
 
 
 class Factory:
-    """Callers in `hub`, and devices in `factory`. The gateways and the host `old` have the previous release."""
+    """Callers in `hub`, and devices in `factory`. The gateways and the host `old` are not upgraded."""
 
     def __init__(self, mesh: Mesh, previous: Path) -> None:
         self.mesh = mesh
@@ -56,11 +56,9 @@ class Factory:
             "-m",
             "proconsul.cli.main",
         ]
+        self._source = previous
         for host in (*world.gateways(), self.old):
-            agent = world.agent(host)
-            agent.kill()
-            agent.argv = ["env", f"PYTHONPATH={previous}", *agent.argv]
-            world.start_agent(host)
+            self.restart_agent(host, is_previous=True)
         for host in world.gateways():
             world.envoy(host).kill()
             world.start_envoy(host)
@@ -69,6 +67,14 @@ class Factory:
             for host in (self.box, self.old)
         }
         self._sidecars: dict[str, tuple[int, str]] = {}
+
+    def restart_agent(self, host: Host, *, is_previous: bool) -> None:
+        agent = self.world.agent(host)
+        agent.kill()
+        prefix = ["env", f"PYTHONPATH={self._source}"]
+        argv = agent.argv[len(prefix) :] if agent.argv[: len(prefix)] == prefix else agent.argv
+        agent.argv = [*prefix, *argv] if is_previous else argv
+        self.world.start_agent(host)
 
     def device(self, name: str, *ports: int | str, host: Host | None = None, **config: str) -> None:
         """Adds a device or changes its ports. Without further ones, it has the registration of 0.5.0."""
@@ -313,3 +319,24 @@ def test_the_built_in_proxy_names_a_port_and_the_previous_release_refuses_to(
     with pytest.raises(OSError, match="DevicePort"):
         factory.world.api(factory.old).put("/v1/agent/service/register", sidecar)
     assert factory.log(factory.box) == before
+
+
+def test_an_upgrade_of_the_agent_gives_a_running_envoy_the_ports_and_ends_no_connection(
+    factory: Factory, request: pytest.FixtureRequest
+) -> None:
+    factory.mesh.configure("service-defaults", "gauge", Protocol="http")
+    for name, port in (("meter", 7094), ("gauge", 7096)):
+        factory.device(name, port, port + 1, host=factory.old)
+        factory.allow(name, logger=ALLOW)
+    targets = ("meter", 0), ("gauge", 0), ("meter", 7094), ("meter", 7095), ("gauge", 7097)
+    local = factory.caller("logger", *targets, ("gauge", 7095))
+    factory.reaches(local["meter", 0], 7094)
+    factory.reaches(local["gauge", 0], 7096)
+    with factory.connect(local["meter", 0]) as tcp, factory.connect(local["gauge", 0]) as http:
+        assert (responder(tcp), responder(http)) == (7094, 7096)
+        request.addfinalizer(lambda: factory.restart_agent(factory.old, is_previous=True))
+        factory.restart_agent(factory.old, is_previous=False)
+        for name, port in targets[2:]:
+            factory.reaches(local[name, port], port)
+        assert (responder(tcp), responder(http)) == (7094, 7096)
+    assert [factory.call(local["gauge", port]) for port in (0, 7095)] == [7096, None]

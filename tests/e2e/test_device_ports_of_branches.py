@@ -1,4 +1,4 @@
-"""`services add` gives a device in a branch behind NAT its ports, and a branch calls those of the centre's."""
+"""`services add` gives a device in a branch behind NAT its ports, and a branch calls the centre's."""
 
 from pathlib import Path
 

@@ -71,7 +71,7 @@ def _parse_range(text: str) -> range:
 
 
 def split_device_port(name: str) -> tuple[str, int]:
-    """Splits `hmi.factory1/5900`. The port is 0 if the name has none. Raises ValueError for an invalid one."""
+    """Splits `hmi.factory1/5900`. The port is 0 if the name has none. Raises ValueError if it is invalid."""
     if not (match := _NAMED.fullmatch(name)):
         return name, 0
     if not 0 < int(match[2][:6]) < 1 << 16 or len(match[2]) > len("65535"):

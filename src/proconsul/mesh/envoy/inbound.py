@@ -14,8 +14,8 @@ listener's `ssl.fail_verify_san`, and not in `rbac.denied`. A denied name of mor
 to the filter.
 
 Retired chains share the routes, and so the intentions for HTTP. Four changes rename the routes: of the set
-of JWT providers, of a device's first port, from HTTP to TCP, and the end of the last export. A connection then
-keeps its earlier intentions for up to 45 s or one more HTTP/1 request, because the new rules would deny
+of JWT providers, of a device's first port, from HTTP to TCP, and the end of the last export. A connection
+then keeps its earlier intentions for up to 45 s or one more HTTP/1 request, because the new rules would deny
 tokens that the old chain cannot verify.
 """
 

@@ -40,7 +40,7 @@ ROOTS_SECRET = "roots"
 CALLERS_SECRET = "callers"
 LEAF_PREFIX = "leaf:"
 PORT_CURVE = "MLKEM1024"
-"""The only key exchange that an Envoy offers when it names a port, since it cannot check the chosen ALPN name.
+"""The only key exchange that an Envoy offers for a named port, as it cannot check the chosen ALPN name.
 
 Only the filter chains of devices accept it. Any other proxy, which would lead the call to its only port,
 fails the handshake. So the entry `mesh` must never allow it.

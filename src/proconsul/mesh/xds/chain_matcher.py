@@ -3,7 +3,7 @@
 Only with a matcher can a listener have chains that no new connection reaches. The result follows Envoy's
 documentation of `FilterChainMatch`: each property in turn selects the most specific chains, without
 backtracking. If a client offers the protocols of several chains, `hint_precedence` decides, and then the
-first chain wins. Without a matcher the client's order decides, so our proxies offer their hints in that order.
+first chain wins. Without a matcher the client's order decides, so our proxies offer hints in that order.
 """
 
 from collections.abc import Callable, Iterable, Sequence
