@@ -409,3 +409,25 @@ def test_the_first_server_can_be_an_entrance(federation: Federation) -> None:
     [s1] = federation.add_datacenter("dc1", s1="server,ssh")
     add_with_key(s1, "-identity contractor carl")
     assert Entrance(s1).leaf("carl")
+
+
+@starts_from(one_entrance)
+def test_the_operator_learns_of_a_shared_key_and_of_an_identity_without_intentions(
+    federation: Federation,
+) -> None:
+    s1 = federation["s1"]
+    s1.run("intention create dc:dc1/contractor plc")
+    s1.run("intention create -deny contractr plc")
+    assert "Warning" not in add_with_key(s1, "-identity contractor carl")
+
+    printed = add_with_key(s1, "-identity contractr karl")
+    assert "no intention that allows contractr" in printed
+    assert "Her key also admits carl." in printed
+    assert "shares an identity" not in printed
+
+    printed = add_with_key(s1, "-identity contractor pat", "desktop")
+    assert "shares an identity with carl." in printed
+    assert "Warning" not in printed
+
+    assert "HER KEY STILL ENTERS as karl" in s1.run("people remove carl")
+    assert "STILL ENTERS" not in s1.run("people remove karl")

@@ -1,12 +1,12 @@
 """The `people` commands (docs/design/certificates.md)."""
 
 import time
-from collections.abc import Iterator, Sequence
-from contextlib import suppress
+from collections.abc import Iterator
 from functools import partial
 
 from proconsul.cli import arrival
 from proconsul.cli.acl import ssh_people
+from proconsul.cli.acl.colleagues import sharing_identity, sharing_key
 from proconsul.cli.acl.identities import ensure_role, restrict_new
 from proconsul.cli.acl.viewer import lifetime_ns
 from proconsul.cli.command import (
@@ -20,7 +20,7 @@ from proconsul.cli.command import (
     wants_json,
 )
 from proconsul.cli.reports import decode_report, only_argument, table
-from proconsul.client import ApiError, Client
+from proconsul.client import ApiError
 from proconsul.client.models import PersonAddition
 from proconsul.config.goflags import Parsed, bool_flag, string_flag, strings_flag
 from proconsul.domain.acl.people import NAME, NAME_RULE, folded
@@ -28,7 +28,6 @@ from proconsul.domain.acl.ready_roles import (
     DEFAULT_IDENTITY,
     IDENTITY_CHARS_MAX,
     IDENTITY_RULE,
-    READ_ROLE,
     READY_ROLES,
     ROLE_PREFIX,
     ReadyRole,
@@ -126,7 +125,7 @@ def add(parsed: Parsed) -> int:
         f"==> It lasts until {ssh_people.local_time(time.time() + expires_ns / 1e9)}. To end her access"
         f" earlier, run `proconsul people remove {shell_word(name)}`."
     )
-    if colleagues := _sharing_identity(client, name, roles):
+    if colleagues := sharing_identity(client, name, roles):
         err(
             f"==> She shares an identity with {', '.join(colleagues)}. When her last token expires, their"
             " open connections are closed once, too. `-identity NAME` gives her one of her own."
@@ -143,32 +142,6 @@ def _effects(plan: PersonAddition) -> Iterator[str]:
         yield "==> Her SSH keys have ended, because this role may not dial as their identity."
     elif plan.ssh:
         yield "Warning: Her SSH keys are unchanged. To renew them, give -expires without -role."
-
-
-def _sharing_identity(client: Client, name: str, roles: Sequence[str]) -> list[str]:
-    """Returns the other people who have one of her roles that dial, or have dialled as its identity."""
-    dialling = set(roles) - {READ_ROLE}
-    return [
-        person.name
-        for person in (_listed_people(client) if dialling else ())
-        if person.name != name and dialling & _roles_in_use(person)
-    ]
-
-
-def _roles_in_use(person: PersonSummary) -> set[str]:
-    roles = set[str]()
-    if not person.expired:
-        roles.update(person.roles, (dialling_role(row).name for row in person.identities))
-    if person.ssh and not person.ssh.has_expired(time.time()):
-        roles.add(dialling_role(person.ssh.identity).name)
-    return roles
-
-
-def _listed_people(client: Client) -> tuple[PersonSummary, ...]:
-    """Returns nobody after an error, because the outcome of the command must still be printed."""
-    with suppress(CommandError):
-        return decode_report(client.operator.people().raw, PersonList).people
-    return ()
 
 
 @command(_IDENTITY_FLAG, _AS_SERVICE_FLAG, JSON_FLAG, *CLIENT_FLAGS)
@@ -272,7 +245,8 @@ def remove(parsed: Parsed) -> int:
             document = send().raw
     report = decode_report(document, PersonRemovalReport)
     is_known = report.known or report.person.last_sign_in
-    text = "\n".join(map(printable, _outcome(report, is_done=not parsed["dry-run"])))
+    aliases = sharing_key(client, report.person.ssh) if report.person.ssh else []
+    text = "\n".join(map(printable, _outcome(report, aliases, is_done=not parsed["dry-run"])))
     status = arrival.conclude(
         parsed, client, None if parsed["dry-run"] else arrival.REMOVED_PEOPLE, document, text
     )
@@ -298,7 +272,8 @@ def _describe_connections(person: PersonSummary, keeps: bool) -> str:
     )
 
 
-def _outcome(report: PersonRemovalReport, *, is_done: bool) -> Iterator[str]:
+def _outcome(report: PersonRemovalReport, aliases: list[str], *, is_done: bool) -> Iterator[str]:
+    """`aliases` are the other people who have one of her keys."""
     person = report.person
     verb = "Removed" if is_done else "This would remove"
     if person.ssh:
@@ -311,6 +286,8 @@ def _outcome(report: PersonRemovalReport, *, is_done: bool) -> Iterator[str]:
         yield "The primary knows no token and no certificate of hers."
         if report.similar:
             yield f"These people KEEP THEIR ACCESS: {', '.join(report.similar)}."
+    if aliases:
+        yield f"HER KEY STILL ENTERS as {', '.join(aliases)}, until you remove it there."
     if report.providers:
         subject = "She" if person.auth_methods else "If she has an account at a provider, she"
         yield (

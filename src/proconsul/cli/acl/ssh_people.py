@@ -2,12 +2,14 @@
 
 import time
 from collections.abc import Iterator, Sequence
+from contextlib import suppress
 from datetime import datetime
 from functools import partial
 from http import HTTPStatus
 from typing import NamedTuple
 
 from proconsul.cli import arrival
+from proconsul.cli.acl.colleagues import sharing_identity, sharing_key
 from proconsul.cli.acl.identities import ensure_role, restrict_new
 from proconsul.cli.acl.viewer import lifetime_ns
 from proconsul.cli.command import connect, err, out_result
@@ -86,7 +88,7 @@ def set_access(parsed: Parsed, name: str, roles: Sequence[str]) -> int:
         f"{name} runs these, with the address of an entrance as HUB, and its port if that differs:"
     )
     out_result(parsed, document, f"{head}\n\n{lines}\n")
-    for line in (*_describe(report), *notes):
+    for line in (*_describe(report), *notes, *_likely_slips(client, report.access)):
         err(line)
     kind = arrival.REMOVED_PEOPLE if report.ended_tokens else arrival.MEMBERSHIP
     return arrival.await_on_request(parsed, client, kind)
@@ -162,6 +164,34 @@ def _describe(report: SshChangeReport) -> Iterator[str]:
         yield f"==> The entrances: {some_names(report.entrances, arrival.NAMES_MAX)}."
     else:
         yield "Warning: There is no entrance yet. Set one up with `proconsul setup -role ssh`."
+
+
+def _likely_slips(client: Client, access: SshAccess) -> Iterator[str]:
+    """Yields what a mistyped or missing option, or the wrong file, has probably caused."""
+    identity = access.identity
+    if _lacks_intention(client, identity):
+        yield (
+            f"Warning: Your token sees no intention that allows {identity} by name. Check -identity, or run"
+            f" `proconsul intention create {identity} dc:SITE/SERVICE`."
+        )
+    if aliases := sharing_key(client, access):
+        yield (
+            f"Warning: Her key also admits {some_names(aliases, arrival.NAMES_MAX)}. Whoever has it can"
+            " enter under each of these names, and a removal ends only one."
+        )
+    if colleagues := sharing_identity(client, access.name, [dialling_role(identity).name]):
+        yield (
+            f"==> She shares an identity with {some_names(colleagues, arrival.NAMES_MAX)}. Her removal"
+            " closes their open connections once, too. `-identity NAME` gives her one of her own."
+        )
+
+
+def _lacks_intention(client: Client, identity: str) -> bool:
+    """Returns False after an error, because her access is stored already."""
+    with suppress(CommandError):
+        intentions = client.intention.list()
+        return not any(row.source_name == identity and row.action != "deny" for row in intentions)
+    return False
 
 
 class AccountTakeover(NamedTuple):
