@@ -217,3 +217,19 @@ def test_one_command_exports_all_datacenters_and_a_silent_one_is_a_gap(
     printed = s1.run("people connections -target e")
     assert "e.f1:502" in printed
     assert "dc2: the datacenter has not sent its record" in printed
+
+
+@starts_from(one_entrance)
+def test_an_auditor_writes_devices_and_periods_as_in_other_commands(federation: Federation) -> None:
+    s1 = federation["s1"]
+    Recording(federation["e1"]).connect("carl", "plc.f1", "plc.f2")
+    federation.until(lambda: len(rows(s1)) == 2)
+    wanted = rows(s1)[:1]
+    assert wanted == [("carl", "plc.f1:502", "ended")]
+    for target in "dc:F1/plc", "plc.f1/502", "plc.f1.mesh.consul:502", "plc.service.f1.consul":
+        assert rows(s1, f"target={target}") == wanted
+    assert not rows(s1, "target=plc.f1/503")
+    assert len(rows(s1, "since=30d")) == 2
+    assert not rows(s1, "since=2d&until=47h")
+    assert s1.http("GET", f"{RECORD}?since=2d&until=49h").status == 400
+    s1.run("federation history -since 30d -until 1d")

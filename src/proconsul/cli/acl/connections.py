@@ -26,7 +26,11 @@ _HEAD = ["Began", "Ended", "Person", "Target", "Outcome", "Sent", "Received", "F
 
 @command(
     string_flag("person", "Shows only this person. Give her name as `people list` does."),
-    string_flag("target", "Shows only SERVICE, SERVICE.DATACENTER or SERVICE.DATACENTER:PORT."),
+    string_flag(
+        "target",
+        "Shows only SERVICE or SERVICE.DATACENTER. A further :PORT selects the port that she has typed, and a"
+        " service with one port takes any.",
+    ),
     string_flag("since", "The beginning, as a duration before now or a time in RFC 3339.", "24h"),
     string_flag("until", "The end, in the same form. The default is now."),
     bool_flag("csv", "Prints a table for spreadsheets, which also has the keys and identities."),
@@ -44,7 +48,7 @@ def show(parsed: Parsed) -> None:
       no answer   none has, for example because the called side denies the call
 
     $ proconsul people connections
-    $ proconsul people connections -person carl -target plc.factory1 -since 720h
+    $ proconsul people connections -person carl -target plc.factory1 -since 30d
     $ proconsul people connections -since 2027-01-01T00:00:00Z -csv
     """
     if parsed.args:

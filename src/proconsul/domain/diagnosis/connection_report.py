@@ -6,7 +6,9 @@ from collections.abc import Iterable
 lazy import csv
 
 from proconsul.domain.base import ReportRecord
+from proconsul.domain.mesh.upstream_names import split_host_name
 from proconsul.domain.options import QueryOptions
+from proconsul.util.gocase import go_lower
 from proconsul.util.printable import printable
 
 ROWS_DEFAULT = 1000
@@ -18,6 +20,7 @@ _COLUMNS = (
     "Kind", "Began", "Ended", "Person", "Target", "Outcome", "Reason", "BytesSent", "BytesReceived",
     "Identity", "Key", "Address", "Entrance", "Datacenter",
 )  # fmt: skip
+_TARGET = re.compile(r"(?:dc:(?P<datacenter>[^/]+)/)?(?P<host>[^/:]+)(?:[/:](?P<port>\d+))?")
 # Many spreadsheets also split a line at semicolons, whatever the quotes say.
 _FORMULA = re.compile(r"""(^|;)(?=[\s"]*[=+\-@])""")
 _CONVERTED = re.compile(
@@ -98,6 +101,16 @@ class ConnectionReport(ReportRecord, frozen=True):
     next: str = ""
     """If set, older connections match too. Pass it as `before` to get them."""
     note: str = NOT_INCLUDED
+
+
+def queried_target(text: str) -> str:
+    """Returns `ConnectionQuery.target`. The spellings of other commands would otherwise match no row."""
+    text = go_lower(text)
+    if not (match := _TARGET.fullmatch(text)):
+        return text
+    parts = split_host_name(match["host"]) or (match["host"], match["datacenter"])
+    name = ".".join(filter(None, parts))
+    return f"{name}:{match['port']}" if match["port"] else name
 
 
 def connections_csv(connections: Iterable[ConnectionEntry], gaps: Iterable[RecordGap]) -> str:

@@ -6,6 +6,16 @@ from typing import NamedTuple, Self
 _SYNTAX = re.compile(
     r"([\w-]+)(?:\.([a-z0-9_-]+)(\.peer)?)?(?:/([1-9]\d{0,4}))?(?::(\d{1,5}))?", re.ASCII
 )
+_DNS_NAME = re.compile(
+    r"(.+)\.(?:service|connect|virtual)(?:\.([\w-]+)(?:\.dc)?)?\.consul", re.ASCII
+)
+_HOST_NAME = re.compile(r"([\w-]+)(?:\.([\w-]+))?\.mesh\.consul", re.ASCII)
+
+
+def split_host_name(host: str) -> tuple[str, str] | None:
+    """Returns the service and the datacenter, or "", of a name from our DNS or from `/etc/hosts`."""
+    match = _DNS_NAME.fullmatch(host) or _HOST_NAME.fullmatch(host)
+    return (match[1], match[2] or "") if match else None
 
 
 class UpstreamName(NamedTuple):

@@ -6,13 +6,11 @@ from enum import Enum
 from typing import NamedTuple, Protocol, Self
 
 from proconsul.domain.acl.people import folded
+from proconsul.domain.mesh.upstream_names import split_host_name
 from proconsul.mesh.builtin_proxy.routes import CalledService
 from proconsul.util.address import HOST_CHARS_MAX, Address
 
 _NAME = re.compile(r"[\w-]+(\.[\w-]+)*", re.ASCII)
-_DNS_NAME = re.compile(
-    r"(?P<service>.+)\.(?:service|connect|virtual)(?:\.(?P<datacenter>[\w-]+)(?:\.dc)?)?\.consul"
-)
 
 
 class Visitor(NamedTuple):
@@ -79,9 +77,9 @@ class Terminal(Protocol):
 def _callee(host: str) -> CalledService | None:
     if len(host) > HOST_CHARS_MAX or not _NAME.fullmatch(host) or _is_address(host):
         return None
-    if dns := _DNS_NAME.fullmatch(host):
-        datacenter = dns["datacenter"] or ""
-        return CalledService(dns["service"], datacenter, is_pinned=bool(datacenter))
+    if parts := split_host_name(host):
+        service, datacenter = parts
+        return CalledService(service, datacenter, is_pinned=bool(datacenter))
     return CalledService.parse(host)
 
 

@@ -33,6 +33,8 @@ from tests.unit.mesh.entrance.entrance_support import (
         ("plc", CalledService("plc")),
         ("PLC.Factory1.", CalledService("plc", "factory1", is_pinned=True)),
         ("plc.line2.factory1", CalledService("plc.line2", "factory1", is_pinned=True)),
+        ("plc.mesh.consul", CalledService("plc")),
+        ("plc.factory1.mesh.consul", CalledService("plc", "factory1", is_pinned=True)),
         ("plc.service.consul", CalledService("plc")),
         ("plc.service.factory1.consul", CalledService("plc", "factory1", is_pinned=True)),
         ("plc.virtual.factory1.dc.consul", CalledService("plc", "factory1", is_pinned=True)),

@@ -13,7 +13,6 @@ from proconsul.interfaces.http.query import ApiRequest
 from proconsul.net.http import Response
 from proconsul.rpc import methods
 from proconsul.runtime.workers import compute
-from proconsul.util.gocase import go_lower
 
 _TOO_OLD = "a server is too old to keep the record of connections: upgrade this datacenter's"
 
@@ -39,7 +38,7 @@ async def list_all(api: HttpApi, req: ApiRequest) -> Response:
     query = r.ConnectionQuery(
         token=api.token(req),
         person=requested_person(req),
-        target=go_lower(req.first("target")),
+        target=r.queried_target(req.first("target")),
         since_s=since_s,
         until_s=until_s,
         before=req.first("before"),

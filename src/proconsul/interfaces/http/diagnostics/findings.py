@@ -1,5 +1,6 @@
 """The findings of all sites, as JSON and for Prometheus. Consul has neither (docs/design/diagnosis.md)."""
 
+import re
 import time
 
 from proconsul.diagnostics.sites.exposition import expose_findings
@@ -53,8 +54,8 @@ async def history(api: HttpApi, req: ApiRequest) -> Response:
         token=api.token(req),
         site=req.first("site").lower(),
         service=req.first("service"),
-        since=req.first("since"),
-        until=req.first("until"),
+        since=_moment(req, "since"),
+        until=_moment(req, "until"),
         kind=req.first("kind"),
     )
     try:
@@ -83,14 +84,20 @@ def requested_period(req: ApiRequest) -> tuple[int, int]:
     moments: dict[str, int] = {}
     for name in ("since", "until"):
         try:
-            moments[name] = parse_moment(req.first(name), now_s)
+            moments[name] = parse_moment(_moment(req, name), now_s)
         except ValueError:
             raise refused(
-                f"{name} must be a duration such as 24h, or a time such as 2027-01-03T22:00:00Z"
+                f"{name} must be a duration such as 24h or 30d, or a time such as 2027-01-03T22:00:00Z"
             ) from None
     if 0 < moments["until"] <= moments["since"]:  # An empty period would look observed and healthy.
         raise refused("since must be earlier than until")
     return moments["since"], moments["until"]
+
+
+def _moment(req: ApiRequest, name: str) -> str:
+    """Returns a parameter with its days as hours, because servers read only the durations of Go."""
+    days = re.fullmatch(r"([0-9]{1,5})d", req.first(name))
+    return f"{int(days[1]) * 24}h" if days else req.first(name)
 
 
 def requested_person(req: ApiRequest) -> str:
