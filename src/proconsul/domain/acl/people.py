@@ -29,13 +29,16 @@ def folded(name: str) -> str:
 
 
 def ssh_user_of(name: str) -> str:
-    """Returns a person's SSH user name. OpenSSH refuses an apostrophe in it, and no name has a `=`."""
-    return name.replace("'", "=")
+    """Returns a person's SSH user name. No name has a `=` or a `/`.
+
+    OpenSSH refuses an apostrophe. In `-J` it takes a `#` for a comment, and the text before it for the host.
+    """
+    return name.replace("'", "=").replace("#", "/")
 
 
 def name_of_ssh_user(user: str) -> str:
     """Returns the name that an SSH user name stands for. It may be invalid."""
-    return folded(user).replace("=", "'")
+    return folded(user).replace("=", "'").replace("/", "#")
 
 
 def description_of(name: str) -> str:

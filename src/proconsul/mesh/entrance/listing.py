@@ -8,6 +8,7 @@ from collections.abc import Iterator
 from ipaddress import ip_address
 from itertools import chain, count
 
+from proconsul.domain.acl.people import ssh_user_of
 from proconsul.domain.acl.redirects import CALLBACK_PORT
 from proconsul.domain.mesh.reach import Presence, ReachedService, ReachList
 from proconsul.mesh.entrance.visit import SshTarget, Visitor
@@ -77,8 +78,9 @@ class _CommandLines:
     def __init__(self, visitor: Visitor) -> None:
         host = _host_of(visitor)
         self._port = visitor.local_address[1]
-        self._destination = shell_word(f"{visitor.user}@{host}")
-        self._jump = shell_word(f"{visitor.user}@{host_port((host, self._port))}")
+        user = ssh_user_of(visitor.user)
+        self._destination = shell_word(f"{user}@{host}")
+        self._jump = shell_word(f"{user}@{host_port((host, self._port))}")
         self._taken = {CALLBACK_PORT}
 
     def to(self, row: ReachedService) -> Iterator[str]:

@@ -91,6 +91,12 @@ def test_her_commands_have_no_apostrophe_because_openssh_refuses_it() -> None:
     assert name_of_ssh_user("O=Neill@example.com") == "o'neill@example.com"
 
 
+def test_the_commands_of_a_guest_of_entra_id_have_no_comment_sign_in_her_name() -> None:
+    name = "ada_example.org#ext#@example.com"
+    assert "#ext" not in command_lines(name)
+    assert name_of_ssh_user("ada_example.org/ext/@example.com") == name_of_ssh_user(name) == name
+
+
 GRANT = SshGrant("carl", Dated(1, (KEY,)), Dated(1, "contractor"), Dated(1, 100), Dated(1, ""))
 RENEWED = replace(GRANT, expires_s=Dated(3, 200))
 

@@ -61,7 +61,7 @@ def test_the_entrance_is_named_by_an_address_that_she_can_use(
 
 def test_her_own_name_is_one_word_for_a_shell() -> None:
     [command] = commands(CARL._replace(user="o'neill!@example.com"), 502)
-    assert shlex.split(command)[-1] == "o'neill!@example.com@10.0.0.1"
+    assert shlex.split(command)[-1] == "o=neill!@example.com@10.0.0.1"
 
 
 @pytest.mark.parametrize("name", HOSTILE)
