@@ -1,5 +1,7 @@
 """When `connect dial` may pass the end of its input on, without cancelling an HTTP request."""
 
+import tracemalloc
+
 import pytest
 
 from proconsul.mesh.builtin_proxy.http_exchanges import HttpExchanges
@@ -65,3 +67,18 @@ def test_other_protocols_and_incomplete_requests_await_nothing(
     sent: bytes, received: bytes
 ) -> None:
     assert not after(sent, received).awaits_response
+
+
+def test_requests_that_get_no_response_take_limited_memory() -> None:
+    exchanges = HttpExchanges(outstanding_max=100)
+    with_long_method = b"A" * 30_000 + GET
+    tracemalloc.start()
+    try:
+        for _ in range(50):
+            exchanges.note_sent(with_long_method)
+        exchanges.note_sent(GET * 5000)
+        kept, _ = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert kept < 100_000
+    assert exchanges.awaits_response

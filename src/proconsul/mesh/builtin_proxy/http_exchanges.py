@@ -1,18 +1,22 @@
 """Counts the HTTP/1 requests and responses that pass through one connection. There is no I/O here.
 
 Envoy and many servers cancel a request if its sender closes its half of the connection, and `printf` does
-that immediately. So `connect dial` passes the end of its input on only when no response is outstanding.
+that immediately. So `connect dial` and the SSH entrance pass the end of the input on only when no response is
+outstanding.
 
 This finds only the ends of messages (RFC 9112, section 6.3), and validates nothing. A direction is ignored
 from the first bytes that are not HTTP/1.
 """
 
+import math
 import re
 from collections import deque
 from collections.abc import Generator
 from contextlib import suppress
 
 LINE_BYTES_MAX = 64 << 10
+_METHOD_BYTES = 8
+"""Enough to tell HEAD and CONNECT from all others."""
 _REQUEST_LINE = re.compile(rb"([!-~]+) +[^ ]+ +HTTP/1\.\d")
 _STATUS_LINE = re.compile(rb"HTTP/1\.\d +(\d{3})\b")
 
@@ -23,7 +27,9 @@ type _Parsing[T] = Generator[None, None, T]
 class HttpExchanges:
     """The requests of one caller, and the responses to them."""
 
-    def __init__(self) -> None:
+    def __init__(self, outstanding_max: float = math.inf) -> None:
+        """The input is ignored from the first request beyond `outstanding_max`."""
+        self._outstanding_max = outstanding_max
         self.has_request = False
         """True if the input has begun with a request line."""
         self._methods = deque[bytes]()
@@ -56,7 +62,9 @@ class HttpExchanges:
     def _parse_requests(self) -> _Parsing[None]:
         while request := _REQUEST_LINE.fullmatch((yield from self._sent.first_line())):
             self.has_request = True
-            self._methods.append(request[1])
+            if len(self._methods) >= self._outstanding_max:
+                return
+            self._methods.append(request[1][:_METHOD_BYTES])
             headers = yield from self._sent.headers()
             yield from self._sent.body(headers)
             self._awaited += 1
@@ -93,6 +101,8 @@ class _Direction:
             with suppress(StopIteration, ValueError):
                 next(parser)
                 self._is_http = True
+            if not self._is_http:
+                self._buffer.clear()
         return self._is_http
 
     def first_line(self) -> _Parsing[bytes]:

@@ -10,6 +10,7 @@ from typing import override
 
 import asyncssh
 
+from proconsul.mesh.builtin_proxy.http_exchanges import HttpExchanges
 from proconsul.mesh.entrance.ssh_library import PACKET_BYTES, ForwardChannel
 from proconsul.net.stream import PushStream, StreamError
 from proconsul.runtime.scope import TaskScope
@@ -18,6 +19,9 @@ from proconsul.runtime.wakeup import Signal
 FLUSH_POLL_S = 0.05
 LINGER_S = 60.0
 """How long the service may take to read the rest after the client has closed the channel."""
+RESPONSE_S = 30.0
+"""For how much silence an HTTP request holds the end of the input back. A service may be waiting for it."""
+_REQUESTS_MAX = 256
 _CHUNKS_PER_TURN = 4
 """After these, a download lets the other connections run."""
 
@@ -40,6 +44,7 @@ class ChannelRelay(asyncssh.SSHTCPSession[bytes]):
         self.sent = 0
         """The bytes from the client to the service."""
         self.received = 0
+        self._exchanges = HttpExchanges(_REQUESTS_MAX)
         self._changed = Signal()
         self._is_open = False
         self._has_input_ended = False
@@ -53,8 +58,8 @@ class ChannelRelay(asyncssh.SSHTCPSession[bytes]):
         """Returns when both directions have ended, or one has failed. The caller closes both sides."""
         await self._until(lambda: self._is_open)
         async with TaskScope("relay") as scope:
-            upload = scope.spawn("upload", self._upload())
             download = scope.spawn("download", self._download())
+            upload = scope.spawn("upload", self._upload(download))
             upload.add_done_callback(lambda _: self._changed.fire())
             download.add_done_callback(lambda _: self._changed.fire())
 
@@ -67,7 +72,7 @@ class ChannelRelay(asyncssh.SSHTCPSession[bytes]):
             if self.is_closed_by_client:
                 await asyncio.wait([upload], timeout=LINGER_S)
 
-    async def _upload(self) -> None:
+    async def _upload(self, download: asyncio.Task[bool]) -> None:
         """Waits for the service while `data_received` has paused the channel, and then ends the input."""
         stream = self._stream
         with suppress(StreamError):
@@ -83,9 +88,26 @@ class ChannelRelay(asyncssh.SSHTCPSession[bytes]):
                 self._channel.resume_reading()
             if self._is_broken:  # An orderly end would pass a part of the input off as the whole.
                 return
+            await self._await_responses(download)
             await stream.write_eof()
             while stream.write_buffer_size:  # noqa: ASYNC110 - transports have no event for this
                 await asyncio.sleep(FLUSH_POLL_S)
+
+    async def _await_responses(self, download: asyncio.Task[bool]) -> None:
+        """Waits while the end of the input would cancel an HTTP request."""
+
+        def may_end() -> bool:
+            return (
+                self.is_closed_by_client or download.done() or not self._exchanges.awaits_response
+            )
+
+        while not may_end():
+            received = self.received
+            with suppress(TimeoutError):
+                async with asyncio.timeout(RESPONSE_S):
+                    await self._until(may_end)
+            if self.received == received and not self._is_output_paused:
+                return
 
     async def _download(self) -> bool:
         """Returns True if the service has closed its side in order."""
@@ -100,6 +122,9 @@ class ChannelRelay(asyncssh.SSHTCPSession[bytes]):
                         self._answered()
                     self.received += len(data)
                     self._channel.write(data)
+                    self._exchanges.note_received(data)
+                    if self._has_input_ended:
+                        self._changed.fire()
                     if self._is_output_paused:
                         with self._stall():
                             await self._until(lambda: not self._is_output_paused)
@@ -131,6 +156,7 @@ class ChannelRelay(asyncssh.SSHTCPSession[bytes]):
             self._changed.fire()
             return
         self.sent += len(data)
+        self._exchanges.note_sent(data)
         if self._stream.write_paused and not self.is_closed_by_client:
             self._is_input_paused = True
             self._channel.pause_reading()
