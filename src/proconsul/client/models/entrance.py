@@ -145,3 +145,4 @@ class RecordedConnection(Model):
     reason: str = json_field("Reason")
     sent_bytes: int = json_field("SentBytes")
     received_bytes: int = json_field("ReceivedBytes")
+    reached: str = json_field("Reached")

@@ -62,10 +62,12 @@ class RecordedConnection(GoStruct, frozen=True):
     outcome: ConnectionOutcome | None = None
     """Until the end, it is either None or `ANSWERED`."""
     ended_ns: int = 0
-    """0 until the end is known. The fields below are set together with it."""
+    """0 until the end is known. The reason and the bytes are set together with it."""
     reason: str = ""
     sent_bytes: int = 0
     received_bytes: int = 0
+    reached: str = ""
+    """The `SERVICE.DATACENTER` to which a redirect, a split or a failover has led instead of `host`."""
 
     def advanced_by(self, other: RecordedConnection) -> RecordedConnection:
         """Returns the row with what another version adds. A start, an answer and an end never change."""
@@ -74,6 +76,7 @@ class RecordedConnection(GoStruct, frozen=True):
         return replace(
             self,
             outcome=self.outcome or other.outcome,
+            reached=self.reached or other.reached,
             ended_ns=other.ended_ns,
             reason=other.reason,
             sent_bytes=other.sent_bytes,
@@ -118,7 +121,7 @@ class ConnectionPage(GoStruct, frozen=True):
             if not 0 <= row.number < PAGE_ROWS_MAX:
                 raise DomainError(f"a page of connections has at most {PAGE_ROWS_MAX} rows")
             fields = row.identity, row.key_fingerprint, row.address, row.host, row.reason
-            if max(map(len, fields)) > FIELD_CHARS_MAX:
+            if max(map(len, (*fields, row.reached))) > FIELD_CHARS_MAX:
                 raise DomainError(f"a connection's field has at most {FIELD_CHARS_MAX} characters")
 
 

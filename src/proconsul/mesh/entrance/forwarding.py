@@ -124,6 +124,9 @@ class ForwardedConnection:
             return
         self._outcome = ConnectionOutcome.NO_ANSWER
         try:
+            named = callee.name, callee.datacenter or context.entrants.datacenter
+            if (route.service, route.datacenter) != named:
+                context.recorder.note_detour(ticket, f"{route.service}.{route.datacenter}")
             async with asyncio.timeout(None) as eviction:
                 stall = partial(self._stall, eviction)
                 answered = partial(context.recorder.note_answer, ticket)

@@ -80,6 +80,11 @@ class ConnectionRecorder:
             ) from error
         return ticket
 
+    def note_detour(self, ticket: RecordTicket, reached: str) -> None:
+        """Records the `SERVICE.DATACENTER` that has taken the call instead of the one that she has named."""
+        ticket.row = replace(ticket.row, reached=_field(reached))
+        self._put(ticket)
+
     def note_answer(self, ticket: RecordTicket) -> None:
         """Records that a byte has come back, so that the outcome is known even after a crash."""
         if ticket.row.outcome is None:

@@ -69,20 +69,22 @@ class _PlainMesh:
     def __init__(self) -> None:
         self.open_calls = OpenCalls()
         self.devices: dict[str, Address] = {}
+        self.redirects: dict[str, str] = {}
         self.calls: list[tuple[str, CalledService]] = []
 
     async def connect(
         self, visitor: Visitor, callee: CalledService
     ) -> tuple[PushStream, DialRoute]:
         self.calls.append((visitor.identity, callee))
-        if callee.name not in self.devices:
+        name = self.redirects.get(callee.name, callee.name)
+        if name not in self.devices:
             raise CommandError("the secret catalog has no such service")
         deadline = asyncio.get_running_loop().time() + 60
-        stream = await tcp.connect(self.devices[callee.name], deadline, None, 0)
+        stream = await tcp.connect(self.devices[name], deadline, None, 0)
         sock = stream.transport.get_extra_info("socket")
         for option in (socket.SO_SNDBUF, socket.SO_RCVBUF):
             sock.setsockopt(socket.SOL_SOCKET, option, 4 * SOCKET_BUFFER_BYTES)
-        return stream, DialRoute(callee.name, callee.datacenter, ())
+        return stream, DialRoute(name, callee.datacenter or "hub", ())
 
 
 @dataclass
@@ -91,6 +93,7 @@ class Row:
     target: SshTarget
     end: tuple[ConnectionOutcome, int, int] | None = None
     reason: str = ""
+    reached: str = ""
 
 
 class _ListRecorder:
@@ -104,6 +107,9 @@ class _ListRecorder:
             raise ProconsulError("the disk is full")
         self.rows.append(row := Row(visitor, target))
         return row
+
+    def note_detour(self, row: Row, reached: str) -> None:
+        row.reached = reached
 
     def note_answer(self, row: Row) -> None:
         pass

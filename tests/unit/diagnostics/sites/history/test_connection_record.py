@@ -72,6 +72,14 @@ async def test_no_later_version_changes_a_start_an_answer_or_an_end(tmp_path: Pa
         assert json.loads(path.read_text().splitlines()[0])["FormatVersion"] == 1
 
 
+async def test_a_redirected_call_is_found_by_the_device_and_by_the_name_that_she_has_used() -> None:
+    store = await opened(None)
+    await store.add([], [page(60, ended_ns=0), page(60, reached="robot.f2")])
+    for target in ("robot.f2", "plc.f1"):
+        [entry] = (await read(store, target=target)).connections
+        assert (entry.target, entry.reason) == ("robot.f2:502", "called as plc.f1")
+
+
 async def test_an_end_is_unknown_after_a_restart_and_while_the_entrance_is_silent() -> None:
     store = await opened(None)
     await store.add([heard(100)], [page(500, ended_ns=0), page(200, ended_ns=0, outcome=None)])

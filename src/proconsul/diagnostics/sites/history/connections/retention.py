@@ -91,6 +91,8 @@ def expiry_ns(pages: Iterable[KeptPage], now_ns: int) -> int:
 
 def dropped(kept: KeptPage, page: c.ConnectionPage) -> c.DroppedRows:
     """Returns the trace of a page that is not kept."""
-    answered = {row.host for row in page.rows if row.outcome is c.ConnectionOutcome.ANSWERED}
+    answered = {
+        row.reached or row.host for row in page.rows if row.outcome is c.ConnectionOutcome.ANSWERED
+    }
     targets = tuple(sorted(answered)[: c.DROPPED_TARGETS_MAX])
     return c.DroppedRows(page.person, page.opened_ns, kept.first_ns, kept.last_ns, targets)

@@ -120,9 +120,11 @@ class ConnectionSelection:
         is_running = open_until_ns == self._now_ns and not self._is_silent(page.entrance)
         for row in page.rows:
             host = f"{row.host}.{self._datacenter}" if row.is_local else row.host
-            target = host_port((host, row.port))
-            if not _is_named(target, self._query.target):
+            named = host_port((host, row.port))
+            target = host_port((row.reached or host, row.port))
+            if not (_is_named(target, self._query.target) or _is_named(named, self._query.target)):
                 continue
+            detour = row.reached and f"called as {host}"
             place = f"{self._datacenter}/{page.entrance}/{page.opened_ns}/{row.number:03}"
             row_id = f"{_sortable(row.began_ns)}/{place}"
             if (
@@ -143,7 +145,7 @@ class ConnectionSelection:
                     ended=_time(row.ended_ns) if row.ended_ns else "",
                     end="ended" if row.ended_ns else "open" if is_running else "unknown",
                     outcome=row.outcome.value if row.outcome else "",
-                    reason=row.reason,
+                    reason=", ".join(filter(None, (detour, row.reason))),
                     bytes_sent=row.sent_bytes if row.ended_ns else None,
                     bytes_received=row.received_bytes if row.ended_ns else None,
                 )
