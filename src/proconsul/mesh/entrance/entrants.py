@@ -56,11 +56,12 @@ class Entrants:
         """Returns at the next list, or after `timeout_s`. An expiry causes no new list."""
         await self._changed.wait(timeout_s)
 
-    def take(self, roster: EntranceRoster) -> None:
-        """Replaces the list, or confirms it."""
+    def take(self, roster: EntranceRoster, *, has_leader: bool = True) -> None:
+        """Replaces the list. A server without a leader confirms nothing: it may have missed a removal."""
         self.datacenter = roster.datacenter
         self._people = {access.name: access for access in roster.people}
-        self._confirmed_at = time.monotonic()
+        if has_leader:
+            self._confirmed_at = time.monotonic()
         self._changed.fire()
 
     async def follow(self, client: AsyncClient) -> None:
@@ -71,7 +72,8 @@ class Entrants:
         while True:
             try:
                 response = await run_routine(client, watcher.poll(WAIT_S))
-                self.take(msgspec.convert(response.json(), EntranceRoster))
+                has_leader = response.headers.get("x-consul-knownleader") == "true"
+                self.take(msgspec.convert(response.json(), EntranceRoster), has_leader=has_leader)
             except (ApiError, msgspec.ValidationError) as error:
                 log.warning("cannot read who may enter, trying again: %s", error)
                 if is_refusal(error):

@@ -5,7 +5,7 @@ import time
 from collections.abc import Callable
 from pathlib import Path
 from types import SimpleNamespace
-from typing import Any
+from typing import Any, override
 
 import asyncssh
 import pytest
@@ -16,7 +16,9 @@ from proconsul.domain.acl.ssh_keys import key_of_blob
 from proconsul.domain.diagnosis.connections import ConnectionOutcome
 from proconsul.domain.error_decoder import decode_error
 from proconsul.mesh.builtin_proxy.routes import CalledService
+from proconsul.mesh.entrance.entrants import Entrants
 from proconsul.mesh.entrance.visit import Obstacle, SshTarget
+from proconsul.runtime.scope import TaskScope
 from tests.unit.mesh.entrance.entrance_support import (
     LOOPBACK,
     Rig,
@@ -243,7 +245,7 @@ class _ScriptedAgent:
         self.responses = asyncio.Queue[ApiError]()
         self.requests = 0
 
-    async def send(self, _call: ApiCall[object]) -> ApiResponse[object]:
+    async def send(self, _call: ApiCall[object], /) -> ApiResponse[object]:
         self.requests += 1
         raise await self.responses.get()
 
@@ -260,6 +262,24 @@ async def test_an_outage_keeps_the_list_and_a_refused_token_ends_all_sessions() 
         await session.wait_closed()
         with pytest.raises(asyncssh.PermissionDenied):
             await rig.enter()
+
+
+@pytest.mark.parametrize("has_leader", [True, False])
+async def test_a_server_without_a_leader_confirms_no_list(has_leader: bool) -> None:
+    class Agent(_ScriptedAgent):
+        @override
+        async def send(self, call: ApiCall[object], /) -> ApiResponse[object]:
+            if self.requests:
+                return await super().send(call)
+            self.requests += 1
+            headers = {"x-consul-knownleader": str(has_leader).lower()}
+            return ApiResponse(call, 200, headers, b'{"Datacenter": "hub"}')
+
+    entrants = Entrants(valid_s=300)
+    async with TaskScope("test") as scope:
+        _ = scope.spawn("list", entrants.follow(Agent()))  # type: ignore[arg-type]
+        await until(lambda: entrants.datacenter)
+    assert entrants.is_current == has_leader
 
 
 async def test_a_list_that_is_not_confirmed_for_long_admits_nobody(
