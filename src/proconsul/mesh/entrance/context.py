@@ -28,11 +28,18 @@ class EntranceContext:
     connections: Counter[str] = field(default_factory=Counter)
     throttles: dict[str, RateLimiter] = field(default_factory=dict)
     """For new connections. An entry outlasts her sessions, so that a new session gets no new burst."""
+    excess: Counter[str] = field(default_factory=Counter)
+    """The requests beyond a limit that wait for their common row in the record."""
     stalls: FairCapacity[str, tuple[asyncio.Timeout, object]] = field(init=False)
     """Each has the time limit that ends its connection."""
 
     def __post_init__(self) -> None:
         self.stalls = FairCapacity(self.limits.stalls)
+
+    async def wait_for_turn(self, person: str) -> None:
+        """Returns when she may add a row to the record."""
+        unused = RateLimiter(self.limits.connections_per_s, self.limits.connections_per_person)
+        await self.throttles.setdefault(person, unused).wait()
 
 
 def take_place(counts: Counter[str], person: str, own_limit: int, limit: int) -> bool:

@@ -20,11 +20,27 @@ from proconsul.mesh.entrance.recorder import RecordTicket
 from proconsul.mesh.entrance.relay import ChannelRelay
 from proconsul.mesh.entrance.ssh_library import ForwardChannel
 from proconsul.mesh.entrance.visit import Obstacle, SshTarget, Visitor
-from proconsul.runtime.backoff import RateLimiter
 from proconsul.util.command_errors import CommandError
 from proconsul.util.errors import ProconsulError
 
 log = logging.getLogger("proconsul.entrance")
+
+
+def record_excess(context: EntranceContext, visitor: Visitor, target: SshTarget) -> None:
+    """Records a request beyond a limit. Those that follow before her turn are only counted in its row."""
+
+    async def record() -> None:
+        await context.wait_for_turn(visitor.person)
+        reason = f"{Obstacle.TOO_MANY.value}, requests: {context.excess.pop(visitor.person)}"
+        with suppress(ProconsulError):
+            ticket = await context.recorder.start(visitor, target)
+            context.recorder.end(
+                ticket, ConnectionOutcome.REFUSED, sent=0, received=0, reason=reason
+            )
+
+    context.excess[visitor.person] += 1
+    if context.excess[visitor.person] == 1:
+        _ = context.scope.spawn("excess", record())
 
 
 class ForwardedConnection:
@@ -59,7 +75,7 @@ class ForwardedConnection:
     async def run(self, *, is_signed_in: bool) -> None:
         """Returns once the client has closed the channel, too. Until then, the channel holds memory."""
         try:
-            await self._wait_for_turn()
+            await self._context.wait_for_turn(self._visitor.person)
             if self._context.greeter.is_for_browser(self._visitor, self._target):
                 await self._answer_browser()
             else:
@@ -74,11 +90,6 @@ class ForwardedConnection:
         if not self.decision.done():
             error = asyncssh.ChannelOpenError(asyncssh.OPEN_CONNECT_FAILED, "It was closed.")
             self.decision.set_exception(error)
-
-    async def _wait_for_turn(self) -> None:
-        limits = self._context.limits
-        unused = RateLimiter(limits.connections_per_s, limits.connections_per_person)
-        await self._context.throttles.setdefault(self._visitor.person, unused).wait()
 
     async def _answer_browser(self) -> None:
         self.decision.set_result(request := BrowserRequest())

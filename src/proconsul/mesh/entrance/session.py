@@ -13,7 +13,7 @@ import asyncssh
 
 from proconsul.domain.acl.ssh_keys import fingerprint, key_of_blob
 from proconsul.mesh.entrance.context import EntranceContext, free_place, take_place
-from proconsul.mesh.entrance.forwarding import ForwardedConnection
+from proconsul.mesh.entrance.forwarding import ForwardedConnection, record_excess
 from proconsul.mesh.entrance.ssh_library import ForwardChannel, KeyOnlyConnection
 from proconsul.mesh.entrance.terminal import SshTerminal
 from proconsul.mesh.entrance.visit import Obstacle, SshTarget, Visitor
@@ -168,12 +168,13 @@ class EntranceSession(asyncssh.SSHServer):
         context = self._context
         limits = context.limits
         person = self._visitor.person
+        target = SshTarget.parse(dest_host, dest_port)
         if not take_place(
             context.connections, person, limits.connections_per_person, limits.connections
         ):
+            record_excess(context, self._visitor, target)
             self._refuse(Obstacle.TOO_MANY)
         channel = ForwardChannel(self.connection)
-        target = SshTarget.parse(dest_host, dest_port)
         forwarding = ForwardedConnection(context, self._visitor, target, channel, self._notify)
 
         def forget(_task: object) -> None:

@@ -2,10 +2,12 @@
 
 import asyncio
 
+import asyncssh
 import pytest
 
+from proconsul.domain.diagnosis.connections import ConnectionOutcome
 from proconsul.mesh.entrance import relay
-from tests.unit.mesh.entrance.entrance_support import entrance, is_echoed
+from tests.unit.mesh.entrance.entrance_support import entrance, is_echoed, until
 
 GET = b"GET / HTTP/1.1\r\nHost: hmi\r\n\r\n"
 OK = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok"
@@ -68,3 +70,21 @@ async def test_the_record_learns_where_a_redirected_name_has_led() -> None:
         for host in ("plc", "plc.hub", "alias.factory1"):
             assert await is_echoed(await session.open_connection(host, 502))
     assert [row.reached for row in rig.recorder.rows] == ["", "", "plc.factory1"]
+
+
+async def test_requests_beyond_her_limit_are_counted_in_the_record() -> None:
+    async with entrance(connections_per_person=1) as rig:
+        session = await rig.enter()
+        await session.open_connection("plc", 502)
+        requests = (session.open_connection("hmi", 80) for _ in range(10))
+        refusals = await asyncio.gather(*requests, return_exceptions=True)
+        assert all(isinstance(error, asyncssh.ChannelOpenError) for error in refusals)
+
+        def counted() -> int:
+            reasons = (row.reason for row in rig.recorder.rows[1:] if row.end)
+            return sum(int(reason.rpartition(" ")[2]) for reason in reasons)
+
+        await until(lambda: counted() == 10)
+    assert {(row.target.host, row.end) for row in rig.recorder.rows[1:]} == {
+        ("hmi", (ConnectionOutcome.REFUSED, 0, 0))
+    }
