@@ -269,6 +269,8 @@ async def test_a_server_without_a_leader_confirms_no_list(has_leader: bool) -> N
     class Agent(_ScriptedAgent):
         @override
         async def send(self, call: ApiCall[object], /) -> ApiResponse[object]:
+            if self.requests == 1:
+                self.responses.put_nowait(NoResponseError("no leader responds"))
             if self.requests:
                 return await super().send(call)
             self.requests += 1
