@@ -59,11 +59,12 @@ class Entrants:
         """Returns at the next list, or after `timeout_s`. An expiry causes no new list."""
         await self._changed.wait(timeout_s)
 
-    def take(self, roster: EntranceRoster) -> None:
-        """Replaces the list, or confirms it."""
+    def take(self, roster: EntranceRoster, *, has_leader: bool = True) -> None:
+        """Replaces the list. A server without a leader confirms nothing: it may have missed a removal."""
         self.datacenter = roster.datacenter
         self._people = {access.name: access for access in roster.people}
-        self._confirmed_at = time.monotonic()
+        if has_leader:
+            self._confirmed_at = time.monotonic()
         self._changed.fire()
 
     async def follow(self, client: AsyncClient) -> None:
@@ -76,7 +77,7 @@ class Entrants:
             try:
                 response = await run_routine(client, watcher.poll(WAIT_S))
                 newest = await _newest_list(client, response, newest)
-                self.take(newest)
+                self.take(newest, has_leader=newest.known_leader)
             except (ApiError, msgspec.ValidationError) as error:
                 log.warning("cannot read who may enter, trying again: %s", error)
                 if is_refusal(error):
@@ -101,12 +102,17 @@ async def _newest_list(
     that is cut off.
     """
     is_older = response.index < last.index
-    if is_older or response.headers.get("x-consul-knownleader") == "false":
+    if is_older or not _has_leader(response):
         try:
             response = await client.send(calls.entrance.people().with_timeout(REQUEST_S))
         except ApiError as error:
             if is_refusal(error):
                 raise
             if is_older:
-                return last
-    return replace(msgspec.convert(response.json(), EntranceRoster), index=response.index)
+                return replace(last, known_leader=False)
+    roster = msgspec.convert(response.json(), EntranceRoster)
+    return replace(roster, index=response.index, known_leader=_has_leader(response))
+
+
+def _has_leader(response: ApiResponse[Any]) -> bool:
+    return response.headers.get("x-consul-knownleader") == "true"
