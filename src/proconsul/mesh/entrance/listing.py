@@ -46,6 +46,7 @@ def _lines(visitor: Visitor, found: ReachList) -> Iterator[str]:
         yield ""
         yield "With -L, point your program at localhost and the first number. A command may have several -L."
         yield "If you know this entrance by another name or port, use those."
+        yield "With PuTTY's plink, write -P for -p. In its window, enter each -L under SSH, Tunnels."
     elif not (found.services or found.is_cut):
         yield "There is nothing that you may reach at present. Ask an administrator."
     if silent:

@@ -102,3 +102,8 @@ def test_the_providers_own_address_is_not_taken_for_its_response() -> None:
         SignInUrl.parse("/oidc/callback?state=s&error=access_denied").code()
     with pytest.raises(CommandError):
         checked_auth_url("https://id.example/\r\nSet-Cookie: a=b")
+
+
+def test_a_user_of_putty_is_told_how_the_commands_differ() -> None:
+    found = ReachList((ReachedService("plc", "f1", Presence.UP, (502,)),))
+    assert "plink, write -P for -p" in format_list(CARL, found)
