@@ -7,7 +7,7 @@ equal rules get the same authorizer, so that their reads are shared.
 
 import asyncio
 import logging
-from collections.abc import Hashable
+from collections.abc import Callable, Hashable
 from functools import lru_cache, partial
 from weakref import WeakValueDictionary
 
@@ -18,7 +18,13 @@ from proconsul.domain.acl.authorizer import EVERYTHING, Authorizer, DownPolicy
 from proconsul.domain.acl.parsing import parse_rules
 from proconsul.domain.acl.rules import NO_RULES, PolicyRules, RulesError, Syntax, merge_rules
 from proconsul.domain.acl.types import ACLPolicy, ACLRole, ACLToken
-from proconsul.domain.enrolment.token_owners import InstanceAuthorizer, confined_to
+from proconsul.domain.enrolment.machines import AGENT
+from proconsul.domain.enrolment.token_owners import (
+    AgentAuthorizer,
+    InstanceAuthorizer,
+    confined_to,
+    owner_of,
+)
 from proconsul.rpc.token_watches import TokenWatches
 from proconsul.runtime.sweeper import Sweeper
 from proconsul.runtime.workers import compute
@@ -72,6 +78,8 @@ class TokenResolver:
         """Equal rules keep their authorizer while it is in use, since a new one ends blocking queries."""
         self._sweeper = Sweeper(self._clear_caches)
         self.watches = TokenWatches(self.resolve)
+        self.serves_device: Callable[[str, str], bool] = lambda _secret, _name: False
+        """Returns True if a secret is the agent token of a machine that serves this declared device now."""
 
     # -- authorizers -----------------------------------------------------------------------
 
@@ -282,10 +290,15 @@ class TokenResolver:
         return found
 
     def _confine(self, granted: Authorizer, token: ACLToken, datacenter: str) -> Authorizer:
-        if (owner := confined_to(token)) is None:
+        if owner := confined_to(token):
+            key = (granted, owner, datacenter)
+            return self._in_use.setdefault(key, InstanceAuthorizer(*key))
+        owner = owner_of(token)
+        if owner is None or (owner.kind, owner.datacenter) != (AGENT, datacenter):
             return granted
-        key = (granted, owner, datacenter)
-        return self._in_use.setdefault(key, InstanceAuthorizer(*key))
+        secret = token.secret_id
+        agent = AgentAuthorizer(granted, owner.node, lambda name: self.serves_device(secret, name))
+        return self._in_use.setdefault((granted, owner, secret), agent)
 
     def _compile(self, policies: list[ACLPolicy]) -> Authorizer:
         return Authorizer(self.merged_rules(policies), default_allow=self._default_allow)

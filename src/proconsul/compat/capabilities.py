@@ -158,6 +158,8 @@ class Capability(Flag):
     """Keeps the record of connections through SSH entrances (docs/design/diagnosis.md)."""
     DEVICE_PORTS = 1 << 81
     """Stores the `DevicePort` of upstreams, and calls that port (docs/design/envoy.md)."""
+    DEVICES = 1 << 85
+    """Stores `devices` entries, and which machines serve them (docs/design/branches.md)."""
 
     @property
     def names(self) -> list[str]:

@@ -22,6 +22,7 @@ from proconsul.enrolment import (
 )
 from proconsul.enrolment.admission import adds_branch, admitting_roles
 from proconsul.enrolment.declarations.endpoint import DeclarationKeeper
+from proconsul.enrolment.devices import assignment
 from proconsul.enrolment.redemption import Redemption
 from proconsul.enrolment.refusals import RefusedMachines
 from proconsul.enrolment.sites import Sites
@@ -233,6 +234,7 @@ def enrolment(
                 DeclarationKeeper(context).declare,
                 needs_token=False,
             ),
+            Endpoint(methods.MACHINES_DEVICES, Cost.ROWS, partial(assignment.follow, context)),
             Endpoint(methods.MACHINES_RETURN_TOKENS, Cost.WRITE, claims.restore),
         ],
         prepare=partial(tokens.create_initial_tokens, context),

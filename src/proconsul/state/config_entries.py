@@ -349,6 +349,11 @@ class ConfigEntryQueries:
         """Does the same as `get` without an index and a watch, which cost more than the lookup."""
         return find(self._tables(), kind, name)
 
+    def devices(self, site: str) -> c.DevicesConfigEntry:
+        """Returns a site's `devices` entry, which is empty if there is none."""
+        entry = self.find(c.DEVICES, site)
+        return entry if isinstance(entry, c.DevicesConfigEntry) else c.DevicesConfigEntry(name=site)
+
     def group(self, name: str) -> c.DatacenterGroupConfigEntry | None:
         """Returns the `datacenter-group` with exactly this name, even if a datacenter has it too."""
         entry = self.find(c.DATACENTER_GROUP, name)

@@ -74,6 +74,8 @@ def entry_for(
 
     The requests of `intention disconnect` are always included. They have only names, like intentions.
     """
+    if entry.KIND == c.DEVICES:  # No `Meta` shows a site's addresses to another one.
+        return replace(entry, meta=None) if entry.name == branch else None
     if isinstance(entry, c.DatacenterGroupConfigEntry):
         is_shared = shared_with(entry) & {branch, c.WILDCARD}
         return entry if is_shared else entry.for_branch(branch, branches)
@@ -95,7 +97,7 @@ def distinguished(
 ) -> Set[str]:
     """Returns the branches that may get their own copy from `entry_for`. All others get the same one."""
     names_sites = entry.KIND in (c.MESH, c.SHARED_KEYS, c.DATACENTER_GROUP)
-    named = shared_with(entry)
+    named = {entry.name} if entry.KIND == c.DEVICES else shared_with(entry)
     if isinstance(entry, c.ServiceIntentionsConfigEntry):
         named.update(source.destination_datacenter or "" for source in entry.sources or ())
         for group in filter(None, map(find_group, entry.named_groups())):

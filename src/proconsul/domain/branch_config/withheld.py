@@ -32,6 +32,8 @@ def write_warning(entry: c.ConfigEntry, branches: Collection[str]) -> str | None
     if not branches:
         return None
     named = shared_with(entry)
+    if named and entry.KIND == c.DEVICES:
+        return f"A branch gets only its own devices, so Meta.{SHARED_WITH} has no effect."
     if named and has_private_key(entry):
         instead = "public key" if entry.KIND == c.JWT_PROVIDER else c.FILE_SYSTEM_CERTIFICATE
         return f"No branch gets this entry, because it has a secret key. Use a {instead}."
@@ -71,7 +73,7 @@ def _effect(entry: c.ConfigEntry) -> str | None:
 
 def _withheld_fields(entry: c.ConfigEntry, branch: str) -> str | None:
     """Returns the names of the fields that differ in the branch, or None if it gets no copy."""
-    if entry.KIND in (*c.LOCAL_KINDS, c.SHARED_KEYS, c.DATACENTER_GROUP):
+    if entry.KIND in (*c.LOCAL_KINDS, c.SHARED_KEYS, c.DATACENTER_GROUP, c.DEVICES):
         return ""
     if isinstance(entry, c.ServiceIntentionsConfigEntry):  # Any source may apply in some branch.
         sources = entry.sources or ()

@@ -29,6 +29,7 @@ TEXT_CHARS_MAX = 512
 RESERVED_META = frozenset({*MANAGED_BY, OUTBOUND_ONLY, NAME_PORT})
 CHECK_INTERVAL = "5s"
 NO_CHECK = "none"
+CHECK_PATH = re.compile(r"(/[\w./~%:@+-]{0,255})?", re.ASCII)
 CHECK_INTERVAL_KEY = "proconsul-check-interval"
 """In the `meta` of a declaration, it has another interval, or `NO_CHECK`.
 
@@ -112,7 +113,7 @@ class ServiceDeclaration(GoStruct, frozen=True, omit_defaults=True):
         }
         verdicts = {
             "-address": _is_own_address(self.address),
-            "-check": bool(re.fullmatch(r"(/[\w./~%:@+-]{0,255})?", self.check, re.ASCII)),
+            "-check": bool(CHECK_PATH.fullmatch(self.check)),
             "-external": all(syntax.is_address((host, self.port)) for host in hosts),
             "-meta": _is_meta(self.meta or {}),
             "-tag": all(map(_is_text, self.tags)),

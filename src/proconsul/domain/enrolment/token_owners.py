@@ -18,6 +18,7 @@ they are.
 """
 
 import re
+from collections.abc import Callable
 from copy import replace
 from typing import NamedTuple, override
 
@@ -123,3 +124,37 @@ class InstanceAuthorizer(Authorizer):
                 " enrol each gateway with an invitation"
             )
         super().require(permission, *name)
+
+
+class AgentAuthorizer(Authorizer):
+    """The permissions of a machine's agent token, which also writes its declared devices on its own node.
+
+    `serves(name)` is asked at each check, so a change of an entry ends none of the token's blocking queries.
+    """
+
+    def __init__(self, granted: Authorizer, node: str, serves: Callable[[str], bool]) -> None:
+        vars(self).update(vars(granted))
+        self._node = node
+        self._with_devices = _WithDevices(granted, serves)
+
+    @override
+    def on_node(self, node: str) -> Authorizer:
+        return self._with_devices if go_lower(node) == self._node else self
+
+    @override
+    def on_own_node(self) -> Authorizer:
+        return self._with_devices
+
+    @override
+    def for_certificates(self) -> Authorizer:
+        return self._with_devices
+
+
+class _WithDevices(Authorizer):
+    def __init__(self, granted: Authorizer, serves: Callable[[str], bool]) -> None:
+        vars(self).update(vars(granted))
+        self._serves = serves
+
+    @override
+    def service_write(self, service: str) -> bool:
+        return super().service_write(service) or self._serves(service.removesuffix(SIDECAR_SUFFIX))

@@ -10,6 +10,7 @@ no branch until it is added here:
     revocations of machines, keys and signers   yes                     only for the rows that it gets
     gateways                                    as it has sent them     without private addresses
     grants, declarations and tombstones         yes                     no
+    machines that are named to serve devices    yes                     no
     a branch's own roots for the mesh           yes                     no
     hashes of tokens                            no                      no
 
@@ -96,6 +97,7 @@ def with_own_rows(common: Membership, record: Membership, branch: str) -> Member
         *machines,
         *_generations(record, machines),
         *lookup(record.declarations, by_datacenter, branch),
+        *lookup(record.device_grants, by_datacenter, branch),
         *(
             replace(without_reason(row), subject=row.subject.removeprefix(scope))
             for row in (*scoped, *revocations)
@@ -127,6 +129,7 @@ def sources_of_own_rows(record: Membership, branch: str) -> tuple[object, ...]:
         record.scope(branch),
         grouped(record.machines, by_datacenter).get(branch),
         grouped(record.declarations, by_datacenter).get(branch),
+        grouped(record.device_grants, by_datacenter).get(branch),
         record.datacenters.get(branch),
         record.branch_roots.get(branch),
         record.generations,

@@ -14,6 +14,7 @@ from msgspec import Struct, field
 from proconsul.domain.enrolment.agent_ca import KnownSigner, Trust
 from proconsul.domain.enrolment.declarations import Declarations
 from proconsul.domain.enrolment.grants import Grant
+from proconsul.domain.federation.device_grants import DeviceGrant
 from proconsul.domain.federation.membership_indexes import (
     by_datacenter,
     by_is_server,
@@ -61,6 +62,7 @@ type Row = (
     | Declarations
     | PersonalIdentities
     | SshGrant
+    | DeviceGrant
 )
 
 TRUST = Record("trust", Trust)
@@ -75,6 +77,7 @@ GENERATIONS = Record("generation", Generation)
 BRANCH_ROOTS = Record("branch-roots", BranchRoots)
 DECLARATIONS = Record("declarations", Declarations)
 SSH_GRANTS = Record("ssh-grant", SshGrant)
+DEVICE_GRANTS = Record("device-grant", DeviceGrant)
 _RECORDS: tuple[Record[Any], ...] = (
     ROLES,
     TRUST,
@@ -91,6 +94,7 @@ _RECORDS: tuple[Record[Any], ...] = (
     DECLARATIONS,
     PERSONAL_IDENTITIES,
     SSH_GRANTS,
+    DEVICE_GRANTS,
 )
 KEY_PREFIXES = tuple(record.key() for record in _RECORDS)
 """Each row of the record is a row of the system metadata, whose key begins with one of these."""
@@ -115,6 +119,7 @@ class Membership(Struct, frozen=True):
     declarations: Mapping[str, Declarations] = field(default_factory=dict)
     personal: PersonalIdentities = field(default_factory=PersonalIdentities)
     ssh_grants: Mapping[str, SshGrant] = field(default_factory=dict)
+    device_grants: Mapping[str, DeviceGrant] = field(default_factory=dict)
 
     @classmethod
     def of(cls, *rows: Row) -> Membership:
@@ -144,6 +149,7 @@ class Membership(Struct, frozen=True):
             declarations=_union({}, (row for row in rows if isinstance(row, Declarations))),
             personal=personal,
             ssh_grants=_union({}, (row for row in rows if isinstance(row, SshGrant))),
+            device_grants=_union({}, (row for row in rows if isinstance(row, DeviceGrant))),
         )
         batches = {row.id: row for row in rows if isinstance(row, TombstoneBatch)}
         return record._pruned_by(TombstoneTable.of(batches))
@@ -167,7 +173,7 @@ class Membership(Struct, frozen=True):
         rows |= _encode(TOMBSTONES, self.tombstones)
         if self.personal.changes:
             rows[PERSONAL_IDENTITIES.key()] = PERSONAL_IDENTITIES.encode(self.personal)
-        rows |= _encode(SSH_GRANTS, self.ssh_grants)
+        rows |= _encode(SSH_GRANTS, self.ssh_grants) | _encode(DEVICE_GRANTS, self.device_grants)
         if self.trust.roots:
             rows[TRUST.key()] = TRUST.encode(self.trust)
         if self.mesh.roots:
@@ -199,6 +205,7 @@ class Membership(Struct, frozen=True):
             declarations=_union(self.declarations, other.declarations.values()),
             personal=self.personal.merged(other.personal),
             ssh_grants=_union(self.ssh_grants, other.ssh_grants.values()),
+            device_grants=_union(self.device_grants, other.device_grants.values()),
             tombstones=tombstones,
         )
 

@@ -55,6 +55,13 @@ def changes(before: Membership, after: Membership) -> Iterator[MembershipChange]
         yield {"op": op, "service": name}
     for grant in _changed(before.ssh_grants, after.ssh_grants):
         yield _of_ssh_access(grant.access)
+    for named in _changed(before.device_grants, after.device_grants):
+        yield {
+            "op": "grant-devices" if named.networks else "withdraw-devices",
+            "datacenter": named.datacenter,
+            "node": named.node,
+            "networks": ",".join(named.networks),
+        }
     yield from _of_permissions(before, after)
 
 

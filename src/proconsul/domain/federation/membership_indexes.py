@@ -2,6 +2,7 @@
 
 from proconsul.domain.enrolment.declarations import Declarations
 from proconsul.domain.enrolment.grants import Grant
+from proconsul.domain.federation.device_grants import DeviceGrant
 from proconsul.domain.federation.membership_rows import (
     ListedMachine,
     ListedToken,
@@ -10,7 +11,7 @@ from proconsul.domain.federation.membership_rows import (
 )
 
 
-def by_datacenter(row: ListedMachine | Declarations) -> str:
+def by_datacenter(row: ListedMachine | Declarations | DeviceGrant) -> str:
     """Finds the rows of all incarnations of a datacenter."""
     return row.datacenter
 

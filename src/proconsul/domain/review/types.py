@@ -7,6 +7,7 @@ from msgspec import Raw
 from proconsul.domain.base import NIL, GoStruct, bytes_of, is_nil, raw_bytes
 from proconsul.domain.mesh.config_entries.kinds import (
     DATACENTER_GROUP,
+    DEVICES,
     SERVICE_INTENTIONS,
     WILDCARD,
     ConfigEntry,
@@ -74,10 +75,11 @@ class Review(GoStruct, frozen=True):
 
 
 def unknown_sites_warning(entry: ConfigEntry, known: Iterable[str]) -> str | None:
-    """Warns if an intention or a group names an unknown datacenter. It is no mistake if that joins later."""
+    """Warns if an entry names an unknown datacenter. It is no mistake if that joins later."""
     effects = {
         SERVICE_INTENTIONS: "An intention that names it has no effect",
         DATACENTER_GROUP: "It adds nothing to the group",
+        DEVICES: "Nobody serves its devices",
     }
     named = set(map(go_lower, entry.named_datacenters())) if entry.KIND in effects else set()
     if unknown := sorted(named.difference(known, (ALL_BRANCHES, WILDCARD))):

@@ -21,6 +21,7 @@ that is neither revoked nor under a retired root. These are the other kinds:
     a branch's mesh roots     all                      its own                   the later version
     personal identities       all                      none                      the higher counts
     a person's SSH access     all                      none                      each later setting
+    who serves devices        all                      none                      the later version
     tombstones                all                      its own, or signed        all batches
 
 A merge of the agents' CA keeps the signers of both copies. The permanent revocation of a pruned server wins

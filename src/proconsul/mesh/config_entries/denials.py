@@ -6,6 +6,7 @@ from proconsul.domain.errors import MissingPermissionError, PermissionDeniedErro
 from proconsul.domain.mesh.config_entries.kinds import (
     BOUND_API_GATEWAY,
     DATACENTER_GROUP,
+    DEVICES,
     SERVICE_INTENTIONS,
     SHARED_KEYS,
     ConfigEntry,
@@ -17,7 +18,7 @@ _MESH_ONLY = Authorizer(PolicyRules(mesh=WRITE), default_allow=False)
 
 def read_denied(entry: ConfigEntry) -> MissingPermissionError:
     """Returns the error for a requested entry whose `can_read` is False."""
-    if entry.KIND in (SHARED_KEYS, DATACENTER_GROUP):
+    if entry.KIND in (SHARED_KEYS, DATACENTER_GROUP, DEVICES):
         return MissingPermissionError("operator:read")
     if entry.can_read(_MESH_ONLY):
         return MissingPermissionError("mesh:read")
@@ -36,6 +37,8 @@ def write_denied(entry: ConfigEntry, authorizer: Authorizer) -> PermissionDenied
         return MissingPermissionError("operator:write")
     if entry.KIND == DATACENTER_GROUP:
         return MissingPermissionError("operator:write")
+    if entry.KIND == DEVICES:
+        return MissingPermissionError("acl:write")
     if entry.can_write(_MESH_ONLY):
         return MissingPermissionError("mesh:write")
     unreadable = [name for name in entry.related_services() if not authorizer.service_read(name)]

@@ -3,6 +3,7 @@
 from proconsul.domain import options as o
 from proconsul.domain.diagnosis.held_certificates import Census
 from proconsul.domain.enrolment import agent_ca as ac
+from proconsul.domain.enrolment import devices as de
 from proconsul.domain.enrolment import invitations as inv
 from proconsul.domain.enrolment import machines as en
 from proconsul.domain.enrolment import token_claims as tc
@@ -54,6 +55,7 @@ INVITATION_REVOKE = write("Invitation.Revoke", inv.RevokeInvitationRequest, bool
 MACHINES_LIST = Method("Machines.List", o.DCSpecificRequest, ma.MachineList, is_synchronous=False)
 MACHINES_CONTACTS = Method("Machines.Contacts", o.DCSpecificRequest, ma.MachineContacts, is_synchronous=False)
 MACHINES_GRANT = write("Machines.Grant", GrantRequest, list[str], owner=Owner.PRIMARY)
+MACHINES_DEVICES = Method("Machines.Devices", de.AssignmentQuery, de.DeviceAssignment)
 MACHINES_DECLARE = write("Machines.Declare", DeclareRequest, int, owner=Owner.DATACENTER)
 MACHINES_REVOKE = write("Machines.Revoke", ma.RevokeRequest, ma.RevocationReport, owner=Owner.DATACENTER)
 MACHINES_RETIRE = write("Machines.Retire", RetireRequest, RetirementResult, owner=Owner.DATACENTER,

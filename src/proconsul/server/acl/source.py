@@ -17,6 +17,7 @@ from proconsul.domain.acl.authorizer import EVERYTHING, Authorizer
 from proconsul.domain.acl.types import TYPE_MANAGEMENT, ACLPolicy, ACLRole, ACLToken
 from proconsul.domain.system_metadata import SERVER_TOKEN
 from proconsul.server import lost_state
+from proconsul.server.acl.device_tokens import serves_device
 from proconsul.server.context import ServerContext
 from proconsul.server.health.stall import StallMonitor
 from proconsul.settings.acl import AclSettings
@@ -124,7 +125,7 @@ def resolver(context: ServerContext) -> TokenResolver:
     """The resolver of a server."""
     identity = context.config.identity
     settings = context.config.acl
-    return TokenResolver(
+    token_resolver = TokenResolver(
         settings,
         store_source(context),
         Environment(
@@ -137,6 +138,8 @@ def resolver(context: ServerContext) -> TokenResolver:
             metrics=context.metrics,
         ),
     )
+    token_resolver.serves_device = partial(serves_device, context)
+    return token_resolver
 
 
 def everyone(_token: str) -> Authorizer:

@@ -18,6 +18,7 @@ from proconsul.domain.acl.types import AUTH_METHOD_NAME, IDENTITY_NAME
 from proconsul.domain.enrolment.agent_ca import Root, Trust
 from proconsul.domain.enrolment.declarations import Declarations, are_valid
 from proconsul.domain.enrolment.grants import Grant, name_problem
+from proconsul.domain.federation.device_grants import DeviceGrant
 from proconsul.domain.federation.membership import Membership
 from proconsul.domain.federation.membership_rows import (
     Endorsement,
@@ -41,6 +42,7 @@ from proconsul.domain.federation.trust_policy import TrustPolicy
 from proconsul.domain.mesh.ca.personal_identities import (
     PersonalIdentities,
 )
+from proconsul.domain.mesh.device_networks import parse_networks
 from proconsul.util.gocase import go_lower
 lazy from proconsul.pki.agent_ca import oldest_generation
 lazy from proconsul.pki.agent_listings import signer_of
@@ -151,6 +153,7 @@ class _Validator:
             declarations=valid_declarations(self.record, replace(rows, machines=machines)),
             personal=self._valid_identities(rows.personal),
             ssh_grants=_where(rows.ssh_grants, self._is_valid_ssh_grant),
+            device_grants=_where(rows.device_grants, self._is_valid_device_grant),
         )
 
     def _is_count(self, number: int) -> bool:
@@ -204,6 +207,18 @@ class _Validator:
             and (not access.auth_method or AUTH_METHOD_NAME.fullmatch(access.auth_method))
             and len(access.keys) <= KEYS_MAX
             and all(map(is_usable, access.keys))
+        )
+
+    def _is_valid_device_grant(self, row: DeviceGrant) -> bool:
+        try:
+            is_normal = parse_networks(row.networks) == row.networks
+        except ValueError:
+            return False
+        return (
+            is_normal
+            and _is_id(row.id)
+            and _is_id(row.enrolment_id)
+            and self._is_count(row.version_ns // 10**9)
         )
 
     def _is_valid_trust(self, trust: Trust) -> bool:

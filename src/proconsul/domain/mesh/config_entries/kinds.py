@@ -20,6 +20,7 @@ from proconsul.domain.mesh.config_entries.datacenter_group import (
     DATACENTER_GROUP,
     DatacenterGroupConfigEntry,
 )
+from proconsul.domain.mesh.config_entries.devices import DEVICES, DevicesConfigEntry
 from proconsul.domain.mesh.config_entries.entry import (
     DEFAULT_NAMESPACE,
     DELETE,
@@ -102,6 +103,7 @@ __all__ = [
     "DEFAULT_NAMESPACE",
     "DELETE",
     "DELETE_CAS",
+    "DEVICES",
     "ENTRY_TYPES",
     "EXPORTED_SERVICES",
     "FILE_SYSTEM_CERTIFICATE",
@@ -133,6 +135,7 @@ __all__ = [
     "BoundAPIGatewayConfigEntry",
     "ConfigEntry",
     "DatacenterGroupConfigEntry",
+    "DevicesConfigEntry",
     "EdgeEntry",
     "ExportedServicesConfigEntry",
     "FileSystemCertificateConfigEntry",
@@ -194,6 +197,7 @@ ENTRY_TYPES: dict[str, type[ConfigEntry]] = {
         TCPRouteConfigEntry,
         SharedKeysConfigEntry,
         DatacenterGroupConfigEntry,
+        DevicesConfigEntry,
     )
 }
 """The struct of each kind. A kind follows those that it depends on, and replication writes in this order."""

@@ -1,0 +1,72 @@
+"""Decides which declared devices a machine serves. The rules take values and change nothing.
+
+A site's `devices` entry says what there is, and a `DeviceGrant` says who may serve it. The site's own servers
+combine the two at each request, so a device has no grant or token of its own. The machine's agent token may
+register a device on its own node, and get its certificates, while none of these holds:
+
+    the machine is not named, or is no longer active
+    the name was withdrawn from the machine, which no entry undoes
+    the name is a person's identity
+    the address is an IP address outside the machine's networks
+
+A machine refuses further devices by its own bounds. It reports through the catalog: a served device is an
+instance with `DECLARED_META`, and a refused one has the ID `refusal_id` and a critical check with the reason.
+
+See docs/design/branches.md.
+"""
+
+from proconsul.domain.federation.membership import Membership
+from proconsul.domain.federation.membership_rows import ListedMachine
+from proconsul.domain.mesh.config_entries.devices import Device
+from proconsul.domain.mesh.device_networks import address_problem
+from proconsul.domain.options import QueryMeta, QueryOptions
+from proconsul.util.address import is_ip
+from proconsul.util.refusal import Refusal
+
+DECLARED_META = {"managed-by": "devices"}
+"""The metadata of the registrations that follow from an entry."""
+
+
+class AssignmentQuery(QueryOptions, frozen=True):
+    """Asks what a machine has to serve. `token` is its agent token."""
+
+    datacenter: str = ""
+
+
+class DeviceAssignment(QueryMeta, frozen=True):
+    """What one machine has to serve. Both fields are empty unless it is named."""
+
+    networks: tuple[str, ...] = ()
+    devices: tuple[Device, ...] = ()
+
+
+def refusal_id(name: str) -> str:
+    """Returns the ID of the instance by which a machine reports that it does not serve a device."""
+    return f"{name}_not-served"
+
+
+def networks_of(record: Membership, machine: ListedMachine) -> tuple[str, ...]:
+    """Returns the networks for which an active machine is named, or none."""
+    grant = record.device_grants.get(f"{machine.datacenter}/{machine.node}")
+    is_named = grant and grant.enrolment_id == machine.enrolment_id and record.is_active(machine)
+    return grant.networks if grant and is_named else ()
+
+
+def named_machines(record: Membership, site: str) -> list[ListedMachine]:
+    """Returns the machines that serve a site's devices, sorted, with one row for each."""
+    named = {row.node: row for row in record.members(site) if networks_of(record, row)}
+    return list(named.values())
+
+
+def serving_problem(record: Membership, machine: ListedMachine, device: Device) -> Refusal | None:
+    """Returns why a machine may not serve a device of its own site's entry, or None."""
+    if not (networks := networks_of(record, machine)):
+        return Refusal("it is not named to serve devices")
+    if record.grant(machine.enrolment_id, device.name, machine.datacenter).is_withdrawn:
+        name = f"{machine.datacenter}/{machine.node}"
+        return Refusal(
+            f"the name is withdrawn until `proconsul machines grant {name} {device.name}`"
+        )
+    if device.name in record.personal.names:
+        return Refusal(f"{device.name} is a person's identity")
+    return address_problem(device.address, networks) if is_ip(device.address) else None

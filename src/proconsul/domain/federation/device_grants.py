@@ -1,0 +1,33 @@
+"""The row of the membership record that names a machine to serve its site's devices.
+
+Only full members write it, and no restore undoes a change. It is kept under the machine's name, and never
+pruned, so that an invitation can say what a removed site's machine had. It counts only for one enrolment.
+
+See docs/design/branches.md.
+"""
+
+from typing import Annotated
+
+from msgspec import Struct
+
+from proconsul.compat.capabilities import Capability
+
+
+class DeviceGrant(Struct, frozen=True):
+    """The networks within which one enrolment serves the devices of its datacenter's entry."""
+
+    datacenter: str
+    node: str
+    enrolment_id: str
+    version_ns: int
+    """The primary's Unix time of the change. It grows with each change, even if the clock goes back."""
+    networks: Annotated[tuple[str, ...], Capability.DEVICES]
+    """A result of `parse_networks`. It is empty after a withdrawal."""
+
+    @property
+    def id(self) -> str:
+        return f"{self.datacenter}/{self.node}"
+
+    def merged(self, other: DeviceGrant) -> DeviceGrant:
+        """Returns the later one."""
+        return max(self, other, key=lambda row: (row.version_ns, row.enrolment_id, row.networks))
