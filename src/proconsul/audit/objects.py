@@ -128,7 +128,7 @@ FIELDS: dict[type, str] = {
     token_claims.TokenClaim: "",
     token_claims.ClaimResult: "machine refused ungranted",
     DeclareRequest: "row.node",
-    GrantRequest: "target node services withdraw to_branch",
+    GrantRequest: "target node services withdraw to_branch of_devices networks",
     token_claims.LostTokens: "",
     agent_ca.SignedRequest: "",
     machines.RevokeRequest: "target node force keep_invitation keep_connections dry_run",

@@ -136,6 +136,7 @@ COMMANDS: dict[str, tuple[str, str]] = {
     "lock": (".kv.lock:run", "Execute a command holding a lock"),
     "login": (".acl.login:login", "Gets an ACL token from an auth method"),
     "logout": (".acl.login:logout", "Deletes the token of a login"),
+    "machines devices": (".enrolment.devices:show", "Shows a site's declared devices"),
     "machines grant": (".enrolment.machines:grant", "Lets a machine run services"),
     "machines list": (".enrolment.machines:list_all", "Lists the enrolled machines"),
     "machines revoke": (".enrolment.machines:revoke", "Revokes the access of a machine"),

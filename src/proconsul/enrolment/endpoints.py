@@ -22,7 +22,7 @@ from proconsul.enrolment import (
 )
 from proconsul.enrolment.admission import adds_branch, admitting_roles
 from proconsul.enrolment.declarations.endpoint import DeclarationKeeper
-from proconsul.enrolment.devices import assignment
+from proconsul.enrolment.devices import assignment, status
 from proconsul.enrolment.redemption import Redemption
 from proconsul.enrolment.refusals import RefusedMachines
 from proconsul.enrolment.sites import Sites
@@ -127,7 +127,7 @@ class _Endpoints:
             )
             if found.refusal:
                 raise DomainError(found.refusal.reason)
-        if request.services or request.replaces:
+        if request.services or request.replaces or request.device_networks:
             grants.check_servers(self._context)
         site = await self._sites.look_up(request.target)
         return await invitations.create(self._context, request, site, self._admitting(request))
@@ -235,10 +235,13 @@ def enrolment(
                 needs_token=False,
             ),
             Endpoint(methods.MACHINES_DEVICES, Cost.ROWS, partial(assignment.follow, context)),
+            Endpoint(
+                methods.MACHINES_DEVICE_REPORT, Cost.EVERYBODY, partial(status.report, context)
+            ),
             Endpoint(methods.MACHINES_RETURN_TOKENS, Cost.WRITE, claims.restore),
         ],
         prepare=partial(tokens.create_initial_tokens, context),
         leader_routines=routines if context.config.agent_ca.enabled else {},
         primary_routines=of_primary if context.config.agent_ca.enabled else {},
-        findings=handlers.refused.findings,
+        findings=lambda: [*handlers.refused.findings(), *status.findings(context)],
     )

@@ -4,9 +4,11 @@ import asyncio
 import logging
 from collections.abc import Collection
 from contextlib import suppress
+from copy import replace
 
 from proconsul.compat.capabilities import Capability
 from proconsul.domain.enrolment.agent_ca import UnmanagedError
+from proconsul.domain.enrolment.devices import networks_of
 from proconsul.domain.enrolment.grants import (
     Grant,
     GrantRequest,
@@ -21,6 +23,7 @@ from proconsul.domain.federation.membership import Membership
 from proconsul.domain.federation.membership_rows import ListedMachine, Revocation, Revoked
 from proconsul.domain.federation.token_ledger import TokenLedger
 from proconsul.enrolment import branch_grants, issuer, tokens
+from proconsul.enrolment.devices import naming
 from proconsul.enrolment.invitation_rules import granted_by
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call
@@ -40,8 +43,13 @@ def check_servers(context: ServerContext) -> None:
         raise GrantRefusedError(problem.reason)
 
 
-def select_machines(record: Membership, request: GrantRequest) -> list[ListedMachine]:
-    """Returns the active machines whose grants a request changes. Raises `GrantRefusedError`."""
+def select_machines(
+    record: Membership, request: GrantRequest, devices: Collection[str] = ()
+) -> list[ListedMachine]:
+    """Returns the active machines whose grants a request changes. Raises `GrantRefusedError`.
+
+    `devices` are the declared ones of their site, which can be withdrawn without a grant.
+    """
     name = f"{request.target}/{request.node}"[:128]
     holders = (
         record.members(request.target, request.node) if request.target and request.node else []
@@ -53,7 +61,7 @@ def select_machines(record: Membership, request: GrantRequest) -> list[ListedMac
     if not holders:
         raise GrantRefusedError(f"no machine {name!r} is active: see `proconsul machines list`")
     for service in request.services if request.withdraw else ():
-        if not any(
+        if service not in devices and not any(
             record.grant(machine.enrolment_id, service, machine.datacenter).changes
             for machine in holders
         ):
@@ -69,10 +77,18 @@ async def change(context: ServerContext, request: GrantRequest, call: Call) -> l
     if request.to_branch:
         return await branch_grants.change(context, request)
     issuer.check_target(context, request.target)
+    if request.of_devices:
+        return await _change_networks(context, request)
     if not request.withdraw:
         check_servers(context)
     check_names(request.services)
-    holders = select_machines(context.membership.refresh(), request)
+    record = context.membership.refresh()
+    devices = context.store.config_entries.devices(request.target).names
+    holders = select_machines(record, request, devices)
+    if not request.withdraw:
+        held = record.granted(request.target).get(holders[0].enrolment_id, ())
+        declared = naming.declared_elsewhere(context, request.target, holders[0])
+        naming.refuse_declared(set(request.services).difference(held), declared)
     for machine in holders:
         await _commit(
             context,
@@ -87,6 +103,22 @@ async def change(context: ServerContext, request: GrantRequest, call: Call) -> l
     return context.membership.current.granted(request.target).get(holders[0].enrolment_id, [])
 
 
+async def _change_networks(context: ServerContext, request: GrantRequest) -> list[str]:
+    """Names a machine to serve declared devices, or ends that. Returns its networks afterwards."""
+    naming.check_centre(context)
+    record = context.membership.refresh()
+    machine = select_machines(record, request)[0]
+    networks = () if request.withdraw else naming.checked_networks(context, request.networks)
+    if not (networks or f"{machine.datacenter}/{machine.node}" in record.device_grants):
+        raise GrantRefusedError(
+            f"{machine.node} was not named to serve devices: see `proconsul machines devices"
+            f" {machine.datacenter}`"
+        )
+    if networks != networks_of(record, machine) or request.withdraw:
+        await naming.assign(context, machine, networks)
+    return list(networks)
+
+
 async def _repeat_in_branch(context: ServerContext, request: GrantRequest) -> None:
     """Sends a grant to its branch, for an immediate `services add`. Otherwise the record brings it."""
     with suppress(ProconsulError, TimeoutError):
@@ -98,13 +130,19 @@ async def redeem(context: ServerContext, invitation: Invitation, machine: Machin
     """Grants an invitation's names to its machine. Repeating a join undoes no withdrawal."""
     record = context.membership.refresh()
     listed = record.machine(invitation.datacenter, machine.node, machine.key_hash)
+    if listed is None:
+        return
+    # An entry may have declared one of the names since the invitation was created.
+    taken = naming.declared_elsewhere(context, listed.datacenter, None).keys() & invitation.services
     new = [
         name
         for name in granted_by(record, invitation)
         if not record.grant(machine.accessor_id, name, invitation.datacenter).changes
+        and name not in taken
     ]
-    if listed and new:
+    if new:
         await _commit(context, listed, new, is_active=True)
+    await naming.redeem(context, invitation, listed)
 
 
 def grant_updates(
@@ -129,8 +167,11 @@ def grant_updates(
         except DomainError as error:
             raise GrantRefusedError(str(error)) from None
     known = (record.grant(owner, name, machine.datacenter) for name in services)
+    # A declared device was never granted, so its withdrawal counts as the end of a first grant.
     grants = [
-        row.switched(is_active=True) if is_active else row.withdrawn(now_s, cuts=cuts)
+        row.switched(is_active=True)
+        if is_active
+        else replace(row, changes=row.changes or 1).withdrawn(now_s, cuts=cuts)
         for row in known
     ]
     # A later grant must not make these secrets valid again.

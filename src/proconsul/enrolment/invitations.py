@@ -31,6 +31,7 @@ from proconsul.domain.system_metadata import Record
 from proconsul.enrolment import founding, predecessors
 from proconsul.enrolment import invitation_rules as rules
 from proconsul.enrolment.admission import check_trust, is_new, suggest_names
+from proconsul.enrolment.devices import naming
 from proconsul.enrolment.edge_role import check_edge
 from proconsul.enrolment.provisioning import trusted_roots
 from proconsul.enrolment.sites import primary_gateways, sole_bare_address
@@ -91,6 +92,10 @@ async def create(
     if SSH in roles and (refusal := check_entrance(context, site.datacenter, is_branch=is_branch)):
         raise DomainError(refusal.reason)
     _check_usable(context, request, roles, site)
+    networks = request.device_networks and naming.checked_networks(context, request.device_networks)
+    if not is_branch:
+        declared = naming.declared_elsewhere(context, site.datacenter, None)
+        naming.refuse_declared(request.services, declared)
     if SERVER in roles and not site.has_started:
         gap = await record_gap(context)  # It must not count the new invitation as an earlier one.
         if not request.servers:
@@ -125,6 +130,7 @@ async def create(
         services=tuple(sorted(set(request.services))),
         retire_after_s=(request.retire_after_ns or 0) // 10**9,
         replaces=predecessor,
+        device_networks=networks,
     )
     warnings = _warnings(context, site, request.replaces) if SERVER in roles else ()
     if request.uses is None and invitation.uses_max < servers:
@@ -132,6 +138,7 @@ async def create(
             f"{site.datacenter} awaits {servers} servers, but this invitation admits one machine."
             " Give -uses, or invite each machine with the same -servers.",
         )
+    warnings += tuple(naming.unserved_warnings(context, invitation))
     warnings += tuple(_role_warnings(context.membership.roles, admitting, request))
     if SERVER in roles and site.datacenter in admitting.outbound_only:
         warnings += tuple(_address_warnings(context, site.datacenter, admitting.topology))
@@ -171,6 +178,8 @@ def _predecessor(context: ServerContext, request: inv.InviteRequest) -> inv.Pred
     record = context.membership.refresh()
     found = predecessors.find_predecessor(record, request.target, request.replaces)
     check_names({*found.grants, *request.services})
+    if context.is_branch:  # Only the centre names a machine to serve devices.
+        found = replace(found, device_networks=())
     held = found.roles
     if (
         request.roles
@@ -294,6 +303,7 @@ def summarize(context: ServerContext, invitation: inv.Invitation) -> inv.Invitat
         status=inv.USED if is_used else status,
         services=rules.granted_by(record, invitation),
         replaces=invitation.replaces.node if invitation.replaces else "",
+        device_networks=naming.invited_networks(record, invitation),
     )
 
 

@@ -85,6 +85,8 @@ def find_predecessor(record: Membership, datacenter: str, node: str) -> Predeces
         )
     machine = machines[0]
     granted = record.granted(datacenter).get(machine.enrolment_id, ())
+    named = record.device_grants.get(f"{datacenter}/{node}")
+    is_named = named is not None and named.enrolment_id == machine.enrolment_id
     return Predecessor(
         datacenter=datacenter,
         node=node,
@@ -95,6 +97,7 @@ def find_predecessor(record: Membership, datacenter: str, node: str) -> Predeces
         grants=tuple(name for name in granted if name != EDGE_SERVICE),
         services=remembered(record, datacenter, node),
         has_ended=not record.is_active(machine),
+        device_networks=named.networks if named and is_named else (),
     )
 
 

@@ -10,8 +10,9 @@ _ONLY_ROUTING = {"service-failover", "service-resolver", "service-router", "serv
 _DEFAULTS = {"proxy-defaults", "service-defaults"}
 _ACCESS_IN_DEFAULTS = ("Destination", "EnvoyExtensions", "Expose", "MutualTLSMode")
 _ONLY_GRANTING = {
-    "acme-certificate", "api-gateway", "file-system-certificate", "http-route", "ingress-gateway",
-    "inline-certificate", "jwt-provider", "shared-keys", "tcp-route", "terminating-gateway",
+    "acme-certificate", "api-gateway", "devices", "file-system-certificate", "http-route",
+    "ingress-gateway", "inline-certificate", "jwt-provider", "shared-keys", "tcp-route",
+    "terminating-gateway",
 }  # fmt: skip
 """Deleting one of these gives no access. Other kinds, such as `route-policy`, can restrict."""
 

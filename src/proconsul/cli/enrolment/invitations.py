@@ -37,9 +37,13 @@ _MADE_BY = string_flag(
         "role", "server, gateway, edge or client. May be repeated. Default: server and gateway."
     ),
     strings_flag("service", "A service name that its machines may use. May be repeated."),
+    strings_flag(
+        "devices",
+        "A network in which its machines serve the site's declared devices. May be repeated.",
+    ),
     string_flag(
         "replace",
-        "The name of a lost machine. Its successor gets its name, its roles and its grants.",
+        "The name of a lost machine. Its successor gets its name, its roles, its grants and its devices.",
     ),
     bool_flag("spoke", "Declares the datacenter a spoke, which dials only the relays."),
     bool_flag("branch", "Declares the datacenter a branch: a spoke that can harm only itself."),
@@ -77,6 +81,7 @@ def invite(parsed: Parsed) -> None:
     $ proconsul federation invite dc2
     $ proconsul federation invite -branch shop7
     $ proconsul federation invite -branch -outbound-only -often-offline ship3
+    $ proconsul federation invite -branch -devices 192.168.1.0/24 factory1
     $ proconsul federation invite -replace box1 shop7
     $ proconsul federation invite -role client -service web -uses 20 -ttl 8h dc1
     $ proconsul federation invite -role client -uses 500 -ttl 720h -retire-after 1h dc1
@@ -94,6 +99,7 @@ def invite(parsed: Parsed) -> None:
     datacenter = only_argument(parsed, "datacenter")
     roles = [role for value in parsed["role"] for role in value.split(",")]
     services = [name for value in parsed["service"] for name in value.split(",")]
+    networks = [text for value in parsed["devices"] for text in value.split(",")]
     namespace = parsed["kubernetes-namespace"] or "consul"
     if is_cluster := bool(parsed.given.keys() & {"kubernetes", "kubernetes-namespace"}):
         if parsed["branch"]:
@@ -110,6 +116,8 @@ def invite(parsed: Parsed) -> None:
             raise UsageError(
                 "Pods log in with their service accounts: leave -role and -service out, and also -replace"
             )
+        if networks:
+            raise UsageError("Pods serve no declared devices: leave -devices out")
         roles = ["server"]
     if parsed.given.get("replace") == "":  # An unset shell variable must not widen the invitation.
         raise UsageError("-replace is empty: give it the name of a machine")
@@ -126,6 +134,7 @@ def invite(parsed: Parsed) -> None:
         outbound_only=parsed["outbound-only"] or None,
         often_offline=parsed["often-offline"] or None,
         services=services or None,
+        device_networks=networks or None,
         replaces=parsed["replace"].lower().removeprefix(f"{datacenter}/") or None,
     )
     with error_prefix("Error creating the invitation"):
@@ -167,6 +176,8 @@ def _explain(parsed: Parsed, created: CreatedInvitation) -> None:
         _explain_replacement(created)
     elif created.services:
         err(f"==> They may run {', '.join(created.services)}.")
+    if networks := ", ".join(created.device_networks):
+        err(printable(f"==> It serves the declared devices of {datacenter} in {networks}."))
     for warning in created.warnings:
         err(f"==> Warning: {warning}")
 

@@ -17,6 +17,7 @@ from proconsul.cli.command import (
     out_result,
     wants_json,
 )
+from proconsul.cli.enrolment.devices import describe_networks
 from proconsul.cli.reports import decode_report, numbered, only_argument, table
 from proconsul.client import ApiError
 from proconsul.config.goflags import Parsed, bool_flag, string_flag
@@ -122,14 +123,33 @@ def _cells(row: MachineSummary) -> list[str]:
     ]
 
 
-@command(JSON_FLAG, _BRANCH_FLAG, *CLIENT_FLAGS, usage=_GRANT_USAGE)
-def grant(parsed: Parsed) -> None:
+@command(
+    JSON_FLAG,
+    _BRANCH_FLAG,
+    string_flag(
+        "devices", "The networks in which it serves declared devices, separated by commas."
+    ),
+    arrival.WAIT_FLAG,
+    *CLIENT_FLAGS,
+    usage=f"{_GRANT_USAGE}\n[options] -devices NETWORKS [DATACENTER/]NODE",
+)
+def grant(parsed: Parsed) -> int:
     """Lets root on a machine run "proconsul services add" for these names. With -branch,
-    it instead lets calls for these names fail over to a branch. It needs acl = "write".
+    it instead lets calls for these names fail over to a branch. With -devices, the machine serves
+    the devices entry of its site within these networks, which replace its earlier ones.
+    It needs acl = "write".
 
     $ proconsul machines grant dc2/app7 api billing
     $ proconsul machines grant -branch plant2 labels
+    $ proconsul machines grant -devices 192.168.1.0/24 factory1/box
     """
+    if "devices" in parsed.given:
+        node = _only_machine(parsed)
+        with error_prefix("Error naming the machine", ApiError):
+            networks = connect(parsed).machine.grant_devices(node=node, networks=parsed["devices"])
+        return _conclude_devices(parsed, node, networks)
+    if "wait" in parsed.given:
+        raise UsageError("-wait needs -devices")
     node, services = _names(parsed)
     with error_prefix("Error granting names", ApiError):
         names = connect(parsed).machine.grant_services(
@@ -137,17 +157,44 @@ def grant(parsed: Parsed) -> None:
         )
     text = _describe_names(node, names, is_branch=parsed["branch"])
     out_result(parsed, _document(parsed, node, names), text)
+    return 0
 
 
-@command(JSON_FLAG, _BRANCH_FLAG, _KEEP_FLAG, arrival.WAIT_FLAG, *CLIENT_FLAGS, usage=_GRANT_USAGE)
+def _only_machine(parsed: Parsed) -> str:
+    if parsed.given.keys() & {"branch", "keep-connections"} or len(parsed.args) != 1:
+        raise UsageError("With -devices, name only one machine, as DATACENTER/NODE")
+    return parsed.args[0]
+
+
+def _conclude_devices(parsed: Parsed, node: str, networks: list[str]) -> int:
+    out(describe_networks(node, networks))
+    document = {"Node": node, "Networks": networks}
+    return arrival.conclude(parsed, connect(parsed), arrival.MEMBERSHIP, document)
+
+
+@command(
+    JSON_FLAG,
+    _BRANCH_FLAG,
+    bool_flag("devices", "The machine no longer serves any declared device."),
+    _KEEP_FLAG,
+    arrival.WAIT_FLAG,
+    *CLIENT_FLAGS,
+    usage=f"{_GRANT_USAGE}\n[options] -devices [DATACENTER/]NODE",
+)
 def withdraw(parsed: Parsed) -> int:
     """Revokes a machine's tokens and certificates for these services, and takes its instances out of
     the catalog. It closes the open connections from these services, and to them in the machine's
     datacenter, also those of other machines. With -branch, it instead ends the failover to a branch.
-    It needs acl = "write".
+    A declared device stays withdrawn from the machine until you grant its name. It needs acl = "write".
 
     $ proconsul machines withdraw dc2/app7 billing
+    $ proconsul machines withdraw -devices factory1/box
     """
+    if parsed["devices"]:
+        node = _only_machine(parsed)
+        with error_prefix("Error withdrawing the devices", ApiError):
+            networks = connect(parsed).machine.withdraw_devices(node=node)
+        return _conclude_devices(parsed, node, networks)
     node, services = _names(parsed)
     client = connect(parsed)
     with error_prefix("Error withdrawing names", ApiError):

@@ -26,6 +26,7 @@ class FederationOperations[ClientT](ApiGroup[ClientT]):
         often_offline: bool | None = None,
         retire_after: str | None = None,
         replaces: str | None = None,
+        device_networks: Sequence[str] | None = None,
         body: models.InvitationOptions | Mapping[str, Any] | None = None,
     ) -> ApiCall[models.CreatedInvitation]:
         """Creates an invitation.
@@ -57,6 +58,7 @@ class FederationOperations[ClientT](ApiGroup[ClientT]):
                     "OftenOffline": often_offline,
                     "RetireAfter": retire_after,
                     "Replaces": replaces,
+                    "DeviceNetworks": device_networks,
                 },
             ),
             returns="CreatedInvitation",

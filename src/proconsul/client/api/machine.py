@@ -91,6 +91,57 @@ class MachineOperations[ClientT](ApiGroup[ClientT]):
         )
 
     @operation
+    def devices(self, *, site: str | None = None) -> ApiCall[models.DeviceReport]:
+        """Reports the `State` of each declared device of a site: `served`, `down`, `not served` or
+        `unknown`, with a `Reason`.
+
+        Permissions: operator:read.
+
+        Args:
+            site: A datacenter. Default: the agent's, or else the first with devices
+        """
+        return ApiCall(
+            "GET",
+            "/v1/operator/machines/devices",
+            query={"site": site or None},
+            returns="DeviceReport",
+        )
+
+    @operation
+    def grant_devices(self, *, node: str, networks: str) -> ApiCall[builtins.list[str]]:
+        """Names a machine to serve its site's declared devices.
+
+        It returns its new networks.
+
+        Permissions: acl:write.
+
+        Args:
+            node: `NODE` or `DATACENTER/NODE`
+            networks: Separated by commas. They replace the earlier ones
+        """
+        return ApiCall(
+            "PUT",
+            "/v1/operator/machines/devices",
+            query={"node": node, "networks": networks},
+            returns="list[str]",
+        )
+
+    @operation
+    def withdraw_devices(self, *, node: str) -> ApiCall[builtins.list[str]]:
+        """Stops a machine from serving declared devices.
+
+        It returns an empty list.
+
+        Permissions: acl:write.
+
+        Args:
+            node: `NODE` or `DATACENTER/NODE`
+        """
+        return ApiCall(
+            "DELETE", "/v1/operator/machines/devices", query={"node": node}, returns="list[str]"
+        )
+
+    @operation
     def claim_tokens(
         self,
         *,

@@ -102,6 +102,8 @@ lazy from proconsul.client.models.config import (
     CookieConfig,
     DatacenterGroupConfigEntry,
     DestinationConfig,
+    Device,
+    DevicesConfigEntry,
     DirectoryChange,
     DirectoryRecord,
     DirectoryRecords,
@@ -328,6 +330,8 @@ lazy from proconsul.client.models.keyring import KeyringChange, KeyringResponse
 lazy from proconsul.client.models.kv import KVPair
 lazy from proconsul.client.models.machine import (
     ClaimResult,
+    DeviceReport,
+    DeviceStatus,
     HeldToken,
     MachineContact,
     MachineList,
@@ -531,6 +535,10 @@ __all__ = [
     "DecidingIntention",
     "DeregisterRequest",
     "DestinationConfig",
+    "Device",
+    "DeviceReport",
+    "DeviceStatus",
+    "DevicesConfigEntry",
     "DirectoryChange",
     "DirectoryRecord",
     "DirectoryRecords",

@@ -150,6 +150,35 @@ class DestinationConfig(Model):
     port: int = json_field("Port")
 
 
+class Device(Model):
+    """An object of `config.put` and other operations."""
+
+    name: str = json_field("Name")
+    address: str = json_field("Address")
+    ports: list[str] = json_field("Ports")
+    protocol: str = json_field("Protocol")
+    check: str = json_field("Check")
+    check_interval: Any = json_field("CheckInterval")
+    tls: bool = json_field("TLS")
+    tls_server_name: str = json_field("TLSServerName")
+    tls_ca_certificates: str = json_field("TLSCACertificates")
+    tls_pin: str = json_field("TLSPin")
+    proxy_headers: bool = json_field("ProxyHeaders")
+    tags: list[str] = json_field("Tags")
+    meta: dict[str, str] = json_field("Meta")
+
+
+class DevicesConfigEntry(Model):
+    """An object of `config.put` and other operations."""
+
+    kind: str = json_field("Kind")
+    name: str = json_field("Name")
+    devices: list[models.Device] = json_field("Devices")
+    meta: dict[str, str] = json_field("Meta")
+    create_index: int = json_field("CreateIndex")
+    modify_index: int = json_field("ModifyIndex")
+
+
 class DirectoryChange(Model):
     """An object of `config.transact`."""
 

@@ -157,6 +157,7 @@ class CreatedInvitation(Model):
     services: list[str] = json_field("Services")
     replaces: str = json_field("Replaces")
     refusal: str = json_field("Refusal")
+    device_networks: list[str] = json_field("DeviceNetworks")
     line: str = json_field("Line")
     warnings: list[str] = json_field("Warnings")
     new: bool = json_field("New")
@@ -402,6 +403,7 @@ class InvitationOptions(Model):
     often_offline: bool = json_field("OftenOffline")
     retire_after: str | None = json_field("RetireAfter")
     replaces: str = json_field("Replaces")
+    device_networks: list[str] = json_field("DeviceNetworks")
 
 
 class InvitationSummary(Model):
@@ -418,6 +420,7 @@ class InvitationSummary(Model):
     services: list[str] = json_field("Services")
     replaces: str = json_field("Replaces")
     refusal: str = json_field("Refusal")
+    device_networks: list[str] = json_field("DeviceNetworks")
 
 
 class Lineage(Model):

@@ -15,6 +15,26 @@ class ClaimResult(Model):
     objection: str | None = json_field("Objection")
 
 
+class DeviceReport(Model):
+    """An object of `machine.devices`."""
+
+    datacenter: str = json_field("Datacenter")
+    devices: list[models.DeviceStatus] = json_field("Devices")
+    networks: dict[str, list[str]] = json_field("Networks")
+    sites: list[str] = json_field("Sites")
+
+
+class DeviceStatus(Model):
+    """An object of `machine.devices`."""
+
+    name: str = json_field("Name")
+    address: str = json_field("Address")
+    ports: str = json_field("Ports")
+    state: str = json_field("State")
+    nodes: list[str] = json_field("Nodes")
+    reason: str = json_field("Reason")
+
+
 class HeldToken(Model):
     """An object of `machine.claim_tokens`."""
 

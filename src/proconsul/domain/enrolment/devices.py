@@ -15,8 +15,12 @@ instance with `DECLARED_META`, and a refused one has the ID `refusal_id` and a c
 See docs/design/branches.md.
 """
 
+from collections.abc import Set
+
 from proconsul.domain.federation.membership import Membership
+from proconsul.domain.federation.membership_indexes import by_enrolment
 from proconsul.domain.federation.membership_rows import ListedMachine
+from proconsul.domain.federation.row_maps import lookup
 from proconsul.domain.mesh.config_entries.devices import Device
 from proconsul.domain.mesh.device_networks import address_problem
 from proconsul.domain.options import QueryMeta, QueryOptions
@@ -70,3 +74,22 @@ def serving_problem(record: Membership, machine: ListedMachine, device: Device) 
     if device.name in record.personal.names:
         return Refusal(f"{device.name} is a person's identity")
     return address_problem(device.address, networks) if is_ip(device.address) else None
+
+
+def application_holder(record: Membership, names: Set[str]) -> tuple[str, ListedMachine] | None:
+    """Returns one of the names that a full member has granted to an application, with its machine.
+
+    A grant is a device's if its machine has added the name only with `-external`. The same holds for an
+    unused grant of a machine that serves declared devices, since an adoption leaves those behind.
+    """
+    grants = sorted(row for row in record.grants.values() if row.is_active and row.service in names)
+    for grant in grants:
+        for machine in lookup(record.machines, by_enrolment, grant.enrolment_id):
+            if record.roles.is_branch(machine.datacenter) or not record.is_active(machine):
+                continue
+            declarations = record.declarations.get(machine.id)
+            services = declarations.services if declarations else ()
+            hosts = [row.external_host for row in services if row.name == grant.service]
+            if not all(hosts) or not (hosts or networks_of(record, machine)):
+                return grant.service, machine
+    return None

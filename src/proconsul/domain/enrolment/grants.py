@@ -112,6 +112,9 @@ class GrantRequest(WriteRequest, frozen=True):
     to_branch: bool = False
     """True if the names are those of the branch `target` itself. There is no `node` then."""
     keep_connections: bool = False
+    of_devices: Annotated[bool, Capability.DEVICES] = False
+    """True if it names the machine to serve declared devices, or ends that. There are no `services` then."""
+    networks: Annotated[tuple[str, ...], Capability.DEVICES] = ()
 
 
 def branch_mark(branch: str) -> dict[str, str]:

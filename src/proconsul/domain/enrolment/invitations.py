@@ -137,6 +137,8 @@ class Predecessor(msgspec.Struct, frozen=True):
     """Its declarations at that time, which the operator has seen, too."""
     has_ended: bool
     """False if it was still a member then."""
+    device_networks: Annotated[tuple[str, ...], Capability.DEVICES] = ()
+    """Those in which it served declared devices at that time."""
 
 
 class Invitation(msgspec.Struct, frozen=True):
@@ -163,6 +165,8 @@ class Invitation(msgspec.Struct, frozen=True):
     retire_after_s: Annotated[int, Capability.PRUNING] = 0
     """The absence after which each of its new machines is retired; 0 for never."""
     replaces: Annotated[Predecessor | None, Capability.DECLARATIONS] = None
+    device_networks: Annotated[tuple[str, ...], Capability.DEVICES] = ()
+    """Those in which each of its machines serves the declared devices."""
 
     @property
     def id(self) -> str:
@@ -185,6 +189,7 @@ class InvitationSummary(GoStruct, frozen=True, gc=False):
     replaces: str = ""
     refusal: str = ""
     """The name of a machine that was refused with it in the last ten minutes, and the reason."""
+    device_networks: tuple[str, ...] = ()
 
 
 class CreatedInvitation(InvitationSummary, frozen=True, gc=False):
@@ -225,6 +230,7 @@ class InviteRequest(WriteRequest, frozen=True, gc=False):
     retire_after_ns: Annotated[int | None, Capability.PRUNING] = None
     replaces: Annotated[str, Capability.DECLARATIONS, Tag.DROPPABLE] = ""
     """The name of a machine of `target`, whose roles and grants the invitation takes over."""
+    device_networks: Annotated[tuple[str, ...], Capability.DEVICES] = ()
 
     def validate(self) -> None:
         """Raises `DomainError` for a value that no invitation may have."""

@@ -4,6 +4,8 @@ Consul has none of them. The records are portable, because a server that ignores
 into a conflict.
 """
 
+from collections.abc import Iterable, Iterator, Set
+from copy import replace
 from typing import Annotated
 
 from msgspec import UNSET
@@ -13,7 +15,11 @@ from proconsul.domain.acl.types import ACLToken
 from proconsul.domain.base import GoStruct, Int64, Uint64
 from proconsul.domain.federation.roles import Roles
 from proconsul.domain.fields import Later
-from proconsul.domain.mesh.config_entries.kinds import DatacenterGroupConfigEntry
+from proconsul.domain.mesh.config_entries.devices import Device
+from proconsul.domain.mesh.config_entries.kinds import (
+    DatacenterGroupConfigEntry,
+    DevicesConfigEntry,
+)
 from proconsul.domain.mesh.intentions.types import WILDCARD, Intention
 from proconsul.domain.options import QueryOptions, WriteRequest
 from proconsul.domain.system_metadata import Record
@@ -28,7 +34,8 @@ PROMOTIONS_MAX = 16
 class AccessKey(GoStruct, frozen=True, gc=False):
     """Names a global token, or one source of a destination's intentions. Names are in lower case.
 
-    With neither, it names the member `destination_datacenter` of the group `destination_group`.
+    With `device`, it names the `ports` of that declared device of `datacenter` at `address`.
+    Otherwise it names the member `destination_datacenter` of the group `destination_group`.
     """
 
     accessor_id: str = ""
@@ -38,11 +45,15 @@ class AccessKey(GoStruct, frozen=True, gc=False):
     datacenter: str = ""
     destination_datacenter: Annotated[Later[str], Capability.DESTINATION_SITES] = UNSET
     destination_group: Annotated[Later[str], Capability.DESTINATION_SITES] = UNSET
+    device: Annotated[Later[str], Capability.DEVICES] = UNSET
+    address: Annotated[Later[str], Capability.DEVICES] = UNSET
+    ports: Annotated[Later[str], Capability.DEVICES] = UNSET
+    """Single ones, separated by commas."""
 
     @property
     def is_member(self) -> bool:
         """True if it names a member of a group."""
-        return not (self.accessor_id or self.destination)
+        return not (self.accessor_id or self.destination or self.device)
 
     @staticmethod
     def of(row: ACLToken | Intention) -> AccessKey:
@@ -63,7 +74,7 @@ class AccessChange(GoStruct, frozen=True, gc=False):
 
     key: AccessKey = AccessKey()
     is_deletion: bool = False
-    """True if a token, a member or an allowing source is gone. A denial in the source's place counts too."""
+    """True if the thing is gone. A denial in the place of an allowing source counts too."""
     created_ns: Int64 = 0
     """When the deleted row was created, or 0 if it does not say."""
     epoch: Uint64 = 0
@@ -118,6 +129,44 @@ def members_of(group: DatacenterGroupConfigEntry | None) -> set[AccessKey]:
         return set()
     names = set(group.named_datacenters()) - {WILDCARD}
     return {AccessKey(destination_datacenter=name, destination_group=group.name) for name in names}
+
+
+def missing_ports(entry: DevicesConfigEntry, other: DevicesConfigEntry) -> Iterator[AccessKey]:
+    """Yields a key for each device of `entry` with ports that `other` lacks at the same address."""
+    others = {(row.name, row.address): row.single_ports for row in other.devices or ()}
+    for device in entry.devices or ():
+        kept = others.get((device.name, device.address), ())
+        if ports := [port for port in device.single_ports if port not in kept]:
+            yield _ports_key(entry, device, ",".join(ports))
+
+
+def without_ports(entry: DevicesConfigEntry, keys: Set[AccessKey]) -> DevicesConfigEntry:
+    """Returns the entry without the single ports in `keys`. A device goes with its last port."""
+    devices = []
+    names = {key.device for key in keys}
+    for device in entry.devices or ():
+        if device.name not in names:
+            devices.append(device)
+            continue
+        singles = device.single_ports
+        if ports := [port for port in singles if _ports_key(entry, device, port) not in keys]:
+            devices.append(device if ports == singles else replace(device, ports=ports))
+    return replace(entry, devices=devices or None)
+
+
+def _ports_key(entry: DevicesConfigEntry, device: Device, ports: str) -> AccessKey:
+    return AccessKey(datacenter=entry.name, device=device.name, address=device.address, ports=ports)
+
+
+def with_single_ports(changes: Iterable[AccessChange]) -> Iterator[AccessChange]:
+    """Yields the changes, with one for each port of a device. The journal has them together."""
+    for change in changes:
+        if ports := change.key.ports:
+            yield from (
+                replace(change, key=replace(change.key, ports=port)) for port in ports.split(",")
+            )
+        else:
+            yield change
 
 
 def has_allow_action(source: Intention) -> bool:

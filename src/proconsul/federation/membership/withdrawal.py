@@ -10,6 +10,7 @@ from proconsul.domain.catalog.types import (
     SIDECAR_SUFFIX,
     DeregisterRequest,
 )
+from proconsul.domain.enrolment.devices import DECLARED_META, serving_problem
 from proconsul.domain.enrolment.grants import MANAGED_BY
 from proconsul.domain.errors import NoLeaderError
 from proconsul.domain.federation.machines import RevokeRequest
@@ -85,7 +86,7 @@ async def deregister_revoked(context: ServerContext) -> None:
             await context.apply(
                 MessageType.DEREGISTER, DeregisterRequest(datacenter=datacenter, node=name)
             )
-    for name, service_id in list(_revoked_instances(context)):
+    for name, service_id in [*_revoked_instances(context), *_withdrawn_devices(context)]:
         request = DeregisterRequest(datacenter=datacenter, node=name, service_id=service_id)
         await context.apply(MessageType.DEREGISTER, request)
 
@@ -106,6 +107,21 @@ def _revoked_instances(context: ServerContext) -> Iterator[tuple[str, str]]:
                 is_added = MANAGED_BY.items() <= (row.meta or {}).items()
                 if is_added and row.service.removesuffix(SIDECAR_SUFFIX) == grant.service:
                     yield node, row.id
+
+
+def _withdrawn_devices(context: ServerContext) -> Iterator[tuple[str, str]]:
+    """Yields (node, service ID) for the declared devices that their machine may no longer serve."""
+    record = context.membership.current
+    entry = context.store.config_entries.devices(context.datacenter)
+    for machine in record.members(context.datacenter) if entry.devices else ():
+        if f"{machine.datacenter}/{machine.node}" not in record.device_grants:
+            continue
+        found = context.store.catalog.node_services(machine.node).value
+        for row in (found.services or {}).values() if found else ():
+            device = entry.device(row.service.removesuffix(SIDECAR_SUFFIX))
+            is_declared = DECLARED_META.items() <= (row.meta or {}).items()
+            if is_declared and (device is None or serving_problem(record, machine, device)):
+                yield machine.node, row.id
 
 
 async def deregister_pruned_forever(context: ServerContext) -> None:

@@ -37,6 +37,7 @@ class InvitationOptions(GoStruct, frozen=True, gc=False, forbid_unknown_fields=T
     often_offline: bool = False
     retire_after: str | None = None
     replaces: str = ""
+    device_networks: tuple[str, ...] = ()
 
 
 def _optional_ns(duration: str | None) -> int | None:
@@ -56,6 +57,7 @@ async def create(api: HttpApi, req: ApiRequest) -> Response:
             servers=body.servers,
             services=body.services,
             replaces=body.replaces,
+            device_networks=body.device_networks,
             spoke=body.spoke,
             branch=body.branch,
             full=body.full,

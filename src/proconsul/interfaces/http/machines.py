@@ -2,11 +2,13 @@
 
 import msgspec
 
+from proconsul.domain.enrolment.device_reports import DeviceReportQuery
 from proconsul.domain.enrolment.grants import GrantRequest, check_names
 from proconsul.domain.enrolment.retirement import RetireRequest
 from proconsul.domain.enrolment.token_claims import TokenClaim
 from proconsul.domain.errors import DomainError, UnknownMethodError
 from proconsul.domain.federation.machines import RevokeRequest
+from proconsul.domain.mesh.device_networks import parse_networks
 from proconsul.interfaces.http.api import HttpApi
 from proconsul.interfaces.http.errors import HttpError, bad_request
 from proconsul.interfaces.http.options import is_set
@@ -73,6 +75,40 @@ async def _change_grant(api: HttpApi, req: ApiRequest, *, is_withdrawal: bool) -
         withdraw=is_withdrawal,
         to_branch=to_branch,
         keep_connections=is_withdrawal and is_set(req, "keep-connections"),
+    )
+    return api.json(req, await api.agent.rpc(methods.MACHINES_GRANT, request))
+
+
+async def devices(api: HttpApi, req: ApiRequest) -> Response:
+    """Reports on the declared devices of a site."""
+    request = DeviceReportQuery(token=api.token(req), site=req.first("site").lower())
+    report = await api.agent.rpc(methods.MACHINES_DEVICE_REPORT, request)
+    return api.json(req, msgspec.to_builtins(report))
+
+
+async def grant_devices(api: HttpApi, req: ApiRequest) -> Response:
+    """Names a machine to serve its site's declared devices."""
+    try:
+        networks = parse_networks(req.first("networks").split(","))
+    except ValueError as error:
+        raise bad_request(f"Invalid ?networks: {error}") from None
+    return await _change_networks(api, req, networks)
+
+
+async def withdraw_devices(api: HttpApi, req: ApiRequest) -> Response:
+    """Stops a machine from serving declared devices."""
+    return await _change_networks(api, req, ())
+
+
+async def _change_networks(api: HttpApi, req: ApiRequest, networks: tuple[str, ...]) -> Response:
+    target, node = _machine(req)
+    request = GrantRequest(
+        token=api.token(req),
+        target=target or req.first("dc") or api.config.identity.datacenter,
+        node=node,
+        withdraw=not networks,
+        of_devices=True,
+        networks=networks,
     )
     return api.json(req, await api.agent.rpc(methods.MACHINES_GRANT, request))
 

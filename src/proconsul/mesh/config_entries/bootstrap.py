@@ -18,6 +18,7 @@ from proconsul.domain.mesh.config_entries.messages import ConfigEntryRequest
 from proconsul.domain.requirements import requirements
 from proconsul.mesh.config_entries.admission import check_among_others
 from proconsul.mesh.config_entries.destinations import has_rows
+from proconsul.mesh.config_entries.devices import check_device_names
 from proconsul.mesh.config_entries.intentions import check_fit, commit_entry, require_kind
 from proconsul.server.context import ServerContext
 from proconsul.server.kv.shares import changing_shares
@@ -49,6 +50,7 @@ async def bootstrap_config_entries(context: ServerContext) -> None:
             continue
         try:
             check_among_others(context.store, entry)
+            check_device_names(context, entry)
             context.groups.check_entries({entry_key(entry.KIND, entry.name): entry})
             if problem := context.raft_servers().unstorable(requirements(entry)):
                 raise RequestError(problem.reason)

@@ -16,6 +16,7 @@ from proconsul.domain.mesh.config_entries.transaction import (
 )
 from proconsul.mesh.config_entries import admission
 from proconsul.mesh.config_entries.destinations import require_replaceable
+from proconsul.mesh.config_entries.devices import check_device_names
 from proconsul.mesh.config_entries.extensions import check_extension_support
 from proconsul.mesh.config_entries.holding import require_holding
 from proconsul.mesh.config_entries.intentions import require_datacenter_support, validate_entry
@@ -44,6 +45,7 @@ async def validated(
             require_datacenter_support(context, entry)
             admission.require_listener_support(context, entry)
             admission.check_derived_rows(context.store, entry)
+            check_device_names(context, entry)
     await checkpoint()
     return change
 

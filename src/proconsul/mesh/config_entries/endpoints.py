@@ -39,6 +39,7 @@ from proconsul.mesh.config_entries.destinations import (
     replace_policy,
     with_kept_ids,
 )
+from proconsul.mesh.config_entries.devices import check_device_names
 from proconsul.mesh.config_entries.directories import Directories
 from proconsul.mesh.config_entries.discovery_chain import DiscoveryChain
 from proconsul.mesh.config_entries.extensions import (
@@ -117,6 +118,7 @@ class ConfigEntries:
             # The stored entry may have changed meanwhile.
             require_write(context.store, entry, call.authorizer)
             check_among_others(context.store, entry)
+            check_device_names(context, entry)
             context.groups.check_entries({entry_key(entry.kind, entry.name): entry})
             return await self._commit(self.refuse_unreadable(request))
 

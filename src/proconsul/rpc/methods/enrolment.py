@@ -9,6 +9,7 @@ from proconsul.domain.enrolment import machines as en
 from proconsul.domain.enrolment import token_claims as tc
 from proconsul.domain.enrolment.auto_config import AutoConfigRequest, ClientSettings
 from proconsul.domain.enrolment.declarations import DeclareRequest
+from proconsul.domain.enrolment.device_reports import DeviceReport, DeviceReportQuery
 from proconsul.domain.enrolment.grants import GrantRequest
 from proconsul.domain.enrolment.initial_config import InitialRequest, InitialResponse
 from proconsul.domain.enrolment.retirement import RetirementResult, RetireRequest
@@ -56,6 +57,8 @@ MACHINES_LIST = Method("Machines.List", o.DCSpecificRequest, ma.MachineList, is_
 MACHINES_CONTACTS = Method("Machines.Contacts", o.DCSpecificRequest, ma.MachineContacts, is_synchronous=False)
 MACHINES_GRANT = write("Machines.Grant", GrantRequest, list[str], owner=Owner.PRIMARY)
 MACHINES_DEVICES = Method("Machines.Devices", de.AssignmentQuery, de.DeviceAssignment)
+MACHINES_DEVICE_REPORT = Method("Machines.DeviceReport", DeviceReportQuery, DeviceReport,
+    is_synchronous=False)
 MACHINES_DECLARE = write("Machines.Declare", DeclareRequest, int, owner=Owner.DATACENTER)
 MACHINES_REVOKE = write("Machines.Revoke", ma.RevokeRequest, ma.RevocationReport, owner=Owner.DATACENTER)
 MACHINES_RETIRE = write("Machines.Retire", RetireRequest, RetirementResult, owner=Owner.DATACENTER,

@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from proconsul.compat.capabilities import Capability
 from proconsul.domain.federation.history import NameList
 from proconsul.domain.mesh.ca.people import CertifiedRequest
+from proconsul.domain.mesh.config_entries.devices import DevicesConfigEntry
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.rpc import methods
 from proconsul.runtime.scope import run_concurrently
@@ -63,6 +64,8 @@ async def registrations(
     found = {
         (name, context.datacenter) for name in names if context.store.catalog.has_service(name)
     }
+    declared = context.store.config_entries.all_of_type(DevicesConfigEntry).value
+    found.update((name, entry.name) for entry in declared for name in entry.names if name in names)
     found.update(row for row in _remembered(context, sites) if row[0] in names)
 
     async def ask(site: str) -> None:

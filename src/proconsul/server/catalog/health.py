@@ -11,7 +11,7 @@ from proconsul.domain import options as o
 from proconsul.domain.acl.authorizer import CATALOG
 from proconsul.domain.catalog import types as c
 from proconsul.domain.catalog.nearest import RANKING
-from proconsul.domain.mesh.config_entries.kinds import SERVICE_FAILOVER
+from proconsul.domain.mesh.config_entries.kinds import DEVICES, SERVICE_FAILOVER
 from proconsul.domain.mesh.discovery_chain.nearest import dns_failover, fails_over
 from proconsul.domain.mesh.discovery_chain.types import ChainEntries
 from proconsul.rpc import methods
@@ -179,8 +179,9 @@ def _with_failover(
     entries = ChainEntries.of(store.config_entries.find, context.membership.refresh().roles)
     if fails_over(service, entries):
         ranking = store.metadata.get(RANKING)
+        devices = store.config_entries.all(DEVICES)
         index = max(index, ranking.index)
-        watch = watch.merged(ranking.watch)
+        watch = watch.merged(ranking.watch, devices.watch)
         response = replace(
             response, failover=dns_failover(service, entries, ranking.value or (), here)
         )

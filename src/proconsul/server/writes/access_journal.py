@@ -1,11 +1,12 @@
 """A primary's journal of the access that it took away, for its return after a forced promotion.
 
-It has the deleted tokens and allowing sources, and the members that left a group which intentions name.
+It has the deleted tokens and allowing sources, the removed devices and their ports, and the members that left
+a group which intentions name.
 
 A row that a former primary lacks proves no deletion, since its disk may be older than the row. So the leader
 compares the rows before and after each command, and commits the deletions before it responds. A primary that
-was promoted by force also records the sources that it writes. They share the index of their entry, which
-therefore cannot tell which of them has changed.
+was promoted by force also records the sources and devices that it writes. They share the index of their
+entry, which therefore cannot tell which of them has changed.
 
 The journal keeps about `PAGES * PAGE_CHANGES` changes. `federation.primary.promotion.deletions` reads it.
 """
@@ -20,7 +21,12 @@ from proconsul.domain.base import decode, is_nil
 from proconsul.domain.catalog.validate import is_uuid
 from proconsul.domain.federation import deletions as d
 from proconsul.domain.log.messages import MessageType
-from proconsul.domain.mesh.config_entries.kinds import DATACENTER_GROUP, SERVICE_INTENTIONS
+from proconsul.domain.mesh.config_entries.kinds import (
+    DATACENTER_GROUP,
+    DEVICES,
+    SERVICE_INTENTIONS,
+    DevicesConfigEntry,
+)
 from proconsul.domain.mesh.destination_names import scope_of
 from proconsul.domain.mesh.intentions.types import Intention, IntentionRequest
 from proconsul.server.sites.groups import naming_group
@@ -41,6 +47,7 @@ class RowsBefore(NamedTuple):
     sources: dict[str, list[Intention]]
     """By destination."""
     members: Set[d.AccessKey] = frozenset()
+    devices: tuple[DevicesConfigEntry, ...] = ()
 
 
 class AccessJournal:
@@ -66,10 +73,11 @@ class AccessJournal:
             if naming_group(name, store.tables.intention_entries())
             for member in d.members_of(store.config_entries.group(name))
         }
-        if not ((names or members) and self._has_successor()):
+        devices = tuple(map(store.config_entries.devices, _entry_names(type_, request, DEVICES)))
+        if not ((names or members or devices) and self._has_successor()):
             return None
         sources = {name: store.intentions.to(name).all for name in sorted(names)}
-        return RowsBefore([], sources, members)
+        return RowsBefore([], sources, members, devices)
 
     def _has_successor(self) -> bool:
         """Returns True in a primary whose role another datacenter could take."""
@@ -110,6 +118,12 @@ class AccessJournal:
         for key in sorted(before.members, key=scope_of):
             if not is_covered(context.store, key, is_branch=context.membership.roles.is_branch):
                 yield d.AccessChange(key, True, 0, *term)
+        for earlier in before.devices:
+            present = context.store.config_entries.devices(earlier.name)
+            for key in d.missing_ports(earlier, present):
+                yield d.AccessChange(key, True, 0, *term)
+            for key in d.missing_ports(present, earlier) if latest.forced else ():
+                yield d.AccessChange(key, False, 0, *term)
         for destination, rows in before.sources.items():
             old = _allowing(rows)
             new = _allowing(context.store.intentions.to(destination).all)

@@ -266,6 +266,14 @@ SERVICE_NOT_RESTORED = PlainCause(
     + provided("a service is no longer needed", _run("proconsul", "services", "remove", "ID")),
     branch_may_report=True,
 )
+DEVICE_NOT_SERVED = PlainCause(
+    "device-not-served",
+    Component.SERVICES,
+    Severity.WARNING,
+    "No machine serves a device that a site's `devices` entry declares.",
+    run("", "machines", "devices", DATACENTER),
+    branch_may_report=True,
+)
 CHECK_FAILS = Cause(
     "local-check-fails",
     Component.SERVICES,

@@ -70,6 +70,18 @@ class Device(GoStruct, frozen=True, gc=False):
         return PortList.parse(self.ports or ())
 
     @property
+    def single_ports(self) -> list[str]:
+        """The `ports` of a valid device, with each range spelled out."""
+        singles: list[str] = []
+        for text in self.ports or ():
+            numbers, slash, transport = text.partition("/")
+            low, _, high = numbers.partition("-")
+            singles += (
+                f"{port}{slash}{transport}" for port in range(int(low), int(high or low) + 1)
+            )
+        return singles
+
+    @property
     def uses_tls(self) -> bool:
         """Each setting for TLS implies it."""
         return self.tls or bool(self.tls_server_name or self.tls_ca_certificates or self.tls_pin)

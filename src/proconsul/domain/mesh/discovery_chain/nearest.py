@@ -5,6 +5,7 @@ from copy import replace
 
 from proconsul.domain.catalog.nearest import Neighbor
 from proconsul.domain.catalog.types import CONSUL_SERVICE
+from proconsul.domain.enrolment.grants import MANAGED_BY
 from proconsul.domain.mesh.config_entries.kinds import WILDCARD
 from proconsul.domain.mesh.config_entries.service_failover import (
     NEAREST,
@@ -36,14 +37,31 @@ def _candidates(
 ) -> list[Neighbor]:
     """Returns the ranked datacenters in which the name is the same service as for callers `here`."""
     entry = entries.failover(service) or entries.failover(WILDCARD)
-    if entry is None or here in (entry.separate or ()):
+    if entry is None or here in (entry.separate or ()) or _is_own_device(service, entries, here):
         return []
     return [
         neighbor
         for neighbor in ranking
         if entry.includes(neighbor.datacenter)
         and entries.roles.may_serve(neighbor.datacenter, service)
+        and not _is_own_device(service, entries, neighbor.datacenter)
     ]
+
+
+def _is_own_device(service: str, entries: ChainEntries, site: str) -> bool:
+    """Returns True if a site declares a device of this name, and nobody has chosen to share it.
+
+    Each factory has its own `plc`, so neither the default for `*` nor a namesake's `-shared` includes it.
+    An operator's entry for the name does, and so does the grant of the name to a branch.
+    """
+    if entries.roles.is_branch(site) and entries.roles.may_serve(site, service):
+        return False
+    own = entries.failover(service)
+    is_managed = own is not None and MANAGED_BY.items() <= (own.meta or {}).items()
+    if own and (not is_managed or site in (own.datacenters or ())):
+        return False
+    declared = entries.devices(site)
+    return declared is not None and declared.device(go_lower(service)) is not None
 
 
 def dns_failover(

@@ -12,6 +12,7 @@ from proconsul.domain.catalog.types import EnvoyExtension, MeshGatewayConfig, Tr
 from proconsul.domain.codec.json_view import DurationString, LaterDuration
 from proconsul.domain.fields import Later, Tag
 from proconsul.domain.mesh.config_entries.kinds import (
+    DEVICES,
     PROXY_CONFIG_GLOBAL,
     PROXY_DEFAULTS,
     SERVICE_DEFAULTS,
@@ -19,6 +20,7 @@ from proconsul.domain.mesh.config_entries.kinds import (
     SERVICE_RESOLVER,
     SERVICE_ROUTER,
     SERVICE_SPLITTER,
+    DevicesConfigEntry,
     ProxyConfigEntry,
     ServiceConfigEntry,
     ServiceFailoverConfigEntry,
@@ -175,6 +177,8 @@ class ChainEntries(Struct, frozen=True):
     failover: Callable[[str], ServiceFailoverConfigEntry | None] = lambda _service: None
     roles: BranchRules = _NO_BRANCHES
     """They say which datacenters are branches, and which names those may serve."""
+    devices: Callable[[str], DevicesConfigEntry | None] = lambda _site: None
+    """It takes the name of a datacenter."""
 
     @classmethod
     def of(cls, lookup: Callable[[str, str], Any], roles: BranchRules | None = None) -> Self:
@@ -187,6 +191,7 @@ class ChainEntries(Struct, frozen=True):
             proxy=lookup(PROXY_DEFAULTS, PROXY_CONFIG_GLOBAL),
             failover=partial(lookup, SERVICE_FAILOVER),
             roles=roles or _NO_BRANCHES,
+            devices=partial(lookup, DEVICES),
         )
 
 

@@ -10,7 +10,7 @@ sends its deletions before it copies anything, and the first matching row decide
     is a source with conditions, and a broader rule would apply     it stays
     is a member of a group for which an intention restricts calls   it stays
     is the last member of a group                                   it stays
-    is any other token, allowing source or member                   it is deleted
+    is any other token, allowing source, member, device or port     it is deleted
 
 A row that stays differs from the former primary's state, so `conflicts` saves it for the operator.
 """
@@ -66,7 +66,7 @@ async def send(context: ServerContext, token: str, followed: Promotion) -> None:
     deletions = [
         change
         for page in pages(store)
-        for change in page.changes
+        for change in d.with_single_ports(page.changes)
         if change.is_deletion
         and change.epoch >= first_epoch
         and not d.is_handed_over(roles, context.datacenter, change.epoch)
@@ -98,6 +98,9 @@ def _end_of(store: Store, epoch: int) -> d.PromotionIndex | None:
 
 
 def _exists(context: ServerContext, key: d.AccessKey) -> bool:
+    if key.device:
+        entry = context.store.config_entries.devices(key.datacenter)
+        return d.without_ports(entry, {key}) != entry
     if key.is_member:
         return is_covered(context.store, key, is_branch=context.membership.roles.is_branch)
     return _find(context.store, key) is not None
@@ -120,7 +123,7 @@ class _Changes:
     def __init__(self, context: ServerContext) -> None:
         self._store = context.store
         journal = pages(context.store)
-        changes = [change for page in journal for change in page.changes]
+        changes = [change for page in journal for change in d.with_single_ports(page.changes)]
         latest = context.membership.roles.latest
         is_whole = not journal or not journal[0].number or changes[0].epoch < latest.epoch
         self._journalled_epoch = latest.epoch if latest.forced and is_whole else None
@@ -135,6 +138,16 @@ class _Changes:
         if deletion.key.destination and promotion.epoch == self._journalled_epoch:
             return None if deletion.key in self._written else row
         return row if row.modify_index <= promotion.index else None
+
+    def has_same_port(self, deletion: d.AccessChange) -> bool:
+        """Returns False if a device's removed port may have been declared again since the promotion."""
+        key = deletion.key
+        promotion = _end_of(self._store, deletion.epoch)
+        if promotion is None:
+            return False
+        if promotion.epoch == self._journalled_epoch:
+            return key not in self._written
+        return self._store.config_entries.devices(key.datacenter).modify_index <= promotion.index
 
 
 class Deletions:
@@ -168,6 +181,12 @@ class Deletions:
                 if not context.config.identity.is_primary:
                     raise RequestError("the primary has changed: try again")
                 await self._remove_members(name, members)
+        devices = [row for row in request.deletions if row.key.device]
+        for site in sorted({row.key.datacenter for row in devices}):
+            async with context.shared_writes.admit():
+                if not context.config.identity.is_primary:
+                    raise RequestError("the primary has changed: try again")
+                await self._remove_devices(site, devices)
         tokens = [
             row for row in request.deletions if row.key.accessor_id and changes.unchanged(row)
         ]
@@ -201,6 +220,18 @@ class Deletions:
             log.info(
                 "repeated a former primary's removal from the group %s: %s", name, sorted(gone)
             )
+
+    async def _remove_devices(self, site: str, deletions: Iterable[d.AccessChange]) -> None:
+        """Removes devices and ports from one entry. Raises `RequestError` if that changes meanwhile."""
+        context = self._context
+        entry = context.store.config_entries.devices(site)
+        gone = {row.key for row in filter(_Changes(context).has_same_port, deletions)}
+        if (reduced := d.without_ports(entry, gone)) == entry:
+            return
+        request = ConfigEntryRequest(c.UPSERT_CAS, context.datacenter, reduced)
+        if await commit_entry(context, request) is False:
+            raise RequestError(f"the devices of {site} have just changed: try again")
+        log.info("repeated a former primary's removal of devices or ports: datacenter=%s", site)
 
     async def _delete_token(self, token: t.ACLToken, in_use: set[str], secret: str) -> None:
         if token_hash(token.secret_id) in in_use or await self._is_last_manager(token):

@@ -17,6 +17,7 @@ import { authMethods } from "./screens/auth-methods.js";
 import { certificates } from "./screens/certificates.js";
 import { configEntries } from "./screens/config-entries.js";
 import { connections } from "./screens/connections.js";
+import { devices } from "./screens/devices.js";
 import { edge } from "./screens/edge.js";
 import { federation } from "./screens/federation.js";
 import { intentions } from "./screens/intentions.js";

@@ -326,6 +326,7 @@ export interface CreatedInvitation {
   Services: string[];
   Replaces: string;
   Refusal: string;
+  DeviceNetworks: string[];
   Line: string;
   Warnings: string[];
   New: boolean;
@@ -357,6 +358,22 @@ export interface DecidingIntention {
 export interface DestinationConfig {
   Addresses?: string[] | null;
   Port?: number;
+}
+
+export interface DeviceReport {
+  Datacenter: string;
+  Devices: DeviceStatus[];
+  Networks: Record<string, string[]>;
+  Sites: string[];
+}
+
+export interface DeviceStatus {
+  Name: string;
+  Address: string;
+  Ports: string;
+  State: "served" | "down" | "unknown" | "not served";
+  Nodes: string[];
+  Reason: string;
 }
 
 export interface DiscoveryChainResult {

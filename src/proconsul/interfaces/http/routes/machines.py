@@ -1,6 +1,7 @@
 """The operations for the agents' CA and the enrolled machines."""
 
 from proconsul.domain.enrolment.agent_ca import RotationStatus
+from proconsul.domain.enrolment.device_reports import DeviceReport
 from proconsul.domain.enrolment.retirement import RetirementResult, RetireRequest
 from proconsul.domain.enrolment.token_claims import ClaimResult, TokenClaim
 from proconsul.domain.federation.machines import MachineList, RevocationReport
@@ -119,6 +120,53 @@ OPERATIONS = (
         ],
         returns=list[str],
         example_query="node=dc1/app1&services=billing",
+    ),
+    ApiOperation(
+        id="machine.devices",
+        route="GET /v1/operator/machines/devices",
+        handler=machines.devices,
+        cost=Cost.EVERYBODY,
+        description=(
+            "Reports the `State` of each [declared device](../how-to/services.md#declare-a-sites-devices) "
+            "of a site: `served`, `down`, `not served` or `unknown`, with a `Reason`."
+        ),
+        needs=["operator:read"],
+        parameters=[
+            QueryParameter(
+                "site", str, "A datacenter. Default: the agent's, or else the first with devices"
+            )
+        ],
+        returns=DeviceReport,
+    ),
+    ApiOperation(
+        id="machine.grant_devices",
+        route="PUT /v1/operator/machines/devices",
+        handler=machines.grant_devices,
+        cost=Cost.WRITE,
+        description="Names a machine to serve its site's declared devices. It returns its new networks.",
+        needs=["acl:write"],
+        parameters=[
+            QueryParameter("node", str, "`NODE` or `DATACENTER/NODE`", is_required=True),
+            QueryParameter(
+                "networks",
+                str,
+                "Separated by commas. They replace the earlier ones",
+                is_required=True,
+            ),
+        ],
+        returns=list[str],
+        example_query="node=dc1/app1&networks=192.168.1.0/24",
+    ),
+    ApiOperation(
+        id="machine.withdraw_devices",
+        route="DELETE /v1/operator/machines/devices",
+        handler=machines.withdraw_devices,
+        cost=Cost.WRITE,
+        description="Stops a machine from serving declared devices. It returns an empty list.",
+        needs=["acl:write"],
+        parameters=[QueryParameter("node", str, "`NODE` or `DATACENTER/NODE`", is_required=True)],
+        returns=list[str],
+        example_query="node=dc1/app1",
     ),
     ApiOperation(
         id="machine.claim_tokens",

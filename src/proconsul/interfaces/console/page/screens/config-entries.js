@@ -45,6 +45,7 @@ const KINDS = {
   "gateway-policy": { TrustedProxies: [] },
   "route-policy": { RateLimit: { RequestsPerClient: 100 } },
   "datacenter-group": { Datacenters: ["*"] },
+  devices: { Devices: [{ Name: "", Address: "", Ports: [""] }] },
   "shared-keys": { Prefix: "", Datacenters: ["*"] },
   "acme-certificate": { Hostnames: [""], AgreeToTerms: false },
 };
@@ -98,6 +99,7 @@ export function configEntries() {
 function mayWrite(kind, name) {
   const dc = isLocal({ Kind: kind }) ? "" : primary();
   if (kind === "shared-keys" || kind === "datacenter-group") return may("operator:write", "", dc);
+  if (kind === "devices") return may("acl:write", "", dc);
   const writesMesh = may("mesh:write", "", dc);
   if (!kind.startsWith("service-") || (kind === "service-failover" && name === "*")) return writesMesh;
   const permission = kind === "service-intentions" ? "intention:write" : "service:write";

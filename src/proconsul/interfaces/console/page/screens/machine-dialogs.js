@@ -46,6 +46,7 @@ export function invite() {
       <details>
         <summary>More options</summary>
         <div class="stack">
+          ${textField("Networks of declared devices that it serves", "Devices", "", { hint: "192.168.1.0/24" })}
           ${textField("Valid for", "TTL", "", { hint: "1h" })}
           ${textField("Number of machines", "Uses", "", { hint: "1, or 5 for a full member's servers" })}
           ${textField("Servers that a new datacenter waits for", "Servers", "", { hint: "1" })}
@@ -59,6 +60,7 @@ export function invite() {
         Datacenter: fields.Datacenter.trim(),
         Roles: listed(fields.Roles),
         Services: listed(fields.Services),
+        DeviceNetworks: fields.Devices.trim() ? listed(fields.Devices) : undefined,
         TTL: parseDuration(fields.TTL, "Valid for", { mayBeEndless: false }),
         Uses: amount(fields.Uses, "machines"),
         Servers: amount(fields.Servers, "servers"),

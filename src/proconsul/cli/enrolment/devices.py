@@ -1,0 +1,46 @@
+"""`machines devices`."""
+
+from proconsul.cli.command import CLIENT_FLAGS, JSON_FLAG, command, connect, out_result
+from proconsul.cli.reports import decode_report, only_argument, table
+from proconsul.config.goflags import Parsed
+from proconsul.domain.enrolment.device_reports import DeviceReport, DeviceState
+from proconsul.util.command_errors import CommandError, error_prefix
+from proconsul.util.listing import some_names
+from proconsul.util.printable import printable
+
+NOT_ALL_SERVED = 2
+
+
+@command(JSON_FLAG, *CLIENT_FLAGS, usage="[options] DATACENTER")
+def show(parsed: Parsed) -> int:
+    """Shows each device of a site's devices entry as served, down, or not served with the reason,
+    and the machines that are named to serve them. The exit status is 2 unless all are served.
+    It needs operator = "read", and permission to read those machines and their services.
+
+    $ proconsul machines devices factory1
+    """
+    site = only_argument(parsed, "datacenter").lower()
+    with error_prefix("Error reading the devices"):
+        document = connect(parsed).machine.devices(site=site).raw
+    report = decode_report(document, DeviceReport)
+    if not (report.devices or report.networks):
+        others = f" There are some for {some_names(report.sites)}." if report.sites else ""
+        raise CommandError(printable(f"No devices are declared for {site}.{others}"))
+    rows = (
+        [row.name, row.address, row.ports, row.state, ",".join(row.nodes), row.reason]
+        for row in report.devices
+    )
+    lines = [*table(["Device", "Address", "Ports", "State", "Machines", "Reason"], rows)]
+    lines += (
+        printable(describe_networks(f"{site}/{node}", list(networks)))
+        for node, networks in report.networks.items()
+    )
+    out_result(parsed, document, "\n".join(lines))
+    return 0 if all(row.state is DeviceState.SERVED for row in report.devices) else NOT_ALL_SERVED
+
+
+def describe_networks(machine: str, networks: list[str]) -> str:
+    """Returns a sentence about the declared devices that a machine may serve."""
+    if not networks:
+        return f"{machine} may serve no declared devices."
+    return f"{machine} may serve its site's declared devices in {', '.join(networks)}."
