@@ -169,6 +169,16 @@ class Definition:
         return [*of_services, *self.query_addresses]
 
     @property
+    def is_udp_only(self) -> bool:
+        """True for a device that has no TCP port."""
+        return self.external is not None and self.external.is_udp_only
+
+    @property
+    def is_checked(self) -> bool:
+        """False if the check is turned off, or has no TCP port to connect to."""
+        return bool(self.check_interval) and not self.is_udp_only
+
+    @property
     def markers(self) -> dict[str, str]:
         """The metadata that both the instance and its sidecar must have."""
         return MANAGED_BY | ({} if self.port else {OUTBOUND_ONLY: "true"})
@@ -183,7 +193,7 @@ class Definition:
             token=self.token,
             tags=list(self.tags),
             meta={**self.meta, **self.markers, **declared},
-            check=self._check() if self.port and self.check_interval else None,
+            check=self._check() if self.port and self.is_checked else None,
             connect={"sidecar_service": self._sidecar()},
         )
         return {"service": service}

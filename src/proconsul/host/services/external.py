@@ -28,8 +28,8 @@ DIRECTORY = "external"
 CONNECT_TIMEOUT_S = 3.0
 TLS_TIMEOUT_S = 10.0
 NO_PLAIN_ADDRESS = "needs-tls.invalid."
-"""The `local_service_address` of a target with TLS. It never resolves, so that an agent that
-ignores the TLS settings sends nothing in clear text."""
+"""The `local_service_address` of a target with TLS, or without TCP. It never resolves, so that a proxy that
+ignores these settings sends nothing."""
 
 
 class StoredTarget(NamedTuple):
@@ -80,7 +80,7 @@ def delete_unused_copies(folder: Path, service_id: str, target: ExternalTarget |
 
 def proxy_of(target: ExternalTarget) -> dict[str, Any]:
     """Returns the fields for the sidecar's `proxy` in a service definition."""
-    address = NO_PLAIN_ADDRESS if target.uses_tls else target.host
+    address = NO_PLAIN_ADDRESS if target.uses_tls or target.is_udp_only else target.host
     return {"local_service_address": address, "config": target.as_config()}
 
 

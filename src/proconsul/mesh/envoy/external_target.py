@@ -6,15 +6,16 @@ They are the keys `external_*` of the proxy's `config`, which Consul does not ha
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 from itertools import chain
-from typing import Any
+from typing import Any, Self
 
-from proconsul.domain.mesh.device_ports import PortList
+from proconsul.domain.mesh.device_ports import UDP_SUFFIX, PortList, port_text
 from proconsul.mesh.envoy.settings import Settings
 from proconsul.util.address import HOST_CHARS_MAX, host_port
 from proconsul.util.refusal import Refusal
 lazy from proconsul.domain.catalog.types import NodeService
 
 FURTHER_PORTS = "external_further_ports"
+UDP_PORTS = "external_udp_ports"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -37,6 +38,9 @@ class ExternalTarget:
     port: int
     further_ports: tuple[int, ...] = ()
     """They get plain TCP. All other fields but `host` concern only `port`."""
+    udp_ports: tuple[int, ...] = ()
+    is_udp_only: bool = False
+    """True if the device takes no TCP. `port` is then the first of `udp_ports`, for the catalog."""
     uses_tls: bool = False
     server_name: str = ""
     """The name that the certificate must have. By default it equals `host`."""
@@ -48,6 +52,18 @@ class ExternalTarget:
     key_file: str = ""
     proxy_headers: bool = False
     """True if HTTP requests keep the headers that proxies have added, such as the caller's certificate."""
+
+    @classmethod
+    def at(cls, host: str, ports: PortList, **options: Any) -> Self:
+        """Returns the target with these ports. The `options` are its other fields."""
+        return cls(
+            host=host,
+            port=ports.first,
+            further_ports=ports.further,
+            udp_ports=ports.udp,
+            is_udp_only=not ports.tcp,
+            **options,
+        )
 
     @classmethod
     def from_config(cls, config: object, port: int) -> ExternalTarget | None:
@@ -63,6 +79,8 @@ class ExternalTarget:
             host=host,
             port=port,
             further_ports=_further_ports(settings, port),
+            udp_ports=_udp_ports(settings),
+            is_udp_only=settings.flag("external_udp_only"),
             uses_tls=uses_tls,
             proxy_headers=settings.flag("external_proxy_headers"),
             **tls,
@@ -73,6 +91,8 @@ class ExternalTarget:
         config = {
             "external_host": self.host,
             FURTHER_PORTS: list(PortList(self.further_ports).texts()),
+            UDP_PORTS: list(PortList(self.udp_ports).texts()),
+            "external_udp_only": self.is_udp_only,
             "external_tls": self.uses_tls,
             "external_tls_server_name": self.server_name,
             "external_tls_ca_file": self.ca_file,
@@ -85,7 +105,9 @@ class ExternalTarget:
 
     @property
     def ports(self) -> PortList:
-        return PortList((self.port, *self.further_ports))
+        return PortList(
+            () if self.is_udp_only else (self.port, *self.further_ports), self.udp_ports
+        )
 
     @property
     def address(self) -> str:
@@ -120,6 +142,15 @@ def _further_ports(settings: Settings, first: int) -> tuple[int, ...]:
         return ()
 
 
+def _udp_ports(settings: Settings) -> tuple[int, ...]:
+    """Returns none if the list is invalid."""
+    texts = (text.removesuffix(".0") + UDP_SUFFIX for text in settings.texts(UDP_PORTS))
+    try:
+        return PortList.parse(texts).udp
+    except ValueError:
+        return ()
+
+
 def device_ports(config: object, port: int) -> PortList | None:
     """Returns the ports behind a proxy with this `config` and local port, or None unless it is a device's."""
     target = ExternalTarget.from_config(config, port)
@@ -138,24 +169,26 @@ class ServicePorts:
         """Reads the `proxy` of each instance, as a struct or as the client's model."""
         return cls(tuple(device_ports(row.config, row.local_service_port) for row in proxies))
 
-    def count(self, port: int) -> int:
+    def count(self, port: int, *, is_udp: bool = False) -> int:
         """Returns how many instances have the port."""
-        return sum(port in ports.tcp for ports in self.lists if ports)
+        return sum(port in (ports.udp if is_udp else ports.tcp) for ports in self.lists if ports)
 
-    def is_further(self, port: int) -> bool:
-        """Returns True if some instance has the port, but not as its first."""
+    def is_further(self, port: int, *, is_udp: bool = False) -> bool:
+        """Returns True if some instance has the port, but not as its first of TCP."""
+        if is_udp:
+            return self.count(port, is_udp=True) > 0
         return any(port in ports.further for ports in self.lists if ports)
 
-    def absence(self, service: str, port: int) -> Refusal | None:
+    def absence(self, service: str, port: int, *, is_udp: bool = False) -> Refusal | None:
         """Returns why a call cannot name the port, unless some instance has it."""
-        if self.count(port):
+        if self.count(port, is_udp=is_udp):
             return None
         if not self.lists:
             return Refusal(
                 f"the catalog shows no instance of {service}, so its ports are not known"
             )
         if ports := next(filter(None, self.lists), None):
-            return Refusal(f"{service} has no port {port}, but {ports}")
+            return Refusal(f"{service} has no port {port_text(port, is_udp=is_udp)}, but {ports}")
         return Refusal(f"{service} is no device, so a call cannot name its port")
 
 

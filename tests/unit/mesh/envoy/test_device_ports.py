@@ -112,7 +112,7 @@ def test_a_list_keeps_its_order_and_prints_as_ranges() -> None:
         ("1-65", "at most 64"),
         ("1-65535", "at most 64"),
         ("80,79-81", "80 is given twice"),
-        ("161/udp", "only TCP"),
+        ("161/udp,161/udp", "161/udp is given twice"),
         *((text, "from 1 to 65535") for text in ("", "0", "65536", "9-8", "80,", "-1", "٨٠")),
     ],
 )

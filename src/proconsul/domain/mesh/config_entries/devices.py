@@ -95,9 +95,15 @@ class Device(GoStruct, frozen=True, gc=False):
         elif is_ip(self.address) and (refusal := special_address(self.address)):
             yield f"{refusal.reason}, which no entry may name"
         try:
-            PortList.parse(self.ports or ())
+            ports = PortList.parse(self.ports or ())
         except ValueError as error:
             yield f"Ports: {error}"
+        else:
+            is_checked = self.check not in ("", NO_CHECK) or self.check_interval_ns
+            if not ports.tcp and (
+                is_checked or self.protocol or self.uses_tls or self.proxy_headers
+            ):
+                yield "Protocol, a check, TLS and ProxyHeaders need a TCP port: add one, or leave them out"
         if self.protocol not in ("", *PROTOCOLS):
             yield f"Protocol must be one of {', '.join(PROTOCOLS)}"
         yield from self._check_problems()
