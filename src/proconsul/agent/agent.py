@@ -230,7 +230,10 @@ class Agent:
     # -- life ------------------------------------------------------------------------------
 
     async def start(
-        self, services: Sequence[ServiceDefinition], checks: Sequence[CheckDefinition]
+        self,
+        services: Sequence[ServiceDefinition],
+        checks: Sequence[CheckDefinition],
+        restore_devices: Callable[[], Awaitable[None]] | None = None,
     ) -> None:
         """Start the core, then everything around it. Raises `ProconsulError`, `OSError`.
 
@@ -239,6 +242,8 @@ class Agent:
         await self.core.start()
         with self.registrations.resuming(self._resumption.read()):
             await self.configured.apply(services, checks)
+            if restore_devices is not None:
+                await restore_devices()
             self.registrations.restore()
         supervise = self.scope.supervise
         _ = supervise("resumption", self._resumption.run)

@@ -54,6 +54,7 @@ from proconsul.telemetry.host_metrics import HostMetrics
 from proconsul.telemetry.metrics import Metrics
 from proconsul.telemetry.runtime_metrics import RuntimeMetrics
 from proconsul.util.errors import ConfigError, ProconsulError
+lazy from proconsul.agent.devices.keeper import DeviceKeeper
 lazy from proconsul.app import auto_encrypt, last_seen
 lazy from proconsul.app.agent_ca import (
     create_rejoiner,
@@ -129,6 +130,8 @@ class _Process:
         self._audit: RpcAudit | None = None
         self._keeper: TokenKeeper | None = None
         self._reporter: DeclarationReporter | None = None
+        self._devices: DeviceKeeper | None = None
+        self._config_dir = fallback.config_dir if fallback else None
         self._copies: CopyGuard | None = None
         self._generation: Callable[[], int] = lambda: 0
 
@@ -169,7 +172,8 @@ class _Process:
                     Path(config.data_dir), copies.former_hosts, config.addresses.advertise
                 )
                 _ = self._scope.supervise("own-address", self._restart_at_new_address)
-            await agent.start(services, checks)
+            devices = self._devices = self._device_keeper(agent)
+            await agent.start(services, checks, devices.restore if devices else None)
             self._shutdown.has_started = True
             watch = partial(exit_when_fenced, agent, copies, self._shutdown, self._generation)
             _ = self._scope.supervise("copies", watch)
@@ -261,6 +265,20 @@ class _Process:
                 self._secure.renewed()
 
         return create_renewer(config, agent, reload)
+
+    def _device_keeper(self, agent: Agent) -> DeviceKeeper | None:
+        """Returns None unless this machine is from `setup`, and can be named to serve devices."""
+        config = self._config
+        if not (self._config_dir and config.agent_ca.enabled and config.acl.enabled):
+            return None
+        keeper = DeviceKeeper(agent, self._config_dir, Path(config.data_dir), self._report_services)
+        if not config.server:  # A server decides by its own copy of the entry.
+            agent.core.acl.serves_device = keeper.serves
+        return keeper
+
+    def _report_services(self) -> None:
+        if self._reporter is not None:
+            self._reporter.trigger()
 
     def _keep_credentials(self, agent: Agent, renewer: CertificateRenewer) -> None:
         rejoiner = create_rejoiner(self._config, agent, renewer)
@@ -356,6 +374,8 @@ class _Process:
             _ = scope.supervise(f"metrics/{setting}", push.run)
         if self._automatic is not None:
             self._automatic.start(agent.connect.leaves, agent.cache, scope)
+        if self._devices is not None:
+            _ = scope.supervise("devices", self._devices.run)
         if config.agent_ca.enabled and config.acl.enabled:
             self._reporter = create_reporter(config, agent)
             _ = scope.supervise("declarations", self._reporter.run)
@@ -416,8 +436,9 @@ class _Process:
         await agent.redefine(services, checks)
         if self._keeper is not None:
             self._keeper.restart_watch()
-        if self._reporter is not None:
-            self._reporter.trigger()
+        if self._devices is not None:
+            self._devices.trigger()
+        self._report_services()
         if self._http is not None:
             self._http.watch(plans)
         agent.anti_entropy.trigger_full()

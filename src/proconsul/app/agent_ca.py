@@ -8,8 +8,10 @@ from typing import cast
 
 from proconsul.agent.agent import Agent
 from proconsul.agent.certificates import Use
+from proconsul.agent.services.definitions import service_id_of
 from proconsul.agent.tokens import AgentTokenKind
 from proconsul.app import build
+from proconsul.domain.catalog.definitions import ServiceDefinition
 from proconsul.domain.diagnosis.held_certificates import AGENT_CA
 from proconsul.domain.enrolment.grants import MANAGED_BY
 from proconsul.domain.enrolment.machines import (
@@ -138,14 +140,19 @@ async def watch_promotions(agent: Agent, on_promotion: Callable[[], None]) -> No
 
 
 def create_reporter(config: AgentConfig, agent: Agent) -> DeclarationReporter:
-    """Returns the loop that has the machine's services remembered."""
+    """Returns the loop that has the machine's services remembered. The entry has the adopted ones."""
+
+    def definitions() -> list[ServiceDefinition]:
+        in_files, _ = build.definitions(agent.settings)
+        return [row for row in in_files if service_id_of(row) not in agent.configured.adopted]
+
     assert agent.core.tls is not None
     return DeclarationReporter(
         identity=agent.settings.identity,
         tls=agent.core.tls,
         call=agent.core.call,
         data_dir=Path(config.data_dir),
-        definitions=lambda: build.definitions(agent.settings)[0],
+        definitions=definitions,
         token=partial(agent.tokens.of, AgentTokenKind.DNS),
     )
 

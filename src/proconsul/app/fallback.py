@@ -61,6 +61,7 @@ class ConfigFallback:
 
     def __init__(self, directory: ConfigDirectory, data_dir: Path) -> None:
         self._directory = directory
+        self.config_dir = directory.path
         self._data_dir = data_dir
         self._record = record.read(data_dir)
         self._files: FileTexts = {}

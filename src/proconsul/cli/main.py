@@ -214,6 +214,7 @@ COMMANDS: dict[str, tuple[str, str]] = {
     "services exported-services": (".peering.services:exported", "Lists the exported services"),
     "services imported-services": (".peering.services:imported", "Lists the services of peers"),
     "services firewall": (".machine.firewall:restore", "Installs the firewall's rules"),
+    "services list": (".machine.service_list:run", "Lists what this machine serves"),
     "services move": (".machine.services:move", "Moves an external service into the shared Envoy"),
     "services names": (".machine.services:names", "Lists and restores the host names of upstreams"),
     "services publish": (".mesh.publish:publish", "Makes a service a web site at the edge"),

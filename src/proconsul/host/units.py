@@ -22,6 +22,11 @@ def start(*units: str) -> None:
     host.run("systemctl", "enable", "--now", "--no-block", *units)
 
 
+def is_enabled(unit: str) -> bool:
+    """Returns True if the unit starts at each boot."""
+    return show(unit, "UnitFileState") == "enabled"
+
+
 def stop(unit: str) -> None:
     """Returns when the unit has stopped."""
     if state(unit) not in ("", "inactive", "failed"):

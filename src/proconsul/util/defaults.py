@@ -36,6 +36,8 @@ STATUS_CONCURRENCY = 32
 # With `agent_ca.enabled`: the roots, and the certificate with its key, relative to the data directory.
 AGENT_CA_FILE = "tls/ca.pem"
 AGENT_CERT_FILE = "tls/agent.pem"
+DEVICE_ADDRESSES_FILE = "device-addresses"
+"""In the data directory. The agent lists its declared devices there, for the firewall."""
 
 SPLICER_KEY = "splicer"
 """This key in the metadata of an Envoy's node has the directory of its splicer (docs/design/tunnels.md)."""

@@ -77,7 +77,7 @@ async def external_probe(target: ExternalTarget, timeout_s: float) -> None:
                     raise ssl.SSLEOFError(0, "closed after the TLS handshake")
 
     await tcp_probe(
-        target.host,
+        target.dialled_host,
         target.port,
         timeout_s,
         context=await compute(context_for, target),
@@ -156,13 +156,15 @@ async def http_probe(
     timeout_s: float = 10.0,
     output_max: int = Checks().output_max_size,
     admin_ports: AdminPorts | None = None,
+    only_names: Sequence[str] = (),
 ) -> ClientResponse:
     """Sends a request and follows redirects, as Go's client does. Raises `ProbeError`.
 
     Other hosts do not get the headers, which may contain a token. With `redirects_max` 0, the first response
     is returned. `context` replaces the system's certificate authorities; the certificate must then be valid
     for `server_name`. A long `body` should be given in chunks, which are sent one at a time. With
-    `admin_ports`, Envoy's admin interface is refused, also after a redirect.
+    `admin_ports`, Envoy's admin interface is refused, also after a redirect. With `only_names`, all requests
+    go to the host in `url`, and a redirect must name either that host or one of these.
     """
     headers = headers or {}
     chunks = [body.encode()] if isinstance(body, str) else body
@@ -185,6 +187,8 @@ async def http_probe(
                     return response
                 url = redirect_target(url, response.location)
                 previous, target = target, parse_url(url)
+                if only_names:
+                    target = _on_same_host(target, previous.host, only_names)
                 if target.host != previous.host or is_downgrade(previous, target):
                     headers = {}
                 elif urlsplit(response.location).scheme:
@@ -201,6 +205,13 @@ async def http_probe(
         target = parse_url(url)
         problem = _dial_failure(host_port((target.host, target.port)), error)
     raise ProbeError(f'{method.capitalize()} "{redact_password(url)}": {problem}')
+
+
+def _on_same_host(redirected: Url, host: str, names: Sequence[str]) -> Url:
+    """Returns the URL that connects to `host`. Its `Host` stays. Raises ValueError for another name."""
+    if redirected.host.lower().removesuffix(".") not in (host, *names):
+        raise ValueError("the check of a declared device follows no redirect to another host")
+    return redirected._replace(host=host)
 
 
 async def _refuse_admin(ports: AdminPorts, method: str, url: Url, body: Sequence[bytes]) -> None:

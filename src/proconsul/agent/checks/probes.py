@@ -158,7 +158,9 @@ class Probes:
 
     async def _http(self, spec: CheckSpec) -> tuple[str, str]:
         method = spec.how.method or "GET"
-        has_context = self._tls or self._target_of(spec)
+        target = self._target_of(spec)
+        has_context = target.uses_tls if target else self._tls
+        is_declared = target and target.declared_address
         response = await http_probe(
             spec.how.http,
             method=method,
@@ -171,6 +173,7 @@ class Probes:
             timeout_s=spec.timeout_s or TIMEOUT_S,
             output_max=spec.output_max,
             admin_ports=self._admin_ports,
+            only_names=(target.host, target.verified_name) if target and is_declared else (),
         )
         text = response.body.decode("utf-8", "replace")
         status = f"{response.status} {response.reason}".rstrip()

@@ -16,13 +16,11 @@ from proconsul.util.goduration import format_duration
 
 def target_of(device: Device, address: str, data_dir: Path) -> ExternalTarget:
     """Returns the last hop of a device whose IP address is `address`."""
-    ports = device.port_list
     pem = device.tls_ca_certificates
-    return ExternalTarget(
-        host=device.address,
+    return ExternalTarget.at(
+        device.address,
+        device.port_list,
         declared_address=address,
-        port=ports.first,
-        further_ports=ports.further,
         uses_tls=device.uses_tls,
         server_name=device.tls_server_name,
         ca_file=str(ca_file(data_dir, pem)) if pem else "",
@@ -51,7 +49,7 @@ def definition_of(
         "meta": {**(device.meta or {}), **DECLARED_META},
         "connect": {"sidecar_service": sidecar},
     }
-    if device.check != NO_CHECK:
+    if device.check != NO_CHECK and not target.is_udp_only:
         interval_s = device.check_interval_ns / 1e9
         interval = format_duration(interval_s) if interval_s else CHECK_INTERVAL
         service["check"] = {**probe_of(target, device.check), "interval": interval}

@@ -31,8 +31,8 @@ class MachineSettings(msgspec.Struct, frozen=True):
 
     shared_envoy: str
     """The digest of the secret of the shared Envoy."""
-    networks: tuple[str, ...] | None = None
-    """An address must be in one of these, and also in one of the centre's. None does not narrow them."""
+    networks: tuple[str, ...]
+    """An address must be in one of these, and also in one of the centre's."""
 
 
 class Placement(msgspec.Struct, frozen=True):

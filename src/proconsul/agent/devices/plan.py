@@ -104,7 +104,7 @@ def _problem(address: str, facts: Facts, machine: MachineSettings) -> Refusal | 
         return Refusal(f"{address} is an address of this machine")
     if not is_routable(address):
         return Refusal(f"{address} means another host on each machine, such as a metadata service")
-    if machine.networks is not None and address_problem(address, machine.networks):
+    if address_problem(address, machine.networks):
         allowed = ",".join(machine.networks) or "none"
         return Refusal(f"{address} is outside this machine's `setup -device-networks {allowed}`")
     return None

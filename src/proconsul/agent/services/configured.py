@@ -1,4 +1,4 @@
-"""Services and checks that the configuration files define."""
+"""Services and checks that no request has registered: those of the files, and declared devices."""
 
 from collections.abc import Callable, Sequence
 from copy import replace
@@ -26,14 +26,41 @@ class ConfiguredDefinitions:
         """The configured services, by ID."""
         self._checks: set[str] = set()
         """The IDs of the configured checks, including those inside service definitions."""
+        self._declared: dict[str, NodeService] = {}
+        """The sidecars of the declared devices, by ID."""
+        self.adopted: set[str] = set()
+        """The IDs in the files that a declaration has taken over. They are ignored while the files have them."""
 
     def services(self) -> list[NodeService]:
         """Returns the services as the files define them, even if a request has replaced one since."""
         return list(self._services.values())
 
     def in_force(self) -> list[NodeService]:
-        """Returns those of `services` that no request has replaced or removed."""
-        return [row for key, row in self._services.items() if key in self._registrations.from_files]
+        """Returns those of `services`, and of the devices' sidecars, that no request has replaced or removed."""
+        own = self._declared | self._services
+        return [row for key, row in own.items() if key in self._registrations.from_files]
+
+    def declare(self, definition: ServiceDefinition) -> None:
+        """Registers a device with its sidecar, in place of any in the files. Raises `ProconsulError`."""
+        service, sidecar = self._registrations.with_sidecar(definition, dict)
+        if self._services.pop(service.service.id, None):
+            self._services.pop(sidecar.service.id, None)
+            self.adopted.add(service.service.id)
+        self._declared[sidecar.service.id] = sidecar.service
+        self._registrations.targets.add(sidecar.service)
+        for each in (service, sidecar):
+            # Other checks, such as that of a drain, stay.
+            earlier = {check.check_id for check in self._state.checks_of(each.service.id)}
+            defined = {key for key in earlier if key in self._checks or key.startswith("service:")}
+            self._checks -= defined
+            for check_id in defined - self._registrations.add_service(each, local=True):
+                self._registrations.remove_check(check_id)
+
+    def undeclare(self, sidecar_id: str) -> None:
+        """Forgets the sidecar of a device. It does not deregister it."""
+        sidecar = self._declared.pop(sidecar_id, None)
+        if sidecar and sidecar_id not in self._services:
+            self._registrations.targets.remove(sidecar)
 
     async def apply(
         self, services: Sequence[ServiceDefinition], checks: Sequence[CheckDefinition]
@@ -41,6 +68,8 @@ class ConfiguredDefinitions:
         """Register these, and remove what only the last call registered. Raises `ProconsulError`."""
         given = (services, checks)
         token = self._token()
+        self.adopted &= set(map(service_id_of, services))
+        services = [service for service in services if service_id_of(service) not in self.adopted]
         checks = [replace(check, token=check.token or token) for check in checks]
         services = await self._with_sidecars(
             [replace(service, token=service.token or token) for service in services]
@@ -54,7 +83,7 @@ class ConfiguredDefinitions:
                 await checkpoint()
         self._services = by_id
         self._checks |= check_ids
-        self._registrations.targets.replace(by_id.values())
+        self._registrations.targets.replace((self._declared | by_id).values())
         for service in services:
             added = self._registrations.add_service(service, local=True)
             check_ids |= added

@@ -1,4 +1,4 @@
-"""The external targets with TLS that the agent's configuration files define.
+"""The external targets that the agent's configuration files define with TLS, and those of declared devices.
 
 The agent reads a target's files, and sends their content to the proxy. If a registration by the API could
 name them, any service's token could obtain the agent's own key.
@@ -21,24 +21,40 @@ class ConfiguredTargets:
         """The key is the service's name and ID, because ACLs protect only the name."""
 
     def replace(self, services: Iterable[NodeService]) -> None:
-        """Keeps only the targets of these services, which must come from configuration files."""
+        """Keeps only the targets of these services, none of which may come from a request."""
         self._targets = {}
-        for proxy in (service.proxy for service in services if service.proxy.config):
-            target = ExternalTarget.from_config(proxy.config, proxy.local_service_port)
-            if target and target.uses_tls:
-                self._targets[proxy.destination_service_name, proxy.destination_service_id] = target
+        for service in services:
+            self.add(service)
+
+    def add(self, sidecar: NodeService) -> None:
+        """Adds or replaces the target of a service that does not come from a request."""
+        proxy = sidecar.proxy
+        target = ExternalTarget.from_config(proxy.config, proxy.local_service_port)
+        if target and (target.uses_tls or target.declared_address):
+            self._targets[_key(sidecar)] = target
+
+    def remove(self, sidecar: NodeService) -> None:
+        self._targets.pop(_key(sidecar), None)
 
     def of_sidecar(self, sidecar: NodeService) -> ExternalTarget | None:
         """Returns the configured target, even if a request has since replaced the registration."""
-        proxy = sidecar.proxy
-        return self._targets.get((proxy.destination_service_name, proxy.destination_service_id))
+        return self._targets.get(_key(sidecar))
 
     def of_check(self, spec: CheckSpec) -> ExternalTarget | None:
-        """Returns the target of the check's service, if the check is configured and goes there with TLS."""
+        """Returns the target of the check's service, if the check is configured and goes there.
+
+        Without TLS, only HTTP checks need their target.
+        """
         check = self._state.check(spec.check_id) if self._targets and spec.is_configured else None
         service = self._state.service(check.service_id) if check else None
         target = self._targets.get((service.service, service.id)) if service else None
         if target is None or spec.how.tls_skip_verify:
             return None
-        is_tcp = spec.how.tcp_use_tls and spec.how.tcp == target.address
-        return target if is_tcp or spec.how.http.startswith(f"https://{target.address}/") else None
+        address = target.dialled_address
+        is_tcp = spec.how.tcp_use_tls and spec.how.tcp == address
+        is_http = spec.how.http.startswith(f"{target.scheme}://{address}/")
+        return target if is_tcp or is_http else None
+
+
+def _key(sidecar: NodeService) -> tuple[str, str]:
+    return sidecar.proxy.destination_service_name, sidecar.proxy.destination_service_id

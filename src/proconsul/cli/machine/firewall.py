@@ -13,7 +13,7 @@ from proconsul.util.command_errors import CommandError, UsageError
 from proconsul.util.errors import ProconsulError
 lazy from proconsul.host.firewall import agent_ports, gateway_limit
 lazy from proconsul.host.installed import Installed, checked_folder
-lazy from proconsul.host.services import callers, definition, enforcement
+lazy from proconsul.host.services import callers, definition, enforcement, shared_envoy
 lazy from proconsul.host.ssh_accounts import ending
 
 
@@ -27,8 +27,8 @@ def restore(parsed: Parsed) -> None:
     other local users from the ports of services, devices and upstreams, and from posing
     as the stopped agent. They also let one address hold at most half of a gateway's
     connections. The command also locks any Unix accounts that `people add` has once made
-    for sshd. Our units run it by themselves. Run it as root, for example after you have
-    installed nftables.
+    for sshd, and starts the shared Envoy for declared devices. Our units run it by themselves.
+    Run it as root, for example after you have installed nftables.
 
     $ proconsul services firewall
 
@@ -61,6 +61,7 @@ def _install_all(folder: Path) -> None:
     if host.runs_systemd():
         steps += [
             lambda: tables.install(agent_ports.table_for(Installed.load(None).config.addresses)),
+            lambda: shared_envoy.follow_devices(Installed.load(None)),
             lambda: gateway_limit.enforce(Installed.load(None)),
         ]
     reasons = []

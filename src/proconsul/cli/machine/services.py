@@ -30,10 +30,12 @@ from proconsul.domain.mesh.local_listeners import NAME_PORT, NAMES_NETWORK
 from proconsul.host.drain import waiting
 from proconsul.host.installed import checked_folder
 from proconsul.host.services import (
+    declared,
     definition,
     hosts_file,
     lifecycle,
     moving,
+    shared_envoy,
     sidecar,
 )
 from proconsul.host.services.definition import LOOPBACK, DeclaredUpstream
@@ -186,7 +188,10 @@ def remove(parsed: Parsed) -> None:
         machine = lifecycle.load_machine(directory_of(parsed))
         service = definition.read(definition.path_of(machine.folder, name))
         lifecycle.remove(machine, name, out, timeout_s=parsed["timeout"], is_forced=parsed["force"])
-        is_needed = service and sidecar.token_path(machine, service.envoy_id).exists()
+        is_shared = service and service.shared_envoy
+        is_needed = is_shared and (
+            shared_envoy.members(machine) or declared.read_state(machine).served
+        )
     out_result(
         parsed,
         {"Service": name},

@@ -77,6 +77,11 @@ _FOR_OTHER_MACHINES = {"server", "client", "output"}
     ),
     int_flag("ssh-port", f"The port of the SSH entrance. Default: its present one, or {SSH_PORT}."),
     string_flag(
+        "device-networks",
+        "The networks, separated by commas, outside which this machine serves no declared device, or none."
+        " They only narrow those of the centre. Default: the present ones, or else all.",
+    ),
+    string_flag(
         "http-proxy",
         "The HTTP proxy through which this machine reaches other datacenters: http://HOST:PORT, @FILE"
         " with a URL that may have USER:PASSWORD, env for HTTPS_PROXY, or none to remove it.",

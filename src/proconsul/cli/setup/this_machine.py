@@ -63,6 +63,7 @@ def options_from(parsed: Parsed) -> SetupOptions:
         address=parsed["address"],
         wan_address=parsed["wan-address"],
         ssh_port=parsed.given.get("ssh-port"),
+        device_networks=parsed["device-networks"],
         proxy_url=read_proxy_url(parsed["http-proxy"]),
         read_invitation=(lambda: read_invitation(source)) if source else None,
         via=parsed["via"],

@@ -75,3 +75,6 @@ class Guards:
     listeners: Sequence[ListenerGuard] = ()
     only_ports: Sequence[GuardedPort] = ()
     """At the IPv4 addresses of these, all other TCP ports are refused, also for root."""
+    never_local: Sequence[GuardedPort] = ()
+    confined_users: UserIds = UserIds()
+    """These cannot send to a port of `never_local` while this machine has its address."""

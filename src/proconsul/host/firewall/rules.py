@@ -61,7 +61,8 @@ def guarding_table(name: str, guards: Guards) -> FirewallTable:
     responses = _dispatch(
         "s", {port: chain_of([*_admit(ids), "drop"]) for port, ids in listeners.items()}
     )
-    before = [*calls, *_other_ports(guards.only_ports)]
+    confined = {port: chain_of(_local_rules(guards, port)) for port in guards.never_local}
+    before = [*_dispatch("d", confined), *calls, *_other_ports(guards.only_ports)]
     if responses:
         before = [f"{_SYN_ACK} jump responses", "meta l4proto udp jump responses", *before]
     if not before:
@@ -112,9 +113,18 @@ def _merge(guards: Iterable[CallerGuard]) -> list[CallerGuard]:
 
 
 def _admit(users: UserIds) -> Iterator[str]:
-    spans = [f"{ids[0]}-{ids[-1]}" if len(ids) > 1 else str(ids[0]) for ids in users.ranges]
-    if spans:
-        yield f"meta skuid {_set(spans)} return"
+    if users.ranges:
+        yield f"{_is_of(users)} return"
+
+
+def _is_of(users: UserIds) -> str:
+    spans = (f"{ids[0]}-{ids[-1]}" if len(ids) > 1 else str(ids[0]) for ids in users.ranges)
+    return f"meta skuid {_set(spans)}"
+
+
+def _local_rules(guards: Guards, port: GuardedPort) -> Iterator[str]:
+    verdict = "reject" if port.transport == "udp" else _RESET
+    yield f"{_is_of(guards.confined_users)} fib daddr type local {verdict}"
 
 
 def _caller_rules(guard: CallerGuard) -> Iterator[str]:

@@ -4,7 +4,8 @@ The kernel reports each change of nftables by netlink(7). The flag `owner` would
 but before Linux 6.9 such a table vanishes with its process.
 
 This process stays small, because it loads no configuration. From time to time it runs `services firewall`,
-which repeats a failed installation, and follows changes of users and of the gateways' addresses.
+which repeats a failed installation, and follows changes of users, of declared devices and of the gateways'
+addresses.
 """
 
 import errno
@@ -22,6 +23,7 @@ from proconsul.host.firewall import tables
 from proconsul.host.progress import Progress
 from proconsul.runtime import portable
 from proconsul.util.command_errors import CommandError
+from proconsul.util.defaults import DEVICE_ADDRESSES_FILE
 
 PAUSE_S = 0.2
 """The least time between two repairs, in case other software undoes each."""
@@ -29,7 +31,7 @@ FIRST_REFRESH_S = 5.0
 REFRESH_S = 600.0
 REFRESH_TIMEOUT_S = 60.0
 PASSWD = Path("/etc/passwd")
-USERS_POLL_S = 2.0
+FILES_POLL_S = 2.0
 _NETLINK_NETFILTER = 12
 _NFNLGRP_NFTABLES = 7
 _MESSAGE_BYTES_MAX = 1 << 16
@@ -42,7 +44,7 @@ def watch(report: Progress) -> NoReturn:
     with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, _NETLINK_NETFILTER) as events:
         events.bind((0, 1 << (_NFNLGRP_NFTABLES - 1)))
         threading.Thread(target=_refresh, args=(due,), name="refresh", daemon=True).start()
-        threading.Thread(target=_follow_users, args=(due,), name="users", daemon=True).start()
+        threading.Thread(target=_follow_files, args=(due,), name="files", daemon=True).start()
         while True:
             try:
                 for name in tables.restore():
@@ -69,16 +71,23 @@ def _wait_for_change(events: socket.socket) -> None:
             flags = socket.MSG_DONTWAIT
 
 
-def _follow_users(due: threading.Event) -> NoReturn:
+def _follow_files(due: threading.Event) -> NoReturn:
     """`useradd` gives a deleted user's ID to the next one, so the rules must soon lose that ID."""
+    paths = (PASSWD, texts.DATA_DIRECTORY / DEVICE_ADDRESSES_FILE)
     seen = None
     while True:
-        with suppress(OSError):
-            changed_ns = PASSWD.stat().st_ctime_ns
-            if seen not in (None, changed_ns):
-                due.set()
-            seen = changed_ns
-        time.sleep(USERS_POLL_S)
+        changed_ns = tuple(map(_changed_ns, paths))
+        if seen not in (None, changed_ns):
+            due.set()
+        seen = changed_ns
+        time.sleep(FILES_POLL_S)
+
+
+def _changed_ns(path: Path) -> int:
+    try:
+        return path.stat().st_ctime_ns
+    except OSError:
+        return 0
 
 
 def _refresh(due: threading.Event) -> NoReturn:

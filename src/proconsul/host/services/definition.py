@@ -22,9 +22,9 @@ from proconsul.domain.mesh.local_listeners import (
 from proconsul.domain.mesh.shared_envoy import SECRET_DIGEST, SHARED_ID
 from proconsul.domain.mesh.upstream_names import UpstreamName
 from proconsul.host import system as host
-from proconsul.host.services.external import probe_of, proxy_of
 from proconsul.mesh.envoy.external_target import ExternalTarget
 from proconsul.mesh.envoy.settings import Settings
+from proconsul.mesh.external_definition import probe_of, proxy_of, sidecar_checks
 from proconsul.util.address import Address, host_port
 from proconsul.util.command_errors import CommandError
 
@@ -217,12 +217,8 @@ class Definition:
                 if self.external
                 else {"local_service_address": self.address}
             )
-            # The default check would look for the sidecar at the application's address.
-            listener = host_port((self.sidecar_address or LOOPBACK, self.sidecar_port))
-            sidecar["checks"] = [
-                {"name": "Connect Sidecar Listening", "tcp": listener, "interval": "10s"},
-                {"name": f"Connect Sidecar Aliasing {self.id}", "alias_service": self.id},
-            ]
+            listener = (self.sidecar_address or LOOPBACK, self.sidecar_port)
+            sidecar["checks"] = sidecar_checks(self.id, listener)
         if self.timeout_ms:
             proxy.setdefault("config", {})[_TIMEOUT] = self.timeout_ms
         if self.shared_envoy:

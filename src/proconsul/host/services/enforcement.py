@@ -2,6 +2,7 @@
 
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
+from copy import replace
 from pathlib import Path
 from typing import NamedTuple
 
@@ -10,7 +11,7 @@ from proconsul.host import system as host
 from proconsul.host.firewall import old_chains, rules, tables, users
 from proconsul.host.firewall.guards import CallerGuard, GuardedPort, Guards, ListenerGuard
 from proconsul.host.firewall.rules import FirewallTable
-from proconsul.host.services import callers, definition, edits, ports
+from proconsul.host.services import callers, declared, definition, edits, ports
 from proconsul.host.services.callers import AllowedUsers
 from proconsul.host.services.definition import Definition
 from proconsul.host.services.hosts_file import locked
@@ -78,7 +79,16 @@ def _named_ports(services: Iterable[Definition]) -> Iterator[GuardedPort]:
 
 
 def table_for(instances: Sequence[GuardedInstance]) -> FirewallTable:
-    return rules.guarding_table(tables.SERVICES, guards_for(instances))
+    """Returns the rules for these instances, and for the declared devices."""
+    added = guards_for(instances)
+    devices = declared.guards_of(declared.read_addresses())
+    guards = replace(
+        added,
+        callers=[*added.callers, *devices.callers],
+        never_local=devices.never_local,
+        confined_users=devices.confined_users,
+    )
+    return rules.guarding_table(tables.SERVICES, guards)
 
 
 def enforce(folder: Path, planned: Sequence[GuardedInstance] = ()) -> None:

@@ -14,7 +14,7 @@ import socket
 from contextlib import suppress
 from copy import replace
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from proconsul.agent.checks.network import ProbeError, external_probe
 from proconsul.host.services.tls_advice import explain_failure
@@ -27,9 +27,6 @@ from proconsul.util.command_errors import CommandError
 DIRECTORY = "external"
 CONNECT_TIMEOUT_S = 3.0
 TLS_TIMEOUT_S = 10.0
-NO_PLAIN_ADDRESS = "needs-tls.invalid."
-"""The `local_service_address` of a target with TLS, or without TCP. It never resolves, so that a proxy that
-ignores these settings sends nothing."""
 
 
 class StoredTarget(NamedTuple):
@@ -76,20 +73,6 @@ def delete_unused_copies(folder: Path, service_id: str, target: ExternalTarget |
             path.unlink()
     with suppress(OSError):  # It is missing, or has the files of other instances.
         (folder / DIRECTORY).rmdir()
-
-
-def proxy_of(target: ExternalTarget) -> dict[str, Any]:
-    """Returns the fields for the sidecar's `proxy` in a service definition."""
-    address = NO_PLAIN_ADDRESS if target.uses_tls or target.is_udp_only else target.host
-    return {"local_service_address": address, "config": target.as_config()}
-
-
-def probe_of(target: ExternalTarget, check_path: str) -> dict[str, Any]:
-    """Returns the fields for the service's `check`. Without a path, it only connects."""
-    if not check_path:
-        return {"tcp": target.address} | ({"tcp_use_tls": True} if target.uses_tls else {})
-    header = {"header": {"Host": [target.authority]}} if target.authority != target.address else {}
-    return {"http": f"{target.scheme}://{target.address}{check_path}", **header}
 
 
 def accepts_connections(address: Address, timeout_s: float = CONNECT_TIMEOUT_S) -> bool:

@@ -28,6 +28,7 @@ from proconsul.host.installed import Installed, checked_folder
 from proconsul.host.progress import Progress
 from proconsul.host.services import (
     callers,
+    declared,
     definition,
     edits,
     enforcement,
@@ -129,7 +130,7 @@ def add(
         finally:
             _delete_unused_tls_copies(machine, service.id)
             _delete_unused_rules(machine, service.id)
-            shared_envoy.remove_if_unused(machine, report)
+            shared_envoy.disable_if_unused(machine)
         missing.forget(machine, service.id)
         _publish_names(machine, report)
     if settings.protocol and machine.is_in_branch():
@@ -159,6 +160,7 @@ def remove(
     with host.locked(machine.folder, report):
         is_missing = any(row.id == service_id for row in missing.read(machine))
         if not ((service := definition.read(path)) or token_path.exists() or is_missing):
+            planning.refuse_declared(machine, service_id)
             planning.refuse_name_of_instances(machine, service_id)
             raise CommandError(
                 f"{service_id} was not added to this machine: see {machine.command('status')}"
@@ -167,7 +169,10 @@ def remove(
         machine.agent(AgentTokenKind.AGENT_MASTER).agent.info()
         missing.forget(machine, service_id)
         if service:
-            _drain(machine, service_id, timeout_s, report, is_forced=is_forced)
+            if service_id in declared.read_state(machine).adopted:
+                report(f"==> The site's entry has adopted {service_id}, so only its files go")
+            else:
+                _drain(machine, service_id, timeout_s, report, is_forced=is_forced)
             path.unlink()
         edits.delete_base(machine.folder, service_id)
         _publish_names(machine, report)
@@ -177,7 +182,7 @@ def remove(
             if machine.directory is None:
                 unit = sidecar.unit_of(service_id)
                 Executor(report, report).run(UnitFiles.observe([unit]).plan_removal(unit))
-        shared_envoy.remove_if_unused(machine, report)
+        shared_envoy.disable_if_unused(machine)
         _delete_unused_tls_copies(machine, service_id)
         _delete_unused_rules(machine, service_id)
         # This file goes last, so that a repeated command still knows the token.

@@ -37,7 +37,7 @@ def move(machine: Installed, service_id: str, report: Progress) -> Definition:
         service = definition.read(path) or service
     if machine.has_units:
         try:
-            instances = proxies.shared_instances(machine, [service])
+            instances = proxies.shared_instances(machine, {service.id: service.token})
             shared_hooks.after_start(instances, START_S)
         except CommandError as error:
             report(f"==> Warning: {error}")

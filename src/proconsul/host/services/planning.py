@@ -16,7 +16,16 @@ from proconsul.domain.mesh.config_entries.datacenter_group import USE_FAILOVER
 from proconsul.domain.mesh.device_ports import PortList
 from proconsul.host.installed import Installed
 from proconsul.host.progress import Progress
-from proconsul.host.services import definition, edits, external, name_ports, names, ports, sidecar
+from proconsul.host.services import (
+    declared,
+    definition,
+    edits,
+    external,
+    name_ports,
+    names,
+    ports,
+    sidecar,
+)
 from proconsul.host.services.definition import LOOPBACK, DeclaredUpstream, Definition
 from proconsul.host.services.service_options import check_timeout
 from proconsul.mesh.envoy.external_target import ExternalTarget
@@ -68,6 +77,7 @@ def plan(machine: Installed, request: InstanceRequest, report: Progress) -> Defi
             f"The agent has no Unix sockets for sidecars yet: first run {machine.command('setup')}"
         )
     service_id = request.id or request.name
+    refuse_declared(machine, service_id)
     old = _earlier_definition(machine, request.name, service_id)
     if old and request.is_repair:
         return _with_name_port(machine, _repaired(machine, old, report), request, report)
@@ -278,6 +288,21 @@ def _check_port(machine: Installed, wanted: Definition) -> None:
 def instances_of(machine: Installed, name: str) -> list[Definition]:
     """Returns the added instances of a service on this machine."""
     return [row for row in definition.read_all(machine.folder) if row.name == name]
+
+
+def refuse_declared(machine: Installed, service_id: str) -> None:
+    """Raises `CommandError` if the site's entry decides about an ID, so that a file would have no effect."""
+    state = declared.read_state(machine)
+    if service_id in state.served:
+        raise CommandError(
+            f"{service_id} is declared at the centre: change the devices entry of"
+            f" {machine.config.datacenter}"
+        )
+    if service_id in state.adopted:
+        raise CommandError(
+            f"The site's entry has adopted {service_id}, and no longer serves it here. To add it again,"
+            f" first run {machine.command(f'services remove {service_id}')}"
+        )
 
 
 def refuse_name_of_instances(machine: Installed, name: str) -> None:

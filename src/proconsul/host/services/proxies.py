@@ -2,7 +2,7 @@
 
 import os
 import time
-from collections.abc import Iterable
+from collections.abc import Mapping
 from pathlib import Path
 
 from proconsul.agent.services.persisted import stored_token
@@ -19,8 +19,7 @@ from proconsul.host.drain.envoy import AbsentProxyError, Envoy, EnvoyError
 from proconsul.host.drain.instance import ProxiedInstance, UnknownInstanceError
 from proconsul.host.installed import Installed
 from proconsul.host.progress import Progress
-from proconsul.host.services import definition, shared_envoy, sidecar
-from proconsul.host.services.definition import Definition
+from proconsul.host.services import declared, definition, shared_envoy, sidecar
 from proconsul.host.unit_roles import PROXY_ROLES
 from proconsul.util.command_errors import CommandError
 
@@ -48,7 +47,10 @@ def _with_token(
     for proxy in PROXY_ROLES:
         files.setdefault(proxy.service, machine.folder / proxy.token_file)
     # Other users can choose IDs, so an ID only selects among root's files.
-    if instance.id in files and (token := host.read(files[instance.id]).strip()):
+    if instance.id in declared.read_state(machine).served:
+        token = machine.token(AgentTokenKind.AGENT)
+        address = admin_address(machine, SHARED_ID)
+    elif instance.id in files and (token := host.read(files[instance.id]).strip()):
         address = admin_address(machine, instance.id)
     else:
         token = _registration_token(machine, instance.id)
@@ -56,22 +58,29 @@ def _with_token(
     return instance._replace(client=machine.client(given_token or token)), address
 
 
-def shared_instances(machine: Installed, members: Iterable[Definition]) -> list[ProxiedInstance]:
-    """Returns those of the members that are registered, each with its own token. Raises `ApiError`."""
+def shared_instances(machine: Installed, tokens: Mapping[str, str]) -> list[ProxiedInstance]:
+    """Returns the registered ones of the members whose tokens are given by ID. Raises `ApiError`."""
     services = machine.agent(AgentTokenKind.DNS).agent.services()
     node = machine.config.node_name
     return [
-        ProxiedInstance(machine.client(row.token), proxy, (row.id, proxy.id), node)
-        for row in members
-        if (proxy := services.get(row.id + SIDECAR_SUFFIX))
+        ProxiedInstance(machine.client(token), proxy, (service_id, proxy.id), node)
+        for service_id, token in tokens.items()
+        if (proxy := services.get(service_id + SIDECAR_SUFFIX))
     ]
+
+
+def _all_members(machine: Installed) -> list[ProxiedInstance]:
+    tokens = {row.id: row.token for row in shared_envoy.members(machine)}
+    if served := declared.read_state(machine).served:
+        tokens |= dict.fromkeys(served, machine.token(AgentTokenKind.AGENT))
+    return shared_instances(machine, tokens)
 
 
 def before_shared_stop(machine: Installed, timeout_s: float, report: Progress) -> None:
     """Returns when the shared Envoy can stop. Raises `CommandError` if that will cut calls."""
     envoy = Envoy(admin_address(machine, SHARED_ID))
     try:
-        instances = shared_instances(machine, shared_envoy.members(machine))
+        instances = _all_members(machine)
     except ApiError as error:
         report(f"==> Callers cannot be informed, so Envoy refuses new connections instead: {error}")
         hooks.refuse_calls(envoy, time.monotonic() + timeout_s / 2)
@@ -81,7 +90,7 @@ def before_shared_stop(machine: Installed, timeout_s: float, report: Progress) -
 
 def after_shared_start(machine: Installed, timeout_s: float, report: Progress) -> None:
     """Returns when callers can choose the members of the shared Envoy. Raises `CommandError`."""
-    shared_hooks.after_start(shared_instances(machine, shared_envoy.members(machine)), timeout_s)
+    shared_hooks.after_start(_all_members(machine), timeout_s)
     report("==> The shared Envoy takes calls")
 
 

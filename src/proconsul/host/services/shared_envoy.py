@@ -1,24 +1,29 @@
 """Decides which instances the machine's shared Envoy serves, and manages its secret and its unit.
 
+`setup` prepares the secret and the unit on every machine, but an idle Envoy and its control plane would take
+tens of MB. So the unit is enabled only for added services, and otherwise runs while devices are declared.
+
 The functions raise `CommandError`, `ProconsulError` and `OSError`. Changes need the folder's lock.
 """
 
 import json
 import secrets
 from copy import replace
+from pathlib import Path
 
+import msgspec
+
+from proconsul.agent.devices.files import MACHINE_FILE, MACHINE_FORMAT, MachineSettings
 from proconsul.domain.mesh.shared_envoy import SECRET_DIGEST, SHARED_ID, digest_of_secret
 from proconsul.host import system as host
-from proconsul.host import units
-from proconsul.host.changes.executor import Executor
-from proconsul.host.changes.unit_files import UnitFiles
+from proconsul.host import texts, units
 from proconsul.host.installed import Installed
-from proconsul.host.progress import Progress
-from proconsul.host.services import definition, edits, sidecar
+from proconsul.host.services import declared, definition, edits, external, sidecar
 from proconsul.host.services.definition import Definition, Document
 from proconsul.runtime import atomic_file
 
 UNIT = sidecar.unit_of(SHARED_ID)
+ALL_NETWORKS = ("0.0.0.0/0", "::/0")
 
 
 def members(machine: Installed) -> list[Definition]:
@@ -42,8 +47,30 @@ def should_share(machine: Installed, service: Definition) -> bool:
     return not has_own_sidecar and can_share(edits.with_edits(machine.folder, service))
 
 
-def ensure_secret(machine: Installed) -> str:
-    """Returns the digest of the secret. If it has to be created, all members get the new digest."""
+def is_needed(folder: Path) -> bool:
+    """Returns True if the system's machine has an added member, or a declared device."""
+    has_member = any(row.shared_envoy for row in definition.read_all(folder))
+    return has_member or bool(declared.read_addresses())
+
+
+def ensure_secret(machine: Installed, networks: tuple[str, ...] | None = None) -> str:
+    """Returns the digest of the secret, and gives it to the agent for its declared devices.
+
+    `networks` replaces the machine's own bounds for those, unless it is None.
+    """
+    digest = _digest(machine)
+    path = machine.folder / MACHINE_FILE
+    if networks is None:
+        earlier = MACHINE_FORMAT.read(path)
+        networks = earlier.networks if earlier else ALL_NETWORKS
+    content = msgspec.json.encode(MachineSettings(digest, networks))
+    if (text := MACHINE_FORMAT.stamped(content).decode()) != host.read(path):
+        external.write_copies({path: text}, 0o600 if machine.directory else 0o640)
+    return digest
+
+
+def _digest(machine: Installed) -> str:
+    """If the secret has to be created, all members get the new digest."""
     path = sidecar.token_path(machine, SHARED_ID)
     if secret := host.read(path).strip():
         return digest_of_secret(secret)
@@ -70,13 +97,34 @@ def write_digest(machine: Installed, service: Definition, digest: str) -> None:
     edits.save_base(machine.folder, replace(base, shared_envoy=digest))
 
 
-def remove_if_unused(machine: Installed, report: Progress) -> None:
-    """Removes the unit and the secret once the last member has gone."""
-    path = sidecar.token_path(machine, SHARED_ID)
-    if path.exists() and not members(machine):
-        if machine.directory is None:
-            Executor(report, report).run(UnitFiles.observe([UNIT]).plan_removal(UNIT))
-        path.unlink()
+def disable_if_unused(machine: Installed) -> None:
+    """Disables the unit once the last added member has gone. It keeps running for declared devices."""
+    if not machine.has_units or members(machine) or not units.is_enabled(UNIT):
+        return
+    if declared.read_addresses():
+        host.run("systemctl", "disable", UNIT)
+    else:
+        units.disable(UNIT)
+
+
+def follow_devices(machine: Installed) -> None:
+    """Starts the unit if the agent serves declared devices, and stops it if only they have needed it.
+
+    An upgrade runs no `setup`, so this also prepares a machine that lacks the secret or the drop-in.
+    """
+    if machine.stamp is None or machine.lacks_sockets():
+        return
+    if not (machine.folder / MACHINE_FILE).exists():
+        if not (drop_in := units.drop_in(UNIT)).exists():
+            atomic_file.write(drop_in, texts.sidecar_drop_in(SHARED_ID, host.program()), 0o644)
+        ensure_secret(machine)
+    state = units.state(UNIT)
+    if state in ("inactive", "failed") and declared.read_addresses():
+        if units.show(UNIT, "NeedDaemonReload") == "yes":
+            host.run("systemctl", "daemon-reload")
+        host.run("systemctl", "start", "--no-block", UNIT)
+    elif state == "active" and not (is_needed(machine.folder) or units.is_enabled(UNIT)):
+        host.run("systemctl", "stop", "--no-block", UNIT)
 
 
 def _proxy_of(document: Document) -> Document:

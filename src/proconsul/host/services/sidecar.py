@@ -26,7 +26,8 @@ def start(service_id: str, report: Progress) -> None:
     files = UnitFiles.observe([unit])
     plan = files.plan_install({unit: texts.sidecar_drop_in(service_id, files.program)})
     # Enabling a unit reloads systemd, which would take a good part of the time for each further device.
-    if plan or service_id != SHARED_ID or units.state(unit) not in ("active", "activating"):
+    is_running = service_id == SHARED_ID and units.state(unit) in ("active", "activating")
+    if plan or not (is_running and units.is_enabled(unit)):
         Executor(report, report).run([*plan, StartUnits((unit,))])
 
 

@@ -15,9 +15,11 @@ from proconsul.cluster.tls_files import FIRST_CA_FILE
 from proconsul.config.load import load_config
 from proconsul.config.merge import merge
 from proconsul.config.sources import BYPRODUCTS, read_paths
+from proconsul.domain.mesh.shared_envoy import SHARED_ID
 from proconsul.host import sockets, texts, units
 from proconsul.host import system as host
 from proconsul.host.changes.unit_files import UnitFiles
+from proconsul.host.services import shared_envoy
 from proconsul.host.setup.agent_file import AgentFile
 from proconsul.host.setup.spec import MachineSpec
 from proconsul.host.ssh_accounts.account import OldAccount, accounts_of
@@ -134,7 +136,9 @@ def observe_system() -> SystemState:
     tokens = sorted(config.glob(f"{texts.SERVICE_TOKEN_PREFIX}*"))
     names = (path.name.partition("-")[2] for path in tokens)
     services = tuple(name for name in names if units.drop_in(texts.SIDECAR_UNIT + name).exists())
-    sidecars = (texts.SIDECAR_UNIT + name for name in services)
+    if not shared_envoy.is_needed(config):
+        services = tuple(name for name in services if name != SHARED_ID)
+    sidecars = (texts.SIDECAR_UNIT + name for name in (*services, SHARED_ID))
     group = _primary_group(texts.GATEWAY_USER)
     return SystemState(
         unit_files=UnitFiles.observe(

@@ -19,8 +19,10 @@ from proconsul.domain.enrolment.machines import (
     SERVER,
     SSH,
 )
+from proconsul.domain.mesh.device_networks import parse_networks
 from proconsul.host import system as host
 from proconsul.host import texts, units
+from proconsul.host.services.shared_envoy import ALL_NETWORKS
 from proconsul.host.setup.agent_file import AgentFile
 from proconsul.host.setup.spec import (
     FIRST_SERVER,
@@ -52,6 +54,7 @@ class SetupOptions:
     address: str = ""
     wan_address: str = ""
     ssh_port: int | None = None
+    device_networks: str = ""
     proxy_url: str | None = field(default=None, repr=False)
     """The empty string removes the HTTP proxy."""
     read_invitation: Callable[[], InvitationLine] | None = None
@@ -104,6 +107,7 @@ def resolve_spec(options: SetupOptions, earlier: AgentFile | None) -> MachineSpe
         snapshot_identities=options.snapshot_identities,
         restores_access=options.restores_access,
         declined=_declined(options, invitation, earlier),
+        device_networks=_device_networks(options.device_networks),
         starts_empty=options.starts_empty,
         is_forced=options.is_forced,
         starts_units=options.starts_units,
@@ -125,6 +129,14 @@ def _proxy_url(options: SetupOptions) -> str:
     with error_prefix(source, ValueError):
         parse_proxy(url)
     return url.strip()
+
+
+def _device_networks(text: str) -> tuple[str, ...] | None:
+    words = {"": None, "all": ALL_NETWORKS, "none": ()}
+    if text in words:
+        return words[text]
+    with error_prefix("-device-networks", ValueError):
+        return parse_networks(text.split(","))
 
 
 def _ssh_port(given: int | None, saved: Stamp | None) -> int:

@@ -21,6 +21,7 @@ from proconsul.domain.enrolment.machines import (
     SERVER,
     describe_roles,
 )
+from proconsul.domain.mesh.shared_envoy import SHARED_ID
 from proconsul.host import texts
 from proconsul.host.changes.actions import (
     Announce,
@@ -147,7 +148,8 @@ def _install(installed: MachineState, desired: MachineSpec) -> Iterator[HostActi
         f"Set up {desired.machine.name} ({desired.machine.address}) as {describe_roles(desired.roles)} of"
         f" {desired.datacenter}, in {desired.config} and {desired.data}"
     )
-    for name in installed.system.services if installed.system and not keeps_key else ():
+    ended = installed.system.services if installed.system and not keeps_key else ()
+    for name in (name for name in ended if name != SHARED_ID):
         yield Announce(
             f"Warning: the token of {name} has ended with the old key. Run `proconsul services add {name}`"
         )

@@ -59,6 +59,8 @@ class MachineSpec:
     """True if the operator has accepted that `snapshot` undoes later revocations."""
     declined: tuple[str, ...] = ()
     """`HOST_DNS` and `SNAPSHOTS`, if they are turned off."""
+    device_networks: tuple[str, ...] | None = None
+    """The machine's own bounds for declared devices. None keeps the present ones."""
     starts_empty: bool = False
     is_forced: bool = False
     starts_units: bool = False

@@ -11,12 +11,14 @@ from proconsul.domain.enrolment.machines import (
     EDGE_SERVICE,
     GATEWAY,
 )
+from proconsul.domain.mesh.shared_envoy import SHARED_ID
 from proconsul.host import sockets, texts
 from proconsul.host import system as host
 from proconsul.host.changes.actions import Announce, CreateSocketDirectories, WriteFile
 from proconsul.host.changes.executor import Executor, HostAction
 from proconsul.host.changes.unit_files import StartUnits, StopUnit
 from proconsul.host.setup import entrance
+from proconsul.host.setup.devices import PrepareDevices
 from proconsul.host.setup.observation import MachineState, SystemState
 from proconsul.host.setup.readiness import wait_until_ready
 from proconsul.host.setup.spec import EDGE_READY_PORT, HOST_DNS, MachineSpec
@@ -35,6 +37,7 @@ def plan_startup(
     yield from _plan_sockets(installed, desired)
     yield from entrance.plan_files(installed, desired)
     yield LoadSettings(desired.config)
+    yield PrepareDevices(desired)
     if (system := installed.system) is None:
         return
     yield from _plan_units(system, desired)
@@ -80,7 +83,7 @@ def _plan_sockets(installed: MachineState, desired: MachineSpec) -> Iterator[Hos
 def _plan_units(system: SystemState, desired: MachineSpec) -> list[HostAction]:
     files = system.unit_files
     drop_ins = {AGENT_UNIT: texts.AGENT_DROP_IN}
-    for name in system.services:
+    for name in (*system.services, SHARED_ID):
         drop_ins[texts.SIDECAR_UNIT + name] = texts.sidecar_drop_in(name, files.program)
     if command := gateway_command(desired, files.program):
         command += ["-token-file", str(desired.config / texts.GATEWAY_TOKEN_FILE)]

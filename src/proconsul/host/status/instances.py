@@ -9,7 +9,9 @@ from proconsul.domain.diagnosis.causes import health, maintenance
 from proconsul.domain.diagnosis.causes import machine as causes
 from proconsul.domain.diagnosis.findings import Finding
 from proconsul.domain.diagnosis.maintenance import STATES, maintenance_cause
+from proconsul.domain.mesh.shared_envoy import SHARED_ID
 from proconsul.host.services import sidecar
+from proconsul.host.services.listing import InstanceState, ListedInstance, Origin, list_instances
 from proconsul.host.services.ports import exposure
 from proconsul.host.status.observations import (
     LocalMachine,
@@ -48,6 +50,10 @@ def instance_rows(observed: MachineObservations) -> Iterator[StatusRow]:
         if warning := service.namesake_warning:
             finding = machine.found(causes.NAME_UNDECIDED, warning, added.name, instance=added.id)
             yield StatusRow.of(f"Name {added.name}", finding)
+    for listed in list_instances(registered.services, registered.checks):
+        if listed.origin is Origin.DECLARED:
+            others -= {listed.id, listed.id + SIDECAR_SUFFIX}
+            yield _device_row(machine, registered, listed)
     for role in proxies_of(machine.roles):
         if role.service not in others:
             finding = machine.found(causes.PROXY_FAILS, "not registered", unit=role.unit)
@@ -112,6 +118,24 @@ def _added_finding(
             return machine.found(causes.EXTERNAL_FAILS, state, address=added.endpoint)
         return machine.found(causes.APPLICATION_FAILS, _describe(checks[0]), address=added.endpoint)
     return None
+
+
+def _device_row(
+    machine: LocalMachine, registered: ObservedRegistrations, device: ListedInstance
+) -> StatusRow:
+    subject = f"Device {quoted_name(device.name)}"
+    state = f"{device.state}: {device.reason[: 3 * OUTPUT_CHARS_MAX]}"
+    if device.state is InstanceState.NOT_SERVED:
+        return StatusRow.of(subject, machine.found(causes.DEVICE_NOT_SERVED, state))
+    if planned := _maintenance(machine, registered, device.id):
+        return StatusRow.of(subject, planned)
+    if device.state is InstanceState.PROXY_FAILS:
+        unit = sidecar.unit_of(SHARED_ID)
+        return StatusRow.of(subject, machine.found(causes.PROXY_FAILS, state, unit=unit))
+    if device.state is InstanceState.DOWN:
+        finding = machine.found(causes.EXTERNAL_FAILS, state, address=device.address)
+        return StatusRow.of(subject, finding)
+    return StatusRow(subject, f"served at {device.address}")
 
 
 def _other_row(

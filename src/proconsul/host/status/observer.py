@@ -23,6 +23,7 @@ from proconsul.federation.status.reports import ProbeReport
 from proconsul.federation.status.status_report import FederationStatus
 from proconsul.host.installed import Installed
 from proconsul.host.services import (
+    declared,
     definition,
     hosts_file,
     missing,
@@ -53,7 +54,8 @@ REPORT_S = 20.0
 def observe(machine: Installed) -> MachineObservations:
     """Returns what `status` evaluates. Raises `OSError` or `ProconsulError` for unreadable files."""
     local = describe_machine(machine)
-    added = definition.read_all(machine.folder)
+    adopted = declared.read_state(machine).adopted
+    added = [row for row in definition.read_all(machine.folder) if row.id not in adopted]
     system = observe_system(machine, local.roles, added)
     observer = _AgentObserver(machine)
     agent = observer.member() if system.fence is None else Unobserved("the agent is fenced")

@@ -36,6 +36,8 @@ class ExternalTarget:
 
     host: str
     port: int
+    declared_address: str = ""
+    """For a declared device: the IP address of `host` that is within the machine's bounds."""
     further_ports: tuple[int, ...] = ()
     """They get plain TCP. All other fields but `host` concern only `port`."""
     udp_ports: tuple[int, ...] = ()
@@ -78,6 +80,7 @@ class ExternalTarget:
         return cls(
             host=host,
             port=port,
+            declared_address=settings.text("external_declared_address"),
             further_ports=_further_ports(settings, port),
             udp_ports=_udp_ports(settings),
             is_udp_only=settings.flag("external_udp_only"),
@@ -90,6 +93,7 @@ class ExternalTarget:
         """Returns the settings for a proxy's `config`. The port is that of the service."""
         config = {
             "external_host": self.host,
+            "external_declared_address": self.declared_address,
             FURTHER_PORTS: list(PortList(self.further_ports).texts()),
             UDP_PORTS: list(PortList(self.udp_ports).texts()),
             "external_udp_only": self.is_udp_only,
@@ -112,6 +116,15 @@ class ExternalTarget:
     @property
     def address(self) -> str:
         return host_port((self.host, self.port))
+
+    @property
+    def dialled_host(self) -> str:
+        """Where Envoy and the checks connect. They never resolve the name of a declared device."""
+        return self.declared_address or self.host
+
+    @property
+    def dialled_address(self) -> str:
+        return host_port((self.dialled_host, self.port))
 
     @property
     def flag_value(self) -> str:

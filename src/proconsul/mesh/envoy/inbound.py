@@ -49,7 +49,7 @@ from proconsul.mesh.envoy.clusters import duration
 from proconsul.mesh.envoy.forged_headers import remove_forged_headers
 from proconsul.mesh.envoy.http import RBAC_FILTER, http_filter, routes_resource, single_route
 from proconsul.mesh.envoy.jwt import keys_cluster
-from proconsul.mesh.envoy.leases import Leases, holding, set_leases
+from proconsul.mesh.envoy.leases import ANY, Leases, holding, set_leases
 from proconsul.mesh.envoy.listeners import connect_after_handshake, network_filter, tcp_filter
 from proconsul.mesh.envoy.names import NO_HINT, datacenter_hint, port_hint, source_hint
 from proconsul.mesh.envoy.port_subsets import port_subset
@@ -115,6 +115,9 @@ class Inbound(Struct, frozen=True):
     """If True, a TCP proxy connects first. The handshake then fails, and the caller tries elsewhere."""
     port: ServedPort | None = None
     """It is set for a device."""
+    device_host: str = ""
+    is_declared: bool = False
+    """True if the connections end with `device_host`, as those of a declared device do."""
 
     @property
     def is_further_port(self) -> bool:
@@ -333,6 +336,10 @@ def _leases(callers: CallerLeases, guard: _Guard, inbound: Inbound) -> Leases:
     leases = _leases_of_callers(callers, guard, inbound)
     if inbound.port is None:
         return leases
+    # An added device holds this lease, too, because an entry may adopt it with its connections.
+    leases |= holding("host", inbound.device_host)
+    if not inbound.is_declared:
+        leases |= Leases(renewed={f"host/{ANY}": 0})
     if inbound.port.is_first:
         return leases | holding("first-port", str(inbound.port.number))
     # The first port's chains renew the callers' leases, because only they know the permissions.

@@ -138,6 +138,8 @@ def sidecar_resources(snapshot: SidecarSnapshot, assembly: Assembly) -> Resource
         cutoffs=snapshot.trust.cutoffs,
         is_application_down=snapshot.is_application_down,
         port=snapshot.device_ports.first if snapshot.device_ports else None,
+        device_host=snapshot.device.host if snapshot.device else "",
+        is_declared=bool(snapshot.device and snapshot.device.declared_address),
     )
     assembly.add(service, tls.secrets, snapshot.trust, snapshot.leaf)
     assembly.add("the callers", tls.callers_secret, snapshot.trust)

@@ -36,7 +36,7 @@ def with_external_target(
     target = configured or ExternalTarget.from_config(proxy.config, proxy.local_service_port)
     if target is None:
         return snapshot
-    port = 0 if leads_to_admin(agent, inputs, target.host, target.port) else target.port
+    port = 0 if leads_to_admin(agent, inputs, target.dialled_host, target.port) else target.port
     credentials = None
     if target.uses_tls:
         found = inputs.get_local(_credentials, target) if configured else _NOT_CONFIGURED
@@ -49,7 +49,7 @@ def with_external_target(
             credentials = found
     return replace(
         snapshot,
-        application=ClusterEndpoint(target.host, port, name=target.verified_name),
+        application=ClusterEndpoint(target.dialled_host, port, name=target.verified_name),
         application_socket="",
         application_tls=credentials,
         device=target,
@@ -65,7 +65,7 @@ def _ports(
         remedy = f"give at most {PORTS_MAX} different ports in all, such as 443 or 5900-5903"
         inputs.leave_out(FURTHER_PORTS, remedy)
     further = target.further_ports
-    closed = {port for port in further if leads_to_admin(agent, inputs, target.host, port)}
+    closed = {port for port in further if leads_to_admin(agent, inputs, target.dialled_host, port)}
     return DevicePorts(target.ports, knows_port_curve(inputs.envoy_version), frozenset(closed))
 
 

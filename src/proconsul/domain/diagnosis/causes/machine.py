@@ -251,10 +251,10 @@ EXTERNAL_FAILS = Cause(
     "external-fails",
     Component.SERVICES,
     Severity.CRITICAL,
-    "The check of a service that was added with -external does not pass.",
+    "The check of a declared device, or of a service that was added with -external, does not pass.",
     investigate(
-        "make sure that {address} runs and admits this machine, or repeat `services add` with"
-        " other values for -external, -check or the -tls options"
+        "make sure that {address} runs and admits this machine, or change its entry, or repeat"
+        " `services add` with other values for -external, -check or the -tls options"
     ),
 )
 SERVICE_NOT_RESTORED = PlainCause(

@@ -1,0 +1,53 @@
+"""`services list`."""
+
+from proconsul.agent.tokens import AgentTokenKind
+from proconsul.cli.command import JSON_FLAG, command, out_result
+from proconsul.cli.machine.support import DIR_FLAG, directory_of, machine_errors
+from proconsul.cli.reports import table
+from proconsul.config.goflags import Parsed
+from proconsul.host.installed import Installed
+from proconsul.host.services import declared
+from proconsul.host.services.listing import InstanceState, ListedInstance, list_instances
+from proconsul.util.command_errors import UsageError
+from proconsul.util.listing import some_names
+from proconsul.util.printable import plain_text, printable
+
+
+@command(DIR_FLAG, JSON_FLAG, usage="[options]")
+def run(parsed: Parsed) -> None:
+    """Lists what this machine serves: the devices that are declared for it, the services from
+    "proconsul services add", and all other registrations of its agent. Run it as root.
+
+    $ proconsul services list
+    """
+    if parsed.args:
+        raise UsageError("This command takes no arguments")
+    with machine_errors("Error listing the services"):
+        machine = Installed.load(directory_of(parsed))
+        agent = machine.agent(AgentTokenKind.DNS).agent
+        instances = list(list_instances(agent.services(), agent.checks().values()))
+        adopted = sorted(declared.read_state(machine).adopted)
+    lines = [*table(["ID", "Origin", "Address", "State", "Reason"], map(_cells, instances))]
+    if not instances:
+        lines = ["This machine serves nothing"]
+    if adopted:
+        remove = machine.command("services remove ID")
+        note = f"The entry has adopted {some_names(adopted)}. {remove} deletes the unused files"
+        lines.append(printable(note))
+    rows = [
+        {
+            "ID": row.id,
+            "Name": row.name,
+            "Origin": row.origin,
+            "Address": row.address,
+            "State": row.state,
+            "Reason": row.reason,
+        }
+        for row in instances
+    ]
+    out_result(parsed, rows, "\n".join(lines))
+
+
+def _cells(row: ListedInstance) -> list[str]:
+    label = row.name if row.state is InstanceState.NOT_SERVED else row.id
+    return [label, row.origin, row.address, row.state, plain_text(row.reason)]
