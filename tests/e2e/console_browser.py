@@ -37,6 +37,7 @@ SCREENS = {
     "what-if": ("what-if?datacenter=frankfurt", "Nowhere to go"),
     "services": ("services", "storefront"),
     "service": ("services?service=payments", "Denied"),
+    "devices": ("devices", "No devices are declared"),
     "edge": ("edge", "Nothing is published"),
     "topology": ("traffic", "Lines are the configured upstreams"),
     "nodes": ("nodes", "frankfurt-app2"),

@@ -48,6 +48,10 @@ ENTRIES: dict[str, dict[str, Any]] = {
     "gateway-policy": {"Name": "edge"},
     "route-policy": {"RateLimit": {"RequestsPerClient": 100}},
     "datacenter-group": {"Datacenters": ["dc2"]},
+    "devices": {
+        "Name": "dc2",
+        "Devices": [{"Name": "plc", "Address": "192.0.2.7", "Ports": ["502"]}],
+    },
     "shared-keys": {"Prefix": "prices/", "Datacenters": ["*"]},
     "acme-certificate": {
         "Name": "ordered",

@@ -65,5 +65,5 @@ def test_the_program_reaches_all_methods_and_all_kinds(calls: list[dict[str, Any
     kinds = {call["Body"]["Kind"] for call in calls if call["Name"] == "ConfigEntries.Set"}
     assert ENTRY_TYPES.keys() - kinds == {
         "acme-certificate", "bound-api-gateway", "gateway-policy", "route-policy", "service-failover",
-        "shared-keys", "datacenter-group",
+        "shared-keys", "datacenter-group", "devices",
     }  # fmt: skip

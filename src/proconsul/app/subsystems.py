@@ -90,7 +90,7 @@ def subsystems(
     )
     core = [
         access_control(context, cluster.acl, sites),
-        *_core_subsystems(consensus, cluster, federation, peers, state),
+        *_core_subsystems(consensus, cluster, federation, peers, state, sites),
     ]
     replicators = replicators_of(core)
     relay = ReportRelay(context, network.router, cluster.routes)
@@ -158,6 +158,7 @@ def _core_subsystems(
     federation: FederationParts,
     peers: PeeringParts,
     state: StateParts,
+    sites: OtherSites,
 ) -> list[Subsystem]:
     """Returns the subsystems that serve the datacenter's data. Only these and the ACLs have replicators."""
     context = consensus.context
@@ -174,7 +175,7 @@ def _core_subsystems(
         ),
         certificate_authority(context, consensus.tls, cluster.acl),
         agent_ca(context, consensus.raft, network, consensus.tls),
-        enrolment(context, network.gossip, network.router, consensus.tls),
+        enrolment(context, network.gossip, network.router, consensus.tls, sites),
         virtual_ips(context),
         intention_migration(context, network.router),
         config_entries(context),

@@ -7,6 +7,7 @@ from functools import partial
 from proconsul.cluster.router import Router
 from proconsul.domain.enrolment import invitations as inv
 from proconsul.domain.enrolment.auto_config import AutoConfigRequest, ClientSettings
+from proconsul.domain.enrolment.grants import GrantRequest
 from proconsul.domain.enrolment.initial_config import InitialRequest, InitialResponse
 from proconsul.domain.enrolment.machines import Site, SiteRequest
 from proconsul.domain.errors import DomainError
@@ -22,7 +23,7 @@ from proconsul.enrolment import (
 )
 from proconsul.enrolment.admission import adds_branch, admitting_roles
 from proconsul.enrolment.declarations.endpoint import DeclarationKeeper
-from proconsul.enrolment.devices import assignment, status
+from proconsul.enrolment.devices import assignment, naming, status
 from proconsul.enrolment.redemption import Redemption
 from proconsul.enrolment.refusals import RefusedMachines
 from proconsul.enrolment.sites import Sites
@@ -31,6 +32,7 @@ from proconsul.net.tls_config import TlsContexts
 from proconsul.pki.pins import pinned_roots, renewed_pin
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Cost, Empty, Endpoint
+from proconsul.server.acl.other_sites import OtherSites
 from proconsul.server.context import ServerContext
 from proconsul.server.peers.gossip import ServerGossip
 from proconsul.server.sites.branch_obstacles import check_federation
@@ -47,7 +49,9 @@ class _Endpoints:
         sites: Sites,
         tls: TlsContexts | None,
         lock: asyncio.Lock,
+        others: OtherSites,
     ) -> None:
+        self._others = others
         self.refused = RefusedMachines(context)
         self._context = context
         self._gossip = gossip
@@ -129,8 +133,16 @@ class _Endpoints:
                 raise DomainError(found.refusal.reason)
         if request.services or request.replaces or request.device_networks:
             grants.check_servers(self._context)
+        if request.device_networks:
+            naming.check_branch(self._context, self._others, request.target)
         site = await self._sites.look_up(request.target)
         return await invitations.create(self._context, request, site, self._admitting(request))
+
+    async def grant(self, request: GrantRequest, call: Call) -> list[str]:
+        if request.networks:
+            call.authorizer.require("acl:write")
+            naming.check_branch(self._context, self._others, request.target)
+        return await grants.change(self._context, request, call)
 
     def _admitting(self, request: inv.InviteRequest) -> Roles:
         """Returns the roles after an invitation. Raises `DomainError` if it cannot give them."""
@@ -167,12 +179,16 @@ class _Endpoints:
 
 
 def enrolment(
-    context: ServerContext, gossip: ServerGossip, router: Router, tls: TlsContexts | None
+    context: ServerContext,
+    gossip: ServerGossip,
+    router: Router,
+    tls: TlsContexts | None,
+    others: OtherSites,
 ) -> Subsystem:
     """Returns the subsystem."""
     lock = asyncio.Lock()
     sites = Sites(context, gossip, router)
-    handlers = _Endpoints(context, gossip, sites, tls=tls, lock=lock)
+    handlers = _Endpoints(context, gossip, sites, tls=tls, lock=lock, others=others)
     to_issuer = partial(issuer.to_issuer, context)
     to_named_issuer = partial(issuer.to_named_issuer, context)
     claims = TokenClaims(context, lock)
@@ -225,9 +241,7 @@ def enrolment(
                 to_issuer,
                 needs_token=False,
             ),
-            Endpoint(
-                methods.MACHINES_GRANT, Cost.WRITE, partial(grants.change, context), to_issuer
-            ),
+            Endpoint(methods.MACHINES_GRANT, Cost.WRITE, handlers.grant, to_issuer),
             Endpoint(
                 methods.MACHINES_DECLARE,
                 Cost.SIGNING,

@@ -45,6 +45,7 @@ LEFT_OUT = {
     r"datacenter-group\..*|service-intentions\.Sources\.Destination\w+": (
         "The groups of datacenters and the called sites of intentions, which proxies get as ordinary sources"
     ),
+    r"devices\..*": "The declared devices, whose changes have tests of their own",
     r"shared-keys\..*": "The entries that share keys, which no proxy reads",
     r"mesh\.SiteDisconnects\..*": "The requests to disconnect, which exist to end calls",
     r"mesh\.Peering\..*": "`PeerThroughMeshGateways`, without which the firewalls separate the peers",

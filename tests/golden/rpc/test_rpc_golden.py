@@ -93,6 +93,8 @@ ELSEWHERE = {
     "Invitation.Revoke",
     "Machines.ClaimTokens",
     "Machines.Declare",
+    "Machines.DeviceReport",
+    "Machines.Devices",
     "Machines.Grant",
     "Machines.MissingTokens",
     "Machines.ReturnTokens",

@@ -62,6 +62,7 @@ class EntryGenerator:
                 1,
                 lambda: {"Name": "eu", "Datacenters": self._some(("dc1", "*"))},
             ),
+            "devices": (1, self._devices),
             "route-policy": (1, lambda: {"Name": "r1", "RateLimit": {"Requests": 5}}),
         }
 
@@ -69,6 +70,10 @@ class EntryGenerator:
         weights = [weight for weight, _ in self.makers.values()]
         (kind,) = self._random.choices(list(self.makers), weights)
         return {"Kind": kind, **self.makers[kind][1]()}
+
+    def _devices(self) -> Json:
+        ports = self._pick((["502"], ["80", "5900-5903"]))
+        return {"Name": "dc1", "Devices": [{"Name": "plc", "Address": "192.0.2.7", "Ports": ports}]}
 
     def _maybe(self, fields: Json, chance: float = 0.25) -> Json:
         return fields if self._random.random() < chance else {}

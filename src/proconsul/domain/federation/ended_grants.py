@@ -11,6 +11,7 @@ record:
       or an entrance after a change of its roles
     a machine is replaced or retired, and was an      that of the whole machine        no
       edge or entrance, or ever had a service name
+      or declared devices
 
 A *cutoff* is a withdrawal without `-keep-connections`. The marker of a grant contains the number of earlier
 withdrawals. If `db` is granted, withdrawn and granted again, the leaves with the number 0 stay excluded, and
@@ -207,7 +208,8 @@ def _of_departed_machines(record: Membership) -> Iterator[EndedGrant]:
         end = record.revocation(Revoked.MACHINE, machine.enrolment_id, machine.datacenter)
         is_revoked = record.revocation(Revoked.KEY, machine.key_id, machine.datacenter)
         has_role = EDGE in machine.roles or SSH in machine.roles
-        if end and not is_revoked and (has_role or _rows_of(record, machine)):
+        has_devices = f"{machine.datacenter}/{machine.node}" in record.device_grants
+        if end and not is_revoked and (has_role or has_devices or _rows_of(record, machine)):
             yield EndedGrant((end.at_s, 0), marker_of(machine), machine)
 
 

@@ -22,6 +22,7 @@ from proconsul.domain.federation.membership_rows import ListedMachine
 from proconsul.domain.federation.row_maps import lookup
 from proconsul.domain.mesh.config_entries.devices import DevicesConfigEntry
 from proconsul.domain.mesh.device_networks import parse_networks
+from proconsul.server.acl.other_sites import OtherSites
 from proconsul.server.context import ServerContext
 
 log = logging.getLogger("proconsul.enrolment")
@@ -33,6 +34,18 @@ def check_centre(context: ServerContext) -> None:
         raise GrantRefusedError(
             "only the centre says which machines serve devices: run this in"
             f" {context.config.identity.primary_datacenter}"
+        )
+
+
+def check_branch(context: ServerContext, others: OtherSites, site: str) -> None:
+    """Raises `GrantRefusedError` if a branch has stated an older release, which could not store the row.
+
+    One that has stated none is accepted, since it may be new, or away.
+    """
+    is_known = context.membership.roles.is_branch(site) and others.has_stated(site, Capability.NONE)
+    if is_known and not others.has_stated(site, Capability.DEVICES):
+        raise GrantRefusedError(
+            f"the servers of {site} know no declared devices: first upgrade them"
         )
 
 

@@ -21,7 +21,8 @@ NEEDS = {
         Internal.CatalogOverview Internal.Certificates Internal.FederationSurvey Internal.ServerDetails
         Internal.ReplicationProblems Operator.RaftGetConfiguration Operator.AutopilotGetConfiguration
         Operator.Usage Operator.ServerHealth Operator.AutopilotState Machines.List Machines.Contacts
-        Federation.Findings Federation.FindingHistory Federation.Status Entrance.Connections""",
+        Federation.Findings Federation.FindingHistory Federation.Status Entrance.Connections
+        Machines.DeviceReport""",
     "operator:write": f"""
         Machines.Withdraw FederationState.Apply Operator.RaftRemovePeerByAddress Operator.RaftRemovePeerByID
         Operator.TransferLeader Operator.AutopilotSetConfiguration ConnectCA.ConfigurationGet

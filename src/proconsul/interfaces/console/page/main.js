@@ -59,6 +59,7 @@ const MENU = [
     symbol: "service",
     screens: [
       { name: "services", label: "Services", view: services },
+      { name: "devices", label: "Devices", view: devices },
       { name: "edge", label: "Edge", view: edge },
     ],
   },

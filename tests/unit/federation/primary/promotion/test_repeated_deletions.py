@@ -129,6 +129,35 @@ async def test_a_deletion_concerns_only_its_site_and_a_member_that_left_a_group_
         assert ("datacenter-group/closing", "different") in fed.conflicts("dc1")
 
 
+async def test_removed_devices_and_ports_stay_out_unless_the_new_primary_declares_them_again(
+    tmp_path: Path,
+) -> None:
+    async def declare(primary: str, **addresses: str) -> None:
+        devices = [
+            {"Name": name, "Address": host, "Ports": ports.split(",")}
+            for name, address in addresses.items()
+            for host, ports in [address.split(":")]
+        ]
+        entry = from_map({"Kind": "devices", "Name": "shop", "Devices": devices})
+        await fed.rpc(primary, methods.CONFIG_ENTRY_APPLY, op="upsert", entry=entry)
+
+    earlier = {"gone": "a:1", "moved": "b:1", "fewer": "c:1-3", "again": "d:1", "back": "e:1,2"}
+    async with federation(tmp_path) as fed:
+        await declare("dc1", **earlier, wanted="f:1")
+        await cut_off_primary(fed)
+        await declare("dc1", moved="z:1", fewer="c:1,3")
+        await declare("dc1", moved="z:1", fewer="c:1,3", again="d:1", back="e:2")
+        await fed.promote("dc2", force=True)
+        await declare("dc2", **earlier)
+        await declare("dc2", **earlier, wanted="f:1", added="g:1")
+        await heal(fed)
+        for site in ("dc1", "dc2"):
+            devices = fed.servers[site].store.config_entries.devices("shop").devices
+            assert {row.name: str(row.port_list) for row in devices} == {
+                "fewer": "1,3", "again": "1", "back": "2", "wanted": "1", "added": "1"
+            }  # fmt: skip
+
+
 async def test_a_source_with_permissions_stays_if_its_deletion_would_allow_more(
     tmp_path: Path,
 ) -> None:

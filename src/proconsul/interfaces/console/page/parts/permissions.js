@@ -36,6 +36,7 @@ const SCREENS = {
   peers: () => may("peering:read"),
   services: () => mayAny("service:read"),
   traffic: () => mayAny("service:read"),
+  devices: () => may("operator:read"),
   edge: () => readsAll("service") && readsAll("node"),
   nodes: () => mayAny("node:read"),
   keys: () => mayAny("key:read"),
