@@ -2,9 +2,9 @@
 
     python -m bench.udp
 
-A sidecar calls a device in another site, through both gateways. The link has 20 Mbit/s and a round trip of 80 ms.
-The device returns each datagram, so each figure covers both directions. The plain datagrams go from one
-gateway's machine to the other's.
+A sidecar calls a device in another site, through both gateways. The link has 20 Mbit/s and a round trip of
+80 ms. The device returns each datagram, so each figure covers both directions. The plain datagrams go from
+one gateway's machine to the other's.
 """
 
 import argparse
@@ -13,16 +13,13 @@ import socket
 import statistics
 import struct
 import sys
-import tempfile
 import time
 from collections.abc import Callable
 from contextlib import suppress
 from copy import replace
 from functools import partial
-from pathlib import Path
-from typing import cast
 
-from proconsul.dev import netns, proof
+from proconsul.dev import netns
 from proconsul.dev.mesh import Mesh, upstream
 from proconsul.dev.netns_network import NetnsNetwork
 from proconsul.dev.spec import DatacenterSpec, Host, WanLink, WorldSpec
@@ -122,13 +119,12 @@ def _add_services(world: World, hub: Host, factory: Host) -> int:
 
 def main() -> None:
     argparse.ArgumentParser(description=__doc__).parse_args()
-    spec = WorldSpec((DatacenterSpec("hub"), DatacenterSpec("factory")))
-    with tempfile.TemporaryDirectory() as folder, START as world:
-        network = cast("NetnsNetwork", world.network)
+    spec = WorldSpec((DatacenterSpec("hub"), DatacenterSpec("factory")), log_level="INFO")
+    network = NetnsNetwork()
+    with World(spec, network) as world:
+        world.start()
         hub, factory = world.gateways()
         port = _add_services(world, hub, factory)
-        proof.ready(world)
-        OPEN
         addresses = {"plain UDP": (factory.wan, PORT), "the mesh": ("127.0.0.1", port)}
         columns = {
             name: _measure(network, partial(_flow, network.namespace(hub), address))

@@ -49,6 +49,7 @@ BENCHMARKS = {
     "http-proxy": Benchmark("bench.http_proxy"),
     "idle-sites": Benchmark("bench.idle", "--consul {}"),
     "devices": Benchmark("bench.devices"),
+    "udp": Benchmark("bench.udp"),
     "entrance": Benchmark("bench.entrance"),
     "fleet": Benchmark("bench.fleet"),
     "disks": Benchmark("bench.disk_wear", ""),

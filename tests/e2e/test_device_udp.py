@@ -12,10 +12,11 @@ from proconsul.mesh.envoy.external_target import ExternalTarget
 from tests.e2e.local_users import python
 from tests.e2e.nat_sites import nat_sites
 from tests.e2e.setup_federation import Node, setup_federation
-from tests.e2e.test_firewall_of_a_machine import ADA, EVE, add
-from tests.e2e.typed_machines import some_machines
+from tests.e2e.test_firewall_of_a_machine import ADA, EVE, add, machines
+from tests.e2e.typed_machines import Machine
 from tests.support.udp import LOCATION, snmpd, snmpget
 
+__all__ = ["machines"]
 pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.nightly, pytest.mark.timeout(900)]
 
 DEVICE = """
@@ -69,9 +70,6 @@ def test_snmpget_reaches_a_branch_behind_nat_from_the_centre_and_from_another_br
         hub.until("proconsul mesh why scada switch.shop1/161/udp", "has the port 161/udp")
         hub.until("proconsul status -dir own; true", r"healthy +scada -> switch.shop1/161/udp")
         assert "no TCP port" in hub.shell.tries("proconsul mesh why -dial scada switch.shop1")[0]
-        assert "-external 127.0.0.1:161/udp" in hub.until(
-            "proconsul machines services shop1/box", "switch"
-        )
 
 
 def _falls_silent(node: Node, port: int) -> None:
@@ -110,21 +108,25 @@ def test_a_revocation_ends_the_flows_to_and_from_a_thief_who_keeps_them_open(
         hub.until("tail -n 1 5001.log", "flow")
 
 
-def test_the_firewall_guards_the_udp_ports_of_an_upstream_and_of_a_device(tmp_path: Path) -> None:
-    with some_machines(tmp_path, (1, 2)) as (machine, device):
-        target = ExternalTarget.at(device.address, PortList((), (161,)))
-        upstream = replace(DeclaredUpstream.parse("switch/161/udp:20000"), aliases=(("127.128.0.1", 161),))
-        add(machine, Definition("switch", "switch", 161, "", (), external=target))
-        add(machine, Definition("scada", "scada", 0, "", (upstream,)))
-        for host, port in ((device, 161), (machine, 161), (machine, 162), (machine, 20000)):
-            host.types(f"({python(DEVICE)} {port} &); until ss -Hlun sport {port} | grep .; do :; done")
-        machine.types("proconsul services firewall")
+def test_the_firewall_guards_the_udp_ports_of_an_upstream_and_of_a_device(
+    machines: list[Machine],
+) -> None:
+    machine, device = machines
+    target = ExternalTarget.at(device.address, PortList((), (161,)))
+    upstream = replace(
+        DeclaredUpstream.parse("switch/161/udp:20000"), aliases=(("127.128.0.1", 161),)
+    )
+    add(machine, Definition("switch", "switch", 161, "", (), external=target))
+    add(machine, Definition("scada", "scada", 0, "", (upstream,)))
+    for host, port in ((device, 161), (machine, 161), (machine, 162), (machine, 20000)):
+        host.types(f"({python(DEVICE)} {port} &); until ss -Hlun sport {port} | grep .; do :; done")
+    machine.types("proconsul services firewall")
 
-        def callers(address: str) -> set[int]:
-            asked = {user: f"{python(ASK)} {user} {address}" for user in (0, ADA, EVE)}
-            return {user for user, command in asked.items() if not machine.tries(command)[1]}
+    def callers(address: str) -> set[int]:
+        asked = {user: f"{python(ASK)} {user} {address}" for user in (0, ADA, EVE)}
+        return {user for user, command in asked.items() if not machine.tries(command)[1]}
 
-        for address in (f"{device.address} 161", "127.0.0.1 20000", "::1 20000", "127.128.0.1 161"):
-            assert callers(address) == {0, ADA}, address
-        assert callers("127.0.0.1 162") == {0, ADA, EVE}
-        assert callers("127.128.0.1 162") == set()
+    for address in (f"{device.address} 161", "127.0.0.1 20000", "::1 20000", "127.128.0.1 161"):
+        assert callers(address) == {0, ADA}, address
+    assert callers("127.0.0.1 162") == {0, ADA, EVE}
+    assert callers("127.128.0.1 162") == set()

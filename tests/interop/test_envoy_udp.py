@@ -31,7 +31,7 @@ ONE_PATH = {"Permissions": [{"Action": "allow", "HTTP": {"PathPrefix": "/status"
 
 
 class Site:
-    """`plc` has one TCP port and two of UDP. `switch` has only SNMP, and a TCP listener that it must not get."""
+    """`plc` has one TCP port and two of UDP. `switch` has only SNMP, and an undeclared TCP listener."""
 
     def __init__(self, stack: ExitStack, folder: Path) -> None:
         self.first, self.second, self.undeclared = (
@@ -126,14 +126,19 @@ def opened(port: int, data: bytes = b"hello") -> Flow:
 
 def test_snmpget_reaches_a_device_that_no_tcp_call_reaches(site: Site) -> None:
     command = snmpget(site.scada["snmp"])
-    until(lambda: LOCATION in subprocess.run(command, capture_output=True, text=True, check=False).stdout)
+    until(
+        lambda: (
+            LOCATION in subprocess.run(command, capture_output=True, text=True, check=False).stdout
+        )
+    )
     for name in ("tcp", "named-tcp"):
         address = (LOOPBACK, site.scada[name])
         with socket.create_connection(address, TIMEOUT_S) as call, suppress(ConnectionError):
             call.sendall(b"hello")
             assert call.recv(1) == b""
     site.listener.setblocking(False)
-    pytest.raises(BlockingIOError, site.listener.accept)
+    with pytest.raises(BlockingIOError):
+        site.listener.accept()
 
 
 def test_datagrams_reach_only_the_port_that_their_upstream_names(site: Site) -> None:

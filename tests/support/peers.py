@@ -104,7 +104,7 @@ def debian_root() -> Path:
 
 
 def debian_packages() -> Path:
-    """Returns further packages for `debian_root`, in the directories `hub`, `shop`, `ufw` and `putty`."""
+    """Returns further packages for `debian_root`, in `hub`, `shop`, `ufw`, `putty` and `snmp`."""
     found = next(filter(Path.exists, locations(Path(".peers/debian-packages"))), None)
     return found or missing("no debian-packages in .peers: run scripts/get-peers as root")
 
@@ -229,6 +229,16 @@ def squid() -> str:
 def unbound() -> str:
     """Returns the path of the resolver Unbound."""
     return _daemon("sbin/unbound")
+
+
+def snmpget() -> str:
+    """Returns the path of Net-SNMP's client."""
+    return _daemon("bin/snmpget")
+
+
+def snmpd() -> str:
+    """Returns the path of Net-SNMP's agent."""
+    return _daemon("sbin/snmpd")
 
 
 def namespaces() -> None:

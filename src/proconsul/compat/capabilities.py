@@ -160,6 +160,8 @@ class Capability(Flag):
     """Stores the `DevicePort` of upstreams, and calls that port (docs/design/envoy.md)."""
     DEVICES = 1 << 85
     """Stores `devices` entries, and which machines serve them (docs/design/branches.md)."""
+    DEVICE_UDP = 1 << 87
+    """Stores the `DeviceUDP` of upstreams, and carries their datagrams (docs/design/envoy.md)."""
 
     @property
     def names(self) -> list[str]:

@@ -1,4 +1,4 @@
-"""Finds the TCP sockets that listen on this machine, from /proc/net (proc_net(5))."""
+"""Finds the sockets that listen on this machine, from /proc/net (proc_net(5))."""
 
 import ipaddress
 import pwd
@@ -14,10 +14,10 @@ class Listener(NamedTuple):
     uid: int
 
 
-def listeners(port: int) -> list[Listener]:
+def listeners(port: int, *, is_udp: bool = False) -> list[Listener]:
     """Returns the sockets at a port. The list is empty without /proc."""
     found = []
-    for fields in portable.listening_tcp_rows():
+    for fields in portable.listening_udp_rows() if is_udp else portable.listening_tcp_rows():
         host, _, hex_port = fields[1].partition(":")
         if int(hex_port, 16) == port:
             found.append(Listener(_address(host), int(fields[7])))

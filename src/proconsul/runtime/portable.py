@@ -220,6 +220,14 @@ def listening_tcp_rows() -> Iterator[list[str]]:
             yield from takewhile(lambda row: row[3] == _LISTEN, rows)  # these are listed first
 
 
+def listening_udp_rows() -> Iterator[list[str]]:
+    """Yields the same for each UDP socket that takes datagrams from anybody."""
+    for name in ("udp", "udp6"):
+        with suppress(OSError), open(f"{PROC}/net/{name}", encoding="ascii") as table:
+            rows = map(str.split, islice(table, 1, None))
+            yield from (row for row in rows if row[2].endswith(":0000"))
+
+
 def read_interface_address(address: int, netmask: int | None) -> tuple[bytes, int] | None:
     """Returns the packed IP address and the length of its prefix, or None for another address family.
 

@@ -126,7 +126,7 @@ def _containers(machine: Installed, service: Definition, bind: str) -> Iterator[
 def _application(machine: Installed, service: Definition) -> Iterator[str]:
     added = definition.read_all(machine.folder)
     is_local = service.address.startswith("127.") or service.address == "::1"
-    if not service.upstreams:
+    if not (service.upstreams or service.is_udp_only):
         yield f"Other services reach it with `proconsul services add ... -upstream {service.name}`"
         if machine.is_in_branch():
             upstream = definition.DeclaredUpstream(service.name, machine.config.datacenter, 0)
@@ -136,13 +136,20 @@ def _application(machine: Installed, service: Definition) -> Iterator[str]:
         yield f"For callers, the name of {service.name} has the port {service.name_port}"
     if service.external:
         security = "with TLS" if service.external.uses_tls else "and adds no TLS"
-        yield f"The sidecar of {service.id} forwards calls to {service.endpoint} {security}"
+        if not service.is_udp_only:
+            yield f"The sidecar of {service.id} forwards calls to {service.endpoint} {security}"
+        if udp := service.external.udp_ports:
+            yield (
+                f"The sidecar of {service.id} sends datagrams to {PortList((), udp).at(service.address)}."
+                f" Callers use -upstream {service.name}/{udp[0]}/udp, unless their intention has"
+                " permissions or a JWT"
+            )
         if further := service.external.further_ports:
             yield (
                 f"It forwards plain TCP to the further ports {PortList(further)}. Callers name one as"
                 f" {service.name}/{further[0]}, unless their intention has permissions or a JWT"
             )
-        if not service.check_interval:
+        if not service.is_checked:
             yield f"{service.id} is not checked, so it gets calls even while it is down"
         elif not ports.is_listening(service):
             yield f"Warning: cannot connect to {service.endpoint}. See {machine.command('status')}"

@@ -4,7 +4,7 @@ import re
 
 from proconsul.config.goflags import Parsed, bool_flag, string_flag
 from proconsul.domain.catalog.definitions import is_any_address
-from proconsul.domain.mesh.device_ports import PORTS_MAX, PortList
+from proconsul.domain.mesh.device_ports import PORTS_MAX, PortList, is_group_address
 from proconsul.mesh.envoy.external_target import ExternalTarget
 from proconsul.net.pinning import parse_fingerprint
 from proconsul.util.address import is_ip, is_resolvable
@@ -14,7 +14,8 @@ EXTERNAL_FLAGS = (
     string_flag(
         "external",
         f"HOST:PORT of a service that runs elsewhere, such as a database. A device may have {PORTS_MAX}"
-        " ports, as in HOST:80,5900-5903. The protocol, the check and TLS concern only the first.",
+        " ports, as in HOST:80,5900-5903,161/udp. The protocol, the check and TLS concern only the first"
+        " of TCP.",
     ),
     bool_flag(
         "tls",
@@ -37,6 +38,7 @@ EXTERNAL_FLAGS = (
     ),
 )
 _TLS_FLAGS = ("tls", "tls-ca-file", "tls-pin", "tls-server-name", "tls-cert-file", "tls-key-file")
+_TCP_FLAGS = (*_TLS_FLAGS, "proxy-headers", "protocol", "check", "check-interval", "timeout")
 _NONE = "none"
 _APPLICATION_FLAGS = ("port", "address", "upstream", "upstream-bind")
 _HOST_PORTS = re.compile(r"(\[[\da-fA-F.]*:[\da-fA-F:.]+\]|[\w.-]+):(\d[^:]*)", re.ASCII)
@@ -57,6 +59,11 @@ def external_target(parsed: Parsed) -> ExternalTarget | None:
         if name in parsed.given:
             raise UsageError(f"-{name} is for an application of this machine, not for -external")
     host, ports = _host_and_ports(parsed["external"])
+    if ports.udp and is_group_address(host):
+        raise UsageError("-external must be the address of one device, and not that of a group")
+    for name in () if ports.tcp else _TCP_FLAGS:
+        if parsed.given.get(name) not in (None, False, _NONE, "tcp"):
+            raise UsageError(f"-{name} needs a TCP port in -external: add one, or leave it out")
     for name in tls_flags:
         if not parsed[name] and tls_flags != ["tls"]:
             raise UsageError(f"-{name} is empty or false: correct it, or leave it out")
@@ -67,10 +74,9 @@ def external_target(parsed: Parsed) -> ExternalTarget | None:
         raise UsageError("-tls-server-name must be a host name or an IP address")
     if values["tls-pin"] and values["tls-ca-file"]:
         raise UsageError("Give either -tls-pin or -tls-ca-file")
-    return ExternalTarget(
-        host=host.lower(),
-        port=ports.first,
-        further_ports=ports.further,
+    return ExternalTarget.at(
+        host.lower(),
+        ports,
         uses_tls=any(parsed[name] for name in tls_flags),
         server_name=values["tls-server-name"].lower(),
         ca_file=values["tls-ca-file"],

@@ -10,7 +10,7 @@ from proconsul.cli.command import (
 from proconsul.cli.mesh.intention_names import parse_sides, refuse_mistakes
 from proconsul.client import calls
 from proconsul.client.access import access_in
-from proconsul.config.goflags import Parsed, uint_flag
+from proconsul.config.goflags import Parsed, bool_flag, uint_flag
 from proconsul.domain.mesh.call.access import CallAccess
 from proconsul.util.command_errors import CommandError
 
@@ -23,6 +23,7 @@ _TEXTS = {
 
 @command(
     uint_flag("port", "The port of DST, if that is a device. Default: the first."),
+    bool_flag("udp", "-port is one of UDP."),
     *NAMESPACED_FLAGS,
     usage="[options] SRC DST",
 )
@@ -41,8 +42,16 @@ def check(parsed: Parsed) -> int:
         return 2
     source, destination = parsed.args
     port = parsed["port"] if "port" in parsed.given else None
+    if parsed["udp"] and not port:
+        err("Error: -udp needs -port")
+        return 2
     call = calls.intention.check(
-        source=source, destination=destination, source_type="consul", requests=True, port=port
+        source=source,
+        destination=destination,
+        source_type="consul",
+        requests=True,
+        port=port,
+        udp=parsed["udp"],
     )
     try:
         client = connect(parsed)

@@ -281,6 +281,7 @@ class IntentionOperations[ClientT](ApiGroup[ClientT]):
         source_type: str | None = None,
         requests: bool = False,
         port: int | None = None,
+        udp: bool = False,
         dc: str | None = None,
         stale: bool = False,
         consistent: bool = False,
@@ -302,6 +303,7 @@ class IntentionOperations[ClientT](ApiGroup[ClientT]):
             source_type: Only `consul`, the default
             requests: Adds `Access`, the decision about HTTP requests
             port: The port of a device. It is an error if no instance has it
+            udp: Makes `port` one of UDP
         """
         return ApiCall(
             "GET",
@@ -312,6 +314,7 @@ class IntentionOperations[ClientT](ApiGroup[ClientT]):
                 "source-type": source_type or None,
                 "requests": requests or None,
                 "port": port,
+                "udp": udp or None,
                 "dc": dc or None,
                 "stale": flag(stale),
                 "consistent": flag(consistent),

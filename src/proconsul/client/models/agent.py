@@ -488,6 +488,7 @@ class Upstream(Model):
     destination_peer: str | None = json_field("DestinationPeer")
     centrally_configured: bool | None = json_field("CentrallyConfigured")
     device_port: int = json_field("DevicePort")
+    device_udp: bool = json_field("DeviceUDP")
 
 
 class Weights(Model):

@@ -283,7 +283,7 @@ def _in_datacenter(facts: Facts, leg: Leg, branch: _Branch, earlier: list[Hop]) 
     if destination.has_cause(calls.NOT_REGISTERED) and needs_intention_to_see(facts, there):
         return _Hops([*earlier, hidden_hop(facts, name, there)], [], vacancy=Vacancy.ABSENT)
     serving = [explain_denial(facts, intention_hop(facts, name, there, healthy), name)]
-    if not ports_of(healthy).is_further(facts.call.device_port):
+    if not ports_of(healthy).is_further(facts.call.device_port, is_udp=facts.call.is_udp):
         serving += protocol_hops(facts, target, healthy, branch.protocol)
     serving += [external_hop(facts, target, leg.external)] if leg.external else []
     connecting = [*earlier, with_grant_hint(facts, destination), certificates_hop(facts, there)]

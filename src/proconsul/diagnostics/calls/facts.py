@@ -26,6 +26,7 @@ from proconsul.domain.federation.remedies import Clause
 from proconsul.domain.federation.states import exposed
 from proconsul.domain.mesh.call.arrival import InstanceRows
 from proconsul.domain.mesh.call.route import CallTopology, OwnGateways
+from proconsul.domain.mesh.device_ports import port_text
 from proconsul.domain.mesh.requests import ServiceConfigRequest
 from proconsul.domain.options import DCSpecificRequest, ServiceDumpRequest, ServiceSpecificRequest
 from proconsul.mesh.envoy.settings import Settings
@@ -66,6 +67,12 @@ class MeshCall(NamedTuple):
     dial: Dial = Dial.NO
     device_port: int = 0
     """The port of the called device, or 0 for the first or only one."""
+    is_udp: bool = False
+
+    @property
+    def port_text(self) -> str:
+        """The port of the called device, such as `502` or `161/udp`."""
+        return port_text(self.device_port, is_udp=self.is_udp)
 
 
 class Fact(NamedTuple):

@@ -65,7 +65,7 @@ def intention_hop(
         facts, caller, service, datacenter, policy=policy, proxies=lambda: proxies
     )
     seeing_requests = CalledSide(service, datacenter, Enforcer.ENVOY_HTTP)
-    is_further_port = ports_of(proxies).is_further(call.device_port)
+    is_further_port = ports_of(proxies).is_further(call.device_port, is_udp=call.is_udp)
     # These verdicts depend on the service's protocol or extensions.
     if decision.reason is Reason.NEEDS_HTTP or is_further_port:
         settings = facts.settings(service, datacenter)
@@ -130,12 +130,10 @@ def _denial(
             )
             return intentions.NEEDS_HTTP.found(reason)
         case Reason.PORT_PERMISSIONS:
-            reason = (
-                f"{denies} to the port {call.device_port}, because it has permissions or a JWT."
-            )
+            reason = f"{denies} to the port {call.port_text}, because it has permissions or a JWT."
             return intentions.FIRST_PORT_ONLY.found(reason)
         case Reason.PORT_AUTHORIZER:
-            reason = f"{service} has an authorizer, which cannot check the port {call.device_port}."
+            reason = f"{service} has an authorizer, which cannot check the port {call.port_text}."
             return intentions.FIRST_PORT_ONLY.found(reason)
         case Reason.OTHER_SPELLING:
             return intentions.OTHER_SPELLING.found(

@@ -40,6 +40,7 @@ def resolve_names(facts: Facts) -> MeshCall | None:
         upstream_port="" if target.port is None else str(target.port),
         dial=given.dial,
         device_port=target.device_port,
+        is_udp=target.is_udp,
     )
     is_consistent = (
         given.datacenter in (facts.home, datacenter)

@@ -15,14 +15,19 @@ def ports_of(proxies: InstanceRows) -> ServicePorts:
 
 
 def port_hops(facts: Facts, service: str, datacenter: str, proxies: InstanceRows) -> Iterator[Hop]:
-    """Yields a hop if the call names a port. `proxies` are the healthy ones."""
-    if not (proxies and (port := facts.call.device_port)):
+    """Yields a hop if the call names a port, or must. `proxies` are the healthy ones."""
+    call = facts.call
+    ports = ports_of(proxies)
+    if not (proxies and (call.device_port or ports.is_udp_only)):
         return
     hop = Hop("port", datacenter)
-    ports = ports_of(proxies)
-    if absence := ports.absence(service, port):
+    port = call.port_text
+    if call.is_udp and call.dial:
+        reason = f"{call.source} has no Envoy sidecar, and nothing else carries UDP."
+        yield hop.fails(calls.NO_PORT.found(reason, service=service))
+    elif absence := ports.absence(service, call.device_port, is_udp=call.is_udp):
         yield hop.fails(calls.NO_PORT.found(f"{absence.reason}.", service=service))
-    elif (count := ports.count(port)) < len(proxies):
+    elif (count := ports.count(call.device_port, is_udp=call.is_udp)) < len(proxies):
         reason = f"Only {count} of {len(proxies)} instances of {service} have the port {port}."
         yield hop.depends(calls.NO_PORT.found(reason, service=service))
     else:

@@ -131,7 +131,9 @@ def _of_sidecars(facts: Facts, hop: Hop, sidecars: InstanceRows) -> list[Entranc
 
 
 def _no_upstream(call: MeshCall, lacking: InstanceRows, total: int) -> Finding:
-    wanted = with_device_port(imported_name(call.destination, call.upstream_peer), call.device_port)
+    wanted = with_device_port(
+        imported_name(call.destination, call.upstream_peer), call.device_port, is_udp=call.is_udp
+    )
     wanted += call.upstream_datacenter and f" in {call.upstream_datacenter}"
     wanted += call.upstream_port and f" on port {call.upstream_port}"
     reason = f"{len(lacking)} of {total} sidecars have no upstream for {wanted}."
@@ -153,6 +155,7 @@ def _is_for(call: MeshCall, upstream: catalog.Upstream) -> bool:
         and go_lower(call.upstream_peer) in {"", go_lower(peer)}
         and call.upstream_port in {"", str(upstream.local_bind_port), *alias_ports}
         and call.device_port == (upstream.device_port or 0)
+        and call.is_udp == bool(upstream.device_udp)
     )
 
 

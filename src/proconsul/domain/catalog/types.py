@@ -161,6 +161,8 @@ class Upstream(GoStruct, frozen=True, gc=False):
     centrally_configured: Kept[bool] = UNSET
     device_port: Annotated[Int64 | UnsetType, Tag.OMIT_EMPTY, Capability.DEVICE_PORTS] = UNSET
     """The port of a device to which the calls go. Without it, they go to the first or only port."""
+    device_udp: Annotated[bool | UnsetType, Tag.OMIT_EMPTY, Capability.DEVICE_UDP] = UNSET
+    """True if `device_port` and the local port are those of UDP."""
 
 
 class ExposePath(GoStruct, frozen=True, gc=False):

@@ -22,6 +22,7 @@ from proconsul.domain.catalog.types import (
     Weights,
 )
 from proconsul.domain.golang.parse import NESTING_MAX
+from proconsul.domain.mesh.device_ports import UDP_SUFFIX, port_text
 from proconsul.util.address import host_port
 from proconsul.util.goquote import go_quote
 from proconsul.util.refusal import Refusal
@@ -243,11 +244,12 @@ def _wrong_upstreams(upstreams: Iterable[Upstream]) -> Iterator[str]:
         key = (
             upstream.destination_type, upstream.destination_name,
             upstream.destination_namespace, upstream.datacenter, upstream.destination_peer or "",
-            str(upstream.device_port or 0),
+            port_text(upstream.device_port or 0, is_udp=bool(upstream.device_udp)),
         )  # fmt: skip
         address = upstream.local_bind_socket_path or host_port(
             (upstream.local_bind_address or "127.0.0.1", upstream.local_bind_port)
         )
+        address += UDP_SUFFIX if upstream.device_udp else ""
         if key in keys:
             shown = "[type={}, name={}, namespace={}, datacenter={}]".format(*map(go_quote, key))
             yield f"upstreams cannot contain duplicates of {shown}"
@@ -277,6 +279,10 @@ def _upstream_problem(upstream: Upstream) -> Refusal | None:
     if not 0 <= (upstream.device_port or 0) <= _PORT_MAX:
         return Refusal(f"upstream device port must be between 1 and {_PORT_MAX}")
     path = upstream.local_bind_socket_path or ""
+    if upstream.device_udp and (path or not upstream.device_port):
+        return Refusal(
+            "an upstream for UDP needs a device port, and a local port instead of a socket"
+        )
     mode = upstream.local_bind_socket_mode
     if upstream.local_bind_port == 0 and not path:
         return Refusal("upstream local bind port cannot be zero")

@@ -5,6 +5,7 @@ They are not Consul's `Service.Ports`, which are the named ports of an applicati
 
 import re
 from collections.abc import Iterable, Iterator
+from ipaddress import ip_address
 from itertools import groupby
 from typing import Self, override
 
@@ -18,7 +19,7 @@ _NAMED = re.compile(r"(.+)/([0-9]+)", re.DOTALL)
 
 
 class PortList(Struct, frozen=True):
-    """The ports of one device. The protocol, TLS, the check and all rules for requests concern the first of TCP."""
+    """The ports of one device. The protocol, TLS, the check and rules for requests concern TCP's first."""
 
     tcp: tuple[int, ...]
     """Different ports, in the order of their declaration. It is empty if the device has only UDP."""
@@ -85,6 +86,19 @@ def _parse_range(text: str) -> range:
     raise ValueError(
         "each must be a port from 1 to 65535, or a range such as 5900-5903, and may end in /udp"
     )
+
+
+def is_group_address(host: str) -> bool:
+    """Returns True for a multicast address, and for the broadcast address of all networks.
+
+    The kernel refuses that of one network, since Envoy's sockets lack SO_BROADCAST.
+    """
+    try:
+        address = ip_address(host)
+    except ValueError:
+        return False
+    address = getattr(address, "ipv4_mapped", None) or address
+    return address.is_multicast or str(address) == "255.255.255.255"
 
 
 def split_device_port(name: str) -> tuple[str, int]:

@@ -61,6 +61,11 @@ class ReachedService(GoStruct, frozen=True):
     """True for a device with several ports. A call to any other service may name any port."""
 
     @property
+    def is_udp_only(self) -> bool:
+        """True for a device without a TCP port, which SSH cannot reach."""
+        return self.checks_port and not self.ports
+
+    @property
     def is_placeholder(self) -> bool:
         return self.service == "*" and self.presence is Presence.UNKNOWN
 

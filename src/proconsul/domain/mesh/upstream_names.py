@@ -4,7 +4,7 @@ import re
 from typing import NamedTuple, Self
 
 _SYNTAX = re.compile(
-    r"([\w-]+)(?:\.([a-z0-9_-]+)(\.peer)?)?(?:/([1-9]\d{0,4}))?(?::(\d{1,5}))?", re.ASCII
+    r"([\w-]+)(?:\.([a-z0-9_-]+)(\.peer)?)?(?:/([1-9]\d{0,4})(/udp)?)?(?::(\d{1,5}))?", re.ASCII
 )
 
 
@@ -18,13 +18,16 @@ class UpstreamName(NamedTuple):
     """The port at which the caller's sidecar accepts the calls."""
     device_port: int = 0
     """The port of the called device, or 0 for the first or only one."""
+    is_udp: bool = False
 
     @classmethod
     def parse(cls, text: str) -> Self | None:
-        """Parses NAME[.DATACENTER|.PEER.peer][/DEVICE_PORT][:PORT]. Returns None for any other string."""
+        """Parses NAME[.DATACENTER|.PEER.peer][/DEVICE_PORT[/udp]][:PORT]. Returns None for other text."""
         if not (match := _SYNTAX.fullmatch(text)):
             return None
-        service, place, is_peer, device_port, port = match.groups("")
+        service, place, is_peer, device_port, is_udp, port = match.groups("")
         name = cls(service, peer=place) if is_peer else cls(service, datacenter=place)
-        name = name._replace(port=int(port) if port else None, device_port=int(device_port or 0))
+        name = name._replace(
+            port=int(port) if port else None, device_port=int(device_port or 0), is_udp=bool(is_udp)
+        )
         return name if name.device_port < 1 << 16 else None

@@ -13,6 +13,7 @@ from proconsul.domain.catalog.definitions import ServiceDefinition
 from proconsul.domain.catalog.types import NodeService, Upstream
 from proconsul.domain.enrolment.declarations import (
     ALL_OPTIONS,
+    ALL_PORTS_KEY,
     CHECK_INTERVAL,
     CHECK_INTERVAL_KEY,
     FURTHER_PORTS_KEY,
@@ -110,7 +111,9 @@ def _options(definition: ServiceDefinition, target: ExternalTarget | None) -> di
         options[CHECK_INTERVAL_KEY] = interval
     if target and (pin := parse_fingerprint(target.pin)):
         options[TLS_PIN_KEY] = pin
-    if target and target.further_ports:
+    if target and target.udp_ports:
+        options[ALL_PORTS_KEY] = str(target.ports)
+    elif target and target.further_ports:
         options[FURTHER_PORTS_KEY] = str(PortList(target.further_ports))
     if target and target.proxy_headers:
         options[PROXY_HEADERS_KEY] = "true"
@@ -149,7 +152,7 @@ def _upstream(upstream: Upstream) -> UpstreamDeclaration:
     port = upstream.local_bind_port
     named = [number for host, number in _aliases(upstream) if _is_of_name(host)]
     return UpstreamDeclaration(
-        name=with_device_port(callee, upstream.device_port or 0),
+        name=with_device_port(callee, upstream.device_port or 0, is_udp=bool(upstream.device_udp)),
         port=port,
         name_port=next((number for number in named if number != port), port if named else 0),
         leaves_short_name=len(Settings(upstream.config).texts(listeners.HOST_NAMES)) == 1,

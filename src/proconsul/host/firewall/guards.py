@@ -74,4 +74,5 @@ class Guards:
     callers: Sequence[CallerGuard] = ()
     listeners: Sequence[ListenerGuard] = ()
     only_ports: Sequence[GuardedPort] = ()
-    """At the IPv4 addresses of these, all other TCP ports are refused, also for root."""
+    """At the IPv4 addresses of these, all other TCP ports are refused, also for root.
+    So are the other UDP ports at an address that has one."""

@@ -164,8 +164,15 @@ def _dispatch(side: str, chains: Mapping[GuardedPort, str]) -> list[str]:
 def _other_ports(served: Sequence[GuardedPort]) -> Iterator[str]:
     if served:
         addresses = _set(str(port.ip) for port in served)
-        ports = _set(f"{port.ip} . {port.number}" for port in served)
+        # A set cannot be empty, and nothing listens at the port 0.
+        ports = _set(
+            f"{port.ip} . {port.number if port.transport == 'tcp' else 0}" for port in served
+        )
         yield f"{_SYN} ip daddr {addresses} ip daddr . tcp dport != {ports} {_RESET}"
+    if of_udp := [port for port in served if port.transport == "udp"]:
+        addresses = _set(str(port.ip) for port in of_udp)
+        ports = _set(f"{port.ip} . {port.number}" for port in of_udp)
+        yield f"ip daddr {addresses} ip daddr . udp dport != {ports} reject"
 
 
 def _always_sends_cookies() -> bool:

@@ -15,14 +15,13 @@ import msgspec
 
 from proconsul.host import system as host
 from proconsul.host.firewall import users
-from proconsul.host.firewall.guards import parse_ip
+from proconsul.host.firewall.guards import GuardedPort, parse_ip
 from proconsul.host.progress import Progress
 from proconsul.host.services import definition
 from proconsul.host.services.definition import LOOPBACK, Definition
 from proconsul.net.local_addresses import can_bind
 from proconsul.runtime import atomic_file
 from proconsul.runtime.listeners import listeners, users_at
-from proconsul.util.address import Address
 from proconsul.util.command_errors import UsageError, error_prefix
 
 EVERYBODY = "*"
@@ -66,12 +65,16 @@ def targets(service: Definition, *, with_port: bool = True, with_upstreams: bool
     return " and ".join(parts)
 
 
-def application_addresses(service: Definition) -> list[Address]:
+def application_addresses(service: Definition) -> list[GuardedPort]:
     """Returns where the application or the device listens. For a host name, the list is empty."""
     if not (service.port and (address := _ip_address(service))):
         return []
     hosts = (LOOPBACK, "::1") if address == LOOPBACK else (address,)  # "localhost" means both.
-    return [(name, port) for name in hosts for port in service.ports]
+    udp_ports = service.external.udp_ports if service.external else ()
+    return [
+        *(GuardedPort.at((name, port)) for name in hosts for port in service.ports),
+        *(GuardedPort.at((name, port), "udp") for name in hosts for port in udp_ports),
+    ]
 
 
 def is_open_to_all(service: Definition, allowed: AllowedUsers) -> bool:

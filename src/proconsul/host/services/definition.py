@@ -55,10 +55,11 @@ class DeclaredUpstream:
     """True in a request that reserves the name `api.mesh.consul` for another service."""
     device_port: int = 0
     """The port of the called device, or 0 for the first or only one."""
+    is_udp: bool = False
 
     @classmethod
     def parse(cls, text: str, domain: str = "consul", caller_id: str = "") -> DeclaredUpstream:
-        """Parses NAME[.DATACENTER|.PEER.peer][.from.ID][.mesh.DOMAIN][/DEVICE_PORT][:PORT].
+        """Parses NAME[.DATACENTER|.PEER.peer][.from.ID][.mesh.DOMAIN][/DEVICE_PORT[/udp]][:PORT].
 
         ID must be `caller_id`. DOMAIN is the machine's `domain`, or `consul` as in the examples. Raises
         `CommandError`.
@@ -72,16 +73,33 @@ class DeclaredUpstream:
         if name is None or not (name.port is None or lowest <= name.port < 1 << 16):
             raise CommandError(
                 f'-upstream "{text}" must look like api, api.dc2, api.acme.peer, api.dc2.mesh.consul:80,'
-                f" api.from.{caller_id or 'ID'}, device/5900, or api:5000 with a port from 1024"
+                f" api.from.{caller_id or 'ID'}, device/5900, device/161/udp,"
+                " or api:5000 with a port from 1024"
             )
-        upstream = cls(name.service, name.datacenter, 0, name.peer, device_port=name.device_port)
+        upstream = cls(
+            name.service,
+            name.datacenter,
+            0,
+            name.peer,
+            device_port=name.device_port,
+            is_udp=name.is_udp,
+        )
         if is_host_name:
             return replace(upstream, name_port=name.port or 0, leaves_short_name=bool(is_own_name))
         return replace(upstream, port=name.port or 0)
 
     @property
     def label(self) -> str:
-        return with_device_port(self.callee, self.device_port)
+        return self.with_port(self.callee)
+
+    def with_port(self, name: str) -> str:
+        """Returns a name of the callee, with the port that this upstream asks for."""
+        return with_device_port(name, self.device_port, is_udp=self.is_udp)
+
+    @property
+    def addresses(self) -> tuple[Address, ...]:
+        """All addresses at which the sidecar takes these calls."""
+        return (self.address, self.port), *self.aliases
 
     @property
     def callee(self) -> str:
@@ -103,6 +121,7 @@ class DeclaredUpstream:
             datacenter=self.datacenter,
             destination_peer=self.peer,
             device_port=self.device_port,
+            device_udp=self.is_udp,
             config=_without_empty(**config),
         )
 
@@ -156,16 +175,15 @@ class Definition:
 
     @property
     def ports(self) -> tuple[int, ...]:
-        """All ports to which the sidecar leads. Only a device has more than one."""
-        further = self.external.further_ports if self.external else ()
-        return (self.port, *further) if self.port else ()
+        """All TCP ports to which the sidecar leads. Only a device has more than one."""
+        if self.external:
+            return self.external.ports.tcp
+        return (self.port,) if self.port else ()
 
     @property
     def upstream_addresses(self) -> list[Address]:
         """All addresses at which the sidecar takes calls to its upstreams."""
-        of_services = (
-            address for row in self.upstreams for address in ((row.address, row.port), *row.aliases)
-        )
+        of_services = (address for row in self.upstreams for address in row.addresses)
         return [*of_services, *self.query_addresses]
 
     @property
@@ -289,6 +307,7 @@ def _parse_upstream(entry: Document) -> DeclaredUpstream:
         port=int(entry["local_bind_port"]),
         peer=entry.get("destination_peer", ""),
         device_port=int(entry.get("device_port", 0)),
+        is_udp=bool(entry.get("device_udp")),
         aliases=tuple(filter(None, map(parse_alias, config.get(ALIASES, ())))),
         host_names=tuple(sorted(config.get(HOST_NAMES, ()), key=len)),
         address=entry.get("local_bind_address") or LOOPBACK,

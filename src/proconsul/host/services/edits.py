@@ -17,7 +17,14 @@ from proconsul.host.services.definition import Definition, Document
 from proconsul.runtime import atomic_file
 from proconsul.util.command_errors import CommandError
 
-_IDENTIFYING = ("destination_name", "datacenter", "destination_peer", "device_port", "name")
+_IDENTIFYING = (
+    "destination_name",
+    "datacenter",
+    "destination_peer",
+    "device_port",
+    "device_udp",
+    "name",
+)
 _COLLECTIONS = (".tags", ".config")
 """When the flags no longer set these fields, the operator's entries in them stay without a conflict."""
 

@@ -56,13 +56,21 @@ def guards_for(instances: Sequence[GuardedInstance]) -> Guards:
             continue
         admitted = system | users.named(allowed.names)
         spares_wildcard = allowed.is_port_public and bool(callers.local_address(service))
-        own_ports = map(GuardedPort.at, callers.application_addresses(service))
+        own_ports = callers.application_addresses(service)
         calls += (CallerGuard(port, admitted, spares_wildcard) for port in own_ports)
-        for port in map(GuardedPort.at, service.upstream_addresses):
+        for port in _upstream_ports(service):
             calls.append(CallerGuard(port, admitted))
             if host.runs_systemd():
                 listeners.append(ListenerGuard(port, system))
     return Guards(calls, listeners, list(_named_ports(row.service for row in instances)))
+
+
+def _upstream_ports(service: Definition) -> Iterator[GuardedPort]:
+    for row in service.upstreams:
+        yield from (
+            GuardedPort.at(address, "udp" if row.is_udp else "tcp") for address in row.addresses
+        )
+    yield from map(GuardedPort.at, service.query_addresses)
 
 
 def _named_ports(services: Iterable[Definition]) -> Iterator[GuardedPort]:
@@ -71,8 +79,10 @@ def _named_ports(services: Iterable[Definition]) -> Iterator[GuardedPort]:
     A name has a loopback address, so another port would lead to a program of this machine. For example,
     `psql -h db.mesh.consul` would write to the local database if the name's port were 5433.
     """
-    aliases = {alias for service in services for row in service.upstreams for alias in row.aliases}
-    for port in map(GuardedPort.at, sorted(aliases)):
+    upstreams = (row for service in services for row in service.upstreams)
+    aliases = {(alias, row.is_udp) for row in upstreams for alias in row.aliases}
+    for alias, is_udp in sorted(aliases):
+        port = GuardedPort.at(alias, "udp" if is_udp else "tcp")
         if port.ip and port.ip in NAMES_NETWORK:
             yield port
 

@@ -43,9 +43,9 @@ def interception(upstream: DeclaredUpstream) -> Refusal | None:
     address = names.address_of(upstream)
     port = upstream.port_at(address)
     is_own = port == upstream.port and upstream.address in ports.WILDCARDS
-    if not address or is_own or ports.is_bound((address, port)):
+    if not address or is_own or ports.is_bound((address, port), is_udp=upstream.is_udp):
         return None
-    if not ports.is_occupied((address, port)):
+    if not ports.is_occupied((address, port), is_udp=upstream.is_udp):
         return None
     return Refusal(
         f"{upstream.label} has no name, because another program listens with the port {port} at all"
@@ -67,7 +67,7 @@ def named_calls(folder: Path, leaving_id: str = "") -> dict[str, NamedCall]:
 
     def preference(call: NamedCall) -> tuple[bool, bool, int]:
         base = edits.base_path(folder, call.caller.id)
-        listens = ports.is_bound((call.address, call.upstream.port))
+        listens = ports.is_bound((call.address, call.upstream.port), is_udp=call.upstream.is_udp)
         return (
             listens,
             call.caller.id != leaving_id,
@@ -174,9 +174,10 @@ def name_problem(directory: Path | None, upstream: DeclaredUpstream) -> Refusal 
             return Refusal(f"{path} lacks {name}")
         if found - {names.address_of(other) for other in upstreams if name in other.host_names}:
             return Refusal(f"{path} has another address for {name}")
-    for alias in upstream.aliases if ports.hosts_at(upstream.port) else ():
-        if not ports.is_occupied(alias):
+    is_udp = upstream.is_udp
+    for alias in upstream.aliases if ports.hosts_at(upstream.port, is_udp=is_udp) else ():
+        if not ports.is_occupied(alias, is_udp=is_udp):
             return Refusal(f"the sidecar does not listen at {host_port(alias)}")
-        if not ports.is_bound(alias):
+        if not ports.is_bound(alias, is_udp=is_udp):
             return Refusal(f"another program gets the calls to {host_port(alias)}")
     return None

@@ -350,8 +350,8 @@ def wait_until_ready(
 
 def _wait_for_names(machine: Installed, service: Definition, report: Progress) -> None:
     """Waits for the new listeners of a running sidecar, and warns of names that do not work."""
-    aliases = [alias for upstream in service.upstreams for alias in upstream.aliases]
-    _until(lambda: all(map(ports.is_bound, aliases)), NAMES_S)
+    aliases = [(alias, row.is_udp) for row in service.upstreams for alias in row.aliases]
+    _until(lambda: all(ports.is_bound(alias, is_udp=is_udp) for alias, is_udp in aliases), NAMES_S)
     _publish_names(machine, report)
     for upstream in service.upstreams:
         problem = hosts_file.name_problem(machine.directory, upstream)
@@ -361,8 +361,8 @@ def _wait_for_names(machine: Installed, service: Definition, report: Progress) -
 
 def _check_ready(machine: Installed, service: Definition, report: Progress) -> None:
     """Raises `ServiceNotReadyError`. The application itself may start later."""
-    sidecar_ports = (service.sidecar_port, *(upstream.port for upstream in service.upstreams))
-    if not all(map(ports.hosts_at, sidecar_ports)):
+    of_upstreams = (ports.hosts_at(row.port, is_udp=row.is_udp) for row in service.upstreams)
+    if not (ports.hosts_at(service.sidecar_port) and all(of_upstreams)):
         raise ServiceNotReadyError("its sidecar does not listen")
     has_own_unit = machine.has_units and not service.shared_envoy
     if has_own_unit and units.state(sidecar.unit_of(service.id)) == "activating":

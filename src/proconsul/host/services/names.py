@@ -15,7 +15,6 @@ from copy import replace
 from ipaddress import ip_address
 from itertools import count, product
 
-from proconsul.domain.mesh.device_ports import with_device_port
 from proconsul.domain.mesh.local_listeners import NAMES_NETWORK
 from proconsul.host.installed import Installed
 from proconsul.host.progress import Progress
@@ -112,12 +111,14 @@ class _Namer:
         """The ports of names, by label. A new instance takes over the short names, and so their ports."""
         self._owners: dict[str, str] = {}
         """The service that has each host name."""
-        self._users: dict[Address, str] = {(service.address, service.port): service.id}
-        """The purpose of each address that is taken, even if nothing listens there now."""
+        self._users: dict[tuple[Address, bool], str] = {
+            ((service.address, service.port), False): service.id
+        }
+        """The purpose of each address that is taken, even if nothing listens there. True stands for UDP."""
         self._addresses: dict[str, str] = {}
         """The address of this instance's host names for each callee."""
         for added in definition.read_all(machine.folder):
-            self._users |= {(added.address, port): added.id for port in added.ports}
+            self._users |= {((added.address, port), False): added.id for port in added.ports}
             if added.id == service.id:
                 self._pinned |= _pinned_ports(machine, added)
             elif added.name == service.name:
@@ -130,7 +131,7 @@ class _Namer:
 
     def _reserve(self, service: Definition, upstream: DeclaredUpstream) -> None:
         purpose = f"the calls of {service.id} to {upstream.label}"
-        self._users |= dict.fromkeys(upstream.aliases, purpose)
+        self._users |= {(alias, upstream.is_udp): purpose for alias in upstream.aliases}
         if service.id == self._service.id and (address := address_of(upstream)):
             self._addresses.setdefault(upstream.callee.lower(), address)
 
@@ -145,7 +146,7 @@ class _Namer:
         ):
             return
         own = self._own_name(upstream)
-        spelling = with_device_port(own, upstream.device_port)
+        spelling = upstream.with_port(own)
         port = f":{upstream.name_port}" if upstream.name_port else ""
         raise CommandError(
             f"On this machine, calls to {short} have the identity of {owner}. Let {self._service.id}"
@@ -158,7 +159,7 @@ class _Namer:
     def _requested_name(self, upstream: DeclaredUpstream) -> str:
         is_own = upstream.leaves_short_name
         name = self._own_name(upstream) if is_own else short_name(self._machine, upstream)
-        return with_device_port(name, upstream.device_port)
+        return upstream.with_port(name)
 
     def port_for(self, upstream: DeclaredUpstream, *, is_required: bool) -> int:
         """Returns the port of the upstream's name. If it is unknown, it raises or returns 0."""
@@ -204,7 +205,7 @@ class _Namer:
         service = self._service
         call = f"{self._machine.name} {service.name} {service.id} {upstream.callee}"
         first = int.from_bytes(hashlib.sha256(call.encode()).digest()[:4], "big")
-        taken = {host for host, _ in self._users}
+        taken = {host for (host, _), _ in self._users}
         candidates = (str(NAMES_NETWORK[at % NAMES_NETWORK.num_addresses]) for at in count(first))
         return next(host for host in candidates if host not in taken)
 
@@ -231,15 +232,16 @@ class _Namer:
                 return True
         # The upstream's own local port may be in the range for sidecars.
         is_exempt = port == upstream.port and port != self._machine.config.ports.http
-        if alias in self._users:
-            reason = f"{host_port(alias)} is in use for {self._users[alias]}"
+        is_udp = upstream.is_udp
+        if user := self._users.get((alias, is_udp)):
+            reason = f"{host_port(alias)} is in use for {user}"
         elif not is_exempt and (reserved := reservation(self._machine, port)):
             reason = reserved.reason
-        elif ports.is_bound(alias) and ip_address(host) in NAMES_NETWORK:
+        elif ports.is_bound(alias, is_udp=is_udp) and ip_address(host) in NAMES_NETWORK:
             return True  # Envoy still drains this call's earlier listener.
-        elif ports.is_occupied(alias):
+        elif ports.is_occupied(alias, is_udp=is_udp):
             reason = f"another program would get the calls to {host_port(alias)}"
-            if not ports.is_bound(alias):
+            if not ports.is_bound(alias, is_udp=is_udp):
                 reason += " (it listens at all addresses, instead of only at 127.0.0.1)"
         else:
             return True

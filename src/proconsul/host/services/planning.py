@@ -216,11 +216,14 @@ def _dropped(request: InstanceRequest, old: Definition, new: Definition) -> Iter
         yield f"-upstream-bind {bind}"
     if old.address != new.address == LOOPBACK and not old.external:
         yield f"-address {old.address}"
-    if old.external and (removed := [port for port in old.ports[1:] if port not in new.ports]):
-        yield f"the ports {PortList(tuple(removed))} of -external"
+    if old.external and new.external:
+        further = PortList(old.external.further_ports, old.external.udp_ports)
+        if removed := str(further.without(new.external.ports)):
+            yield f"the ports {removed} of -external"
     if old.check_path and new.check_interval and not new.check_path:
         yield f"-check {old.check_path}"
-    if request.check_interval is None and old.check_interval != new.check_interval:
+    has_tcp = not (old.is_udp_only or new.is_udp_only)
+    if has_tcp and request.check_interval is None and old.check_interval != new.check_interval:
         yield _interval_flag(old.check_interval)
     if (
         old.external

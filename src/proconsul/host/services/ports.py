@@ -6,7 +6,6 @@ from copy import replace
 from proconsul.client import models
 from proconsul.domain.diagnosis.causes.machine import APPLICATION_EXPOSED
 from proconsul.domain.diagnosis.findings import Finding
-from proconsul.domain.mesh.device_ports import with_device_port
 from proconsul.host.services.definition import LOOPBACK, Definition
 from proconsul.host.services.external import accepts_connections
 from proconsul.mesh.envoy.external_target import ExternalTarget
@@ -19,23 +18,23 @@ CONNECT_S = 1.0
 WILDCARDS = frozenset({"0.0.0.0", "::"})
 
 
-def hosts_at(port: int) -> set[str]:
+def hosts_at(port: int, *, is_udp: bool = False) -> set[str]:
     """Returns the IP addresses at which any program listens with this port."""
-    return {str(listener.address) for listener in listeners(port)}
+    return {str(listener.address) for listener in listeners(port, is_udp=is_udp)}
 
 
-def is_bound(address: Address) -> bool:
+def is_bound(address: Address, *, is_udp: bool = False) -> bool:
     """Returns True if a program listens at exactly this address."""
-    return address[0] in hosts_at(address[1])
+    return address[0] in hosts_at(address[1], is_udp=is_udp)
 
 
-def is_occupied(address: Address) -> bool:
+def is_occupied(address: Address, *, is_udp: bool = False) -> bool:
     """Returns True if a program listens at this address, or with its port at all addresses."""
-    return bool(hosts_at(address[1]) & {address[0], *WILDCARDS})
+    return bool(hosts_at(address[1], is_udp=is_udp) & {address[0], *WILDCARDS})
 
 
-def _is_occupied_on_loopback(port: int) -> bool:
-    return bool(hosts_at(port) & {LOOPBACK, "::1", *WILDCARDS})
+def _is_occupied_on_loopback(port: int, *, is_udp: bool = False) -> bool:
+    return bool(hosts_at(port, is_udp=is_udp) & {LOOPBACK, "::1", *WILDCARDS})
 
 
 def with_ports(
@@ -51,8 +50,8 @@ def with_ports(
     taken = taken | {service.port, sidecar_port}
     for row in (row for row in upstreams if row.port):
         is_new = row.port not in kept.values()
-        if row.port in taken or (is_new and _is_occupied_on_loopback(row.port)):
-            host_name = with_device_port(f"{row.callee}.mesh.consul", row.device_port)
+        if row.port in taken or (is_new and _is_occupied_on_loopback(row.port, is_udp=row.is_udp)):
+            host_name = row.with_port(f"{row.callee}.mesh.consul")
             raise CommandError(
                 f"The port {row.port} is in use: choose another with -upstream {row.label}:PORT, or"
                 f" give it only to the upstream's name with -upstream {host_name}:{row.port}."
@@ -61,15 +60,18 @@ def with_ports(
         taken.add(row.port)
     # An application that still calls a dropped upstream must not reach another service there.
     taken.update(kept.values())
-    chosen = tuple(replace(row, port=row.port or _take(UPSTREAM_PORTS, taken)) for row in upstreams)
+    chosen = tuple(
+        replace(row, port=row.port or _take(UPSTREAM_PORTS, taken, is_udp=row.is_udp))
+        for row in upstreams
+    )
     return replace(
         service, upstreams=chosen, sidecar_port=sidecar_port or _take(sidecar_ports, taken)
     )
 
 
-def _take(ports: range, taken: set[int]) -> int:
+def _take(ports: range, taken: set[int], *, is_udp: bool = False) -> int:
     for port in ports:
-        if port and port not in taken and not listeners(port):
+        if port and port not in taken and not hosts_at(port, is_udp=is_udp):
             taken.add(port)
             return port
     raise CommandError(f"No port from {ports.start} to {ports.stop - 1} is free: remove a service")
@@ -100,7 +102,7 @@ def outside_addresses(service: Definition, added: Iterable[Definition]) -> list[
 
     The sidecars of the `added` services may use the same port for their upstreams, and do not count.
     """
-    if service.address != LOOPBACK:
+    if service.address != LOOPBACK or service.is_udp_only:
         return []
     aliases = {alias for other in added for row in other.upstreams for alias in row.aliases}
     hosts = {str(row.address) for row in listeners(service.port) if not row.address.is_loopback}

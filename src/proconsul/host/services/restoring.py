@@ -71,10 +71,9 @@ def _request(machine: Installed, declared: ServiceDeclaration, report: Progress)
 
 def request_for(declared: ServiceDeclaration) -> InstanceRequest:
     """Returns the options of the instance itself. The request never grants its name."""
-    external = ExternalTarget(
-        host=declared.external_host,
-        port=declared.port,
-        further_ports=declared.ports.further,
+    external = ExternalTarget.at(
+        declared.external_host,
+        declared.ports,
         uses_tls=declared.tls or bool(declared.tls_server_name or declared.tls_pin),
         server_name=declared.tls_server_name,
         pin=declared.tls_pin,
@@ -86,6 +85,7 @@ def request_for(declared: ServiceDeclaration) -> InstanceRequest:
             datacenter=name.datacenter,
             peer=name.peer,
             device_port=name.device_port,
+            is_udp=name.is_udp,
             port=row.port,
             name_port=row.name_port,
             leaves_short_name=row.leaves_short_name,

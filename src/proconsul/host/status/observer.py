@@ -251,7 +251,11 @@ class _AgentObserver:
         if not leaves_branch:
             port = upstream.device_port if called.proxies else 0
             result = client.intention.check(
-                source=source, destination=destination, requests=True, port=port or None
+                source=source,
+                destination=destination,
+                requests=True,
+                port=port or None,
+                udp=upstream.is_udp,
             )
             access = access_in(result)
         route = ObservedUpstream(targets, access, chain.protocol, leaves_branch)

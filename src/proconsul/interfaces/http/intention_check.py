@@ -65,7 +65,9 @@ async def check(api: HttpApi, req: ApiRequest) -> Response:
     names_site = source.startswith(_SITE_PREFIXES) or destination.startswith(_SITE_PREFIXES)
     if "port" in req.params:
         port = _port(req.params["port"][0])
-        decision = await _decide_port(api, options, source, destination, port)
+        decision = await _decide_port(
+            api, options, source, destination, port, is_udp=is_set(req, "udp")
+        )
         return api.json(
             req, IntentionCheckResult(decision.allows_connection, decision.access, port)
         )
@@ -116,7 +118,7 @@ async def _ask_servers(
 
 
 async def _decide_port(
-    api: HttpApi, options: dict[str, Any], source: str, destination: str, port: int
+    api: HttpApi, options: dict[str, Any], source: str, destination: str, port: int, *, is_udp: bool
 ) -> Decision:
     """Decides a call to one port of a device. Only the catalog of its datacenter knows which is the first."""
     first = await _decide(api, options, source, destination)
@@ -129,9 +131,9 @@ async def _decide_port(
     found = await api.agent.rpc(methods.HEALTH_SERVICE_NODES, request)
     proxies = [row.service.proxy for row in found.nodes or ()]
     ports = ServicePorts.behind(proxies)
-    if absence := ports.absence(service, port):
+    if absence := ports.absence(service, port, is_udp=is_udp):
         raise refused(absence.reason)
-    if not ports.is_further(port):
+    if not ports.is_further(port, is_udp=is_udp):
         return first
     has_authorizer = any(inbound_guards(proxy.envoy_extensions) for proxy in proxies)
     return at_further_port(first, has_authorizer=has_authorizer)

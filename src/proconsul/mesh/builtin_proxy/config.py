@@ -71,6 +71,8 @@ def from_registration(service: AgentService) -> ProxyConfig:
         raise CommandError("the built-in proxy has no Unix sockets: use ports, or `connect envoy`")
     if any(upstream.destination_peer for upstream in proxy.upstreams):
         raise CommandError("the built-in proxy cannot call a cluster peer: use `connect envoy`")
+    if any(upstream.device_udp for upstream in proxy.upstreams):
+        raise CommandError("the built-in proxy carries no UDP: use `connect envoy`")
     if is_outbound_only(service.meta):
         raise CommandError(
             "the built-in proxy would accept calls for this service: use `connect envoy`"

@@ -96,7 +96,7 @@ class Forwarding:
             return
         try:
             if (callee := self._target.callee) is None:
-                self._refuse(Obstacle.NOT_A_NAME)
+                self._refuse(self._target.misnaming)
             elif not is_signed_in:
                 self._refuse(Obstacle.SIGN_IN_NEEDED)
             elif obstacle := await self._context.greeter.foresee(self._visitor, self._target):

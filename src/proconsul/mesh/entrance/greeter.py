@@ -126,7 +126,7 @@ class SshGreeter:
     async def explain_failure(self, visitor: Visitor, target: SshTarget) -> str:
         """Returns one line about a failed dial. A name that does not exist reads like a denied one."""
         if target.callee is None:
-            return wording.reason(Obstacle.NOT_A_NAME, target)
+            return wording.reason(target.misnaming, target)
         try:
             async with asyncio.timeout(VERDICT_S):
                 found = await self._reach(visitor, await self._tried_by(target.callee))

@@ -65,6 +65,8 @@ def _heading(row: ReachedService) -> str:
     remarks = [*_REMARKS[row.presence]]
     if row.only_some_requests:
         remarks.append("only some HTTP requests")
+    if row.is_udp_only:
+        remarks.append("only UDP, which SSH does not forward")
     if further := row.ports[PORTS_SHOWN:]:
         remarks.append(f"also the ports {', '.join(map(str, further))}")
     name = f"  {row.service}.{row.datacenter}"
@@ -84,7 +86,7 @@ class _CommandLines:
     def to(self, row: ReachedService) -> Iterator[str]:
         """Yields a command for each port. If none is known, she has to fill it in."""
         name = f"{row.service}.{row.datacenter}"
-        for port in row.ports[:PORTS_SHOWN] or (0,):
+        for port in row.ports[:PORTS_SHOWN] or (() if row.is_udp_only else (0,)):
             if port == _SSH_PORT:
                 yield f"ssh -J {self._jump} USER@{name}"
             else:

@@ -6,6 +6,7 @@ from enum import Enum
 from typing import NamedTuple, Protocol, Self
 
 from proconsul.domain.acl.people import folded
+from proconsul.domain.mesh.device_ports import UDP_SUFFIX
 from proconsul.mesh.builtin_proxy.routes import CalledService
 from proconsul.util.address import HOST_CHARS_MAX, Address
 
@@ -38,6 +39,11 @@ class SshTarget(NamedTuple):
     callee: CalledService | None
     """None if `host` is not a name in the mesh."""
 
+    @property
+    def misnaming(self) -> Obstacle:
+        """Why there is no `callee`."""
+        return Obstacle.UDP if self.host.lower().endswith(UDP_SUFFIX) else Obstacle.NOT_A_NAME
+
     @classmethod
     def parse(cls, host: str, port: int) -> Self:
         """Understands SERVICE[.DATACENTER], and DNS names such as SERVICE.service[.DATACENTER].consul."""
@@ -49,6 +55,7 @@ class Obstacle(Enum):
 
     NOT_A_NAME = "no name in the mesh"
     """The target is an IP address, `localhost`, or malformed."""
+    UDP = "UDP"
     DENIED = "not allowed"
     UNREACHABLE = "unreachable"
     """The dial has failed. The target may not exist."""

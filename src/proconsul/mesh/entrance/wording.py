@@ -32,6 +32,7 @@ _FOR_PROGRAMS = re.compile(r"^(rpc error making call: |Permission denied: )+")
 _LATER = "Try again later, or tell an administrator."
 _REASONS = {
     Obstacle.NOT_A_NAME: "{target} is not a name like SERVICE.SITE. Connect without -N to see yours.",
+    Obstacle.UDP: "{target} speaks UDP, but SSH forwards only TCP.",
     Obstacle.DENIED: "{target} is not among the names that you may reach. Connect without -N to see them.",
     Obstacle.UNREACHABLE: "The connection to {target} has failed for an unknown reason. " + _LATER,
     Obstacle.SIGN_IN_NEEDED: "You are not signed in. Connect without -N, and open the address that you get.",
@@ -59,6 +60,8 @@ def reason(obstacle: Obstacle, target: SshTarget | None) -> str:
 def failure(service: ReachedService, target: SshTarget) -> str:
     """Returns one line that says why a call has failed that her intentions allow."""
     name = plain_name(target.host)
+    if service.is_udp_only:
+        return reason(Obstacle.UDP, target)
     if service.checks_port and target.port not in service.ports:
         ports = ", ".join(map(str, service.ports))
         return f"You may not reach the port {target.port} of {name}, but only: {ports}."

@@ -3,7 +3,7 @@
 A caller names a port in the handshake (ALPN), which gateways pass on unread. The filter chains of the first
 port take both the calls that name it and those that name none, so a device with one port needs no further TLS
 context. Each further port has chains of its own, which end with the port or with their caller. One more
-chain refuses all other ports.
+chain refuses all other ports. UDP ports are served like further ones.
 """
 
 from collections.abc import Iterable, Iterator
@@ -23,6 +23,7 @@ from proconsul.mesh.envoy.names import PORT_OPTIONAL, PORT_REQUIRED
 from proconsul.mesh.envoy.peer_callers import names_for_peer
 from proconsul.mesh.envoy.port_subsets import with_port_subsets
 from proconsul.mesh.envoy.resources import RESOURCE_BYTES_MAX, encode
+from proconsul.mesh.envoy.udp import UDP_CLUSTER
 
 FURTHER_CLUSTER = "local_app~further"
 FURTHER_BYTES_MAX = 1 << 20
@@ -42,7 +43,10 @@ class DevicePorts(Struct, frozen=True):
 
     @property
     def first(self) -> ServedPort:
-        return ServedPort(self.served.first, is_first=True, knows_curve=self.knows_curve)
+        """Without TCP, it is the port 0, which no call can name and which leads nowhere."""
+        return ServedPort(
+            self.served.first if self.served.tcp else 0, is_first=True, knows_curve=self.knows_curve
+        )
 
     @property
     def further(self) -> tuple[int, ...]:
@@ -54,11 +58,16 @@ class DevicePorts(Struct, frozen=True):
         for number in self.further:
             port = ServedPort(number, is_first=False, knows_curve=self.knows_curve)
             yield replace(first, protocol="tcp", access=access, cluster=FURTHER_CLUSTER, port=port)
+        for number in self.served.udp:
+            port = ServedPort(number, is_first=False, knows_curve=self.knows_curve, is_udp=True)
+            yield replace(first, protocol="tcp", access=access, cluster=UDP_CLUSTER, port=port)
 
 
-def further_cluster(host: str, ports: Iterable[int], connect_timeout_s: float) -> Part:
-    """Yields the cluster of all further ports. One for each would take Envoy seconds to create."""
-    cluster = clusters.new_cluster(FURTHER_CLUSTER, connect_timeout_s)
+def further_cluster(name: str, host: str, ports: Iterable[int], connect_timeout_s: float) -> Part:
+    """Yields the cluster of the further ports, or of UDP's. One for each port would take Envoy seconds."""
+    cluster = clusters.new_cluster(name, connect_timeout_s)
+    if name == UDP_CLUSTER:
+        cluster.ClearField("upstream_bind_config")  # Its options are for TCP.
     cluster.ClearField("outlier_detection")
     endpoints = Priority(tuple(ClusterEndpoint(host, port) for port in ports))
     yield with_port_subsets(clusters.with_inline_endpoints(cluster, (endpoints,)))
@@ -79,7 +88,7 @@ def refusing_chains(
     ports: PortList, peers: Iterable[tls.PeerTrust], trust: tls.ProxyTrust
 ) -> Iterator[bytes]:
     """Yields the chains for the calls that name another port. Each peer has server names of its own."""
-    hints = (PORT_REQUIRED, PORT_OPTIONAL) if ports.further else (PORT_REQUIRED,)
+    hints = (PORT_REQUIRED,) if len(ports.tcp) == 1 else (PORT_REQUIRED, PORT_OPTIONAL)
     alert = DirectResponse(response={"inline_bytes": _NO_APPLICATION_PROTOCOL})
     of_peers = {f"@{peer.name}": names_for_peer(peer, trust.domains, "*") for peer in peers}
     for suffix, server_names in {"": (), **of_peers}.items():

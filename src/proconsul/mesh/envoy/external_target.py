@@ -169,6 +169,11 @@ class ServicePorts:
         """Reads the `proxy` of each instance, as a struct or as the client's model."""
         return cls(tuple(device_ports(row.config, row.local_service_port) for row in proxies))
 
+    @property
+    def is_udp_only(self) -> bool:
+        """True if there are instances, and none takes TCP."""
+        return bool(self.lists) and all(ports and not ports.tcp for ports in self.lists)
+
     def count(self, port: int, *, is_udp: bool = False) -> int:
         """Returns how many instances have the port."""
         return sum(port in (ports.udp if is_udp else ports.tcp) for ports in self.lists if ports)
@@ -188,6 +193,8 @@ class ServicePorts:
                 f"the catalog shows no instance of {service}, so its ports are not known"
             )
         if ports := next(filter(None, self.lists), None):
+            if not port:
+                return Refusal(f"{service} has no TCP port, but {ports}")
             return Refusal(f"{service} has no port {port_text(port, is_udp=is_udp)}, but {ports}")
         return Refusal(f"{service} is no device, so a call cannot name its port")
 

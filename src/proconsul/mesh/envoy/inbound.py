@@ -40,7 +40,7 @@ from proconsul.domain.mesh.call.access import allows_something
 from proconsul.domain.mesh.config_entries.disconnects import Disconnect
 from proconsul.domain.mesh.config_entries.load_balancer import LoadBalancer
 from proconsul.domain.mesh.discovery_chain.graph import HTTP_PROTOCOLS
-from proconsul.mesh.envoy import forwarding, profile, tls
+from proconsul.mesh.envoy import forwarding, profile, tls, udp
 from proconsul.mesh.envoy.access import ServiceAccess
 from proconsul.mesh.envoy.assembly import Assembly
 from proconsul.mesh.envoy.balancing import balance_route
@@ -78,6 +78,7 @@ class ServedPort(Struct, frozen=True):
     """True if the chains also take the calls that name no port."""
     knows_curve: bool
     """False if this Envoy lacks `tls.PORT_CURVE`, so that other Envoys cannot name the port."""
+    is_udp: bool = False
 
 
 class Inbound(Struct, frozen=True):
@@ -287,28 +288,36 @@ def _chains(
         raise ResourceTooLargeError
     if inbound.protocol in HTTP_PROTOCOLS:
         routes = [_guarded_routes(inbound, allowed)]
-        proxy = _guarded_filter(inbound)
+        proxies = [_guarded_filter(inbound)]
+    elif inbound.port and inbound.port.is_udp:
+        routes = []
+        proxies = udp.device_filters(inbound.port.number)
     else:
         routes = []
-        proxy = tcp_filter(
-            inbound.name, inbound.cluster, inbound.connect_attempts, balancer=inbound.balancer
-        )
-        if not inbound.is_application_down:
-            connect_after_handshake([proxy])
-        if inbound.port:
-            for settings in edit_configs([proxy], TcpProxy):
-                settings.metadata_match.CopyFrom(port_subset(inbound.port.number))
+        proxies = [_tcp_proxy(inbound)]
     callers = caller_leases(inbound)
     chains = []
     size = 0
     for guard in guards:
-        chains.append(_chain(inbound, guard, proxy, _leases(callers, guard, inbound)))
+        chains.append(_chain(inbound, guard, proxies, _leases(callers, guard, inbound)))
         size += len(chains[-1])
         if size > inbound.bytes_max:
             if len(chains) == 1:
                 raise ResourceTooLargeError
             return chains[:1], routes
     return chains, routes
+
+
+def _tcp_proxy(inbound: Inbound) -> Filter:
+    proxy = tcp_filter(
+        inbound.name, inbound.cluster, inbound.connect_attempts, balancer=inbound.balancer
+    )
+    if not inbound.is_application_down:
+        connect_after_handshake([proxy])
+    if inbound.port:
+        for settings in edit_configs([proxy], TcpProxy):
+            settings.metadata_match.CopyFrom(port_subset(inbound.port.number))
+    return proxy
 
 
 def _guarded_filter(inbound: Inbound) -> Filter:
@@ -336,7 +345,9 @@ def _leases(callers: CallerLeases, guard: _Guard, inbound: Inbound) -> Leases:
     if inbound.port.is_first:
         return leases | holding("first-port", str(inbound.port.number))
     # The first port's chains renew the callers' leases, because only they know the permissions.
-    return Leases(leases.held) | holding("further-port", str(inbound.port.number))
+    return Leases(leases.held) | holding(
+        "udp-port" if inbound.port.is_udp else "further-port", str(inbound.port.number)
+    )
 
 
 def _leases_of_callers(callers: CallerLeases, guard: _Guard, inbound: Inbound) -> Leases:
@@ -352,14 +363,14 @@ def _leases_of_callers(callers: CallerLeases, guard: _Guard, inbound: Inbound) -
     return leases | replace(callers, access=inbound.full_access or inbound.access).renew_forwarded()
 
 
-def _chain(inbound: Inbound, guard: _Guard, proxy: Filter, leases: Leases) -> bytes:
+def _chain(inbound: Inbound, guard: _Guard, proxies: list[Filter], leases: Leases) -> bytes:
     callers = CertificateValidationContext.FromString(guard.validation)
     port = None if guard.peer else inbound.port  # Our gateways name no port.
     hints = guard.hints
     for_port: tuple[str, ...] = ()
     if port:
         hints = hints or (NO_HINT,)
-        for_port = tuple(port_hint(port.number, hint) for hint in hints)
+        for_port = tuple(port_hint(port.number, hint, is_udp=port.is_udp) for hint in hints)
     chain = listener_components_pb2.FilterChain(
         name="~".join((inbound.key, *guard.hints)),
         filter_chain_match={
@@ -376,7 +387,7 @@ def _chain(inbound: Inbound, guard: _Guard, proxy: Filter, leases: Leases) -> by
             port_hints=for_port,
             has_port_curve=bool(port and port.knows_curve),
         ),
-        filters=[*map(Filter.FromString, guard.filters), proxy],
+        filters=[*map(Filter.FromString, guard.filters), *proxies],
     )
     if inbound.branch or inbound.peer:
         chain.filters.insert(0, identity_filter(any_service(inbound.access)))

@@ -97,14 +97,15 @@ def caller_hints(service: str, datacenter: str) -> tuple[str, ...]:
     return datacenter_hint(datacenter, service), datacenter_hint(datacenter), source_hint(service)
 
 
-def port_hint(port: int, hint: str = "") -> str:
+def port_hint(port: int, hint: str = "", *, is_udp: bool = False) -> str:
     """Returns the ALPN name that selects a device's port, and there the filter chain of one `hint`."""
-    return f"{PORT_REQUIRED}-{port}{hint.removeprefix('proconsul')}"
+    transport = "udp" if is_udp else ""
+    return f"{PORT_REQUIRED}-{transport}{port}{hint.removeprefix('proconsul')}"
 
 
-def port_hints(port: int, hints: Iterable[str]) -> tuple[str, ...]:
+def port_hints(port: int, hints: Iterable[str], *, is_udp: bool = False) -> tuple[str, ...]:
     """Returns the ALPN names by which a caller with these `caller_hints` asks for a port."""
-    return tuple(port_hint(port, hint) for hint in (*hints, ""))
+    return tuple(port_hint(port, hint, is_udp=is_udp) for hint in (*hints, ""))
 
 
 def hint_precedence(name: str) -> tuple[bool, int]:

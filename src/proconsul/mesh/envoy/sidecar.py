@@ -22,7 +22,7 @@ from proconsul.domain.mesh.config_entries.disconnects import Disconnect
 from proconsul.domain.mesh.config_entries.upstream_config import EXACT_BALANCE, balance_problems
 from proconsul.domain.mesh.discovery_chain.graph import HTTP_PROTOCOLS
 from proconsul.domain.mesh.discovery_chain.types import CompiledDiscoveryChain
-from proconsul.mesh.envoy import clusters, tls
+from proconsul.mesh.envoy import clusters, tls, udp
 from proconsul.mesh.envoy.access import ServiceAccess
 from proconsul.mesh.envoy.assembly import Assembly, Part
 from proconsul.mesh.envoy.branch_callers import add_branches, fit_branches, without_branches
@@ -150,7 +150,7 @@ def sidecar_resources(snapshot: SidecarSnapshot, assembly: Assembly) -> Resource
         assembly.add(PUBLIC_LISTENER, _custom_public_listener, without_branches(inbound), config)
         if snapshot.interception and snapshot.interception.is_permissive:
             assembly.leave_out("permissive mode", "remove envoy_public_listener_json to use it")
-        if snapshot.device and snapshot.device.further_ports:
+        if snapshot.device and (snapshot.device.further_ports or snapshot.device.udp_ports):
             assembly.leave_out("each further port", "remove envoy_public_listener_json to use it")
         if snapshot.peers:
             assembly.leave_out("access for peers", "remove envoy_public_listener_json to allow it")
@@ -173,6 +173,10 @@ def sidecar_resources(snapshot: SidecarSnapshot, assembly: Assembly) -> Resource
     for bind, upstream in _usable_upstreams(snapshot, assembly):
         key = (service, bind.name)
         assembly.share_group(bind.listener, key, add_clusters, service, upstream)
+        if upstream.is_udp:
+            port = upstream.device_port
+            assembly.add(bind.listener, udp.upstream_listener, bind, upstream.chain, port)
+            continue
         hatches = upstream.config if upstream.config and upstream.is_plain else None
         is_balanced = _is_balanced(assembly, upstream.config, "balance_outbound_connections")
         # Each thread has its own pool. Exact balancing gives all infrequent calls to the first thread.
@@ -203,7 +207,7 @@ def _add_callers(assembly: Assembly, inbound: Inbound, snapshot: SidecarSnapshot
     if ports := snapshot.device_ports:
         chains += refusing_chains(ports.served, snapshot.peers, snapshot.trust)
     chains += fit_branches(assembly, of_branches, chains)
-    if ports and ports.further:
+    if ports and (ports.further or ports.served.udp):
         chains += _add_further_ports(assembly, inbound, snapshot, ports, chains)
     return chains
 
@@ -215,11 +219,11 @@ def _add_further_ports(
     ports: DevicePorts,
     others: list[bytes],
 ) -> list[bytes]:
-    """Adds the cluster of the further ports, and returns their filter chains."""
+    """Adds the clusters of the further ports, and returns their filter chains."""
     timeout_s = _connect_timeout_s(Settings(snapshot.config))
-    assembly.add(
-        FURTHER_CLUSTER, further_cluster, snapshot.application.host, ports.further, timeout_s
-    )
+    for name, numbers in ((FURTHER_CLUSTER, ports.further), (udp.UDP_CLUSTER, ports.served.udp)):
+        if numbers:
+            assembly.add(name, further_cluster, name, snapshot.application.host, numbers, timeout_s)
     groups: ChainGroups = []
     of_branches: ChainGroups = []
     for inbound in ports.further_inbounds(first, has_authorizer=snapshot.has_authorizer):

@@ -34,8 +34,8 @@ from proconsul.mesh.envoy.names import entry_cluster, upstream_statistics
 from proconsul.mesh.envoy.port_subsets import port_subset
 from proconsul.mesh.envoy.resources import XdsResource, pack
 
-STATISTICS = "public_udp"
-"""The prefix of the called side's statistics, by which extensions recognise its chains."""
+UDP_CLUSTER = "local_app~udp"
+"""It has all UDP ports of a device. The names of their filter chains begin with it."""
 FLOW_IDLE_S = 30
 """A flow ends after this time without a datagram in either direction."""
 FLOWS_MAX = 4096
@@ -46,6 +46,7 @@ WAITING_BYTES_MAX = 64 << 10
 """A flow keeps this much while it connects, or while the link is full. It drops further datagrams."""
 PING_S = 15
 """Flows share a connection, so one that is silently broken must not wait for TCP to give up."""
+_STATISTICS = "public_udp"
 _UPGRADE = "connect-udp"
 
 
@@ -55,9 +56,10 @@ def is_udp(listener: Listener) -> bool:
 
 
 def upstream_listener(bind: Bind, chain: CompiledDiscoveryChain, port: int) -> Part:
-    """Yields the listener that takes the datagrams for a port of a device. Any change of it ends its flows."""
+    """Yields the listener for the datagrams to a port of a device. Any change of it ends its flows."""
     proxy = UdpProxyConfig(
-        stat_prefix=upstream_statistics(bind.name, chain), idle_timeout=timedelta(seconds=FLOW_IDLE_S)
+        stat_prefix=upstream_statistics(bind.name, chain),
+        idle_timeout=timedelta(seconds=FLOW_IDLE_S),
     )
     route = proxy.matcher.on_no_match.action
     route.name = "route"
@@ -82,7 +84,7 @@ def upstream_listener(bind: Bind, chain: CompiledDiscoveryChain, port: int) -> P
 
 
 def carry_flows(cluster: Cluster) -> None:
-    """Makes an upstream's cluster speak HTTP/2. Without flows it closes its connections, and sends nothing."""
+    """Makes an upstream's cluster speak HTTP/2. Without flows, it closes its connections."""
     options = HttpProtocolOptions()
     limits = options.common_http_protocol_options
     limits.idle_timeout.FromSeconds(pools.STALE_S_MAX)
@@ -95,10 +97,10 @@ def carry_flows(cluster: Cluster) -> None:
     cluster.circuit_breakers.thresholds[0].max_connections.value = FLOWS_MAX
 
 
-def device_filters(cluster: str, port: int) -> list[Filter]:
-    """Returns the filters that send each flow of a connection to one port of the cluster."""
+def device_filters(port: int) -> list[Filter]:
+    """Returns the filters that send each flow of a connection to one port of the device."""
     manager = HttpConnectionManager(
-        stat_prefix=STATISTICS,
+        stat_prefix=_STATISTICS,
         codec_type="HTTP2",
         upgrade_configs=[{"upgrade_type": _UPGRADE}],
         http_filters=[{"name": "envoy.filters.http.router", "typed_config": pack(Router())}],
@@ -114,14 +116,14 @@ def device_filters(cluster: str, port: int) -> list[Filter]:
     route = manager.route_config.virtual_hosts.add(name="udp", domains=["*"]).routes.add()
     route.match.connect_matcher.SetInParent()
     route.match.headers.add(name="upgrade", string_match={"exact": _UPGRADE})
-    route.route.cluster = cluster
+    route.route.cluster = UDP_CLUSTER
     route.route.metadata_match.CopyFrom(port_subset(port))
     route.route.timeout.SetInParent()  # 0 is no limit.
     route.route.upgrade_configs.add(upgrade_type=_UPGRADE).connect_config.SetInParent()
     manager.route_config.validate_clusters.value = False  # A retired chain may outlive the cluster.
 
     connections_max = clusters.CONNECTIONS_MAX // STREAMS_MAX
-    limit = ConnectionLimit(stat_prefix=STATISTICS, max_connections={"value": connections_max})
+    limit = ConnectionLimit(stat_prefix=_STATISTICS, max_connections={"value": connections_max})
     return [
         network_filter("connection_limit", limit),
         network_filter("http_connection_manager", manager),

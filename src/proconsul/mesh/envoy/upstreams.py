@@ -16,7 +16,7 @@ from typing import Any
 from envoy.config.cluster.v3.cluster_pb2 import Cluster
 from msgspec import Struct
 
-from proconsul.domain.mesh.ca.called import Callee
+from proconsul.domain.mesh.ca.called import CalledCutoffs, Callee
 from proconsul.domain.mesh.call.arrival import failover_order
 from proconsul.domain.mesh.config_entries.load_balancer import LoadBalancer
 from proconsul.domain.mesh.discovery_chain.compile import CONNECT_TIMEOUT_NS
@@ -26,7 +26,7 @@ from proconsul.domain.mesh.discovery_chain.types import (
     DiscoveryGraphNode,
     DiscoveryResolver,
 )
-from proconsul.mesh.envoy import clusters, pools, timeouts, tls
+from proconsul.mesh.envoy import clusters, pools, timeouts, tls, udp
 from proconsul.mesh.envoy.assembly import Assembly, Part
 from proconsul.mesh.envoy.balancing import balance_cluster
 from proconsul.mesh.envoy.ejection import Ejection, default_ejection, outlier_detection
@@ -40,7 +40,7 @@ from proconsul.mesh.envoy.names import (
     port_hints,
     target_cluster,
 )
-from proconsul.mesh.envoy.resources import XdsResource
+from proconsul.mesh.envoy.resources import XdsResource, digest_of
 from proconsul.mesh.envoy.settings import Settings
 from proconsul.mesh.splicer_plan import VISITOR_HINT
 
@@ -100,11 +100,29 @@ class ResolvedUpstream(Struct, frozen=True):
     """True at an API or ingress gateway."""
     device_port: int = 0
     """The port that every target must have, or 0 for the first or only one."""
+    is_udp: bool = False
 
     def to_device_port(self, port: int) -> ResolvedUpstream:
-        """Returns the upstream for one port of a device, with clusters of its own."""
-        prefix = f"port-{port}-{self.chain.customization_hash}".removesuffix("-")
-        return replace(self, chain=replace(self.chain, customization_hash=prefix), device_port=port)
+        """Returns the upstream for one TCP port of a device, with clusters of its own."""
+        return replace(self._with_prefix(f"port-{port}"), device_port=port)
+
+    def to_udp_port(self, port: int, cutoffs: Mapping[str, CalledCutoffs]) -> ResolvedUpstream:
+        """Returns the upstream for one UDP port of a device. `cutoffs` are by datacenter.
+
+        A UDP listener has no chain that could hold leases. Instead, the clusters are named after the called
+        services, their revocations and their peerings. New names replace the listener, which ends its flows,
+        and leave behind the pooled connections, which may lead to a revoked machine.
+        """
+        counts = [
+            (datacenter, service, cutoffs.get(datacenter, CalledCutoffs()).concerning(service))
+            for datacenter, service in sorted(self.callees)
+        ]
+        version = digest_of(ascii((counts, sorted(self.leases.held))).encode(), 6)
+        return replace(self._with_prefix(f"udp-{port}-{version}"), device_port=port, is_udp=True)
+
+    def _with_prefix(self, prefix: str) -> ResolvedUpstream:
+        prefix = f"{prefix}-{self.chain.customization_hash}".removesuffix("-")
+        return replace(self, chain=replace(self.chain, customization_hash=prefix))
 
     @property
     def leases(self) -> Leases:
@@ -166,6 +184,7 @@ class _Cluster(Struct, frozen=True):
     marks_visitors: bool
     pool: pools.KeptPool | None
     device_port: int
+    is_udp: bool
 
 
 def callees_of(upstreams: Iterable[ResolvedUpstream]) -> frozenset[Callee]:
@@ -286,6 +305,7 @@ def _add_stage(
         dials_wan=any(row.is_remote and not row.has_local_endpoints for row in targets),
         pool=_pool(stages),
         device_port=upstream.device_port,
+        is_udp=upstream.is_udp,
     )
     # Endpoints change often. If they are a part of their own, the cluster is not computed again.
     are_separate = assembly.add(name, _separate_endpoints, cluster, targets)
@@ -343,7 +363,7 @@ def _priorities(targets: Sequence[UpstreamTarget]) -> tuple[Priority, ...]:
 def _alpn(wanted: _Cluster, *, is_custom: bool) -> tuple[str, ...]:
     hints = caller_hints(wanted.source, wanted.caller_datacenter)
     if wanted.device_port:
-        return *port_hints(wanted.device_port, hints), PORT_REQUIRED
+        return *port_hints(wanted.device_port, hints, is_udp=wanted.is_udp), PORT_REQUIRED
     # Servers in Go refuse a handshake that offers no protocol that they know.
     return (
         *hints,
@@ -392,7 +412,9 @@ def _cluster(wanted: _Cluster, targets: Sequence[UpstreamTarget]) -> Part:
     )
     cluster.transport_socket.CopyFrom(socket)
     cluster.common_lb_config.healthy_panic_threshold.value = 0  # critical instances get no calls
-    if wanted.pool:
+    if wanted.is_udp:
+        udp.carry_flows(cluster)
+    elif wanted.pool:
         pools.keep_connections(cluster, wanted.protocol, wanted.pool)
     else:
         clusters.renew_connections(cluster, wanted.protocol)

@@ -229,6 +229,8 @@ def _with_ports(found: ReachedService, proxy: NodeService, decision: Decision) -
     if not 0 < port < 1 << 16:
         return found
     device = device_ports(proxy.proxy.config, port)
+    if device and not device.tcp:
+        return replace(found, checks_port=True)
     if not (device and device.further):
         return replace(found, ports=(port,))
     has_authorizer = bool(inbound_guards(proxy.proxy.envoy_extensions))

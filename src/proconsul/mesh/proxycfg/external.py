@@ -4,10 +4,15 @@ import asyncio
 from copy import replace
 
 from proconsul.domain.catalog.types import NodeService
-from proconsul.domain.mesh.device_ports import PORTS_MAX
+from proconsul.domain.mesh.device_ports import PORTS_MAX, is_group_address
 from proconsul.mesh.envoy.device_ports import DevicePorts
 from proconsul.mesh.envoy.endpoints import ClusterEndpoint
-from proconsul.mesh.envoy.external_target import FURTHER_PORTS, ExternalCredentials, ExternalTarget
+from proconsul.mesh.envoy.external_target import (
+    FURTHER_PORTS,
+    UDP_PORTS,
+    ExternalCredentials,
+    ExternalTarget,
+)
 from proconsul.mesh.envoy.settings import Settings
 from proconsul.mesh.envoy.sidecar import SidecarSnapshot
 from proconsul.mesh.envoy.tls import knows_port_curve
@@ -36,7 +41,8 @@ def with_external_target(
     target = configured or ExternalTarget.from_config(proxy.config, proxy.local_service_port)
     if target is None:
         return snapshot
-    port = 0 if leads_to_admin(agent, inputs, target.host, target.port) else target.port
+    is_closed = target.is_udp_only or leads_to_admin(agent, inputs, target.host, target.port)
+    port = 0 if is_closed else target.port
     credentials = None
     if target.uses_tls:
         found = inputs.get_local(_credentials, target) if configured else _NOT_CONFIGURED
@@ -54,16 +60,20 @@ def with_external_target(
         application_tls=credentials,
         device=target,
         device_ports=_ports(target, sidecar, agent, inputs),
-        is_application_down=False,
+        is_application_down=target.is_udp_only,  # A TCP call then fails in the handshake.
     )
 
 
 def _ports(
     target: ExternalTarget, sidecar: NodeService, agent: ProxyEnvironment, inputs: ProxyInputs
 ) -> DevicePorts:
-    if not target.further_ports and Settings(sidecar.proxy.config).texts(FURTHER_PORTS):
-        remedy = f"give at most {PORTS_MAX} different ports in all, such as 443 or 5900-5903"
-        inputs.leave_out(FURTHER_PORTS, remedy)
+    for key, numbers in ((FURTHER_PORTS, target.further_ports), (UDP_PORTS, target.udp_ports)):
+        if not numbers and Settings(sidecar.proxy.config).texts(key):
+            remedy = f"give at most {PORTS_MAX} different ports in all, such as 443 or 5900-5903"
+            inputs.leave_out(key, remedy)
+    if target.udp_ports and is_group_address(target.host):
+        inputs.leave_out(UDP_PORTS, "give the address of one device, and not that of a group")
+        target = replace(target, udp_ports=())
     further = target.further_ports
     closed = {port for port in further if leads_to_admin(agent, inputs, target.host, port)}
     return DevicePorts(target.ports, knows_port_curve(inputs.envoy_version), frozenset(closed))

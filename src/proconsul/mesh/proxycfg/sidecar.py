@@ -189,7 +189,7 @@ def _bind_of(upstream: Upstream, agent: ProxyEnvironment) -> Bind:
     datacenter = f"?dc={upstream.datacenter}" if upstream.datacenter else ""
     peer = f"?peer={upstream.destination_peer}" if upstream.destination_peer else ""
     name = f"{kind}{upstream.destination_name}{peer or datacenter}"
-    name = with_device_port(name, upstream.device_port or 0)
+    name = with_device_port(name, upstream.device_port or 0, is_udp=bool(upstream.device_udp))
     if path := upstream.local_bind_socket_path:
         return Bind(
             name=name,

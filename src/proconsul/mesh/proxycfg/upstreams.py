@@ -53,6 +53,7 @@ class Upstreams:
         self.peers = PeerTargets(inputs, agent, trust, permitted)
         self._other_domains = trust.other_domains
         self._roots_pem = trust.roots_pem
+        self._cutoffs = trust.cutoffs.called or {}
         self._branches = trust.branches
         self._naming_domain = inputs.naming_domain(trust.domain)
         self._owners: dict[str, str] = {}
@@ -63,7 +64,11 @@ class Upstreams:
     def collect(self, wanted: catalog.Upstream, default_mode: str = "") -> ResolvedUpstream | None:
         """Returns None while its chain is not known. `default_mode` is the proxy's gateway mode."""
         found = self._to_first_port(wanted, default_mode)
-        return found.to_device_port(wanted.device_port) if found and wanted.device_port else found
+        if not (found and wanted.device_port):
+            return found
+        if wanted.device_udp:
+            return found.to_udp_port(wanted.device_port, self._cutoffs)
+        return found.to_device_port(wanted.device_port)
 
     def _to_first_port(
         self, wanted: catalog.Upstream, default_mode: str

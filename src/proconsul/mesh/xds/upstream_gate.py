@@ -10,6 +10,7 @@ from envoy.config.core.v3.base_pb2 import INBOUND
 from envoy.config.listener.v3.listener_pb2 import Listener
 
 from proconsul.mesh.envoy.resources import LISTENER, ResourceSet, XdsResource
+from proconsul.mesh.envoy.udp import is_udp
 from proconsul.util import closed_upstreams
 
 POLL_S = 1.0
@@ -52,5 +53,8 @@ def _close(resource: XdsResource) -> XdsResource:
         return resource
     for field in ("filter_chains", "filter_chain_matcher", "default_filter_chain"):
         listener.ClearField(field)
-    listener.filter_chains.add()
+    if is_udp(listener):
+        listener.ClearField("listener_filters")
+    else:
+        listener.filter_chains.add()
     return XdsResource.of(resource.name, listener)

@@ -1433,6 +1433,7 @@ export interface Upstream {
   DestinationPeer?: string | null;
   CentrallyConfigured?: boolean | null;
   DevicePort?: number;
+  DeviceUDP?: boolean;
 }
 
 export interface UpstreamConfiguration {

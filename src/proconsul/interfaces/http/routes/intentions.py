@@ -110,6 +110,7 @@ OPERATIONS = (
             QueryParameter(
                 "port", int, "The port of a device. It is an error if no instance has it"
             ),
+            QueryParameter("udp", PRESENCE, "Makes `port` one of UDP"),
         ],
         returns=IntentionCheckResult,
         example_query="source=shop&destination=db",

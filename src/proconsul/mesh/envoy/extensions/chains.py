@@ -39,6 +39,7 @@ from proconsul.mesh.envoy.resources import (
     pack,
 )
 from proconsul.mesh.envoy.single_identity import IDENTITY_FILTER
+from proconsul.mesh.envoy.udp import UDP_CLUSTER, is_udp
 
 
 def extend_chains(
@@ -50,6 +51,10 @@ def extend_chains(
     entries and registration declare them for a sidecar's service, and is empty for other listeners.
     """
     scope = extension.scope
+    if is_udp(listener) and (scope.protocol == TCP or not scope.skips_other_protocol):
+        if scope.is_mandatory:
+            close_listener(listener)
+        return {"it cannot see datagrams"}
     needs_protocol = scope.is_guard and scope.protocol in protocols
     chains = [
         chain
@@ -81,6 +86,9 @@ def close_listener(listener: Listener) -> None:
     """Makes a listener refuse all connections. It renews no lease, so the open ones end, too."""
     for name in ("filter_chains", "default_filter_chain", "filter_chain_matcher"):
         listener.ClearField(name)
+    if is_udp(listener):
+        listener.ClearField("listener_filters")
+        return
     closed = listener.filter_chains.add(name="closed")
     _refuse(closed)
     set_leases(closed, checked_by(closed.name))
@@ -97,7 +105,9 @@ def _has_filter(chain: FilterChain, type_: type[Message]) -> bool:
 
 
 def _protocol(chain: FilterChain) -> str:
-    return HTTP if _has_filter(chain, HttpConnectionManager) else TCP
+    """The streams of a UDP port are no requests, so only extensions for connections apply there."""
+    is_http = _has_filter(chain, HttpConnectionManager) and not chain.name.startswith(UDP_CLUSTER)
+    return HTTP if is_http else TCP
 
 
 def _refuse(chain: FilterChain) -> None:
