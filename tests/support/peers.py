@@ -104,7 +104,7 @@ def debian_root() -> Path:
 
 
 def debian_packages() -> Path:
-    """Returns further packages for `debian_root`, in the directories `hub`, `shop`, `ufw` and `putty`."""
+    """Returns further packages for `debian_root`, in `hub`, `shop`, `ufw`, `putty` and `snmp`."""
     found = next(filter(Path.exists, locations(Path(".peers/debian-packages"))), None)
     return found or missing("no debian-packages in .peers: run scripts/get-peers as root")
 
@@ -180,6 +180,11 @@ def chromium() -> str:
     return shutil.which("chromium") or missing("no chromium: apt-get install chromium")
 
 
+def mbpoll() -> str:
+    """Returns the path of a Modbus client."""
+    return shutil.which("mbpoll") or missing("no mbpoll: apt-get install mbpoll")
+
+
 def axe() -> Path:
     """Returns the script that checks whether a page is accessible."""
     for path in locations(_AXE):
@@ -229,6 +234,16 @@ def squid() -> str:
 def unbound() -> str:
     """Returns the path of the resolver Unbound."""
     return _daemon("sbin/unbound")
+
+
+def snmpget() -> str:
+    """Returns the path of Net-SNMP's client."""
+    return _daemon("bin/snmpget")
+
+
+def snmpd() -> str:
+    """Returns the path of Net-SNMP's agent."""
+    return _daemon("sbin/snmpd")
 
 
 def namespaces() -> None:

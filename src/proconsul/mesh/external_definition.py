@@ -1,4 +1,4 @@
-"""The parts of a service definition that lead to another host, for `services add` and for declared devices."""
+"""The parts of a service definition that lead to another host, for added and for declared devices."""
 
 from typing import Any
 

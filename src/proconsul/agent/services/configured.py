@@ -29,14 +29,14 @@ class ConfiguredDefinitions:
         self._declared: dict[str, NodeService] = {}
         """The sidecars of the declared devices, by ID."""
         self.adopted: set[str] = set()
-        """The IDs in the files that a declaration has taken over. They are ignored while the files have them."""
+        """The IDs in the files that a declaration has taken over. Their definitions there are ignored."""
 
     def services(self) -> list[NodeService]:
         """Returns the services as the files define them, even if a request has replaced one since."""
         return list(self._services.values())
 
     def in_force(self) -> list[NodeService]:
-        """Returns those of `services`, and of the devices' sidecars, that no request has replaced or removed."""
+        """Returns the `services` and the devices' sidecars that no request has replaced or removed."""
         own = self._declared | self._services
         return [row for key, row in own.items() if key in self._registrations.from_files]
 

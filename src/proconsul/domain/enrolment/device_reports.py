@@ -5,6 +5,7 @@ from enum import StrEnum
 from msgspec import field
 
 from proconsul.domain.base import GoStruct
+from proconsul.domain.mesh.config_entries.devices import Device
 from proconsul.domain.options import QueryOptions
 
 
@@ -31,6 +32,17 @@ class DeviceStatus(GoStruct, frozen=True):
     """What each machine lacks, or how the check fails there."""
 
 
+class AddedDevice(GoStruct, frozen=True):
+    """A device that one machine has from `services add -external`, in the form of an entry."""
+
+    node: str
+    device: Device
+    obstacle: str = ""
+    """Why an entry cannot adopt it as it is."""
+    lost: tuple[str, ...] = ()
+    """The flags whose values it loses by an adoption."""
+
+
 class DeviceReport(GoStruct, frozen=True):
     """The declared devices of one site."""
 
@@ -40,6 +52,8 @@ class DeviceReport(GoStruct, frozen=True):
     """By the name of each machine that is named to serve them."""
     sites: tuple[str, ...] = ()
     """All datacenters for which devices are declared."""
+    added: tuple[AddedDevice, ...] = ()
+    """What the site's machines serve without the entry."""
 
 
 class DeviceReportQuery(QueryOptions, frozen=True):
