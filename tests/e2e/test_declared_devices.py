@@ -39,7 +39,8 @@ class Factory:
         box.add_service(f"old -external {SPARE}:7000 -protocol tcp -check-interval 7s -tag line1")
         upstreams = " ".join(f"-upstream {name}:{port}" for name, port in UPSTREAMS.items())
         hub.add_service(f"scada {upstreams}")
-        hub.run("proconsul intention create dc:dc1/scada '*'")
+        for name in ("plc", "hmi", "old", "named"):
+            hub.run(f"proconsul intention create dc:dc1/scada dc:f1/{name}")
 
     def declare(self, **changes: dict[str, object] | None) -> None:
         """Changes the entry. None removes a device."""
