@@ -108,7 +108,7 @@ def test_devices_share_an_envoy_and_fail_alone(site: list[Machine]) -> None:
     for name in DEVICES.keys() - {"press"}:
         box.types(f"proconsul services remove {name}", SLOW_S)
     assert not _envoys(box)
-    assert not box.types("find /etc -name '*_external*'")
+    assert box.tries(f"systemctl is-enabled {SHARED}")[0] == "disabled"
 
 
 def _check_reports(hub: Machine, box: Machine) -> None:

@@ -252,6 +252,8 @@ def _sockets(patch: pytest.MonkeyPatch) -> None:
     _replace(patch, sockaddr, "interfaces", interfaces)
     _replace_defaults(patch, {id(real): sockaddr.interfaces})
     patch.setattr("proconsul.host.services.ports.listeners", lambda _: [])
+    patch.setattr("proconsul.agent.devices.keeper.listeners", lambda _: [])
+    patch.setattr("proconsul.agent.devices.keeper.is_own", lambda ip: current().host.owns(str(ip)))
     patch.setattr("proconsul.net.netlink._dump", no_netlink)
     _replace(patch, socket.socket, "bind", bind)
     for name in ("connect", "connect_ex", "listen", "sendto"):

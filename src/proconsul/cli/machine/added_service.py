@@ -45,7 +45,7 @@ def print_command(machine: Installed, service: Definition) -> None:
         "the shared Envoy once for all external services" if service.shared_envoy else "its sidecar"
     )
     out(f"==> Registered {service.id}. Run {envoy}, and keep it running:\n")
-    out(f"    {shlex.join(sidecar.command(machine, service))}\n")
+    out(f"    {shlex.join(sidecar.command(machine, service.envoy_id))}\n")
 
 
 def describe(machine: Installed, service: Definition) -> Iterator[str]:
@@ -77,7 +77,7 @@ def document(machine: Installed, service: Definition) -> dict[str, object]:
         "ID": service.id,
         "Port": service.port,
         "Upstreams": upstreams,
-        "SidecarCommand": [] if machine.has_units else sidecar.command(machine, service),
+        "SidecarCommand": [] if machine.has_units else sidecar.command(machine, service.envoy_id),
     }
 
 

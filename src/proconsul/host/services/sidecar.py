@@ -9,7 +9,6 @@ from proconsul.host.changes.executor import Executor
 from proconsul.host.changes.unit_files import StartUnits, UnitFiles
 from proconsul.host.installed import Installed
 from proconsul.host.progress import Progress
-from proconsul.host.services.definition import Definition
 
 
 def unit_of(service_id: str) -> str:
@@ -31,10 +30,10 @@ def start(service_id: str, report: Progress) -> None:
         Executor(report, report).run([*plan, StartUnits((unit,))])
 
 
-def command(machine: Installed, service: Definition) -> list[str]:
+def command(machine: Installed, envoy_id: str) -> list[str]:
     """Returns the command for another service manager."""
     return [
-        host.program(), "connect", "envoy", "-sidecar-for", service.envoy_id,
-        "-token-file", str(token_path(machine, service.envoy_id)),
-        *sockets.envoy_flags(machine.config, machine.directory, service.envoy_id),
+        host.program(), "connect", "envoy", "-sidecar-for", envoy_id,
+        "-token-file", str(token_path(machine, envoy_id)),
+        *sockets.envoy_flags(machine.config, machine.directory, envoy_id),
     ]  # fmt: skip

@@ -60,6 +60,23 @@ async def _probe(
     return response, requests
 
 
+async def test_the_check_of_a_declared_device_follows_redirects_only_to_its_address() -> None:
+    def redirect_to(name: str) -> Responder:
+        def respond(request: bytes) -> bytes:
+            if request.startswith(b"GET /panel"):
+                return b"HTTP/1.1 204 No Content\r\n\r\n"
+            port = request.partition(b"Host: 127.0.0.1:")[2].partition(b"\r")[0].decode()
+            return f"HTTP/1.1 302 Found\r\nLocation: http://{name}:{port}/panel\r\n\r\n".encode()
+
+        return respond
+
+    response, (_, second) = await _probe(redirect_to("hmi.invalid"), only_names=["hmi.invalid"])
+    assert response.status == 204
+    assert b"Host: hmi.invalid:" in second
+    with pytest.raises(ProbeError, match="no redirect to another host"):
+        await _probe(redirect_to("localhost"), only_names=["hmi.invalid"])
+
+
 async def test_request_and_response() -> None:
     response, (request,) = await _probe(
         lambda _: b"HTTP/1.1 503 Not Now\r\nContent-Length: 4\r\n\r\nbusy",
