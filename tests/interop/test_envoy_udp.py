@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import os
 import socket
 import subprocess
 import urllib.request
@@ -70,6 +71,7 @@ class Site:
         daemon = stack.enter_context(subprocess.Popen(snmpd(folder, self.snmp_port)))
         stack.callback(daemon.kill)
         until(lambda: self.configure("service-defaults", Protocol="http"))
+        self.allow(scada=ALLOW, audit=ALLOW)
         runner = stack.enter_context(asyncio.Runner())
         envoys = AsyncExitStack()
         stack.callback(lambda: runner.run(envoys.aclose()))
@@ -107,8 +109,10 @@ class Site:
         assert self.configure("service-intentions", Sources=rows)
 
     def command(self, *words: str) -> str:
-        argv = [*OURS, *words, f"-http-addr={LOOPBACK}:{self._http_port}"]
-        done = subprocess.run(argv, input="", capture_output=True, text=True, check=False)
+        environment = os.environ | {"CONSUL_HTTP_ADDR": f"{LOOPBACK}:{self._http_port}"}
+        done = subprocess.run(
+            [*OURS, *words], env=environment, input="", capture_output=True, text=True, check=False
+        )
         return done.stdout + done.stderr
 
 
@@ -122,6 +126,10 @@ def opened(port: int, data: bytes = b"hello") -> Flow:
     flow = Flow(port)
     until(lambda: flow.is_answered(data))
     return flow
+
+
+def is_silent(flow: Flow, data: bytes = b"poll") -> bool:
+    return not any(flow.is_answered(data) for _ in range(2))
 
 
 def test_snmpget_reaches_a_device_that_no_tcp_call_reaches(site: Site) -> None:
@@ -142,7 +150,6 @@ def test_snmpget_reaches_a_device_that_no_tcp_call_reaches(site: Site) -> None:
 
 
 def test_datagrams_reach_only_the_port_that_their_upstream_names(site: Site) -> None:
-    site.allow(scada=ALLOW)
     with ExitStack() as stack:
         for name in ("undeclared", "of-tcp"):
             stray = stack.enter_context(Flow(site.scada[name]))
@@ -161,21 +168,22 @@ def test_datagrams_reach_only_the_port_that_their_upstream_names(site: Site) -> 
 @pytest.mark.parametrize("rule", [{"Action": "deny"}, ONE_PATH], ids=["denial", "http-rule"])
 def test_a_restriction_ends_the_flows_of_only_its_caller(site: Site, rule: object) -> None:
     site.allow(scada=ALLOW, audit=ALLOW)
-    with opened(site.audit["first"]) as audit, opened(site.scada["first"], b"before") as scada:
+    with (
+        opened(site.audit["first"]) as audit,
+        opened(site.scada["first"], b"before") as scada,
+        Flow(site.audit["first"]) as later,
+    ):
         site.allow(scada=ALLOW, audit=rule)
-        until(lambda: not audit.is_answered(b"poll"))
+        until(lambda: is_silent(audit) and is_silent(later))
         assert scada.is_answered(b"after", TIMEOUT_S)
         assert site.first.senders[b"before"] == site.first.senders[b"after"]
-        with Flow(site.audit["first"]) as later:
-            assert not later.is_answered(b"denied")
 
 
 def test_a_removed_port_ends_only_its_own_flows(site: Site) -> None:
-    site.allow(scada=ALLOW)
     with opened(site.scada["second"]) as removed, opened(site.scada["first"], b"before") as kept:
         site.declare("plc", replace(site.ports, udp=(site.first.port,)))
         assert site.put("agent/reload")
-        until(lambda: not removed.is_answered(b"of the second"))
+        until(lambda: is_silent(removed, b"of the second"))
         assert kept.is_answered(b"after", TIMEOUT_S)
         assert site.first.senders[b"before"] == site.first.senders[b"after"]
         site.declare("plc", site.ports)
@@ -197,3 +205,5 @@ def test_commands_explain_udp(site: Site) -> None:
     check = ("intention", "check", f"-port={site.first.port}", "-udp")
     assert site.command(*check, "scada", "plc") == "Allowed\n"
     assert site.command(*check, "audit", "plc") == "Denied\n"
+    with Flow(site.audit["first"]) as flow:
+        until(lambda: is_silent(flow))

@@ -42,6 +42,7 @@ lazy from proconsul.domain.mesh.call.access import (
     Policy,
     decide,
 )
+lazy from proconsul.domain.mesh.device_ports import ONLY_SIDECARS
 lazy from proconsul.mesh.builtin_proxy.inbound import as_stored
 lazy from proconsul.mesh.envoy.external_target import ServicePorts
 
@@ -353,6 +354,8 @@ class SingleCall:
                 entries = await self._agent.execute(instances)
         except ApiError, TimeoutError:
             return None if has_answered else await self._silence(there)
+        if ServicePorts.behind(row.service.proxy for row in entries).is_udp_only:
+            return f"it has no TCP port, and {ONLY_SIDECARS}."
         if entries and all(map(is_critical, entries)):
             return f"no instance is healthy. See `proconsul federation status {there}`."
         if (has_answered or not entries) and (doubt := await self._doubt(route)):
