@@ -180,6 +180,11 @@ def chromium() -> str:
     return shutil.which("chromium") or missing("no chromium: apt-get install chromium")
 
 
+def mbpoll() -> str:
+    """Returns the path of a Modbus client."""
+    return shutil.which("mbpoll") or missing("no mbpoll: apt-get install mbpoll")
+
+
 def axe() -> Path:
     """Returns the script that checks whether a page is accessible."""
     for path in locations(_AXE):

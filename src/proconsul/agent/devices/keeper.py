@@ -1,8 +1,8 @@
 """Follows a machine's assignment of devices, and keeps its registrations and its files equal to it.
 
 Only a response of the servers changes the assignment, so a site that is cut off keeps what it has. A machine
-without devices has one blocking query, and no timer. One with devices looks at its own addresses and at root's
-settings every `LOOK_S`. Until it has noticed a new address, the firewall keeps Envoy away from that.
+without devices has one blocking query, and no timer. One with devices looks at its own addresses and at
+root's settings every `LOOK_S`. Until it has noticed a new address, the firewall keeps Envoy away from that.
 """
 
 import asyncio

@@ -1,28 +1,43 @@
 """`machines devices`."""
 
 from proconsul.cli.command import CLIENT_FLAGS, JSON_FLAG, command, connect, out_result
+from proconsul.cli.enrolment.devices_entry import adoption, hcl_lines
 from proconsul.cli.reports import decode_report, only_argument, table
-from proconsul.config.goflags import Parsed
+from proconsul.config.goflags import Parsed, bool_flag
 from proconsul.domain.enrolment.device_reports import DeviceReport, DeviceState
+from proconsul.domain.mesh.config_entries.devices import DEVICES
 from proconsul.util.command_errors import CommandError, error_prefix
 from proconsul.util.listing import some_names
-from proconsul.util.printable import printable
+from proconsul.util.printable import plain_text, printable
 
 NOT_ALL_SERVED = 2
 
 
-@command(JSON_FLAG, *CLIENT_FLAGS, usage="[options] DATACENTER")
+@command(
+    bool_flag("entry", "Print the site's declared and added devices as one entry."),
+    JSON_FLAG,
+    *CLIENT_FLAGS,
+    usage="[options] DATACENTER",
+)
 def show(parsed: Parsed) -> int:
     """Shows each device of a site's devices entry as served, down, or not served with the reason,
     and the machines that are named to serve them. The exit status is 2 unless all are served.
     It needs operator = "read", and permission to read those machines and their services.
 
     $ proconsul machines devices factory1
+
+    With -entry, it prints an entry that also has the devices from "proconsul services add -external".
+    Once that is written and their machines are named, it adopts them without cutting a call:
+
+    $ proconsul machines devices -entry factory1
     """
     site = only_argument(parsed, "datacenter").lower()
     with error_prefix("Error reading the devices"):
         document = connect(parsed).machine.devices(site=site).raw
     report = decode_report(document, DeviceReport)
+    if parsed["entry"]:
+        _print_entry(parsed, report)
+        return 0
     if not (report.devices or report.networks):
         others = f" There are some for {some_names(report.sites)}." if report.sites else ""
         raise CommandError(printable(f"No devices are declared for {site}.{others}"))
@@ -37,6 +52,19 @@ def show(parsed: Parsed) -> int:
     )
     out_result(parsed, document, "\n".join(lines))
     return 0 if all(row.state is DeviceState.SERVED for row in report.devices) else NOT_ALL_SERVED
+
+
+def _print_entry(parsed: Parsed, report: DeviceReport) -> None:
+    site = report.datacenter
+    with error_prefix("Error reading the entry"):
+        present = connect(parsed).config.get(DEVICES, site) or {}
+    if not (present or report.added):
+        raise CommandError(printable(f"{site} has no devices that this token may read."))
+    entry, comments = adoption(site, present, report.added)
+    for node in sorted({row.node for row in report.added} - report.networks.keys()):
+        grant = f"proconsul machines grant -devices NETWORK {site}/{node}"
+        comments.append(plain_text(f"{node} adopts its devices only after: {grant}"))
+    out_result(parsed, entry, "\n".join(hcl_lines(entry, comments)))
 
 
 def describe_networks(machine: str, networks: list[str]) -> str:

@@ -34,6 +34,7 @@ from proconsul.domain.enrolment.devices import (
 from proconsul.domain.federation.membership import Membership
 from proconsul.domain.mesh.config_entries.devices import Device, DevicesConfigEntry
 from proconsul.domain.options import NodeSpecificRequest
+from proconsul.enrolment.devices.adoption import added_devices
 from proconsul.enrolment.issuer import check_target
 from proconsul.mesh.envoy.external_target import ExternalTarget
 from proconsul.rpc import methods
@@ -171,7 +172,8 @@ async def report(context: ServerContext, request: DeviceReportQuery, call: Call)
         zip(networks, await run_concurrently("devices", map(read, networks)), strict=True)
     )
     devices = tuple(evaluate(record, entries.devices(site), catalogs))
-    return DeviceReport(site, devices, networks, tuple(sites))
+    added = tuple(added_devices(record, site, call.authorizer.service_read))
+    return DeviceReport(site, devices, networks, tuple(sites), added)
 
 
 def findings(context: ServerContext) -> Iterator[Finding]:

@@ -41,7 +41,8 @@ def with_external_target(
     target = configured or ExternalTarget.from_config(proxy.config, proxy.local_service_port)
     if target is None:
         return snapshot
-    is_closed = target.is_udp_only or leads_to_admin(agent, inputs, target.host, target.port)
+    host = target.dialled_host
+    is_closed = target.is_udp_only or leads_to_admin(agent, inputs, host, target.port)
     port = 0 if is_closed else target.port
     credentials = None
     if target.uses_tls:
@@ -55,7 +56,7 @@ def with_external_target(
             credentials = found
     return replace(
         snapshot,
-        application=ClusterEndpoint(target.host, port, name=target.verified_name),
+        application=ClusterEndpoint(host, port, name=target.verified_name),
         application_socket="",
         application_tls=credentials,
         device=target,
@@ -71,11 +72,11 @@ def _ports(
         if not numbers and Settings(sidecar.proxy.config).texts(key):
             remedy = f"give at most {PORTS_MAX} different ports in all, such as 443 or 5900-5903"
             inputs.leave_out(key, remedy)
-    if target.udp_ports and is_group_address(target.host):
+    if target.udp_ports and is_group_address(target.dialled_host):
         inputs.leave_out(UDP_PORTS, "give the address of one device, and not that of a group")
         target = replace(target, udp_ports=())
     further = target.further_ports
-    closed = {port for port in further if leads_to_admin(agent, inputs, target.host, port)}
+    closed = {port for port in further if leads_to_admin(agent, inputs, target.dialled_host, port)}
     return DevicePorts(target.ports, knows_port_curve(inputs.envoy_version), frozenset(closed))
 
 
