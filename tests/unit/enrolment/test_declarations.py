@@ -326,3 +326,13 @@ def test_an_earlier_invitation_does_not_undo_the_withdrawal_from_a_successor() -
     )
     assert predecessors.carried_grants(record, named) == ()
     assert predecessors.remembered(record, "shop7", "box") == ()
+
+
+def test_udp_ports_and_their_upstreams_are_restored_as_udp() -> None:
+    upstreams = tuple(map(DeclaredUpstream.parse, ("plc/161:20000", "plc/161/udp:20001")))
+    snmp = external(udp_ports=(5432, 161), is_udp_only=True)
+    device, caller = declared(snmp.document(), changed(WEB, id="b", upstreams=upstreams).document())
+    assert are_valid([device, caller])
+    assert request_for(device).external == snmp.external
+    assert "-external db.example.com:5432/udp,161/udp" in device.command()
+    assert request_for(caller).upstreams == upstreams

@@ -67,11 +67,12 @@ def guards_for(instances: Sequence[GuardedInstance]) -> Guards:
 
 
 def _upstream_ports(service: Definition) -> Iterator[GuardedPort]:
-    for row in service.upstreams:
-        yield from (
-            GuardedPort.at(address, "udp" if row.is_udp else "tcp") for address in row.addresses
-        )
-    yield from map(GuardedPort.at, service.query_addresses)
+    """If the agent has an IPv6 address, an upstream without an address of its own also listens at ::1."""
+    listening = [(address, False) for address in service.query_addresses]
+    listening += ((address, row.is_udp) for row in service.upstreams for address in row.addresses)
+    for (address, port), is_udp in listening:
+        for each in (address, "::1") if address == definition.LOOPBACK else (address,):
+            yield GuardedPort.at((each, port), "udp" if is_udp else "tcp")
 
 
 def _named_ports(services: Iterable[Definition]) -> Iterator[GuardedPort]:

@@ -139,7 +139,7 @@ def test_every_address_of_an_upstream_gets_a_rule(tmp_path: Path, firewall: Fake
     proxy["upstreams"].append(query | {"local_bind_address": "0.0.0.0"})
     definition.path_of(tmp_path, "web").write_text(json.dumps(document))
     enforcement.enforce(tmp_path)
-    for key in ("127.0.0.1 . 20000", "127.128.0.1 . 5432", "fd00::1 . 5432", "9"):
+    for key in ("127.0.0.1 . 20000", "::1 . 20000", "127.128.0.1 . 5432", "fd00::1 . 5432", "9"):
         assert firewall.rules_at(tables.SERVICES, key) == admitting(ADA)
     assert "!= { 127.128.0.1 . 5432 } reject" in firewall.tables[tables.SERVICES]
 
@@ -224,7 +224,7 @@ def test_only_system_users_may_take_the_place_of_a_stopped_sidecar(
     monkeypatch.setattr(host, "runs_systemd", lambda: True)
     add(tmp_path, WEB, ADA)
     guards = enforcement.guards_for(enforcement.read_all(tmp_path)).listeners
-    assert [row.users for row in guards] == [users.system_users()] * 3
+    assert [row.users for row in guards] == [users.system_users()] * 4
 
 
 def test_the_command_installs_the_rules_and_lists_the_users(
@@ -305,3 +305,16 @@ def test_the_status_names_all_callers_of_a_shared_port(tmp_path: Path) -> None:
         f"only root, {ADA}, {BOB} and system services may call its port 1, which it shares with {others}"
         for others in ("www", "api, www", "api")
     ]
+
+
+def test_udp_ports_are_guarded_as_udp(tmp_path: Path) -> None:
+    target = ExternalTarget(host="192.0.2.7", port=161, udp_ports=(161,), is_udp_only=True)
+    upstream = DeclaredUpstream.parse("plc/161/udp:20000")
+    add(tmp_path, Definition("plc", "plc", 161, "", (), external=target))
+    add(tmp_path, replace(WEB, upstreams=(upstream,)))
+    guards = enforcement.guards_for(enforcement.read_all(tmp_path)).callers
+    assert {(str(row.port.ip), row.port.number, row.port.transport) for row in guards} == {
+        ("192.0.2.7", 161, "udp"),
+        ("127.0.0.1", 20000, "udp"),
+        ("::1", 20000, "udp"),
+    }
