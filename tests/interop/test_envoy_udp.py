@@ -5,10 +5,10 @@ import json
 import os
 import socket
 import subprocess
-import urllib.request
 from collections.abc import Iterator
-from contextlib import AsyncExitStack, ExitStack, suppress
+from contextlib import AsyncExitStack, ExitStack, closing, suppress
 from copy import replace
+from http.client import HTTPConnection
 from pathlib import Path
 from typing import Any
 
@@ -94,10 +94,11 @@ class Site:
         (self._folder / f"{name}.json").write_text(json.dumps(document))
 
     def put(self, path: str, body: object = None) -> bool:
-        url = f"http://{LOOPBACK}:{self._http_port}/v1/{path}"
-        request = urllib.request.Request(url, json.dumps(body).encode(), method="PUT")
-        with suppress(OSError), urllib.request.urlopen(request, timeout=TIMEOUT_S):
-            return True
+        agent = HTTPConnection(LOOPBACK, self._http_port, timeout=TIMEOUT_S)
+        with suppress(OSError), closing(agent):
+            agent.request("PUT", f"/v1/{path}", json.dumps(body))
+            with agent.getresponse() as response:
+                return response.status == 200
         return False
 
     def configure(self, kind: str, **fields: object) -> bool:
