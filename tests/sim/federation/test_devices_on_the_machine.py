@@ -32,7 +32,7 @@ def named(name: str, address: str) -> dict[str, Any]:
 @starts_from(server_and_client)
 def test_no_declaration_leads_a_machine_beyond_its_bounds(federation: Federation) -> None:
     s1, c1 = federation["s1"], federation["c1"]
-    records = c1.host.network.records
+    records = c1.network.records
     records["plc.test"] = "192.168.1.20"
     for node in ("s1", "c1"):
         s1.run(f"machines grant -devices 0.0.0.0/0 {node}")
@@ -77,7 +77,7 @@ def test_a_printed_entry_adopts_devices_which_then_outlast_a_reboot_without_the_
     federation: Federation,
 ) -> None:
     hub, box = federation["s1"], federation["t1"]
-    box.host.network.records["hmi.test"] = "192.168.1.21"
+    box.network.records["hmi.test"] = "192.168.1.21"
     hub.run("machines grant dc2/t1 plc hmi")
     federation.sleep(5)
     for options in (
@@ -108,7 +108,7 @@ def test_a_printed_entry_adopts_devices_which_then_outlast_a_reboot_without_the_
     federation.until(lambda: dialled(box) == served)
     ports = {name: row.port for name, row in sidecars(box).items()}
     federation.cut_link("dc1", "dc2")
-    del box.host.network.records["hmi.test"]
+    del box.network.records["hmi.test"]
     box.power_off()
     box.power_on()
     federation.sleep(30)
