@@ -29,6 +29,7 @@ TEXT_CHARS_MAX = 512
 RESERVED_META = frozenset({*MANAGED_BY, OUTBOUND_ONLY, NAME_PORT})
 CHECK_INTERVAL = "5s"
 NO_CHECK = "none"
+CHECK_PATH = re.compile(r"(/[\w./~%:@+-]{0,255})?", re.ASCII)
 CHECK_INTERVAL_KEY = "proconsul-check-interval"
 """In the `meta` of a declaration, it has another interval, or `NO_CHECK`.
 
@@ -39,6 +40,8 @@ cannot prevent that: nobody may reduce a signed row, and a branch does not know 
 TLS_PIN_KEY = "proconsul-tls-pin"
 PROXY_HEADERS_KEY = "proconsul-proxy-headers"
 FURTHER_PORTS_KEY = "proconsul-further-ports"
+ALL_PORTS_KEY = "proconsul-ports"
+"""It replaces `FURTHER_PORTS_KEY` for a device with UDP, whose first port may be none of TCP."""
 PORT_UPSTREAM_PREFIX = "proconsul-upstream-"
 """With its local port, it is the key of an upstream that names a device's port. The value is its JSON."""
 PORT_UPSTREAMS_MAX = 56
@@ -51,7 +54,7 @@ OMISSIBLE = ESSENTIAL | {"-check", "-meta", "-tag", "-upstream", "-upstream-bind
 
 def is_option_key(key: str) -> bool:
     """Returns True if a key in `meta` stands for another flag than `-meta`, as `CHECK_INTERVAL_KEY` does."""
-    fixed = (CHECK_INTERVAL_KEY, TLS_PIN_KEY, PROXY_HEADERS_KEY, FURTHER_PORTS_KEY)
+    fixed = (CHECK_INTERVAL_KEY, TLS_PIN_KEY, PROXY_HEADERS_KEY, FURTHER_PORTS_KEY, ALL_PORTS_KEY)
     return key in fixed or key.startswith(PORT_UPSTREAM_PREFIX)
 
 
@@ -112,7 +115,7 @@ class ServiceDeclaration(GoStruct, frozen=True, omit_defaults=True):
         }
         verdicts = {
             "-address": _is_own_address(self.address),
-            "-check": bool(re.fullmatch(r"(/[\w./~%:@+-]{0,255})?", self.check, re.ASCII)),
+            "-check": bool(CHECK_PATH.fullmatch(self.check)),
             "-external": all(syntax.is_address((host, self.port)) for host in hosts),
             "-meta": _is_meta(self.meta or {}),
             "-tag": all(map(_is_text, self.tags)),
@@ -145,9 +148,10 @@ class ServiceDeclaration(GoStruct, frozen=True, omit_defaults=True):
     @property
     def ports(self) -> PortList:
         """Those of `-external`. An invalid list of further ports counts as none."""
-        further = (self.meta or {}).get(FURTHER_PORTS_KEY, "")
+        meta = self.meta or {}
+        text = meta.get(ALL_PORTS_KEY) or f"{self.port},{meta.get(FURTHER_PORTS_KEY, '')}"
         try:
-            return PortList.parse(f"{self.port},{further}".split(","))
+            return PortList.parse(text.split(","))
         except ValueError:
             return PortList((self.port,))
 

@@ -4,7 +4,7 @@ These values hold only addresses, ports and user IDs. No text of a file or a req
 """
 
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from ipaddress import IPv4Address, IPv6Address, ip_address
 from typing import Literal
 
@@ -74,4 +74,8 @@ class Guards:
     callers: Sequence[CallerGuard] = ()
     listeners: Sequence[ListenerGuard] = ()
     only_ports: Sequence[GuardedPort] = ()
-    """At the IPv4 addresses of these, all other TCP ports are refused, also for root."""
+    """At the IPv4 addresses of these, all other TCP ports are refused, also for root.
+    So are the other UDP ports at an address that has one."""
+    never_local: Sequence[GuardedPort] = ()
+    confined_users: UserIds = field(default_factory=UserIds)
+    """These cannot send to a port of `never_local` while this machine has its address."""

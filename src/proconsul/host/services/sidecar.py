@@ -9,7 +9,6 @@ from proconsul.host.changes.executor import Executor
 from proconsul.host.changes.unit_files import StartUnits, UnitFiles
 from proconsul.host.installed import Installed
 from proconsul.host.progress import Progress
-from proconsul.host.services.definition import Definition
 
 
 def unit_of(service_id: str) -> str:
@@ -26,14 +25,15 @@ def start(service_id: str, report: Progress) -> None:
     files = UnitFiles.observe([unit])
     plan = files.plan_install({unit: texts.sidecar_drop_in(service_id, files.program)})
     # Enabling a unit reloads systemd, which would take a good part of the time for each further device.
-    if plan or service_id != SHARED_ID or units.state(unit) not in ("active", "activating"):
+    is_running = service_id == SHARED_ID and units.state(unit) in ("active", "activating")
+    if plan or not (is_running and units.is_enabled(unit)):
         Executor(report, report).run([*plan, StartUnits((unit,))])
 
 
-def command(machine: Installed, service: Definition) -> list[str]:
+def command(machine: Installed, envoy_id: str) -> list[str]:
     """Returns the command for another service manager."""
     return [
-        host.program(), "connect", "envoy", "-sidecar-for", service.envoy_id,
-        "-token-file", str(token_path(machine, service.envoy_id)),
-        *sockets.envoy_flags(machine.config, machine.directory, service.envoy_id),
+        host.program(), "connect", "envoy", "-sidecar-for", envoy_id,
+        "-token-file", str(token_path(machine, envoy_id)),
+        *sockets.envoy_flags(machine.config, machine.directory, envoy_id),
     ]  # fmt: skip
