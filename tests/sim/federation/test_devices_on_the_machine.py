@@ -41,10 +41,10 @@ def test_no_declaration_leads_a_machine_beyond_its_bounds(federation: Federation
     federation.until(lambda: dialled(c1) == {"plc": "192.168.1.20"})
     federation.until(lambda: "c1: none.test does not resolve" in states(s1, "dc1")["x"][1])
     assert f"c1: {c1.address} is an address of this machine" in states(s1, "dc1")["box"][1]
-    assert "not served: none.test does not resolve" in c1.status().output
+    assert "not served: none.test does not resolve" in c1.as_root("status").output
     assert len(s1.get("/v1/catalog/service/plc-sidecar-proxy")) == 2
-    assert c1.agent.access.known(c1.agent.tokens.agent).service_write("plc")
-    assert not c1.agent.access.known(c1.agent.tokens.agent).service_write("web")
+    authorizer = c1.wait(c1.agent.access.authorizer(c1.agent.tokens.agent), unit="agent")
+    assert (authorizer.service_write("plc"), authorizer.service_write("web")) == (True, False)
 
     for address, reason in {
         c1.address: "an address of this machine",
@@ -77,14 +77,16 @@ def test_a_printed_entry_adopts_devices_which_then_outlast_a_reboot_without_the_
     federation: Federation,
 ) -> None:
     hub, box = federation["s1"], federation["t1"]
-    box.network.records["hmi.test"] = "192.168.1.21"
+    records = box.network.records
+    records |= {"plc.test": box.address, "hmi.test": box.address}  # It refuses without a timeout.
     hub.run("machines grant dc2/t1 plc hmi")
     federation.sleep(5)
     for options in (
-        "plc -external 192.168.1.20:502,161/udp -check-interval 5m -tag ${line} -meta hall-no=3",
+        "plc -external plc.test:502,161/udp -check-interval 5m -tag ${line} -meta hall-no=3",
         f"hmi -external hmi.test:443 -protocol http -check /health -tls-pin {PIN}",
     ):
         assert box.as_root(f"services add {options}")
+    records |= {"plc.test": "192.168.1.20", "hmi.test": "192.168.1.21"}
     before = sidecars(box)
     federation.until(lambda: "hmi.test" in hub.try_run("machines devices -entry dc2").output)
     path = federation.directory / "dc2.hcl"
@@ -108,7 +110,7 @@ def test_a_printed_entry_adopts_devices_which_then_outlast_a_reboot_without_the_
     federation.until(lambda: dialled(box) == served)
     ports = {name: row.port for name, row in sidecars(box).items()}
     federation.cut_link("dc1", "dc2")
-    del box.network.records["hmi.test"]
+    del records["hmi.test"]
     box.power_off()
     box.power_on()
     federation.sleep(30)

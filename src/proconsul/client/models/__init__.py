@@ -329,6 +329,7 @@ lazy from proconsul.client.models.intention import (
 lazy from proconsul.client.models.keyring import KeyringChange, KeyringResponse
 lazy from proconsul.client.models.kv import KVPair
 lazy from proconsul.client.models.machine import (
+    AddedDevice,
     ClaimResult,
     DeviceReport,
     DeviceStatus,
@@ -466,6 +467,7 @@ __all__ = [
     "AccessLogs",
     "AcmeCertificateConfigEntry",
     "AcmeIssuance",
+    "AddedDevice",
     "AgentCheck",
     "AgentHost",
     "AgentMember",

@@ -5,6 +5,15 @@ from proconsul.client.model import Model, json_field
 lazy from proconsul.client import models
 
 
+class AddedDevice(Model):
+    """An object of `machine.devices`."""
+
+    node: str = json_field("Node")
+    device: models.Device = json_field("Device")
+    obstacle: str = json_field("Obstacle")
+    lost: list[str] = json_field("Lost")
+
+
 class ClaimResult(Model):
     """An object of `machine.claim_tokens`."""
 
@@ -22,6 +31,7 @@ class DeviceReport(Model):
     devices: list[models.DeviceStatus] = json_field("Devices")
     networks: dict[str, list[str]] = json_field("Networks")
     sites: list[str] = json_field("Sites")
+    added: list[models.AddedDevice] = json_field("Added")
 
 
 class DeviceStatus(Model):

@@ -3,6 +3,9 @@
 from dataclasses import dataclass
 from typing import override
 
+from proconsul.agent.devices.files import MACHINE_FILE
+from proconsul.domain.mesh.shared_envoy import SHARED_ID
+from proconsul.host import texts
 from proconsul.host.changes.executor import Executor, HostAction
 from proconsul.host.installed import Installed
 from proconsul.host.services import shared_envoy
@@ -17,7 +20,8 @@ class PrepareDevices(HostAction):
 
     @override
     def describe(self) -> str:
-        step = "Create the secret of the shared Envoy for declared devices, unless it exists"
+        secret = self.spec.config / (texts.SERVICE_TOKEN_PREFIX + SHARED_ID)
+        step = f"Prepare {secret} and {self.spec.config / MACHINE_FILE} for declared devices"
         networks = self.spec.device_networks
         if networks is None:
             return step

@@ -63,7 +63,7 @@ def test_maintenance_never_takes_an_id_for_the_name_of_another_service(
         proxy = Mock(destination_service_id=key, destination_service_name=names[key])
         services[f"{key}-proxy"] = Mock(id=f"{key}-proxy", kind="connect-proxy", proxy=proxy)
     definitions = [{"ID": key, "Name": name, "Token": f"of-{name}"} for key, name in names.items()]
-    machine = Mock(folder=tmp_path, config=Mock(service_definitions=definitions))
+    machine = Mock(folder=tmp_path, config=Mock(service_definitions=definitions, data_dir=tmp_path))
     machine.agent().agent.services.return_value = services
 
     for key, name in names.items():

@@ -187,7 +187,7 @@ def test_a_change_of_roles_removes_only_the_files_of_other_roles(
 @pytest.mark.parametrize("options", [{}, {"invitation": LINE}])
 def test_a_repeated_command_only_starts_the_units(roles: Roles, options: dict[str, Any]) -> None:
     assert kinds(plan_for(installed(roles), spec(roles, **options))) == (
-        "CreateSocketDirectories LoadSettings StartUnits StartHostDns WaitUntilReady"
+        "CreateSocketDirectories LoadSettings PrepareDevices StartUnits StartHostDns WaitUntilReady"
     )
 
 

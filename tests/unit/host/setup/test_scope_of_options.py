@@ -52,6 +52,7 @@ def test_an_agent_in_a_directory_changes_no_unit_of_the_system(tmp_path: Path) -
         "WriteFile",
         "Announce",
         "LoadSettings",
+        "PrepareDevices",
     ]
     assert isinstance(actions[0], WriteFile)
     assert actions[0].path.is_relative_to(tmp_path)

@@ -124,6 +124,13 @@ export interface AccessLogs {
   TextFormat?: string;
 }
 
+export interface AddedDevice {
+  Node: string;
+  Device: Device;
+  Obstacle: string;
+  Lost: string[];
+}
+
 export interface ArrivalReport {
   Sites: number;
   Pending: PendingSite[];
@@ -360,11 +367,28 @@ export interface DestinationConfig {
   Port?: number;
 }
 
+export interface Device {
+  Name: string;
+  Address: string;
+  Ports?: string[] | null;
+  Protocol?: string;
+  Check?: string;
+  CheckInterval?: number | string;
+  TLS?: boolean;
+  TLSServerName?: string;
+  TLSCACertificates?: string;
+  TLSPin?: string;
+  ProxyHeaders?: boolean;
+  Tags?: string[] | null;
+  Meta?: Record<string, string> | null;
+}
+
 export interface DeviceReport {
   Datacenter: string;
   Devices: DeviceStatus[];
   Networks: Record<string, string[]>;
   Sites: string[];
+  Added: AddedDevice[];
 }
 
 export interface DeviceStatus {
