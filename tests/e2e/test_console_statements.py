@@ -122,3 +122,15 @@ def test_a_narrow_token_is_not_told_that_hidden_things_are_absent(
         console.visit("config-entries")
         console.shows("Service defaults 1")
         expect(console.page.get_by_role("main")).not_to_contain_text("Service router 0")
+
+
+def test_a_declared_device_without_a_machine_is_shown_as_not_served(
+    console: Console, mesh: Mesh
+) -> None:
+    plc = {"Name": "plc", "Address": "192.0.2.7", "Ports": ["502", "5900-5903"]}
+    mesh.configure("devices", "factory1", Devices=[plc])
+    console.visit("devices")
+    for text in ("502,5900-5903", "Not served", "no machine is named"):
+        expect(console.row("plc")).to_contain_text(text)
+    console.follow("Show the entry")
+    console.shows("192.0.2.7")

@@ -124,6 +124,35 @@ def test_no_entry_undoes_a_withdrawal_and_no_restore_returns_a_device_unasked(
     assert gets_leaf(s1, "plc")
 
 
+@pytest.mark.ci
+@starts_from(one_server)
+def test_a_directory_declares_exports_and_removes_devices(federation: Federation) -> None:
+    s1 = federation["s1"]
+    folder = federation.directory / "sites"
+    folder.mkdir()
+    text = """Kind = "devices"
+        Name = "dc1"
+        Devices = [
+          { Name = "plc", Address = "192.168.1.20", Ports = ["502"], CheckInterval = "5m" },
+          { Name = "%s", Address = "192.168.1.21", Ports = ["80", "5900-5903"], TLS = true },
+        ]"""
+    s1.run(f"machines grant -devices {NETWORK} s1")
+    AddedService(s1, "db")
+    federation.sleep(ARRIVED_S)
+    (folder / "dc1.hcl").write_text(text % "db")
+    assert "granted to an application" in s1.try_run(f"config apply {folder}").output
+    (folder / "dc1.hcl").write_text(text % "hmi")
+    assert "5900-5903" in s1.try_run(f"config diff {folder}").output
+    s1.run(f"config apply {folder}")
+    assert assigned(s1) == ["plc", "hmi"]
+    s1.run(f"config diff {folder}")
+    exported = federation.directory / "exported"
+    s1.run(f"config export {exported}")
+    assert any('"5m0s"' in path.read_text() for path in exported.rglob("*.*"))
+    s1.run("config delete -kind devices -name dc1")
+    assert assigned(s1) == []
+
+
 @starts_from(hub_and_branch)
 def test_a_branch_decides_without_the_centre_but_names_no_machine(federation: Federation) -> None:
     s1, t1 = federation["s1"], federation["t1"]
@@ -175,7 +204,7 @@ def test_a_replacement_gets_the_networks_and_the_withdrawals(federation: Federat
     assert not assignment(c1).networks
 
 
-@pytest.mark.ci
+@pytest.mark.nightly
 @starts_from(hub_and_branch)
 def test_a_branch_gets_its_devices_again_after_the_procedure_for_a_theft(
     federation: Federation,

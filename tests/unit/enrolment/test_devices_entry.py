@@ -1,6 +1,7 @@
 """The rules for a `devices` entry: its validation, its status, its failover, and a branch's copy."""
 
 from copy import replace
+from datetime import UTC, datetime
 from typing import Any
 
 import pytest
@@ -34,6 +35,7 @@ from proconsul.domain.mesh.discovery_chain.types import ChainEntries
 from proconsul.enrolment.devices import naming
 from proconsul.enrolment.devices.status import MachineRows, evaluate
 from proconsul.federation.sync.config_rows import row_key
+from proconsul.pki.agent_ca import create_root
 from proconsul.server.acl.other_sites import OtherSites
 from tests.support.replication_support import federated
 from tests.unit.federation.sync.test_views import Shop, confine
@@ -91,6 +93,13 @@ def test_a_site_has_at_most_256_devices_with_different_names() -> None:
         entry_with(*devices).validate()
     with pytest.raises(InvalidEntryError, match="2 devices have the name plc"):
         entry_with(PLC, PLC).validate()
+
+
+def test_the_certificates_of_a_ca_are_accepted_only_without_its_key() -> None:
+    root = create_root(1, datetime.now(UTC)).certificate
+    entry_with(PLC | {"TLSCACertificates": root * 2}).validate()
+    with pytest.raises(InvalidEntryError, match="nor a key"):
+        entry_with(PLC | {"TLSCACertificates": root + KEY}).validate()
 
 
 def test_ports_may_be_numbers_and_a_pin_may_have_the_form_that_browsers_show() -> None:

@@ -21,7 +21,7 @@ class DeviceGrant(Struct, frozen=True):
     enrolment_id: str
     version_ns: int
     """The primary's Unix time of the change. It grows with each change, even if the clock goes back."""
-    networks: Annotated[tuple[str, ...], Capability.DEVICES]
+    networks: Annotated[tuple[str, ...], Capability.DEVICES] = ()
     """A result of `parse_networks`. It is empty after a withdrawal."""
 
     @property

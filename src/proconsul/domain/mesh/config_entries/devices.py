@@ -8,8 +8,10 @@ It has no path and no private key, because a machine applies it without anybody 
 import re
 from collections import Counter
 from collections.abc import Iterable, Iterator
-from copy import replace
 from typing import Annotated, Self, override
+
+from msgspec.structs import replace
+lazy from cryptography import x509
 
 from proconsul.compat.capabilities import Capability
 from proconsul.domain.acl.authorizer import Authorizer
@@ -31,7 +33,6 @@ from proconsul.domain.mesh.device_networks import special_address
 from proconsul.domain.mesh.device_ports import PortList
 from proconsul.util.address import is_ip
 from proconsul.util.goquote import go_quote as quote
-lazy from proconsul.pki.certificates import CertificateError, load_certificate
 
 DEVICES = "devices"
 DEVICES_MAX = SERVICES_MAX
@@ -161,8 +162,8 @@ def _are_certificates(text: str) -> bool:
     pems = _CERTIFICATE.findall(text)
     try:
         for pem in pems:
-            load_certificate(pem)
-    except CertificateError:
+            x509.load_pem_x509_certificate(pem.encode())
+    except ValueError, x509.InvalidVersion:
         return False
     return bool(pems) and not _CERTIFICATE.sub("", text).strip()
 

@@ -6,7 +6,7 @@ import { poll } from "../lib/live.js";
 import { link, parameter } from "../lib/route.js";
 import { picker, searchBox, searched } from "../parts/controls.js";
 import { status } from "../parts/icons.js";
-import { anchor, heading, note, shortcut } from "../parts/layout.js";
+import { anchor, heading, note, prose, shortcut } from "../parts/layout.js";
 import { OPERATOR_READ } from "../parts/reads.js";
 import { answered, statePage } from "../parts/states.js";
 import { table } from "../parts/table.js";
@@ -35,6 +35,7 @@ function overview({ Datacenter, Devices, Networks, Sites }) {
   }
   /** @type {[string, string][]} */
   const sites = [...new Set([Datacenter, ...Sites])].map((name) => [name, name]);
+  sites[0][0] = parameter("site"); // It is empty if the servers have chosen the site.
   const order = Object.keys(TONES);
   const rows = searched(Devices, (row) => [row.Name, row.Address, row.State].join(" "));
   rows.sort((a, b) => order.indexOf(a.State) - order.indexOf(b.State));
@@ -52,7 +53,7 @@ function overview({ Datacenter, Devices, Networks, Sites }) {
         { name: "Ports", kind: "wide", width: "12%", cell: (row) => row.Ports },
         { name: "Machines", kind: "wide", width: "12%", cell: (row) => row.Nodes.join(", ") },
         { name: "State", width: "120px", cell: (row) => status(TONES[row.State] ?? "unknown", title(row.State)) },
-        { name: "Reason", cell: (row) => html`<span title=${row.Reason}>${row.Reason}</span>` },
+        { name: "Reason", cell: (row) => prose(row.Reason) },
       ])}
       ${machines.length > 0 && note(machines.join(" "))}
     </section>`;
