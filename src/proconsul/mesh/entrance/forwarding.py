@@ -16,7 +16,7 @@ from proconsul.mesh.builtin_proxy.open_calls import CallCutError
 from proconsul.mesh.builtin_proxy.routes import CalledService
 from proconsul.mesh.entrance.browser import BrowserRequest
 from proconsul.mesh.entrance.context import EntranceContext
-from proconsul.mesh.entrance.recorder import Ticket
+from proconsul.mesh.entrance.recorder import RecordTicket
 from proconsul.mesh.entrance.relay import ChannelRelay
 from proconsul.mesh.entrance.ssh_library import ForwardChannel
 from proconsul.mesh.entrance.visit import Obstacle, SshTarget, Visitor
@@ -27,7 +27,7 @@ from proconsul.util.errors import ProconsulError
 log = logging.getLogger("proconsul.entrance")
 
 
-class Forwarding:
+class ForwardedConnection:
     """One channel of the type `direct-tcpip` (RFC 4254, section 7.2)."""
 
     def __init__(
@@ -108,7 +108,7 @@ class Forwarding:
             outcome = ConnectionOutcome.ANSWERED if received else self._outcome
             recorder.end(ticket, outcome, sent=sent, received=received, reason=self.reason)
 
-    async def _call(self, callee: CalledService, ticket: Ticket) -> None:
+    async def _call(self, callee: CalledService, ticket: RecordTicket) -> None:
         context = self._context
         open_calls = context.mesh.open_calls
         cutoffs = open_calls.cutoffs
