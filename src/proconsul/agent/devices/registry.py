@@ -14,6 +14,7 @@ from proconsul.domain.mesh.shared_envoy import SECRET_DIGEST
 from proconsul.mesh.envoy.settings import Settings
 from proconsul.runtime.clock import SystemClock
 from proconsul.runtime.scheduler import checkpoint
+from proconsul.util.errors import ProconsulError
 from proconsul.util.refusal import Refusal
 
 
@@ -57,11 +58,9 @@ class DeviceRegistry:
     async def apply(
         self, served: Mapping[str, ServiceDefinition], refusals: Mapping[str, Refusal], token: str
     ) -> None:
-        """Registers exactly these devices. Removals come first. Raises `ProconsulError`."""
+        """Registers exactly these devices. Removals come first."""
         for name in self._served.keys() - served.keys():
-            del self._served[name]
-            self._configured.undeclare(sidecar_id(name))
-            self._remove(sidecar_id(name), name)
+            self._withdraw(name)
             await checkpoint()
         for name in self._refused.keys() - refusals.keys():
             del self._refused[name]
@@ -69,17 +68,30 @@ class DeviceRegistry:
         lost = self.lost()
         for name, definition in served.items():
             if name in lost or self._served.get(name) != definition:
-                self._served[name] = definition
-                self._configured.declare(definition)
+                self._serve(name, definition)
                 await checkpoint()
         for name, refusal in refusals.items():
             if name in lost or self._refused.get(name) != (refusal, token):
-                self._refused[name] = refusal, token
                 self._report(name, refusal, token)
                 await checkpoint()
 
+    def _serve(self, name: str, definition: ServiceDefinition) -> None:
+        """One device must not hold up the others, or the agent's start."""
+        self._served[name] = definition
+        try:
+            self._configured.declare(definition)
+        except ProconsulError as error:
+            self._withdraw(name)
+            self._report(name, Refusal(f"the agent cannot register it: {error}"), definition.token)
+
+    def _withdraw(self, name: str) -> None:
+        del self._served[name]
+        self._configured.undeclare(sidecar_id(name))
+        self._remove(sidecar_id(name), name)
+
     def _report(self, name: str, refusal: Refusal, token: str) -> None:
         """Registers an instance that nobody can call, whose check gives the reason to the centre."""
+        self._refused[name] = refusal, token
         service = NodeService(id=refusal_id(name), service=name, meta=dict(DECLARED_META))
         self._registrations.add_service(ServiceDefinition(service, token=token), local=True)
         check = HealthCheck(
