@@ -39,7 +39,9 @@ UDP_CLUSTER = "local_app~udp"
 FLOW_IDLE_S = 30
 """A flow ends after this time without a datagram in either direction."""
 FLOWS_MAX = 4096
-"""The limit for one upstream. Each of its connections counts as a flow."""
+"""The limit for one upstream. A flow takes about 15 kB in each Envoy."""
+CONNECTING_MAX = 1024
+"""The flows of one upstream that wait for a connection."""
 STREAMS_MAX = 64
 """The flows of one connection. The called side admits as many flows in each chain as it has TCP calls."""
 WAITING_BYTES_MAX = 64 << 10
@@ -94,7 +96,9 @@ def carry_flows(cluster: Cluster) -> None:
     http2.connection_keepalive.interval.FromSeconds(PING_S)
     http2.connection_keepalive.timeout.FromSeconds(PING_S)
     clusters.set_pool_options(cluster, options)
-    cluster.circuit_breakers.thresholds[0].max_connections.value = FLOWS_MAX
+    thresholds = cluster.circuit_breakers.thresholds[0]
+    thresholds.max_requests.value = FLOWS_MAX
+    thresholds.max_pending_requests.value = CONNECTING_MAX
 
 
 def device_filters(port: int) -> list[Filter]:
