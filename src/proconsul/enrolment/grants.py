@@ -8,7 +8,6 @@ from copy import replace
 
 from proconsul.compat.capabilities import Capability
 from proconsul.domain.enrolment.agent_ca import UnmanagedError
-from proconsul.domain.enrolment.devices import networks_of
 from proconsul.domain.enrolment.grants import (
     Grant,
     GrantRequest,
@@ -21,6 +20,7 @@ from proconsul.domain.enrolment.machines import Machine
 from proconsul.domain.errors import DomainError, GrantRefusedError
 from proconsul.domain.federation.membership import Membership
 from proconsul.domain.federation.membership_rows import ListedMachine, Revocation, Revoked
+from proconsul.domain.federation.served_devices import networks_of
 from proconsul.domain.federation.token_ledger import TokenLedger
 from proconsul.enrolment import branch_grants, issuer, tokens
 from proconsul.enrolment.devices import naming

@@ -17,7 +17,7 @@ from proconsul.domain.catalog.types import CheckServiceNode
 from proconsul.domain.enrolment.grants import MANAGED_BY, branch_mark
 from proconsul.domain.enrolment.machines import DNS
 from proconsul.domain.enrolment.namesakes import SEPARATE, SHARED, Choices, listing
-from proconsul.domain.enrolment.token_claims import PROTOCOLS, ServiceSettings
+from proconsul.domain.enrolment.token_claims import ServiceSettings
 from proconsul.domain.errors import DomainError
 from proconsul.domain.federation.membership_rows import ListedMachine
 from proconsul.domain.log.messages import MessageType
@@ -29,6 +29,7 @@ from proconsul.domain.mesh.config_entries.service_failover import (
     ServiceFailoverConfigEntry,
 )
 from proconsul.domain.mesh.discovery_chain.types import ChainEntries
+from proconsul.domain.mesh.service_options import PROTOCOLS
 from proconsul.domain.options import ServiceSpecificRequest
 from proconsul.enrolment import failover
 from proconsul.mesh.config_entries.intentions import commit_entry

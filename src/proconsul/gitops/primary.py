@@ -7,7 +7,7 @@ import msgspec
 
 from proconsul.client import ApiError, Client, calls
 from proconsul.domain.acl.authorizer import Authorizer
-from proconsul.domain.acl.rules import PolicyRules
+from proconsul.domain.acl.rules import WRITE, PolicyRules
 from proconsul.domain.codec.json_view import View
 from proconsul.domain.errors import PermissionDeniedError, UnknownKindError, UnknownMethodError
 from proconsul.domain.golang.weak_decode import WeakDecodeError
@@ -28,7 +28,7 @@ _READ_REMEDY = (
 
 def is_derived(entry: kinds.ConfigEntry) -> bool:
     """Returns True for an entry that only servers write, such as a `bound-api-gateway`."""
-    return not entry.can_write(Authorizer(PolicyRules(), default_allow=True))
+    return not entry.can_write(Authorizer(PolicyRules(acl=WRITE), default_allow=True))
 
 
 @dataclass

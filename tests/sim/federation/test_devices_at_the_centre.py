@@ -89,6 +89,7 @@ def test_an_entry_and_a_naming_need_acl_write_and_take_no_other_identity(
     s1.run("machines grant s1 db")
     assert "identity of people" in try_declare(s1, "dc9", device("contractor")).output
     assert "application on dc1/s1" in try_declare(s1, "dc9", device("db")).output
+    assert "reserved" in try_declare(s1, "dc9", device("edge")).output
     declare(s1, "dc9", device("plc"))
     declare(s1, "dc8", device("plc"))
     assert "acl:write" in s1.try_run("config delete -kind devices -name dc9", token=almost).output

@@ -17,7 +17,7 @@ from proconsul.domain.catalog.types import (
     NodeService,
 )
 from proconsul.domain.enrolment.declarations import Declarations, ServiceDeclaration
-from proconsul.domain.enrolment.devices import DECLARED_META, application_holder, refusal_id
+from proconsul.domain.enrolment.devices import DECLARED_META, refusal_id
 from proconsul.domain.enrolment.grants import Grant
 from proconsul.domain.enrolment.namesakes import Choices
 from proconsul.domain.errors import GrantRefusedError
@@ -26,6 +26,7 @@ from proconsul.domain.federation.ended_grants import ended_grants, withdrawals_i
 from proconsul.domain.federation.exclusions import marker_of
 from proconsul.domain.federation.membership import Membership
 from proconsul.domain.federation.membership_rows import REPLACED, ListedMachine, Revocation, Revoked
+from proconsul.domain.federation.served_devices import application_holder
 from proconsul.domain.federation.sync import RowKind
 from proconsul.domain.mesh.config_entries import kinds as c
 from proconsul.domain.mesh.config_entries.entry import InvalidEntryError
@@ -55,7 +56,6 @@ def entry_with(*devices: dict[str, Any], site: str = "dc1") -> Any:
     [
         ({"Name": "PLC"}, "lower-case"),
         ({"Name": "mesh-gateway"}, "reserved"),
-        ({"Name": "edge"}, "reserved"),
         ({"Name": "db-sidecar-proxy"}, "reserved"),
         ({"Address": "192.168.1.20:502"}, "without a port"),
         ({"Address": "127.1"}, "IP address or a host name"),

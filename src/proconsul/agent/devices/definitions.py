@@ -5,9 +5,10 @@ from pathlib import Path
 from proconsul.agent.devices.files import Placement, ca_file
 from proconsul.domain.api.json_decode import decode_service_definition
 from proconsul.domain.catalog.definitions import ServiceDefinition
-from proconsul.domain.enrolment.declarations import CHECK_INTERVAL, NO_CHECK
+from proconsul.domain.enrolment.declarations import CHECK_INTERVAL
 from proconsul.domain.enrolment.devices import DECLARED_META
 from proconsul.domain.mesh.config_entries.devices import Device
+from proconsul.domain.mesh.service_options import NO_CHECK
 from proconsul.domain.mesh.shared_envoy import SECRET_DIGEST
 from proconsul.mesh.envoy.external_target import ExternalTarget
 from proconsul.mesh.external_definition import probe_of, proxy_of, sidecar_checks

@@ -22,11 +22,11 @@ from proconsul.config.goflags import (
     uint_flag,
 )
 from proconsul.domain.catalog.validate import check_service_meta
-from proconsul.domain.enrolment.declarations import NO_CHECK, RESERVED_META, is_option_key
-from proconsul.domain.enrolment.grants import MANAGED_BY, name_problem
+from proconsul.domain.enrolment.declarations import is_option_key
+from proconsul.domain.enrolment.grants import MANAGED_BY
 from proconsul.domain.enrolment.namesakes import SEPARATE, SHARED
-from proconsul.domain.enrolment.token_claims import PROTOCOLS
 from proconsul.domain.mesh.local_listeners import NAME_PORT, NAMES_NETWORK
+from proconsul.domain.mesh.service_options import NO_CHECK, PROTOCOLS, RESERVED_META, name_problem
 from proconsul.host.drain import waiting
 from proconsul.host.installed import checked_folder
 from proconsul.host.services import (

@@ -15,21 +15,23 @@ from msgspec import DecodeError, Struct, json
 from proconsul.domain.base import GoStruct
 from proconsul.domain.catalog.validate import check_service_meta
 from proconsul.domain.enrolment import syntax
-from proconsul.domain.enrolment.grants import MANAGED_BY, name_problem
-from proconsul.domain.enrolment.token_claims import PROTOCOLS
 from proconsul.domain.mesh.device_ports import PortList
-from proconsul.domain.mesh.local_listeners import NAME_PORT, NAMES_NETWORK, OUTBOUND_ONLY
+from proconsul.domain.mesh.local_listeners import NAMES_NETWORK
+from proconsul.domain.mesh.service_options import (
+    CHECK_PATH,
+    NO_CHECK,
+    PROTOCOLS,
+    RESERVED_META,
+    TEXT_CHARS_MAX,
+    name_problem,
+)
 from proconsul.domain.mesh.upstream_names import UpstreamName
 from proconsul.domain.options import WriteRequest
 
 INSTANCES_MAX = 256
 SERVICES_BYTES_MAX = 48 << 10
 """The encoded declarations of one machine. A usual one takes about 200 bytes."""
-TEXT_CHARS_MAX = 512
-RESERVED_META = frozenset({*MANAGED_BY, OUTBOUND_ONLY, NAME_PORT})
 CHECK_INTERVAL = "5s"
-NO_CHECK = "none"
-CHECK_PATH = re.compile(r"(/[\w./~%:@+-]{0,255})?", re.ASCII)
 CHECK_INTERVAL_KEY = "proconsul-check-interval"
 """In the `meta` of a declaration, it has another interval, or `NO_CHECK`.
 

@@ -1,33 +1,15 @@
-"""Decides which declared devices a machine serves. The rules take values and change nothing.
+"""What a machine is told about its declared devices, and how it reports on them.
 
-A site's `devices` entry says what there is, and a `DeviceGrant` says who may serve it. The site's own servers
-combine the two at each request, so a device has no grant or token of its own. The machine's agent token may
-register a device on its own node, and get its certificates, while none of these holds:
-
-    the machine is not named, or is no longer active
-    the name was withdrawn from the machine, which no entry undoes
-    the name is a person's identity
-    the address is an IP address outside the machine's networks
-
+`domain.federation.served_devices` decides which ones it gets.
 A machine refuses further devices by its own bounds. It reports through the catalog: a served device is an
 instance with `DECLARED_META`, and a refused one has the ID `refusal_id` and a critical check with the reason.
-
-See docs/design/branches.md.
 """
 
-from collections.abc import Set
-
-from proconsul.domain.federation.membership import Membership
-from proconsul.domain.federation.membership_indexes import by_enrolment
-from proconsul.domain.federation.membership_rows import ListedMachine
-from proconsul.domain.federation.row_maps import lookup
 from proconsul.domain.mesh.config_entries.devices import Device
-from proconsul.domain.mesh.device_networks import address_problem
+from proconsul.domain.mesh.service_options import MANAGED_BY_KEY
 from proconsul.domain.options import QueryMeta, QueryOptions
-from proconsul.util.address import is_ip
-from proconsul.util.refusal import Refusal
 
-DECLARED_META = {"managed-by": "devices"}
+DECLARED_META = {MANAGED_BY_KEY: "devices"}
 """The metadata of the registrations that follow from an entry."""
 
 
@@ -47,49 +29,3 @@ class DeviceAssignment(QueryMeta, frozen=True):
 def refusal_id(name: str) -> str:
     """Returns the ID of the instance by which a machine reports that it does not serve a device."""
     return f"{name}_not-served"
-
-
-def networks_of(record: Membership, machine: ListedMachine) -> tuple[str, ...]:
-    """Returns the networks for which an active machine is named, or none."""
-    grant = record.device_grants.get(f"{machine.datacenter}/{machine.node}")
-    is_named = grant and grant.enrolment_id == machine.enrolment_id and record.is_active(machine)
-    return grant.networks if grant and is_named else ()
-
-
-def named_machines(record: Membership, site: str) -> list[ListedMachine]:
-    """Returns the machines that serve a site's devices, sorted, with one row for each."""
-    named = {row.node: row for row in record.members(site) if networks_of(record, row)}
-    return list(named.values())
-
-
-def serving_problem(record: Membership, machine: ListedMachine, device: Device) -> Refusal | None:
-    """Returns why a machine may not serve a device of its own site's entry, or None."""
-    if not (networks := networks_of(record, machine)):
-        return Refusal("it is not named to serve devices")
-    if record.grant(machine.enrolment_id, device.name, machine.datacenter).is_withdrawn:
-        name = f"{machine.datacenter}/{machine.node}"
-        return Refusal(
-            f"the name is withdrawn until `proconsul machines grant {name} {device.name}`"
-        )
-    if device.name in record.personal.names:
-        return Refusal(f"{device.name} is a person's identity")
-    return address_problem(device.address, networks) if is_ip(device.address) else None
-
-
-def application_holder(record: Membership, names: Set[str]) -> tuple[str, ListedMachine] | None:
-    """Returns one of the names that a full member has granted to an application, with its machine.
-
-    A grant is a device's if its machine has added the name only with `-external`. The same holds for an
-    unused grant of a machine that serves declared devices, since an adoption leaves those behind.
-    """
-    grants = sorted(row for row in record.grants.values() if row.is_active and row.service in names)
-    for grant in grants:
-        for machine in lookup(record.machines, by_enrolment, grant.enrolment_id):
-            if record.roles.is_branch(machine.datacenter) or not record.is_active(machine):
-                continue
-            declarations = record.declarations.get(machine.id)
-            services = declarations.services if declarations else ()
-            hosts = [row.external_host for row in services if row.name == grant.service]
-            if not all(hosts) or not (hosts or networks_of(record, machine)):
-                return grant.service, machine
-    return None

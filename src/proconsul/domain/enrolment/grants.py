@@ -20,7 +20,6 @@ a dead machine. Any server can make up a grant, as it can create any token.
 See docs/design/certificates.md.
 """
 
-import re
 from collections.abc import Collection
 from copy import replace
 from typing import Annotated
@@ -28,18 +27,16 @@ from typing import Annotated
 from msgspec import Struct
 
 from proconsul.compat.capabilities import Capability
-from proconsul.domain.catalog.types import SIDECAR_SUFFIX
 from proconsul.domain.enrolment.machines import EDGE_SERVICE
 from proconsul.domain.errors import DomainError, GrantRefusedError
+from proconsul.domain.mesh.service_options import MANAGED_BY_KEY, name_problem
 from proconsul.domain.options import WriteRequest
-from proconsul.util.refusal import Refusal
 
 SERVICES_MAX = 256
 """How many names one machine may have."""
-MANAGED_BY = {"managed-by": "proconsul"}
+MANAGED_BY = {MANAGED_BY_KEY: "proconsul"}
 """The metadata of the registrations and config entries that `services add` causes."""
 _KIND_PREFIX = "service:"
-_NAME = re.compile(r"[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?")
 
 
 class Grant(Struct, frozen=True, order=True, omit_defaults=True):
@@ -130,19 +127,6 @@ def service_kind(service: str) -> str:
 def service_of(kind: str) -> str:
     """Returns the service of a kind of token, or "" for the kinds that belong to roles."""
     return kind.removeprefix(_KIND_PREFIX) if kind.startswith(_KIND_PREFIX) else ""
-
-
-def name_problem(service: str) -> Refusal | None:
-    """Returns why a name cannot be granted, or None.
-
-    A name has 1 to 63 lower-case letters, digits and inner dashes. `consul`, `mesh-gateway` and all names
-    that end in `-sidecar-proxy` are reserved. `edge` passes here, and only `check_grantable` refuses it.
-    """
-    if not _NAME.fullmatch(service):
-        return Refusal("must have 1 to 63 lower-case letters, digits and inner dashes")
-    if service in ("consul", "mesh-gateway") or service.endswith(SIDECAR_SUFFIX):
-        return Refusal("is reserved for servers, gateways or sidecars: choose another")
-    return None
 
 
 def check_grantable(services: Collection[str]) -> None:

@@ -7,7 +7,6 @@ from proconsul.domain.options import QueryMeta, QueryOptions, WriteRequest
 
 TOKENS_MAX = 1024
 """How many tokens a machine may have in its life. Their rows stay in the record for ever."""
-PROTOCOLS = ("tcp", "http", "http2", "grpc")
 
 
 class HeldToken(GoStruct, frozen=True):

@@ -18,11 +18,9 @@ from proconsul.domain.enrolment.declarations import (
     CHECK_INTERVAL_KEY,
     FURTHER_PORTS_KEY,
     INSTANCES_MAX,
-    NO_CHECK,
     PORT_UPSTREAM_PREFIX,
     PORT_UPSTREAMS_MAX,
     PROXY_HEADERS_KEY,
-    RESERVED_META,
     SERVICES_BYTES_MAX,
     TLS_PIN_KEY,
     ServiceDeclaration,
@@ -32,6 +30,7 @@ from proconsul.domain.enrolment.declarations import (
 from proconsul.domain.enrolment.grants import MANAGED_BY
 from proconsul.domain.mesh import local_listeners as listeners
 from proconsul.domain.mesh.device_ports import PortList, with_device_port
+from proconsul.domain.mesh.service_options import NO_CHECK, RESERVED_META
 from proconsul.mesh.envoy.external_target import ExternalTarget
 from proconsul.mesh.envoy.settings import Settings
 from proconsul.net.pinning import parse_fingerprint

@@ -6,10 +6,11 @@ them up, so only what an entry accepts is passed on.
 
 from collections.abc import Callable, Iterator
 
-from proconsul.domain.enrolment.declarations import ESSENTIAL, NO_CHECK, ServiceDeclaration
+from proconsul.domain.enrolment.declarations import ESSENTIAL, ServiceDeclaration
 from proconsul.domain.enrolment.device_reports import AddedDevice
 from proconsul.domain.federation.membership import Membership
 from proconsul.domain.mesh.config_entries.devices import Device
+from proconsul.domain.mesh.service_options import NO_CHECK
 from proconsul.enrolment.predecessors import remembered
 from proconsul.util.goduration import parse_duration_ns
 

@@ -1,12 +1,8 @@
 """`Machines.Devices`: the blocking query by which a machine learns which devices it has to serve."""
 
-from proconsul.domain.enrolment.devices import (
-    AssignmentQuery,
-    DeviceAssignment,
-    networks_of,
-    serving_problem,
-)
+from proconsul.domain.enrolment.devices import AssignmentQuery, DeviceAssignment
 from proconsul.domain.errors import PermissionDeniedError
+from proconsul.domain.federation.served_devices import networks_of, serving_problem
 from proconsul.domain.mesh.config_entries.devices import DEVICES
 from proconsul.rpc.table import Call
 from proconsul.server.acl.device_tokens import machine_with_agent_token

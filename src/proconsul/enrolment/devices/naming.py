@@ -10,7 +10,6 @@ from collections.abc import Collection, Iterator
 from itertools import filterfalse
 
 from proconsul.compat.capabilities import Capability
-from proconsul.domain.enrolment.devices import named_machines, networks_of
 from proconsul.domain.enrolment.grants import Grant
 from proconsul.domain.enrolment.invitations import Invitation, Predecessor
 from proconsul.domain.errors import GrantRefusedError
@@ -20,6 +19,7 @@ from proconsul.domain.federation.membership import Membership
 from proconsul.domain.federation.membership_indexes import by_datacenter
 from proconsul.domain.federation.membership_rows import ListedMachine
 from proconsul.domain.federation.row_maps import lookup
+from proconsul.domain.federation.served_devices import named_machines, networks_of
 from proconsul.domain.mesh.config_entries.devices import DevicesConfigEntry
 from proconsul.domain.mesh.device_networks import parse_networks
 from proconsul.server.acl.other_sites import OtherSites

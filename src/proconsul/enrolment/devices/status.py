@@ -24,14 +24,9 @@ from proconsul.domain.enrolment.device_reports import (
     DeviceState,
     DeviceStatus,
 )
-from proconsul.domain.enrolment.devices import (
-    DECLARED_META,
-    named_machines,
-    networks_of,
-    refusal_id,
-    serving_problem,
-)
+from proconsul.domain.enrolment.devices import DECLARED_META, refusal_id
 from proconsul.domain.federation.membership import Membership
+from proconsul.domain.federation.served_devices import named_machines, networks_of, serving_problem
 from proconsul.domain.mesh.config_entries.devices import Device, DevicesConfigEntry
 from proconsul.domain.options import NodeSpecificRequest
 from proconsul.enrolment.devices.adoption import added_devices

@@ -10,10 +10,11 @@ from proconsul.domain.catalog.types import (
     SIDECAR_SUFFIX,
     DeregisterRequest,
 )
-from proconsul.domain.enrolment.devices import DECLARED_META, serving_problem
+from proconsul.domain.enrolment.devices import DECLARED_META
 from proconsul.domain.enrolment.grants import MANAGED_BY
 from proconsul.domain.errors import NoLeaderError
 from proconsul.domain.federation.machines import RevokeRequest
+from proconsul.domain.federation.served_devices import serving_problem
 from proconsul.domain.log.messages import MessageType
 from proconsul.raft.node import RaftNode
 from proconsul.runtime.scope import run_concurrently

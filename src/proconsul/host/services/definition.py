@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-from proconsul.domain.enrolment.declarations import CHECK_INTERVAL, RESERVED_META
+from proconsul.domain.enrolment.declarations import CHECK_INTERVAL
 from proconsul.domain.enrolment.grants import MANAGED_BY
 from proconsul.domain.mesh.device_ports import with_device_port
 from proconsul.domain.mesh.local_listeners import (
@@ -19,6 +19,7 @@ from proconsul.domain.mesh.local_listeners import (
     declared_port,
     parse_alias,
 )
+from proconsul.domain.mesh.service_options import RESERVED_META
 from proconsul.domain.mesh.shared_envoy import SECRET_DIGEST, SHARED_ID
 from proconsul.domain.mesh.upstream_names import UpstreamName
 from proconsul.host import system as host

@@ -9,11 +9,12 @@ from typing import Any
 from proconsul.agent.tokens import AgentTokenKind
 from proconsul.client import ApiError, Client
 from proconsul.domain.catalog.types import SIDECAR_SUFFIX
-from proconsul.domain.enrolment.declarations import CHECK_INTERVAL, NO_CHECK
+from proconsul.domain.enrolment.declarations import CHECK_INTERVAL
 from proconsul.domain.enrolment.machines import EDGE, EDGE_SERVICE
 from proconsul.domain.error_decoder import GroupNameError
 from proconsul.domain.mesh.config_entries.datacenter_group import USE_FAILOVER
 from proconsul.domain.mesh.device_ports import PortList
+from proconsul.domain.mesh.service_options import NO_CHECK
 from proconsul.host.installed import Installed
 from proconsul.host.progress import Progress
 from proconsul.host.services import (

@@ -5,8 +5,9 @@ the other order.
 """
 
 from proconsul.domain.acl.ready_roles import identity_of
-from proconsul.domain.enrolment.devices import application_holder
+from proconsul.domain.enrolment.grants import check_grantable
 from proconsul.domain.federation.removed_people import all_ssh_access
+from proconsul.domain.federation.served_devices import application_holder
 from proconsul.domain.mesh.config_entries import kinds as c
 from proconsul.server.context import ServerContext
 from proconsul.server.reads import RequestError
@@ -15,11 +16,12 @@ from proconsul.util.gocase import go_lower
 
 
 def check_device_names(context: ServerContext, entry: c.ConfigEntry) -> None:
-    """Raises `RequestError` if the entry adds a device whose name is taken."""
+    """Raises `DomainError` if the entry adds a device whose name is taken."""
     if not isinstance(entry, c.DevicesConfigEntry):
         return
     record = context.membership.refresh()
     added = entry.names - context.store.config_entries.devices(entry.name).names
+    check_grantable(added)
     roles = ROLES.rows(context.store.tables).values()
     identities = {
         *record.personal.names,

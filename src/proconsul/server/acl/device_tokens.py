@@ -3,9 +3,9 @@
 No ACL rule and no description gives that permission. The membership record has to list the secret.
 """
 
-from proconsul.domain.enrolment.devices import serving_problem
 from proconsul.domain.enrolment.machines import AGENT
 from proconsul.domain.federation.membership_rows import ListedMachine
+from proconsul.domain.federation.served_devices import serving_problem
 from proconsul.server.context import ServerContext
 
 

@@ -17,7 +17,7 @@ from proconsul.domain.acl.ssh_keys import KEYS_MAX, is_usable
 from proconsul.domain.acl.types import AUTH_METHOD_NAME, IDENTITY_NAME
 from proconsul.domain.enrolment.agent_ca import Root, Trust
 from proconsul.domain.enrolment.declarations import Declarations, are_valid
-from proconsul.domain.enrolment.grants import Grant, name_problem
+from proconsul.domain.enrolment.grants import Grant
 from proconsul.domain.federation.device_grants import DeviceGrant
 from proconsul.domain.federation.membership import Membership
 from proconsul.domain.federation.membership_rows import (
@@ -43,6 +43,7 @@ from proconsul.domain.mesh.ca.personal_identities import (
     PersonalIdentities,
 )
 from proconsul.domain.mesh.device_networks import parse_networks
+from proconsul.domain.mesh.service_options import name_problem
 from proconsul.util.gocase import go_lower
 lazy from proconsul.pki.agent_ca import oldest_generation
 lazy from proconsul.pki.agent_listings import signer_of

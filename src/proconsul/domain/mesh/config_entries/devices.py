@@ -2,7 +2,7 @@
 
 Consul does not have this kind. An entry gives identities to machines, so writing it needs what a grant needs.
 It has no path and no private key, because a machine applies it without anybody looking.
-`domain.enrolment.devices` decides which machine serves which device.
+`domain.federation.served_devices` decides which machine serves which device.
 """
 
 import re
@@ -17,25 +17,23 @@ from proconsul.compat.capabilities import Capability
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.base import GoStruct
 from proconsul.domain.catalog.validate import check_service_meta
-from proconsul.domain.enrolment import syntax
-from proconsul.domain.enrolment.declarations import (
-    CHECK_PATH,
-    NO_CHECK,
-    RESERVED_META,
-    TEXT_CHARS_MAX,
-)
-from proconsul.domain.enrolment.grants import SERVICES_MAX, name_problem
-from proconsul.domain.enrolment.machines import EDGE_SERVICE
-from proconsul.domain.enrolment.token_claims import PROTOCOLS
 from proconsul.domain.fields import Tag
 from proconsul.domain.mesh.config_entries.entry import ConfigEntry
 from proconsul.domain.mesh.device_networks import special_address
 from proconsul.domain.mesh.device_ports import PortList
-from proconsul.util.address import is_ip
+from proconsul.domain.mesh.service_options import (
+    CHECK_PATH,
+    NO_CHECK,
+    PROTOCOLS,
+    RESERVED_META,
+    TEXT_CHARS_MAX,
+    name_problem,
+)
+from proconsul.util.address import is_ip, is_resolvable
 from proconsul.util.goquote import go_quote as quote
 
 DEVICES = "devices"
-DEVICES_MAX = SERVICES_MAX
+DEVICES_MAX = 256
 TAGS_MAX = 32
 META_KEYS_MAX = 32
 CA_CHARS_MAX = 16 << 10
@@ -101,8 +99,6 @@ class Device(GoStruct, frozen=True, gc=False):
         """Yields what is wrong with a normalised device. Callers stop at the first one."""
         if refusal := name_problem(self.name):
             yield f"Name {refusal.reason}"
-        if self.name == EDGE_SERVICE:
-            yield "Name is reserved for `proconsul setup -role edge`: choose another"
         if not _is_host(self.address):
             yield 'Address must be an IP address or a host name, such as "192.168.1.20", without a port'
         elif is_ip(self.address) and (refusal := special_address(self.address)):
@@ -161,7 +157,8 @@ def _is_host(text: str) -> bool:
     """Resolvers read a name that ends in a number as an address, such as `127.1` or `0x7f000001`."""
     last_label = text.removesuffix(".").rpartition(".")[2]
     is_number = re.fullmatch("[0-9]+|0x[0-9a-f]*", last_label)
-    return is_ip(text) or (syntax.is_dns_name(text) and not is_number)
+    is_name = is_resolvable(text) and re.fullmatch(r"[\w.-]+", text, re.ASCII)
+    return is_ip(text) or bool(is_name and not is_number)
 
 
 def _are_certificates(text: str) -> bool:

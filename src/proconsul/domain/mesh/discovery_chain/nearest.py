@@ -5,7 +5,6 @@ from copy import replace
 
 from proconsul.domain.catalog.nearest import Neighbor
 from proconsul.domain.catalog.types import CONSUL_SERVICE
-from proconsul.domain.enrolment.grants import MANAGED_BY
 from proconsul.domain.mesh.config_entries.kinds import WILDCARD
 from proconsul.domain.mesh.config_entries.service_failover import (
     NEAREST,
@@ -14,6 +13,7 @@ from proconsul.domain.mesh.config_entries.service_failover import (
 )
 from proconsul.domain.mesh.discovery_chain.graph import COST_MAX, NO_RESOLVER, Graph, Target
 from proconsul.domain.mesh.discovery_chain.types import ChainEntries, CompileRequest
+from proconsul.domain.mesh.service_options import MANAGED_BY_KEY
 from proconsul.util.gocase import go_lower
 
 
@@ -57,7 +57,7 @@ def _is_own_device(service: str, entries: ChainEntries, site: str) -> bool:
     if entries.roles.is_branch(site) and entries.roles.may_serve(site, service):
         return False
     own = entries.failover(service)
-    is_managed = own is not None and MANAGED_BY.items() <= (own.meta or {}).items()
+    is_managed = own is not None and MANAGED_BY_KEY in (own.meta or {})
     if own and (not is_managed or site in (own.datacenters or ())):
         return False
     declared = entries.devices(site)
