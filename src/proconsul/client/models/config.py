@@ -158,7 +158,7 @@ class Device(Model):
     ports: list[str] = json_field("Ports")
     protocol: str = json_field("Protocol")
     check: str = json_field("Check")
-    check_interval: Any = json_field("CheckInterval")
+    check_interval: str = json_field("CheckInterval")
     tls: bool = json_field("TLS")
     tls_server_name: str = json_field("TLSServerName")
     tls_ca_certificates: str = json_field("TLSCACertificates")

@@ -17,6 +17,7 @@ from proconsul.compat.capabilities import Capability
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.base import GoStruct
 from proconsul.domain.catalog.validate import check_service_meta
+from proconsul.domain.codec.json_view import DurationString
 from proconsul.domain.fields import Tag
 from proconsul.domain.mesh.config_entries.entry import ConfigEntry
 from proconsul.domain.mesh.device_networks import special_address
@@ -52,7 +53,7 @@ class Device(GoStruct, frozen=True, gc=False):
     protocol: str = ""
     check: str = ""
     """The path for an HTTP request, or `NO_CHECK`. By default, the check connects."""
-    check_interval_ns: int = 0
+    check_interval_ns: DurationString = 0
     """0 stands for the default."""
     tls: bool = False
     tls_server_name: str = ""

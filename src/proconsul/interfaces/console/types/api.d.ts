@@ -373,7 +373,7 @@ export interface Device {
   Ports?: string[] | null;
   Protocol?: string;
   Check?: string;
-  CheckInterval?: number | string;
+  CheckInterval?: string;
   TLS?: boolean;
   TLSServerName?: string;
   TLSCACertificates?: string;
