@@ -22,18 +22,20 @@ from proconsul.config.goflags import (
     uint_flag,
 )
 from proconsul.domain.catalog.validate import check_service_meta
-from proconsul.domain.enrolment.declarations import NO_CHECK, RESERVED_META, is_option_key
-from proconsul.domain.enrolment.grants import MANAGED_BY, name_problem
+from proconsul.domain.enrolment.declarations import is_option_key
+from proconsul.domain.enrolment.grants import MANAGED_BY
 from proconsul.domain.enrolment.namesakes import SEPARATE, SHARED
-from proconsul.domain.enrolment.token_claims import PROTOCOLS
 from proconsul.domain.mesh.local_listeners import NAME_PORT, NAMES_NETWORK
+from proconsul.domain.mesh.service_options import NO_CHECK, PROTOCOLS, RESERVED_META, name_problem
 from proconsul.host.drain import waiting
 from proconsul.host.installed import checked_folder
 from proconsul.host.services import (
+    declared,
     definition,
     hosts_file,
     lifecycle,
     moving,
+    shared_envoy,
     sidecar,
 )
 from proconsul.host.services.definition import LOOPBACK, DeclaredUpstream
@@ -186,7 +188,10 @@ def remove(parsed: Parsed) -> None:
         machine = lifecycle.load_machine(directory_of(parsed))
         service = definition.read(definition.path_of(machine.folder, name))
         lifecycle.remove(machine, name, out, timeout_s=parsed["timeout"], is_forced=parsed["force"])
-        is_needed = service and sidecar.token_path(machine, service.envoy_id).exists()
+        is_shared = service and service.shared_envoy
+        is_needed = is_shared and (
+            shared_envoy.members(machine) or declared.read_state(machine).served
+        )
     out_result(
         parsed,
         {"Service": name},

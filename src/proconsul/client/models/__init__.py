@@ -102,6 +102,8 @@ lazy from proconsul.client.models.config import (
     CookieConfig,
     DatacenterGroupConfigEntry,
     DestinationConfig,
+    Device,
+    DevicesConfigEntry,
     DirectoryChange,
     DirectoryRecord,
     DirectoryRecords,
@@ -327,7 +329,10 @@ lazy from proconsul.client.models.intention import (
 lazy from proconsul.client.models.keyring import KeyringChange, KeyringResponse
 lazy from proconsul.client.models.kv import KVPair
 lazy from proconsul.client.models.machine import (
+    AddedDevice,
     ClaimResult,
+    DeviceReport,
+    DeviceStatus,
     HeldToken,
     MachineContact,
     MachineList,
@@ -462,6 +467,7 @@ __all__ = [
     "AccessLogs",
     "AcmeCertificateConfigEntry",
     "AcmeIssuance",
+    "AddedDevice",
     "AgentCheck",
     "AgentHost",
     "AgentMember",
@@ -531,6 +537,10 @@ __all__ = [
     "DecidingIntention",
     "DeregisterRequest",
     "DestinationConfig",
+    "Device",
+    "DeviceReport",
+    "DeviceStatus",
+    "DevicesConfigEntry",
     "DirectoryChange",
     "DirectoryRecord",
     "DirectoryRecords",

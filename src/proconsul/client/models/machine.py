@@ -5,6 +5,15 @@ from proconsul.client.model import Model, json_field
 lazy from proconsul.client import models
 
 
+class AddedDevice(Model):
+    """An object of `machine.devices`."""
+
+    node: str = json_field("Node")
+    device: models.Device = json_field("Device")
+    obstacle: str = json_field("Obstacle")
+    lost: list[str] = json_field("Lost")
+
+
 class ClaimResult(Model):
     """An object of `machine.claim_tokens`."""
 
@@ -13,6 +22,27 @@ class ClaimResult(Model):
     refused: list[str] = json_field("Refused")
     ungranted: list[str] = json_field("Ungranted")
     objection: str | None = json_field("Objection")
+
+
+class DeviceReport(Model):
+    """An object of `machine.devices`."""
+
+    datacenter: str = json_field("Datacenter")
+    devices: list[models.DeviceStatus] = json_field("Devices")
+    networks: dict[str, list[str]] = json_field("Networks")
+    sites: list[str] = json_field("Sites")
+    added: list[models.AddedDevice] = json_field("Added")
+
+
+class DeviceStatus(Model):
+    """An object of `machine.devices`."""
+
+    name: str = json_field("Name")
+    address: str = json_field("Address")
+    ports: str = json_field("Ports")
+    state: str = json_field("State")
+    nodes: list[str] = json_field("Nodes")
+    reason: str = json_field("Reason")
 
 
 class HeldToken(Model):

@@ -15,20 +15,23 @@ from msgspec import DecodeError, Struct, json
 from proconsul.domain.base import GoStruct
 from proconsul.domain.catalog.validate import check_service_meta
 from proconsul.domain.enrolment import syntax
-from proconsul.domain.enrolment.grants import MANAGED_BY, name_problem
-from proconsul.domain.enrolment.token_claims import PROTOCOLS
 from proconsul.domain.mesh.device_ports import PortList
-from proconsul.domain.mesh.local_listeners import NAME_PORT, NAMES_NETWORK, OUTBOUND_ONLY
+from proconsul.domain.mesh.local_listeners import NAMES_NETWORK
+from proconsul.domain.mesh.service_options import (
+    CHECK_PATH,
+    NO_CHECK,
+    PROTOCOLS,
+    RESERVED_META,
+    TEXT_CHARS_MAX,
+    name_problem,
+)
 from proconsul.domain.mesh.upstream_names import UpstreamName
 from proconsul.domain.options import WriteRequest
 
 INSTANCES_MAX = 256
 SERVICES_BYTES_MAX = 48 << 10
 """The encoded declarations of one machine. A usual one takes about 200 bytes."""
-TEXT_CHARS_MAX = 512
-RESERVED_META = frozenset({*MANAGED_BY, OUTBOUND_ONLY, NAME_PORT})
 CHECK_INTERVAL = "5s"
-NO_CHECK = "none"
 CHECK_INTERVAL_KEY = "proconsul-check-interval"
 """In the `meta` of a declaration, it has another interval, or `NO_CHECK`.
 
@@ -39,6 +42,8 @@ cannot prevent that: nobody may reduce a signed row, and a branch does not know 
 TLS_PIN_KEY = "proconsul-tls-pin"
 PROXY_HEADERS_KEY = "proconsul-proxy-headers"
 FURTHER_PORTS_KEY = "proconsul-further-ports"
+ALL_PORTS_KEY = "proconsul-ports"
+"""It replaces `FURTHER_PORTS_KEY` for a device with UDP, whose first port may be none of TCP."""
 PORT_UPSTREAM_PREFIX = "proconsul-upstream-"
 """With its local port, it is the key of an upstream that names a device's port. The value is its JSON."""
 PORT_UPSTREAMS_MAX = 56
@@ -51,7 +56,7 @@ OMISSIBLE = ESSENTIAL | {"-check", "-meta", "-tag", "-upstream", "-upstream-bind
 
 def is_option_key(key: str) -> bool:
     """Returns True if a key in `meta` stands for another flag than `-meta`, as `CHECK_INTERVAL_KEY` does."""
-    fixed = (CHECK_INTERVAL_KEY, TLS_PIN_KEY, PROXY_HEADERS_KEY, FURTHER_PORTS_KEY)
+    fixed = (CHECK_INTERVAL_KEY, TLS_PIN_KEY, PROXY_HEADERS_KEY, FURTHER_PORTS_KEY, ALL_PORTS_KEY)
     return key in fixed or key.startswith(PORT_UPSTREAM_PREFIX)
 
 
@@ -112,7 +117,7 @@ class ServiceDeclaration(GoStruct, frozen=True, omit_defaults=True):
         }
         verdicts = {
             "-address": _is_own_address(self.address),
-            "-check": bool(re.fullmatch(r"(/[\w./~%:@+-]{0,255})?", self.check, re.ASCII)),
+            "-check": bool(CHECK_PATH.fullmatch(self.check)),
             "-external": all(syntax.is_address((host, self.port)) for host in hosts),
             "-meta": _is_meta(self.meta or {}),
             "-tag": all(map(_is_text, self.tags)),
@@ -145,9 +150,10 @@ class ServiceDeclaration(GoStruct, frozen=True, omit_defaults=True):
     @property
     def ports(self) -> PortList:
         """Those of `-external`. An invalid list of further ports counts as none."""
-        further = (self.meta or {}).get(FURTHER_PORTS_KEY, "")
+        meta = self.meta or {}
+        text = meta.get(ALL_PORTS_KEY) or f"{self.port},{meta.get(FURTHER_PORTS_KEY, '')}"
         try:
-            return PortList.parse(f"{self.port},{further}".split(","))
+            return PortList.parse(text.split(","))
         except ValueError:
             return PortList((self.port,))
 

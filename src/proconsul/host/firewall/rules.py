@@ -61,7 +61,8 @@ def guarding_table(name: str, guards: Guards) -> FirewallTable:
     responses = _dispatch(
         "s", {port: chain_of([*_admit(ids), "drop"]) for port, ids in listeners.items()}
     )
-    before = [*calls, *_other_ports(guards.only_ports)]
+    confined = {port: chain_of(_local_rules(guards, port)) for port in guards.never_local}
+    before = [*_dispatch("d", confined), *calls, *_other_ports(guards.only_ports)]
     if responses:
         before = [f"{_SYN_ACK} jump responses", "meta l4proto udp jump responses", *before]
     if not before:
@@ -112,9 +113,18 @@ def _merge(guards: Iterable[CallerGuard]) -> list[CallerGuard]:
 
 
 def _admit(users: UserIds) -> Iterator[str]:
-    spans = [f"{ids[0]}-{ids[-1]}" if len(ids) > 1 else str(ids[0]) for ids in users.ranges]
-    if spans:
-        yield f"meta skuid {_set(spans)} return"
+    if users.ranges:
+        yield f"{_is_of(users)} return"
+
+
+def _is_of(users: UserIds) -> str:
+    spans = (f"{ids[0]}-{ids[-1]}" if len(ids) > 1 else str(ids[0]) for ids in users.ranges)
+    return f"meta skuid {_set(spans)}"
+
+
+def _local_rules(guards: Guards, port: GuardedPort) -> Iterator[str]:
+    verdict = "reject" if port.transport == "udp" else _RESET
+    yield f"{_is_of(guards.confined_users)} fib daddr type local {verdict}"
 
 
 def _caller_rules(guard: CallerGuard) -> Iterator[str]:
@@ -164,8 +174,15 @@ def _dispatch(side: str, chains: Mapping[GuardedPort, str]) -> list[str]:
 def _other_ports(served: Sequence[GuardedPort]) -> Iterator[str]:
     if served:
         addresses = _set(str(port.ip) for port in served)
-        ports = _set(f"{port.ip} . {port.number}" for port in served)
+        # A set cannot be empty, and nothing listens at the port 0.
+        ports = _set(
+            f"{port.ip} . {port.number if port.transport == 'tcp' else 0}" for port in served
+        )
         yield f"{_SYN} ip daddr {addresses} ip daddr . tcp dport != {ports} {_RESET}"
+    if of_udp := [port for port in served if port.transport == "udp"]:
+        addresses = _set(str(port.ip) for port in of_udp)
+        ports = _set(f"{port.ip} . {port.number}" for port in of_udp)
+        yield f"ip daddr {addresses} ip daddr . udp dport != {ports} reject"
 
 
 def _always_sends_cookies() -> bool:

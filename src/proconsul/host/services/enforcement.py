@@ -2,6 +2,7 @@
 
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
+from copy import replace
 from pathlib import Path
 from typing import NamedTuple
 
@@ -10,7 +11,7 @@ from proconsul.host import system as host
 from proconsul.host.firewall import old_chains, rules, tables, users
 from proconsul.host.firewall.guards import CallerGuard, GuardedPort, Guards, ListenerGuard
 from proconsul.host.firewall.rules import FirewallTable
-from proconsul.host.services import callers, definition, edits, ports
+from proconsul.host.services import callers, declared, definition, edits, ports
 from proconsul.host.services.callers import AllowedUsers
 from proconsul.host.services.definition import Definition
 from proconsul.host.services.hosts_file import locked
@@ -56,13 +57,22 @@ def guards_for(instances: Sequence[GuardedInstance]) -> Guards:
             continue
         admitted = system | users.named(allowed.names)
         spares_wildcard = allowed.is_port_public and bool(callers.local_address(service))
-        own_ports = map(GuardedPort.at, callers.application_addresses(service))
+        own_ports = callers.application_addresses(service)
         calls += (CallerGuard(port, admitted, spares_wildcard) for port in own_ports)
-        for port in map(GuardedPort.at, service.upstream_addresses):
+        for port in _upstream_ports(service):
             calls.append(CallerGuard(port, admitted))
             if host.runs_systemd():
                 listeners.append(ListenerGuard(port, system))
     return Guards(calls, listeners, list(_named_ports(row.service for row in instances)))
+
+
+def _upstream_ports(service: Definition) -> Iterator[GuardedPort]:
+    """If the agent has an IPv6 address, an upstream without an address of its own also listens at ::1."""
+    listening = [(address, False) for address in service.query_addresses]
+    listening += ((address, row.is_udp) for row in service.upstreams for address in row.addresses)
+    for (address, port), is_udp in listening:
+        for each in (address, "::1") if address == definition.LOOPBACK else (address,):
+            yield GuardedPort.at((each, port), "udp" if is_udp else "tcp")
 
 
 def _named_ports(services: Iterable[Definition]) -> Iterator[GuardedPort]:
@@ -71,14 +81,25 @@ def _named_ports(services: Iterable[Definition]) -> Iterator[GuardedPort]:
     A name has a loopback address, so another port would lead to a program of this machine. For example,
     `psql -h db.mesh.consul` would write to the local database if the name's port were 5433.
     """
-    aliases = {alias for service in services for row in service.upstreams for alias in row.aliases}
-    for port in map(GuardedPort.at, sorted(aliases)):
+    upstreams = (row for service in services for row in service.upstreams)
+    aliases = {(alias, row.is_udp) for row in upstreams for alias in row.aliases}
+    for alias, is_udp in sorted(aliases):
+        port = GuardedPort.at(alias, "udp" if is_udp else "tcp")
         if port.ip and port.ip in NAMES_NETWORK:
             yield port
 
 
 def table_for(instances: Sequence[GuardedInstance]) -> FirewallTable:
-    return rules.guarding_table(tables.SERVICES, guards_for(instances))
+    """Returns the rules for these instances, and for the declared devices."""
+    added = guards_for(instances)
+    devices = declared.guards_of(declared.read_addresses())
+    guards = replace(
+        added,
+        callers=[*added.callers, *devices.callers],
+        never_local=devices.never_local,
+        confined_users=devices.confined_users,
+    )
+    return rules.guarding_table(tables.SERVICES, guards)
 
 
 def enforce(folder: Path, planned: Sequence[GuardedInstance] = ()) -> None:

@@ -251,10 +251,10 @@ EXTERNAL_FAILS = Cause(
     "external-fails",
     Component.SERVICES,
     Severity.CRITICAL,
-    "The check of a service that was added with -external does not pass.",
+    "The check of a declared device, or of a service that was added with -external, does not pass.",
     investigate(
-        "make sure that {address} runs and admits this machine, or repeat `services add` with"
-        " other values for -external, -check or the -tls options"
+        "make sure that {address} runs and admits this machine, or change its entry, or repeat"
+        " `services add` with other values for -external, -check or the -tls options"
     ),
 )
 SERVICE_NOT_RESTORED = PlainCause(
@@ -264,6 +264,14 @@ SERVICE_NOT_RESTORED = PlainCause(
     "A machine lacks a service that was added to its predecessor.",
     _run("proconsul", "services", "restore")
     + provided("a service is no longer needed", _run("proconsul", "services", "remove", "ID")),
+    branch_may_report=True,
+)
+DEVICE_NOT_SERVED = PlainCause(
+    "device-not-served",
+    Component.SERVICES,
+    Severity.WARNING,
+    "No machine serves a device that a site's `devices` entry declares.",
+    run("", "machines", "devices", DATACENTER),
     branch_may_report=True,
 )
 CHECK_FAILS = Cause(

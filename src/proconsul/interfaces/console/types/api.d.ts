@@ -124,6 +124,13 @@ export interface AccessLogs {
   TextFormat?: string;
 }
 
+export interface AddedDevice {
+  Node: string;
+  Device: Device;
+  Obstacle: string;
+  Lost: string[];
+}
+
 export interface ArrivalReport {
   Sites: number;
   Pending: PendingSite[];
@@ -326,6 +333,7 @@ export interface CreatedInvitation {
   Services: string[];
   Replaces: string;
   Refusal: string;
+  DeviceNetworks: string[];
   Line: string;
   Warnings: string[];
   New: boolean;
@@ -357,6 +365,39 @@ export interface DecidingIntention {
 export interface DestinationConfig {
   Addresses?: string[] | null;
   Port?: number;
+}
+
+export interface Device {
+  Name: string;
+  Address: string;
+  Ports?: string[] | null;
+  Protocol?: string;
+  Check?: string;
+  CheckInterval?: string;
+  TLS?: boolean;
+  TLSServerName?: string;
+  TLSCACertificates?: string;
+  TLSPin?: string;
+  ProxyHeaders?: boolean;
+  Tags?: string[] | null;
+  Meta?: Record<string, string> | null;
+}
+
+export interface DeviceReport {
+  Datacenter: string;
+  Devices: DeviceStatus[];
+  Networks: Record<string, string[]>;
+  Sites: string[];
+  Added: AddedDevice[];
+}
+
+export interface DeviceStatus {
+  Name: string;
+  Address: string;
+  Ports: string;
+  State: "served" | "down" | "unknown" | "not served";
+  Nodes: string[];
+  Reason: string;
 }
 
 export interface DiscoveryChainResult {
@@ -1416,6 +1457,7 @@ export interface Upstream {
   DestinationPeer?: string | null;
   CentrallyConfigured?: boolean | null;
   DevicePort?: number;
+  DeviceUDP?: boolean;
 }
 
 export interface UpstreamConfiguration {
