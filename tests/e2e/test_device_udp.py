@@ -67,7 +67,10 @@ def test_snmpget_reaches_a_branch_behind_nat_from_the_centre_and_from_another_br
             caller.until(poll, LOCATION)
         address = hub.run("awk '/ switch.shop1.mesh.consul/ {print $1}' own/hosts")
         hub.until(poll.replace("127.0.0.1:8161", f"{address}:161"), LOCATION)
-        hub.until("proconsul mesh why scada switch.shop1/161/udp", "has the port 161/udp")
+        hub.until(
+            "proconsul mesh why scada switch.shop1/161/udp; true",
+            "has the port 161/udp.*handshake +shop1 +works",
+        )
         hub.until("proconsul status -dir own; true", r"healthy +scada -> switch.shop1/161/udp")
         assert "no TCP port" in hub.shell.tries("proconsul mesh why -dial scada switch.shop1")[0]
 

@@ -18,7 +18,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, NoReturn
 
-from proconsul.mesh.envoy_process.overload import limit_heap
+from proconsul.mesh.envoy_process.overload import limit_heap, reset_large_streams
 from proconsul.mesh.statistics_socket import SECRET_HEADER
 from proconsul.runtime.portable import memory_file
 from proconsul.util import closed_upstreams
@@ -97,6 +97,8 @@ class Bootstrap:
     """If set, the agent opens the upstreams only while the firewall guards those of this instance."""
     heap_bytes_max: int = 0
     """Envoy sheds load as its heap approaches this size. 0 is no limit."""
+    serves_devices: bool = False
+    """If True, it sheds only the streams with large buffers."""
 
     def render(self) -> Mapping[str, Any]:
         """Returns the bootstrap in Envoy's JSON form."""
@@ -136,7 +138,9 @@ class Bootstrap:
         if is_older(self.envoy_version, _CONNECTION_MONITOR_SINCE):
             del document["overload_manager"]
             runtime["overload.global_downstream_max_connections"] = CONNECTIONS_MAX
-        if self.heap_bytes_max:
+        if self.heap_bytes_max and self.serves_devices:
+            reset_large_streams(document.setdefault("overload_manager", {}), self.heap_bytes_max)
+        elif self.heap_bytes_max:
             manager = document.setdefault("overload_manager", {})
             can_shed = not is_older(self.envoy_version, _LOAD_SHEDDING_SINCE)
             limit_heap(manager, self.heap_bytes_max, can_shed=can_shed)

@@ -221,6 +221,8 @@ class EnvoyLauncher:
             certificate = trust.read_pair(*files, ("-client-cert", "-client-key"))
         admin, _, admin_socket = options.admin_bind.partition("unix://")
         knows_tunnels = bool(version) and not is_older(version, _TUNNELS_SINCE)
+        is_of_device = bool(Settings(service.proxy.config).text("external_host"))
+        serves_devices = is_of_device or self._proxy_id == SHARED_ID
         return Bootstrap(
             proxy_id=self._proxy_id,
             node_name=options.node_name,
@@ -240,7 +242,8 @@ class EnvoyLauncher:
             envoy_version=version,
             is_recent_mesh_gateway=service.kind == _MESH and knows_tunnels,
             guarded_instance=os.environ.get(closed_upstreams.VARIABLE, ""),
-            heap_bytes_max=heap_limit_bytes() if service.kind == _API else 0,
+            heap_bytes_max=heap_limit_bytes() if service.kind == _API or serves_devices else 0,
+            serves_devices=serves_devices,
         )
 
     def _read_authorities(self) -> str:

@@ -61,7 +61,7 @@ def with_external_target(
         application_tls=credentials,
         device=target,
         device_ports=_ports(target, sidecar, agent, inputs),
-        is_application_down=target.is_udp_only,  # A TCP call then fails in the handshake.
+        is_application_down=False,
     )
 
 

@@ -124,8 +124,8 @@ DEVICE_NOT_CHECKED = Cause(
     "device-not-checked",
     Component.SERVICES,
     Severity.UNKNOWN,
-    "An external service was added with -check none, so nobody knows whether it is up.",
-    investigate("make a call, or repeat `services add` with -check-interval"),
+    "An external service has -check none or no TCP port, so nobody knows whether it is up.",
+    investigate("make a call, or repeat `services add` with -check-interval and a TCP port"),
 )
 NO_EXTERNAL_INSTANCE = Cause(
     "no-external-instance",
