@@ -58,7 +58,7 @@ class ReachedService(GoStruct, frozen=True):
     only_some_requests: bool = False
     """True if HTTP rules or a JWT decide each request."""
     checks_port: bool = False
-    """True for a device with several ports. A call to any other service may name any port."""
+    """True for a device that is declared, or has several ports. Other calls may name any port."""
 
     @property
     def is_udp_only(self) -> bool:

@@ -62,7 +62,7 @@ class CalledService(NamedTuple):
     port: int = 0
     """The port of a device, or 0 for the first or only one."""
     is_port_optional: bool = False
-    """If True, a service that has only one port is reached there, whatever `port` is."""
+    """If True, a service with one port is reached there whatever `port` is, unless an entry declares it."""
 
     @classmethod
     def parse(cls, text: str, datacenter: str = "") -> Self:

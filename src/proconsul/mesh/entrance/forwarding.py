@@ -123,7 +123,7 @@ class ForwardedConnection:
         context = self._context
         open_calls = context.mesh.open_calls
         cutoffs = open_calls.cutoffs
-        # SSH always names a port. Only a device with several takes it as a choice.
+        # SSH always names a port. Only a device that is declared, or has several, takes it as a choice.
         callee = callee._replace(port=self._target.port, is_port_optional=True)
         try:
             stream, route = await context.mesh.connect(self._visitor, callee)

@@ -17,6 +17,7 @@ from proconsul.domain.mesh.device_ports import PortList
 from proconsul.mesh.envoy import clusters, tls
 from proconsul.mesh.envoy.assembly import Assembly, Part
 from proconsul.mesh.envoy.endpoints import ClusterEndpoint, Priority
+from proconsul.mesh.envoy.external_target import ExternalTarget
 from proconsul.mesh.envoy.inbound import ChainGroups, Inbound, ServedPort, fit_chains
 from proconsul.mesh.envoy.listeners import network_filter
 from proconsul.mesh.envoy.names import PORT_OPTIONAL, PORT_REQUIRED
@@ -85,10 +86,10 @@ def fit_further_ports(
 
 
 def refusing_chains(
-    ports: PortList, peers: Iterable[tls.PeerTrust], trust: tls.ProxyTrust
+    device: ExternalTarget, peers: Iterable[tls.PeerTrust], trust: tls.ProxyTrust
 ) -> Iterator[bytes]:
     """Yields the chains for the calls that name another port. Each peer has server names of its own."""
-    hints = (PORT_REQUIRED,) if len(ports.tcp) == 1 else (PORT_REQUIRED, PORT_OPTIONAL)
+    hints = (PORT_REQUIRED, PORT_OPTIONAL) if device.checks_port else (PORT_REQUIRED,)
     alert = DirectResponse(response={"inline_bytes": _NO_APPLICATION_PROTOCOL})
     of_peers = {f"@{peer.name}": names_for_peer(peer, trust.domains, "*") for peer in peers}
     for suffix, server_names in {"": (), **of_peers}.items():

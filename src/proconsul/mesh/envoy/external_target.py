@@ -118,6 +118,11 @@ class ExternalTarget:
         return host_port((self.host, self.port))
 
     @property
+    def checks_port(self) -> bool:
+        """False for an added service with one port, which SSH's clients may call by any port."""
+        return bool(self.declared_address) or len(self.ports.tcp) != 1
+
+    @property
     def dialled_host(self) -> str:
         """Where Envoy and the checks connect. They never resolve the name of a declared device."""
         return self.declared_address or self.host

@@ -23,7 +23,7 @@ NO_HINT = ""
 PORT_REQUIRED = "proconsul-port"
 """A caller offers this ALPN name after its `port_hints`. A device that lacks the port then refuses it."""
 PORT_OPTIONAL = "proconsul-ports"
-"""Like `PORT_REQUIRED`, but only a device with several ports refuses it."""
+"""Like `PORT_REQUIRED`, but an added service with one port accepts it."""
 SHADOWED = "a subset of another service has the same server name, so rename one of them"
 """A gateway cannot tell the service `v1.db` from the subset `v1` of `db`. The subset wins, so that a mere
 registration cannot take away its calls."""

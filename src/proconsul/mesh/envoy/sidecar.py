@@ -206,8 +206,9 @@ def _add_callers(assembly: Assembly, inbound: Inbound, snapshot: SidecarSnapshot
     """Returns the filter chains of the public listener. If not all fit, those of the first port do."""
     groups, of_branches = _add_groups(assembly, inbound, snapshot)
     chains = [chain for group in groups for chain in group]
-    if ports := snapshot.device_ports:
-        chains += refusing_chains(ports.served, snapshot.peers, snapshot.trust)
+    ports = snapshot.device_ports
+    if ports and snapshot.device:
+        chains += refusing_chains(snapshot.device, snapshot.peers, snapshot.trust)
     chains += fit_branches(assembly, of_branches, chains)
     if ports and (ports.further or ports.served.udp):
         chains += _add_further_ports(assembly, inbound, snapshot, ports, chains)

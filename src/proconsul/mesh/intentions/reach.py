@@ -38,7 +38,7 @@ from proconsul.domain.mesh.reach import (
     SiteService,
 )
 from proconsul.domain.options import DCSpecificRequest, ServiceSpecificRequest
-from proconsul.mesh.envoy.external_target import device_ports
+from proconsul.mesh.envoy.external_target import ExternalTarget
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Cost, Endpoint, Method
 from proconsul.runtime.scheduler import checkpoint, run_steps
@@ -228,14 +228,14 @@ def _with_ports(found: ReachedService, proxy: NodeService, decision: Decision) -
     port = proxy.port if proxy.connect.native else proxy.proxy.local_service_port
     if not 0 < port < 1 << 16:
         return found
-    device = device_ports(proxy.proxy.config, port)
-    if device and not device.tcp:
-        return replace(found, checks_port=True)
-    if not (device and device.further):
+    device = ExternalTarget.from_config(proxy.proxy.config, port)
+    if not (device and device.checks_port):
         return replace(found, ports=(port,))
+    if device.is_udp_only:
+        return replace(found, checks_port=True)
     has_authorizer = bool(inbound_guards(proxy.proxy.envoy_extensions))
     has_all = at_further_port(decision, has_authorizer=has_authorizer).is_allowed
-    return replace(found, ports=device.tcp if has_all else (port,), checks_port=True)
+    return replace(found, ports=device.ports.tcp if has_all else (port,), checks_port=True)
 
 
 class _Reach:

@@ -42,7 +42,11 @@ TRUST = tls.ProxyTrust("t.consul", "", branches={"shop": "roots"})
 
 
 def device(
-    *ports: int, access: ServiceAccess = WEB_AND_API, protocol: str = "tcp", **fields: Any
+    *ports: int,
+    access: ServiceAccess = WEB_AND_API,
+    protocol: str = "tcp",
+    declared_address: str = "",
+    **fields: Any,
 ) -> ResourceSet:
     snapshot = SidecarSnapshot(
         TRUST,
@@ -51,7 +55,7 @@ def device(
         ClusterEndpoint("192.0.2.7", ports[0]),
         protocol,
         access,
-        device=ExternalTarget(host="192.0.2.7", port=ports[0], further_ports=ports[1:]),
+        device=ExternalTarget.at("192.0.2.7", PortList(ports), declared_address=declared_address),
         device_ports=DevicePorts(PortList(ports), knows_curve=True),
         **fields,
     )
@@ -140,7 +144,12 @@ def test_a_call_reaches_the_port_that_it_names_or_none(protocol: str) -> None:
     assert [reached(single, port) for port in (0, 80, 5900)] == [80, 80, None]
 
 
-def test_the_port_from_ssh_matters_only_to_a_device_with_several() -> None:
+def test_a_declared_device_takes_only_its_own_port_from_ssh() -> None:
+    declared = device(80, declared_address="192.0.2.7")
+    assert [reached(declared, port, is_optional=True) for port in (80, 5900)] == [80, None]
+
+
+def test_the_port_from_ssh_matters_to_an_added_device_only_if_it_has_several() -> None:
     wanted = (80, 5900, 22, 0)
     assert [reached(device(80, 5900), port, is_optional=True) for port in wanted] == [
         80,

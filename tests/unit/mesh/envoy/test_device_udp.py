@@ -148,7 +148,8 @@ def test_an_upstream_takes_no_datagrams_until_the_firewall_guards_it() -> None:
     gate.is_closed = True
     closed = listener_of(gate.filter(calling()))
     assert closed.address == listener_of(calling()).address
-    assert not (closed.listener_filters or closed.filter_chains)
+    assert not (closed.listener_filters)
+    assert not (closed.filter_chains)
 
 
 def test_a_required_extension_that_cannot_see_datagrams_closes_their_upstream() -> None:
@@ -159,7 +160,8 @@ def test_a_required_extension_that_cannot_see_datagrams_closes_their_upstream() 
     (resource,) = calling().of_type(LISTENER).values()
     listener = Listener.FromString(resource.body)
     assert extend_chains(listener, extension, frozenset()) == {"it cannot see datagrams"}
-    assert not (listener.listener_filters or listener.filter_chains)
+    assert not (listener.listener_filters)
+    assert not (listener.filter_chains)
 
 
 @pytest.mark.parametrize(
