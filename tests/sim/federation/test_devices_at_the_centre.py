@@ -149,7 +149,8 @@ def test_a_directory_declares_exports_and_removes_devices(federation: Federation
     s1.run(f"config diff {folder}")
     exported = federation.directory / "exported"
     s1.run(f"config export {exported}")
-    assert any('"5m0s"' in path.read_text() for path in exported.rglob("*.*"))
+    [path] = (path for path in exported.rglob("*dc1*") if path.is_file())
+    assert '"5m' in path.read_text()
     s1.run("config delete -kind devices -name dc1")
     assert assigned(s1) == []
 

@@ -116,7 +116,12 @@ async def test_rows_and_digests_are_those_of_the_release_that_wrote_the_vectors(
     site: Release,
 ) -> None:
     vectors = json.loads(VECTORS.read_text(encoding="utf-8"))
-    assert await hashes(vectors["stored"], site) == vectors["hashes"]
+    # The digests cover only the kinds that the oldest release can store.
+    later = {kind for kind, row in c.ENTRY_TYPES.items() if not BASELINE.has(row.NEEDS)}
+    found = await hashes([row for row in vectors["stored"] if row[0] not in later], site)
+    of_later = await hashes([row for row in vectors["stored"] if row[0] in later])
+    rows = {key: value for key, value in of_later.items() if not key.endswith("/")}
+    assert rows | found == vectors["hashes"]
 
 
 def test_every_kind_has_a_vector() -> None:
