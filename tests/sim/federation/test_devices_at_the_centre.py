@@ -148,7 +148,7 @@ def test_a_directory_declares_exports_and_removes_devices(federation: Federation
     assert assigned(s1) == ["plc", "hmi"]
     s1.run(f"config diff {folder}")
     exported = federation.directory / "exported"
-    s1.run(f"config export {exported}")
+    s1.run(f"config export -all {exported}")
     [path] = (path for path in exported.rglob("*dc1*") if path.is_file())
     assert '"5m' in path.read_text()
     s1.run("config delete -kind devices -name dc1")
