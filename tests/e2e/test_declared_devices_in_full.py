@@ -129,7 +129,9 @@ def test_one_apply_serves_two_factories_and_a_replacement_needs_only_setup(
         assert not any(_reached(hub, "guest", number, device) for device in DEVICES)
 
     box = boxes[1]
-    assert re.search(rf"hmi +declared +{HMI}:80,7000-7002 +served", box.types("proconsul services list"))
+    assert re.search(
+        rf"hmi +declared +{HMI}:80,7000-7002 +served", box.types("proconsul services list")
+    )
     until_seen(box, "proconsul status && echo all is well; sleep 1", "all is well", SLOW_S)
     box.types("useradd visitor")
     direct = f"curl -sm 5 {HMI}/panel"
