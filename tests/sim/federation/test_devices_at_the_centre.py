@@ -98,6 +98,20 @@ def test_an_entry_and_a_naming_need_acl_write_and_take_no_other_identity(
 
 
 @starts_from(one_server)
+def test_no_other_site_gets_a_name_that_a_named_machine_has_not_used_yet(
+    federation: Federation,
+) -> None:
+    s1 = federation["s1"]
+    s1.run(f"machines grant -devices {NETWORK} s1")
+    s1.run("machines grant s1 db plc")
+    assert "application on dc1/s1" in try_declare(s1, "dc9", device("db")).output
+
+    # An adoption leaves such a grant behind.
+    declare(s1, "dc1", device("plc"))
+    declare(s1, "dc9", device("plc"))
+
+
+@starts_from(one_server)
 def test_no_entry_undoes_a_withdrawal_and_no_restore_returns_a_device_unasked(
     federation: Federation,
 ) -> None:
@@ -202,6 +216,22 @@ def test_a_replacement_gets_the_networks_and_the_withdrawals(federation: Federat
     c1.power_on()
     federation.join(c1)
     assert not assignment(c1).networks
+
+
+@pytest.mark.ci
+@starts_from(server_and_client)
+def test_a_replacement_that_is_named_only_later_has_the_withdrawals(federation: Federation) -> None:
+    s1, c1 = federation["s1"], federation["c1"]
+    declare(s1, "dc1", device("plc"), device("hmi", 21))
+    s1.run(f"machines grant -devices {NETWORK} c1")
+    s1.run("machines withdraw c1 hmi")
+    s1.run("machines withdraw -devices c1")
+    c1.lose_disk()
+    federation.sleep(60)
+    c1.power_on()
+    federation.join(c1, federation.invite("dc1", "-replace c1"))
+    s1.run(f"machines grant -devices {NETWORK} c1")
+    assert assigned(c1) == ["plc"]
 
 
 @pytest.mark.nightly

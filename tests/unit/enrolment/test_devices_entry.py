@@ -118,7 +118,8 @@ def test_a_grant_is_an_applications_unless_its_machine_uses_it_for_a_device(
     added = () if host is None else (ServiceDeclaration("plc", "plc", external_host=host),)
     rows = BOX, Grant("enrolment", "plc", 1), Declarations("dc1", "box", "key", 1, added)
     record = Membership.of(*rows, *[NAMED] * is_named)
-    assert (application_holder(record, {"plc"}) is not None) == is_application
+    holder = application_holder(record, {"plc"}, lambda _site: {"plc"})
+    assert (holder is not None) == is_application
 
 
 def test_proxies_refuse_the_leaves_of_a_replaced_machine_that_has_served_devices() -> None:

@@ -15,7 +15,7 @@ instance with `DECLARED_META`, and a refused one has the ID `refusal_id` and a c
 See docs/design/branches.md.
 """
 
-from collections.abc import Set
+from collections.abc import Callable, Set
 
 from proconsul.domain.federation.membership import Membership
 from proconsul.domain.federation.membership_indexes import by_enrolment
@@ -76,11 +76,13 @@ def serving_problem(record: Membership, machine: ListedMachine, device: Device) 
     return address_problem(device.address, networks) if is_ip(device.address) else None
 
 
-def application_holder(record: Membership, names: Set[str]) -> tuple[str, ListedMachine] | None:
+def application_holder(
+    record: Membership, names: Set[str], declared_in: Callable[[str], Set[str]]
+) -> tuple[str, ListedMachine] | None:
     """Returns one of the names that a full member has granted to an application, with its machine.
 
     A grant is a device's if its machine has added the name only with `-external`. The same holds for an
-    unused grant of a machine that serves declared devices, since an adoption leaves those behind.
+    unused grant of a named machine whose own site declares the name, since an adoption leaves those behind.
     """
     grants = sorted(row for row in record.grants.values() if row.is_active and row.service in names)
     for grant in grants:
@@ -90,6 +92,9 @@ def application_holder(record: Membership, names: Set[str]) -> tuple[str, Listed
             declarations = record.declarations.get(machine.id)
             services = declarations.services if declarations else ()
             hosts = [row.external_host for row in services if row.name == grant.service]
-            if not all(hosts) or not (hosts or networks_of(record, machine)):
+            is_left_behind = networks_of(record, machine) and grant.service in declared_in(
+                machine.datacenter
+            )
+            if not all(hosts) or not (hosts or is_left_behind):
                 return grant.service, machine
     return None

@@ -127,8 +127,9 @@ async def redeem(context: ServerContext, invitation: Invitation, machine: Listed
     record = context.membership.refresh()
     networks = invited_networks(record, invitation)
     present = record.device_grants.get(f"{machine.datacenter}/{machine.node}")
-    if not networks or (present and present.enrolment_id == machine.enrolment_id):
+    if not (networks or present) or (present and present.enrolment_id == machine.enrolment_id):
         return
+    # Without networks it gets the withdrawals too, because the centre may name it later.
     former = invitation.replaces and _listed(record, invitation.replaces)
     withdrawn = [
         Grant(machine.enrolment_id, row.service, changes=2)
@@ -137,7 +138,8 @@ async def redeem(context: ServerContext, invitation: Invitation, machine: Listed
         and not record.grant(machine.enrolment_id, row.service, machine.datacenter).changes
     ]
     await context.membership.commit(*withdrawn, about=machine.datacenter)
-    await assign(context, machine, networks)
+    if networks:
+        await assign(context, machine, networks)
 
 
 def _listed(record: Membership, former: Predecessor) -> ListedMachine | None:

@@ -30,7 +30,11 @@ def check_device_names(context: ServerContext, entry: c.ConfigEntry) -> None:
         raise RequestError(
             f"{name} is an identity of people, see `proconsul people list`: give the device another name"
         )
-    if found := application_holder(record, added):
+
+    def declared_in(site: str) -> set[str]:
+        return (entry if site == entry.name else context.store.config_entries.devices(site)).names
+
+    if found := application_holder(record, added, declared_in):
         name, machine = found
         raise RequestError(
             f"{name} is granted to an application on {machine.datacenter}/{machine.node}, and the device"
