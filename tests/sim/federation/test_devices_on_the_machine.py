@@ -1,6 +1,9 @@
 """An agent registers its declared devices within its bounds, and keeps them (docs/design/envoy.md)."""
 
+import json
 from typing import Any
+
+import pytest
 
 from tests.sim.federation.layouts import hub_and_branch, server_and_client, starts_from
 from tests.support.simulation.declared_devices import NETWORK, declare, device, states
@@ -22,7 +25,8 @@ def dialled(machine: Machine) -> dict[str, str]:
 
 
 def listed(machine: Machine) -> dict[str, dict[str, str]]:
-    return {row["Name"]: row for row in machine.as_root("services list -format json").json()}
+    rows = json.loads(machine.as_root("services list -format json").stdout)
+    return {row["Name"]: row for row in rows}
 
 
 def named(name: str, address: str) -> dict[str, Any]:
@@ -117,3 +121,24 @@ def test_a_printed_entry_adopts_devices_which_then_outlast_a_reboot_without_the_
     assert dialled(box) == served
     assert {name: row.port for name, row in sidecars(box).items()} == ports
     assert "first run" in box.as_root("services add hmi").output
+
+
+@pytest.mark.ci
+@starts_from(server_and_client)
+def test_a_replacement_leaves_its_predecessors_device_to_the_entry(federation: Federation) -> None:
+    s1, c1 = federation["s1"], federation["c1"]
+    s1.run("machines grant c1 plc")
+    assert c1.as_root("services add plc -external 192.168.1.20:502")
+    federation.until(lambda: "192.168.1.20" in s1.try_run("machines devices -entry dc1").output)
+    c1.lose_disk()
+    federation.sleep(60)
+    declare(s1, "dc1", device("plc", 30))
+    c1.power_on()
+    federation.join(c1, federation.invite("dc1", f"-replace c1 -devices {NETWORK}"))
+    federation.until(lambda: dialled(c1) == {"plc": "192.168.1.30"})
+    restored = c1.as_root("services restore")
+    assert restored, restored.output
+
+    declare(s1, "dc1")
+    federation.until(lambda: not dialled(c1))
+    assert "no services to restore" in c1.as_root("services restore").output

@@ -76,7 +76,8 @@ def _restore_all(
     added = []
     for service in services:
         with attempt(service.id):
-            added.append(restoring.restore(machine, service, deadline, out))
+            if not restoring.leave_to_entry(machine, service, out):
+                added.append(restoring.restore(machine, service, deadline, out))
     for instance in added:
         with attempt(instance.id):
             added_service.finish(machine, instance, wait_s)

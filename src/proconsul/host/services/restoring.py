@@ -11,9 +11,11 @@ from copy import replace
 from proconsul.client import ApiError
 from proconsul.domain.enrolment.declarations import ESSENTIAL, ServiceDeclaration
 from proconsul.domain.mesh.upstream_names import UpstreamName
+from proconsul.host import system as host
 from proconsul.host.installed import Installed
 from proconsul.host.progress import Progress
-from proconsul.host.services import definition, lifecycle, service_options
+from proconsul.host.services import definition, lifecycle, missing, service_options
+from proconsul.host.services.declared import read_state
 from proconsul.host.services.definition import DeclaredUpstream, Definition
 from proconsul.host.services.planning import InstanceRequest
 from proconsul.host.services.service_tokens import NameNotGrantedError
@@ -21,6 +23,19 @@ from proconsul.mesh.envoy.external_target import ExternalTarget
 from proconsul.util.command_errors import CommandError
 
 RETRY_S = 1.0
+
+
+def leave_to_entry(machine: Installed, declared: ServiceDeclaration, report: Progress) -> bool:
+    """Forgets an instance, and returns True, if the site's entry has replaced it. Raises `OSError`.
+
+    Otherwise a later `services restore` would undo the device's removal from the entry.
+    """
+    if declared.id not in read_state(machine).served:
+        return False
+    with host.locked(machine.folder, report):
+        missing.forget(machine, declared.id)
+    report(f"==> {declared.id} needs no restoring, because the centre has declared it since")
+    return True
 
 
 def restore(
