@@ -65,6 +65,7 @@ def entry_with(*devices: dict[str, Any], site: str = "dc1") -> Any:
         ({"Address": "0.0.0.0"}, "serving machine itself"),
         ({"Address": "169.254.0.7"}, "link-local"),
         ({"Address": "fe80::1"}, "link-local"),
+        ({"Address": "64:ff9b::169.254.0.7"}, "link-local"),
         ({"Address": "224.0.0.1"}, "single host"),
         ({"Ports": []}, "needs a port"),
         ({"Ports": ["1-65"]}, "at most 64"),
@@ -100,6 +101,15 @@ def test_the_certificates_of_a_ca_are_accepted_only_without_its_key() -> None:
     entry_with(PLC | {"TLSCACertificates": root * 2}).validate()
     with pytest.raises(InvalidEntryError, match="nor a key"):
         entry_with(PLC | {"TLSCACertificates": root + KEY}).validate()
+
+
+@pytest.mark.parametrize(
+    "ports", [["80/tcp", "443/TCP", "161/UDP"], "80,443,161/udp", ["80, 443", " 161/udp"]]
+)
+def test_ports_may_be_spelled_as_in_a_manual_or_in_a_command(ports: str | list[str]) -> None:
+    entry = entry_with(PLC | {"Ports": ports})
+    entry.validate()
+    assert entry.devices[0].ports == ["80", "443", "161/udp"]
 
 
 def test_ports_may_be_numbers_and_a_pin_may_have_the_form_that_browsers_show() -> None:

@@ -10,6 +10,8 @@ from proconsul.util.refusal import Refusal
 
 NETWORKS_MAX = 32
 _LIMITED_BROADCAST = IPv4Address("255.255.255.255")
+_NAT64 = IPv6Network("64:ff9b::/96")
+"""A translator forwards these to the IPv4 address in their last 32 bits (RFC 6052)."""
 
 
 def parse_networks(texts: Iterable[str]) -> tuple[str, ...]:
@@ -36,6 +38,8 @@ def _parse_network(text: str) -> IPv4Network | IPv6Network:
 def special_address(text: str) -> Refusal | None:
     """Returns why no device can have an IP address, or None. Raises ValueError for a host name."""
     address = _unmapped(text)
+    if address in _NAT64:
+        address = IPv4Address(address.packed[-4:])
     if address.is_loopback or address.is_unspecified:
         return Refusal(f"{text} is an address of the serving machine itself")
     if address.is_link_local or "%" in text:

@@ -88,10 +88,12 @@ class Device(GoStruct, frozen=True, gc=False):
         return self.tls or bool(self.tls_server_name or self.tls_ca_certificates or self.tls_pin)
 
     def normalize(self) -> Self:
-        """Returns the device with host names in lower case, and with only the digits of a fingerprint."""
+        """Returns the device with one spelling of its host names, its ports and its fingerprint."""
+        ports = (part for text in self.ports or () for part in text.lower().split(","))
         return replace(
             self,
             address=self.address.lower(),
+            ports=[part.strip().removesuffix("/tcp") for part in ports] or None,
             protocol=self.protocol.lower(),
             tls_server_name=self.tls_server_name.lower(),
             tls_pin=re.sub(r"\Asha256(:| fingerprint=)|[: ]", "", self.tls_pin.lower()),
