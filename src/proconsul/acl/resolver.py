@@ -78,8 +78,8 @@ class TokenResolver:
         """Equal rules keep their authorizer while it is in use, since a new one ends blocking queries."""
         self._sweeper = Sweeper(self._clear_caches)
         self.watches = TokenWatches(self.resolve)
-        self.serves_device: Callable[[str, str], bool] = lambda _secret, _name: False
-        """Returns True if a secret is the agent token of a machine that serves this declared device now."""
+        self.serves_device: Callable[[str, str | None], bool] = lambda _secret, _name: False
+        """Returns True if a secret is the agent token of a machine that serves this device, or any for None."""
 
     # -- authorizers -----------------------------------------------------------------------
 

@@ -1,6 +1,7 @@
 """An agent registers its declared devices within its bounds, and keeps them (docs/design/envoy.md)."""
 
 import json
+from contextlib import aclosing
 from typing import Any
 
 import pytest
@@ -29,6 +30,21 @@ def listed(machine: Machine) -> dict[str, dict[str, str]]:
     return {row["Name"]: row for row in rows}
 
 
+def configured_members(machine: Machine) -> set[str]:
+    """Connects as the shared Envoy does, and returns the proxies that get a listener and a certificate."""
+    secret = (machine.config / "tokens/service-_external").read_text().strip()
+    members = machine.agent.traffic.members
+
+    async def watch() -> set[str]:
+        async with aclosing(members.__self__.watch(secret)) as configurations:
+            async for _ in configurations:
+                if len(members()) == len(sidecars(machine)):
+                    break
+            return {name for name, problems in members().items() if not problems}
+
+    return set(machine.wait(watch(), unit="agent"))
+
+
 def named(name: str, address: str) -> dict[str, Any]:
     return {"Name": name, "Address": address, "Ports": ["502"], "Check": "none"}
 
@@ -47,6 +63,7 @@ def test_no_declaration_leads_a_machine_beyond_its_bounds(federation: Federation
     assert f"c1: {c1.address} is an address of this machine" in states(s1, "dc1")["box"][1]
     assert "not served: none.test does not resolve" in c1.as_root("status").output
     assert len(s1.get("/v1/catalog/service/plc-sidecar-proxy")) == 2
+    assert configured_members(c1) == {"plc-sidecar-proxy"}
     authorizer = c1.wait(c1.agent.access.authorizer(c1.agent.tokens.agent), unit="agent")
     assert (authorizer.service_write("plc"), authorizer.service_write("web")) == (True, False)
 
@@ -120,6 +137,7 @@ def test_a_printed_entry_adopts_devices_which_then_outlast_a_reboot_without_the_
     federation.sleep(30)
     assert dialled(box) == served
     assert {name: row.port for name, row in sidecars(box).items()} == ports
+    assert configured_members(box) == {"plc-sidecar-proxy", "scale-sidecar-proxy"}
     assert "first run" in box.as_root("services add hmi").output
 
 

@@ -7,7 +7,8 @@ root's settings every `LOOK_S`. Until it has noticed a new address, the firewall
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Callable, Iterator
+from contextlib import suppress
 from copy import replace
 from pathlib import Path
 
@@ -17,6 +18,7 @@ from proconsul.agent.devices.files import DeviceState
 from proconsul.agent.devices.plan import Answer, Facts, addresses_of, host_names, plan
 from proconsul.agent.devices.registry import DeviceRegistry
 from proconsul.domain.enrolment.devices import AssignmentQuery, DeviceAssignment
+from proconsul.domain.errors import DomainError, UnknownMethodError
 from proconsul.net import outbound
 from proconsul.net.local_addresses import is_own, parse_ip
 from proconsul.rpc import methods
@@ -34,6 +36,8 @@ log = logging.getLogger("proconsul.agent")
 LOOK_S = 2.0
 RESOLVE_S = 10.0
 RETRY_S_MAX = 10.0
+OLD_SERVERS_S = 120.0
+"""The pause after servers that lack the query, since every idle machine sends it."""
 
 
 class DeviceKeeper:
@@ -64,10 +68,10 @@ class DeviceKeeper:
         self._changed = asyncio.Event()
         self._has_new_names = asyncio.Event()
 
-    def serves(self, secret: str, name: str) -> bool:
-        """Returns True if the secret is this agent's own token, and the servers have assigned the device."""
+    def serves(self, secret: str, name: str | None) -> bool:
+        """Returns True for the agent's own token, if it is assigned this device, or any one for None."""
         is_own_token = bool(secret) and secret == self._agent.tokens.agent
-        return is_own_token and any(row.name == name for row in self._assignment.devices)
+        return is_own_token and any(name in (None, row.name) for row in self._assignment.devices)
 
     def trigger(self) -> None:
         """Causes a new look at the machine, as after a reload."""
@@ -98,13 +102,16 @@ class DeviceKeeper:
     async def _follow_assignment(self) -> None:
         agent = self._agent
 
-        def fetch(index: int) -> Awaitable[DeviceAssignment]:
+        async def fetch(index: int) -> DeviceAssignment:
             query = AssignmentQuery(
                 datacenter=agent.settings.identity.datacenter,
                 token=agent.tokens.agent,
                 min_query_index=index,
             )
-            return agent.core.call(methods.MACHINES_DEVICES, query)
+            with suppress(UnknownMethodError):
+                return await agent.core.call(methods.MACHINES_DEVICES, query)
+            await asyncio.sleep(OLD_SERVERS_S)
+            raise DomainError("the servers are too old for declared devices")
 
         def report(error: Exception) -> None:
             log.debug("cannot read this machine's declared devices: %s", error)

@@ -51,8 +51,8 @@ class DeviceRegistry:
 
     def lost(self) -> frozenset[str]:
         """Returns the devices of which a request has removed or replaced a registration."""
-        ids = {name: (name, sidecar_id(name)) for name in self._served}
-        ids |= {name: (refusal_id(name),) for name in self._refused}
+        ids = {name: [name, sidecar_id(name)] for name in self._served}
+        ids |= {name: [refusal_id(name)] for name in self._refused}
         return frozenset(name for name, keys in ids.items() if not all(map(self._has, keys)))
 
     async def apply(

@@ -130,9 +130,12 @@ class AgentAuthorizer(Authorizer):
     """The permissions of a machine's agent token, which also writes its declared devices on its own node.
 
     `serves(name)` is asked at each check, so a change of an entry ends none of the token's blocking queries.
+    `serves(None)` asks for any device, whose proxy reads trust bundles and JWT providers like all others.
     """
 
-    def __init__(self, granted: Authorizer, node: str, serves: Callable[[str], bool]) -> None:
+    def __init__(
+        self, granted: Authorizer, node: str, serves: Callable[[str | None], bool]
+    ) -> None:
         vars(self).update(vars(granted))
         self._node = node
         self._with_devices = _WithDevices(granted, serves)
@@ -149,12 +152,20 @@ class AgentAuthorizer(Authorizer):
     def for_certificates(self) -> Authorizer:
         return self._with_devices
 
+    @override
+    def service_write_any(self) -> bool:
+        return self._with_devices.service_write_any()
+
 
 class _WithDevices(Authorizer):
-    def __init__(self, granted: Authorizer, serves: Callable[[str], bool]) -> None:
+    def __init__(self, granted: Authorizer, serves: Callable[[str | None], bool]) -> None:
         vars(self).update(vars(granted))
         self._serves = serves
 
     @override
     def service_write(self, service: str) -> bool:
         return super().service_write(service) or self._serves(service.removesuffix(SIDECAR_SUFFIX))
+
+    @override
+    def service_write_any(self) -> bool:
+        return super().service_write_any() or self._serves(None)

@@ -20,10 +20,10 @@ def machine_with_agent_token(context: ServerContext, secret: str) -> ListedMachi
     return next(owners, None) if ledger.is_valid(token) else None
 
 
-def serves_device(context: ServerContext, secret: str, name: str) -> bool:
-    """Returns True if the secret's machine may now serve the device of this name."""
-    device = context.store.config_entries.devices(context.datacenter).device(name)
-    machine = machine_with_agent_token(context, secret) if device else None
-    if device is None or machine is None:
-        return False
-    return serving_problem(context.membership.current, machine, device) is None
+def serves_device(context: ServerContext, secret: str, name: str | None) -> bool:
+    """Returns True if the secret's machine may now serve the device of this name, or any one for None."""
+    declared = context.store.config_entries.devices(context.datacenter).devices or ()
+    devices = [row for row in declared if name in (None, row.name)]
+    machine = machine_with_agent_token(context, secret) if devices else None
+    record = context.membership.current
+    return machine is not None and any(not serving_problem(record, machine, row) for row in devices)
