@@ -3,6 +3,7 @@
 import re
 from collections.abc import Iterator
 from contextlib import ExitStack
+from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
@@ -115,7 +116,7 @@ def _reach_all(hub: Machine, number: int) -> None:
     served = f"proconsul machines devices factory{number} && echo all served; sleep 1"
     until_seen(hub, served, "all served", SLOW_S)
     for device in DEVICES:
-        until(lambda device=device: _reached(hub, "scada", number, device), device, SLOW_S)  # type: ignore[misc]
+        until(partial(_reached, hub, "scada", number, device), device, SLOW_S, accept=bool)
 
 
 def test_one_apply_serves_two_factories_and_a_replacement_needs_only_setup(

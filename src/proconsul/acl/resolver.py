@@ -79,7 +79,7 @@ class TokenResolver:
         self._sweeper = Sweeper(self._clear_caches)
         self.watches = TokenWatches(self.resolve)
         self.serves_device: Callable[[str, str | None], bool] = lambda _secret, _name: False
-        """Returns True if a secret is the agent token of a machine that serves this device, or any for None."""
+        """Returns True for the agent token of a machine that serves this device, or any one for None."""
 
     # -- authorizers -----------------------------------------------------------------------
 

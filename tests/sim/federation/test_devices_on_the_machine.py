@@ -78,16 +78,16 @@ def test_no_declaration_leads_a_machine_beyond_its_bounds(federation: Federation
 
     records["plc.test"] = "192.168.2.20"
     federation.until(lambda: dialled(c1) == {"plc": "192.168.2.20"})
-    assert c1.converge(f"-device-networks {NETWORK}")
+    assert c1.as_root(f"setup -device-networks {NETWORK}")
     federation.until(lambda: dialled(c1) == {})
     assert f"-device-networks {NETWORK}" in listed(c1)["plc"]["Reason"]
 
     # `setup` keeps its bounds when it is repeated, and cannot widen those of the centre.
-    assert c1.converge("")
+    assert c1.as_root("setup")
     federation.sleep(5)
     assert dialled(c1) == {}
     s1.run(f"machines grant -devices {NETWORK} c1")
-    assert c1.converge("-device-networks all")
+    assert c1.as_root("setup -device-networks all")
     federation.until(lambda: f"outside its networks ({NETWORK})" in listed(c1)["plc"]["Reason"])
     s1.run("machines withdraw -devices c1")
     federation.until(lambda: not listed(c1))
