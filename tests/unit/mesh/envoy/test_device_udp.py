@@ -29,6 +29,7 @@ from proconsul.mesh.envoy.names import PORT_REQUIRED, caller_hints, port_hints
 from proconsul.mesh.envoy.resources import CLUSTER, LISTENER, ResourceSet
 from proconsul.mesh.envoy.sidecar import SidecarSnapshot, sidecar_resources
 from proconsul.mesh.envoy.upstreams import ResolvedUpstream, UpstreamTarget
+from proconsul.mesh.envoy_process.bootstrap import Bootstrap, XdsAddress
 from proconsul.mesh.xds.upstream_gate import UpstreamGate
 from tests.support.proxy_support import chain_of
 from tests.support.simulation.envoy_rules import allows, select_chain, settings
@@ -148,7 +149,8 @@ def test_an_upstream_takes_no_datagrams_until_the_firewall_guards_it() -> None:
     gate.is_closed = True
     closed = listener_of(gate.filter(calling()))
     assert closed.address == listener_of(calling()).address
-    assert not (closed.listener_filters or closed.filter_chains)
+    assert not closed.listener_filters
+    assert not closed.filter_chains
 
 
 def test_a_required_extension_that_cannot_see_datagrams_closes_their_upstream() -> None:
@@ -159,7 +161,8 @@ def test_a_required_extension_that_cannot_see_datagrams_closes_their_upstream() 
     (resource,) = calling().of_type(LISTENER).values()
     listener = Listener.FromString(resource.body)
     assert extend_chains(listener, extension, frozenset()) == {"it cannot see datagrams"}
-    assert not (listener.listener_filters or listener.filter_chains)
+    assert not listener.listener_filters
+    assert not listener.filter_chains
 
 
 @pytest.mark.parametrize(
@@ -192,3 +195,10 @@ def test_the_entrance_says_that_ssh_forwards_no_udp() -> None:
     assert "only TCP" in wording.reason(named.misnaming, named)
     only_udp = ReachedService("plc", "factory1", checks_port=True)
     assert "only TCP" in wording.failure(only_udp, SshTarget.parse("plc.factory1", 161))
+
+
+def test_the_envoy_of_devices_ends_large_streams_but_refuses_no_calls() -> None:
+    addresses = XdsAddress("127.0.0.1", 8502), ("127.0.0.1", 0)
+    bootstrap = Bootstrap("plc", "plc", *addresses, heap_bytes_max=1 << 28, serves_devices=True)
+    (action,) = bootstrap.render()["overload_manager"]["actions"]
+    assert action["name"].endswith("reset_high_memory_stream")
