@@ -42,6 +42,8 @@ def _value(
             return list(filter(None, [inner(info.item_type)]))
         case inspect.TupleType():
             return tuple(map(inner, info.item_types))
+        case inspect.NamedTupleType():
+            return info.cls(*(inner(field.type) for field in info.fields))
         case inspect.DictType():
             return {"key": item} if (item := inner(info.value_type)) else {}
         case inspect.RawType():

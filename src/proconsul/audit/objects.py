@@ -12,6 +12,7 @@ from typing import Any
 from proconsul.domain.acl import requests as acl
 from proconsul.domain.acl import ssh_access
 from proconsul.domain.acl import types as rows
+from proconsul.domain.acl.entrance_sign_in import EntranceSignInRequest
 from proconsul.domain.catalog import types as catalog
 from proconsul.domain.catalog.coordinate import CoordinateUpdateRequest
 from proconsul.domain.catalog.definitions import CheckDefinition, CheckType, ServiceDefinition
@@ -140,6 +141,7 @@ FIELDS: dict[type, str] = {
     ssh_access.SshChangeRequest: "*change dry_run",
     ssh_access.SshChange: "person=name identity expires_s auth_method no_sign_in as_service",
     ssh_access.SshChangeReport: "ended_tokens",
+    EntranceSignInRequest: "person=sign_in.person",
     people.IdentityRequest: "identities only_new undo",
     people.RemovePersonRequest: "name keep_connections dry_run",
     agent_ca.RotateRequest: "skip",

@@ -153,7 +153,8 @@ def test_certificates_calls_and_refusals_are_recorded_only_for_people(
             )
     s1.put("/v1/kv/key", "value")
     s1.put("/v1/catalog/register", {"Node": "n", "Address": "10.2.9.9"})
-    certificate, call, refusal = changes(s1)[before:]
+    # In virtual time, they may happen at the same moment.
+    call, certificate, refusal = sorted(changes(s1)[before:], key=lambda row: row["Summary"])
     assert {row["Author"] for row in (certificate, call, refusal)} == {"ada"}
     assert certificate["Summary"].startswith("got a certificate for admin: serial_number=")
     assert call["Summary"] == 'dialled "ssh.shop7" as admin [the client\'s own word]'

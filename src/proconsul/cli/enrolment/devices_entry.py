@@ -5,11 +5,8 @@ import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any, NamedTuple
 
-import msgspec
-
 from proconsul.domain.enrolment.device_reports import AddedDevice
-from proconsul.domain.mesh.config_entries.devices import DEVICES, Device
-from proconsul.util.goduration import format_duration_ns
+from proconsul.domain.mesh.config_entries.devices import DEVICES
 from proconsul.util.printable import plain_text
 
 type Document = dict[str, Any]
@@ -28,18 +25,18 @@ def adoption(site: str, present: Mapping[str, Any], added: Sequence[AddedDevice]
     adopted: dict[str, AddedDevice] = {}
     comments = []
     for row in added:
-        name = row.device.name
+        name = row.device["Name"]
         subject = plain_text(f"{name} on {row.node}")
         if name in declared:
             continue
         if row.obstacle:
             comments.append(f"{subject} is left out: {plain_text(row.obstacle)}")
-            comments.append(f"  {_literal(_document(row.device))},")
+            comments.append(f"  {_literal(row.device)},")
         elif (first := adopted.setdefault(name, row)).device != row.device:
             comments.append(f"{subject} has other options, and gets those of {first.node}")
         elif row.lost:
             comments.append(f"{subject} loses its {plain_text(' and '.join(row.lost))}")
-    devices = [*declared.values(), *(_document(row.device) for row in adopted.values())]
+    devices = [*declared.values(), *(row.device for row in adopted.values())]
     entry = {"Kind": DEVICES, "Name": site, "Devices": devices}
     if meta := present.get("Meta"):
         entry["Meta"] = meta
@@ -53,13 +50,6 @@ def hcl_lines(entry: Document, comments: Iterable[str]) -> Iterator[str]:
     yield "Devices = ["
     yield from (f"  {_literal(device)}," for device in entry["Devices"])
     yield "]"
-
-
-def _document(device: Device) -> Document:
-    document: Document = msgspec.to_builtins(device)
-    if device.check_interval_ns:
-        document["CheckInterval"] = format_duration_ns(device.check_interval_ns)
-    return {key: value for key, value in document.items() if value}
 
 
 def _literal(value: object) -> str:

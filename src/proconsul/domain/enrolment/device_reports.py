@@ -1,11 +1,11 @@
 """What operators see of a site's declared devices. `enrolment.devices.status` computes it."""
 
 from enum import StrEnum
+from typing import Any
 
 from msgspec import field
 
 from proconsul.domain.base import GoStruct
-from proconsul.domain.mesh.config_entries.devices import Device
 from proconsul.domain.options import QueryOptions
 
 
@@ -36,7 +36,8 @@ class AddedDevice(GoStruct, frozen=True):
     """A device that one machine has from `services add -external`, in the form of an entry."""
 
     node: str
-    device: Device
+    device: dict[str, Any]
+    """Its fields as an entry spells them."""
     obstacle: str = ""
     """Why an entry cannot adopt it as it is."""
     lost: tuple[str, ...] = ()

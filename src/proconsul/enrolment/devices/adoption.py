@@ -6,6 +6,7 @@ them up, so only what an entry accepts is passed on.
 
 from collections.abc import Callable, Iterator
 
+from proconsul.domain.codec.json_view import json_view
 from proconsul.domain.enrolment.declarations import ESSENTIAL, ServiceDeclaration
 from proconsul.domain.enrolment.device_reports import AddedDevice
 from proconsul.domain.federation.membership import Membership
@@ -44,7 +45,8 @@ def as_device(node: str, service: ServiceDeclaration) -> AddedDevice:
         meta=service.own_meta or None,
     ).normalize()
     lost = [*service.omitted, *["-timeout"] * bool(service.timeout_ms)]
-    return AddedDevice(node, device, next(_obstacles(service, device), ""), tuple(lost))
+    document = {key: value for key, value in json_view(device).items() if value}
+    return AddedDevice(node, document, next(_obstacles(service, device), ""), tuple(lost))
 
 
 def _obstacles(service: ServiceDeclaration, device: Device) -> Iterator[str]:

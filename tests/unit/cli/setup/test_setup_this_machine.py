@@ -179,7 +179,7 @@ def test_an_agent_of_other_origin_is_not_touched(path: Path, capsys: Output) -> 
         (["-join", LINE], "-role: server or gateway"),
         (["-join", LINE, "-datacenter", "dc3"], "The invitation is for dc2"),
         (["-role", "gateway"], "must have -role server"),
-        (["-role", "leader"], "one of server, gateway, edge, client"),
+        (["-role", "leader"], "one of server, gateway, edge, ssh, client"),
         (["-role", "server,client"], "Leave -role client out"),
         (["-node", "a.b"], "cannot be the name of a node"),
         (["-address", "203.0.113.77"], "not an address of this machine"),

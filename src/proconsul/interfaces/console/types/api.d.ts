@@ -126,7 +126,7 @@ export interface AccessLogs {
 
 export interface AddedDevice {
   Node: string;
-  Device: Device;
+  Device: Record<string, unknown>;
   Obstacle: string;
   Lost: string[];
 }
@@ -365,22 +365,6 @@ export interface DecidingIntention {
 export interface DestinationConfig {
   Addresses?: string[] | null;
   Port?: number;
-}
-
-export interface Device {
-  Name: string;
-  Address: string;
-  Ports?: string[] | null;
-  Protocol?: string;
-  Check?: string;
-  CheckInterval?: string;
-  TLS?: boolean;
-  TLSServerName?: string;
-  TLSCACertificates?: string;
-  TLSPin?: string;
-  ProxyHeaders?: boolean;
-  Tags?: string[] | null;
-  Meta?: Record<string, string> | null;
 }
 
 export interface DeviceReport {
