@@ -21,6 +21,7 @@ READ_STORED_DATA = {
     "host/services/callers.py",
     "host/services/enforcement.py",
     "host/setup/preconditions.py",
+    "host/ssh_accounts/account.py",
     "host/status/upstreams.py",
 }
 
