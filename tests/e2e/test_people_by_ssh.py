@@ -190,7 +190,7 @@ def _set_up_two_entrances(company: Company) -> None:
     hub.run("proconsul services add app -port 7000")
     assert "already in use" in hub.run("! proconsul setup -role ssh -ssh-port 7000")
     output = hub.run("proconsul setup -role ssh -ssh-port 443")
-    assert "server and gateway and ssh" in output
+    assert "server and gateway and SSH entrance" in output
     company.host_keys[HUB] = fingerprint_in(output)
 
     for name, machine in (DOOR, door), (HUB, hub):

@@ -26,7 +26,8 @@ BLOCKING = [
     and QueryMeta in getattr(method.response, "__mro__", ())
     and method is not methods.INTERNAL_LINKS  # It reports connections, and not the store.
     and method is not methods.PREPARED_QUERY_SUBSETS  # The leader has them only in memory.
-    and method is not methods.ENTRANCE_PEOPLE  # Only an enrolled entrance can watch it.
+    # Only an enrolled machine can watch these.
+    and method not in (methods.ENTRANCE_PEOPLE, methods.MACHINES_DEVICES)
     and method.response is not ChangesResponse  # It waits for another tag, and not for an index.
     and method not in NEVER_BLOCK | ONLY_FOR_BRANCHES
 ]

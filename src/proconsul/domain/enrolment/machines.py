@@ -137,8 +137,8 @@ class Enrolment(GoStruct, frozen=True, gc=False):
 
 def describe_roles(roles: Collection[str], conjunction: str = "and") -> str:
     """Returns the roles with their article, as in "a server and gateway"."""
-    names = f" {conjunction} ".join(roles)
-    return f"an {names}" if names.startswith((EDGE, SSH)) else f"a {names}"
+    names = f" {conjunction} ".join("SSH entrance" if role == SSH else role for role in roles)
+    return f"an {names}" if names.startswith((EDGE, "SSH")) else f"a {names}"
 
 
 def serves_federation(roles: Collection[str]) -> bool:

@@ -50,8 +50,9 @@ class Site:
             if name in ("db", "api")
         ]
 
-    def listeners(self, port: int) -> list[Listener]:
-        return [Listener(ip_address(host), 0) for host, own in self.sockets if own == port]
+    def listeners(self, port: int, *, is_udp: bool = False) -> list[Listener]:
+        sockets = () if is_udp else self.sockets
+        return [Listener(ip_address(host), 0) for host, own in sockets if own == port]
 
     def add(self, name: str, upstream: str = "db", **flags: Any) -> DeclaredUpstream:
         parsed = DeclaredUpstream.parse(upstream, caller_id=flags.get("id", name))
