@@ -86,7 +86,8 @@ def _measure(network: NetnsNetwork, new_flow: NewFlow) -> dict[str, str]:
             f"{median:.1f} · {slow:.0f} · {len(times_s) / 200:.0%}"
         )
     network.shape_wan(LINK)
-    count, size = 3000, 1200
+    count = 3000
+    size = 1200
     with new_flow() as flow:
         times_s = _round_trips(flow, count, size)
     offered = 8 * count * size / SAMPLE_S / 1e6
