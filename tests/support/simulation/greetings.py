@@ -1,6 +1,7 @@
 """A person's conversation with the real greeter of an entrance in the simulated federation, without SSH."""
 
 import asyncio
+import math
 import re
 from collections.abc import Coroutine
 from typing import Any, cast
@@ -41,7 +42,7 @@ class Conversation:
         """Everything that the entrance has got from its agent."""
         self._machine = machine
         self._typed = asyncio.Queue[str]()
-        self._entrants = Entrants(valid_s=3600)
+        self._entrants = Entrants(valid_s=math.inf)  # The test does not have the machine's clock.
         self._greeter = SshGreeter(cast("Any", self), self._entrants)
         self._visitor = Visitor(
             person, identity, "", ("10.0.0.7", 50000), ("10.0.0.1", 2222), user=person
