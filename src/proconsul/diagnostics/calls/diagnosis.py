@@ -15,6 +15,7 @@ from proconsul.diagnostics.calls.branches import (
     withheld_entries,
 )
 from proconsul.diagnostics.calls.conditions import shares
+from proconsul.diagnostics.calls.declared import with_declaration
 from proconsul.diagnostics.calls.dial import dialled_targets
 from proconsul.diagnostics.calls.evaluator import Leg, follow
 from proconsul.diagnostics.calls.facts import Fact, Facts, Listed
@@ -286,7 +287,8 @@ def _in_datacenter(facts: Facts, leg: Leg, branch: _Branch, earlier: list[Hop]) 
     if not ports_of(healthy).is_further(facts.call.device_port, is_udp=facts.call.is_udp):
         serving += protocol_hops(facts, target, healthy, branch.protocol)
     serving += [external_hop(facts, target, leg.external)] if leg.external else []
-    connecting = [*earlier, with_grant_hint(facts, destination), certificates_hop(facts, there)]
+    destination = with_declaration(facts, with_grant_hint(facts, destination), name)
+    connecting = [*earlier, destination, certificates_hop(facts, there)]
     connecting += port_hops(facts, name, there, healthy)
     last = serving[-1] if leg.external else destination
     # ACLs may hide the instances that make it work.

@@ -74,12 +74,15 @@ async def review_names(
 
 
 def _is_known_here(context: ServerContext, name: str) -> bool:
-    """A sidecar without its application counts, and so do a person and a destination outside the mesh."""
+    """A sidecar without its application counts, and so do a person, a declared device, and a
+    destination outside the mesh."""
     store = context.store
+    declared = store.config_entries.all_of_type(c.DevicesConfigEntry).value
     defaults = store.config_entries.find(c.SERVICE_DEFAULTS, name)
     return (
         any(map(store.catalog.has_service, (name, name + SIDECAR_SUFFIX)))
         or name in store.metadata.personal_identities().value
+        or any(name in entry.names for entry in declared)
         or (isinstance(defaults, c.ServiceConfigEntry) and bool(defaults.destination))
     )
 

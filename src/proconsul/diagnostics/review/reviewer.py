@@ -1,11 +1,13 @@
 """Tries the changes of a review on the leader's state, and collects the remarks."""
 
+from collections.abc import Iterator
 from copy import replace
 
 from msgspec import UNSET
 
 from proconsul.acl.filtering import require
 from proconsul.diagnostics.inventory.client import InventoryClient
+from proconsul.diagnostics.review.devices import removal_remarks, unserved_remarks
 from proconsul.diagnostics.review.names import (
     AddedName,
     names_in_entry,
@@ -68,6 +70,7 @@ async def review(context: ServerContext, request: ReviewRequest, authorizer: Aut
         *trial.remarks,
         *of_names.remarks,
         *trial.remarks_on_sites(),
+        *trial.remarks_on_devices(),
         *await protocol_remarks(context, client, authorizer, trial.changed),
     )
     return Review(remarks=remarks)
@@ -167,10 +170,26 @@ class _Trial:
                 names.update(naming_group(name, stored()))
         return sorted(names)
 
+    def remarks_on_devices(self) -> Iterator[Remark]:
+        """An unknown site has its warning from `remarks_on_sites`."""
+        context = self._context
+        for (kind, site), written in self.changed.items():
+            if kind != c.DEVICES:
+                continue
+            empty = c.DevicesConfigEntry(name=site)
+            entry = written if isinstance(written, c.DevicesConfigEntry) else empty
+            yield from removal_remarks(context.store.config_entries.devices(site), entry)
+            if site in self._known_sites():
+                yield from unserved_remarks(context.membership.current, entry)
+
+    def _known_sites(self) -> set[str]:
+        topology = self._context.membership.roles.topology
+        return {*self._context.groups.sites(), *topology.spokes, *topology.relays}
+
     def remarks_on_sites(self) -> list[Remark]:
         """Warns of datacenters that are unknown, and of what branches would not get."""
         roles = self._context.membership.roles
-        known = {*self._context.groups.sites(), *roles.topology.spokes, *roles.topology.relays}
+        known = self._known_sites()
         remarks = []
         for entry in self._written:
             title = f"{entry.KIND}/{entry.name}: " if len(self._written) > 1 else ""

@@ -104,7 +104,7 @@ NO_PORT = Cause(
     Component.SERVICES,
     Severity.CRITICAL,
     "The call names a port that the destination lacks.",
-    investigate("name another port or none, or add it to the -external of {service}"),
+    investigate("name another port or none, or add it to the Ports or the -external of {service}"),
 )
 HTTP_ONLY = Cause(
     "http-only",
@@ -124,8 +124,8 @@ DEVICE_NOT_CHECKED = Cause(
     "device-not-checked",
     Component.SERVICES,
     Severity.UNKNOWN,
-    "An external service was added with -check none, so nobody knows whether it is up.",
-    investigate("make a call, or repeat `services add` with -check-interval"),
+    "A device has no check, as with -check none or only UDP ports, so nobody knows whether it is up.",
+    investigate("make a call, or check a TCP port with CheckInterval or -check-interval"),
 )
 NO_EXTERNAL_INSTANCE = Cause(
     "no-external-instance",
