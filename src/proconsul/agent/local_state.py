@@ -258,7 +258,9 @@ class LocalState:
             output = ""
         if entry.check.status == status and entry.check.output == output:
             return
-        only_output = entry.check.status == status
+        # A check starts as critical, and the reason of its first failure must not wait.
+        is_first_reason = status == CRITICAL and not entry.check.output
+        only_output = entry.check.status == status and not is_first_reason
         entry.check = replace(entry.check, status=status, output=output)
         if only_output and self._update_interval_s > 0 and entry.in_sync:
             if entry.deferred_until is None:

@@ -1,7 +1,13 @@
 """What an operator reads after the usual mistakes with a site's declared devices."""
 
 from tests.sim.federation.layouts import server_and_client, starts_from
-from tests.support.simulation.declared_devices import NETWORK, declare, device, try_declare
+from tests.support.simulation.declared_devices import (
+    NETWORK,
+    declare,
+    device,
+    states,
+    try_declare,
+)
 from tests.support.simulation.federation import Federation
 
 FAR = {"Name": "far", "Address": "192.168.2.9", "Ports": ["22"]}
@@ -26,10 +32,30 @@ def test_a_write_says_what_nobody_will_serve_and_what_it_removes(federation: Fed
 
 @starts_from(server_and_client)
 def test_mesh_why_says_why_a_declared_device_is_not_served(federation: Federation) -> None:
-    s1 = federation["s1"]
+    s1, c1 = federation["s1"], federation["c1"]
     s1.run(f"machines grant -devices {NETWORK} c1")
     declare(s1, "dc1", FAR)
     assert 'No service "far"' not in s1.try_run("intention create admin far").output
 
     assert OUTSIDE in s1.try_run("mesh why admin far").output
     assert "other is not registered in dc1" in s1.try_run("mesh why admin other").output
+
+    # Only the machine knows its own address, and reports the refusal as a failing instance.
+    s1.run(f"machines grant -devices {NETWORK},{c1.address} c1")
+    declare(s1, "dc1", device("own", Address=c1.address))
+    federation.until(lambda: "an address of this machine" in states(s1, "dc1")["own"][1])
+    assert "an address of this machine" in s1.try_run("mesh why admin own").output
+    federation.sleep(30)
+    status = s1.status().output
+    assert "does not serve 1 of its 1" in status
+    assert "own has no healthy instance" not in status
+
+
+@starts_from(server_and_client)
+def test_the_centre_soon_learns_why_a_new_device_fails_its_check(federation: Federation) -> None:
+    s1 = federation["s1"]
+    s1.run(f"machines grant -devices {NETWORK} c1")
+    declare(s1, "dc1", device("plc"))
+    federation.sleep(30)
+    [check] = s1.get("/v1/health/checks/plc")
+    assert "192.168.1.20:502" in check["Output"]

@@ -1,4 +1,4 @@
-"""Explains why a device that a site's entry declares is not in its catalog. There is no I/O here."""
+"""Explains why a device that a site's entry declares has no proxy. There is no I/O here."""
 
 from proconsul.diagnostics.calls.facts import Facts
 from proconsul.diagnostics.calls.report import Hop
@@ -10,7 +10,7 @@ from proconsul.rpc import methods
 
 def with_declaration(facts: Facts, destination: Hop, service: str) -> Hop:
     """Returns `destination`, unless it lacks a declared device and the token may read why."""
-    if not destination.has_cause(calls.NOT_REGISTERED):
+    if not destination.has_cause(calls.NOT_REGISTERED, calls.NO_SIDECAR):
         return destination
     site = destination.datacenter
     query = DeviceReportQuery(datacenter=facts.home, site=site)

@@ -32,6 +32,7 @@ from proconsul.diagnostics.calls.situation import Loss, Situation
 from proconsul.domain.acl.authorizer import EVERYTHING
 from proconsul.domain.catalog import types as catalog
 from proconsul.domain.diagnosis.site_report import CallPath, DownService, FailedPart, SiteReport
+from proconsul.domain.enrolment.devices import refusal_id
 from proconsul.domain.mesh.call.arrival import arrive
 from proconsul.domain.mesh.config_entries.kinds import WILDCARD
 from proconsul.mesh.envoy.external_target import device_of
@@ -272,6 +273,7 @@ def _failure(
     name: str, rows: InstanceList, in_mesh: InstanceList
 ) -> tuple[DownService | None, DownService | None]:
     """Returns a service's row in `down` and in `weakened`. An instance fails if it or its sidecar does."""
+    rows = [row for row in rows if row.service.id != refusal_id(name)]  # It has its own finding.
     if not rows or name == catalog.CONSUL_SERVICE or rows[0].service.kind in _NOT_APPLICATIONS:
         return None, None
     sidecars = {

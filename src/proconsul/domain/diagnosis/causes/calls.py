@@ -125,7 +125,9 @@ DEVICE_NOT_CHECKED = Cause(
     Component.SERVICES,
     Severity.UNKNOWN,
     "An external service has -check none or no TCP port, so nobody knows whether it is up.",
-    investigate("make a call, or give it a TCP port and a check, in its entry or with `services add`"),
+    investigate(
+        "make a call, or give it a TCP port and a check, in its entry or with `services add`"
+    ),
 )
 NO_EXTERNAL_INSTANCE = Cause(
     "no-external-instance",
