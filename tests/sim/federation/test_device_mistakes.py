@@ -29,6 +29,9 @@ def test_a_write_says_what_nobody_will_serve_and_what_it_removes(federation: Fed
     assert f"Warning: No machine of dc1 may serve far ({OUTSIDE})" in written
     assert "dc1 loses plc, hmi/5901, hmi/5902." in written
 
+    assert "does not serve hmi." in s1.try_run("machines grant -devices 192.168.2.0/24 c1").output
+    assert "Warning" not in s1.try_run("machines grant -devices 192.168.0.0/16 dc1/c1").output
+
 
 @starts_from(server_and_client)
 def test_mesh_why_says_why_a_declared_device_is_not_served(federation: Federation) -> None:

@@ -1,12 +1,17 @@
 """`machines devices`."""
 
-from proconsul.cli.command import CLIENT_FLAGS, JSON_FLAG, command, connect, out_result
+from contextlib import suppress
+
+from proconsul.cli.command import CLIENT_FLAGS, JSON_FLAG, command, connect, err, out_result
 from proconsul.cli.enrolment.devices_entry import adoption, hcl_lines
 from proconsul.cli.reports import decode_report, only_argument, table
 from proconsul.config.goflags import Parsed, bool_flag
 from proconsul.domain.enrolment.device_reports import DeviceReport, DeviceState
 from proconsul.domain.mesh.config_entries.devices import DEVICES
+from proconsul.domain.mesh.device_networks import address_problem
+from proconsul.util.address import is_ip
 from proconsul.util.command_errors import CommandError, error_prefix
+from proconsul.util.errors import ProconsulError
 from proconsul.util.listing import some_names
 from proconsul.util.printable import plain_text, printable
 
@@ -65,6 +70,21 @@ def _print_entry(parsed: Parsed, report: DeviceReport) -> None:
         grant = f"proconsul machines grant -devices NETWORK {site}/{node}"
         comments.append(plain_text(f"{node} adopts its devices only after: {grant}"))
     out_result(parsed, entry, "\n".join(hcl_lines(entry, comments)))
+
+
+def warn_of_outsiders(parsed: Parsed, machine: str, networks: list[str]) -> None:
+    """Names the declared devices outside a machine's new networks, which have replaced the earlier ones."""
+    site, _, node = machine.lower().rpartition("/")
+    with suppress(CommandError, ProconsulError):  # The grant itself has succeeded.
+        report = decode_report(connect(parsed).machine.devices(site=site).raw, DeviceReport)
+        outside = [
+            row.name
+            for row in report.devices
+            if is_ip(row.address) and address_problem(row.address, networks)
+        ]
+        if outside and node in report.networks:
+            remedy = "To keep earlier networks, list them too, with commas"
+            err(printable(f"Warning: It does not serve {some_names(outside)}. {remedy}."))
 
 
 def describe_networks(machine: str, networks: list[str]) -> str:

@@ -17,7 +17,7 @@ from proconsul.cli.command import (
     out_result,
     wants_json,
 )
-from proconsul.cli.enrolment.devices import describe_networks
+from proconsul.cli.enrolment.devices import describe_networks, warn_of_outsiders
 from proconsul.cli.reports import decode_report, numbered, only_argument, table
 from proconsul.client import ApiError
 from proconsul.config.goflags import Parsed, bool_flag, string_flag
@@ -168,6 +168,8 @@ def _only_machine(parsed: Parsed) -> str:
 
 def _conclude_devices(parsed: Parsed, node: str, networks: list[str]) -> int:
     out(describe_networks(node, networks))
+    if networks:
+        warn_of_outsiders(parsed, node, networks)
     document = {"Node": node, "Networks": networks}
     return arrival.conclude(parsed, connect(parsed), arrival.MEMBERSHIP, document)
 
