@@ -104,7 +104,7 @@ NO_PORT = Cause(
     Component.SERVICES,
     Severity.CRITICAL,
     "The call names a port that the destination lacks.",
-    investigate("name another port or none, or add it to the -external of {service}"),
+    investigate("name another port or none, or add it to the Ports or the -external of {service}"),
 )
 HTTP_ONLY = Cause(
     "http-only",
@@ -125,7 +125,9 @@ DEVICE_NOT_CHECKED = Cause(
     Component.SERVICES,
     Severity.UNKNOWN,
     "An external service has -check none or no TCP port, so nobody knows whether it is up.",
-    investigate("make a call, or repeat `services add` with -check-interval and a TCP port"),
+    investigate(
+        "make a call, or give it a TCP port and a check, in its entry or with `services add`"
+    ),
 )
 NO_EXTERNAL_INSTANCE = Cause(
     "no-external-instance",
