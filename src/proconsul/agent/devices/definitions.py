@@ -2,7 +2,7 @@
 
 from pathlib import Path
 
-from proconsul.agent.devices.files import Placement, ca_file
+from proconsul.agent.devices.files import DevicePlacement, ca_file
 from proconsul.domain.api.json_decode import decode_service_definition
 from proconsul.domain.catalog.definitions import ServiceDefinition
 from proconsul.domain.enrolment.declarations import CHECK_INTERVAL
@@ -31,7 +31,7 @@ def target_of(device: Device, address: str, data_dir: Path) -> ExternalTarget:
 
 
 def definition_of(
-    device: Device, place: Placement, *, shared_envoy: str, token: str, data_dir: Path
+    device: Device, place: DevicePlacement, *, shared_envoy: str, token: str, data_dir: Path
 ) -> ServiceDefinition:
     """Returns the service with its nested sidecar. `shared_envoy` is the digest of that Envoy's secret."""
     target = target_of(device, place.address, data_dir)

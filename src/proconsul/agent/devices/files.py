@@ -35,7 +35,7 @@ class MachineSettings(msgspec.Struct, frozen=True):
     """An address must be in one of these, and also in one of the centre's."""
 
 
-class Placement(msgspec.Struct, frozen=True):
+class DevicePlacement(msgspec.Struct, frozen=True):
     """Where a served device and its sidecar are."""
 
     address: str
@@ -43,22 +43,22 @@ class Placement(msgspec.Struct, frozen=True):
     sidecar_port: int
 
 
-class DeviceState(msgspec.Struct, frozen=True):
+class StoredDevices(msgspec.Struct, frozen=True):
     """What an agent needs to serve the same devices after a reboot, without servers and without DNS."""
 
     networks: tuple[str, ...] = ()
     devices: tuple[Device, ...] = ()
-    served: dict[str, Placement] = {}
+    served: dict[str, DevicePlacement] = {}
     """By name. The other `devices` are refused."""
     adopted: frozenset[str] = frozenset()
     """The IDs whose file from `services add` no longer counts, even once the entry has lost them."""
 
-    def served_devices(self) -> Iterator[tuple[Device, Placement]]:
+    def served_devices(self) -> Iterator[tuple[Device, DevicePlacement]]:
         return ((row, self.served[row.name]) for row in self.devices if row.name in self.served)
 
 
 MACHINE_FORMAT = FileFormat.of(MachineSettings)
-STATE_FORMAT = FileFormat.of(DeviceState)
+STATE_FORMAT = FileFormat.of(StoredDevices)
 
 
 def ca_file(data_dir: Path, pem: str) -> Path:
@@ -66,7 +66,7 @@ def ca_file(data_dir: Path, pem: str) -> Path:
     return data_dir / _CA_DIRECTORY / f"{hashlib.sha256(pem.encode()).hexdigest()[:32]}.pem"
 
 
-def save(data_dir: Path, state: DeviceState) -> None:
+def save(data_dir: Path, state: StoredDevices) -> None:
     """Stores the state, and writes what the firewall and the proxies need of it."""
     served = list(state.served_devices())
     STATE_FORMAT.write(data_dir / STATE_FILE, msgspec.json.encode(state, order="deterministic"))

@@ -14,8 +14,8 @@ from pathlib import Path
 
 from proconsul.agent.devices import files
 from proconsul.agent.devices.definitions import definition_of
-from proconsul.agent.devices.files import DeviceState
-from proconsul.agent.devices.plan import Answer, Facts, addresses_of, host_names, plan
+from proconsul.agent.devices.files import StoredDevices
+from proconsul.agent.devices.plan import Answer, ServingFacts, addresses_of, host_names, plan
 from proconsul.agent.devices.registry import DeviceRegistry
 from proconsul.domain.enrolment.devices import AssignmentQuery, DeviceAssignment
 from proconsul.domain.errors import DomainError, UnknownMethodError
@@ -53,7 +53,7 @@ class DeviceKeeper:
         self._on_adoption = on_adoption
         self._registry = DeviceRegistry(agent.registrations, agent.configured, agent.local)
         stored = files.STATE_FORMAT.read_or_ignore(data_dir / files.STATE_FILE)
-        self._state = self._saved = stored or DeviceState()
+        self._state = self._saved = stored or StoredDevices()
         agent.configured.adopted = set(self._state.adopted)
         self._assignment = DeviceAssignment(
             networks=self._state.networks, devices=self._state.devices
@@ -63,7 +63,7 @@ class DeviceKeeper:
             for device, place in self._state.served_devices()
             if not is_ip(device.address)
         }
-        self._applied: tuple[Facts, str] | None = None
+        self._applied: tuple[ServingFacts, str] | None = None
         """The facts and the token of the present registrations."""
         self._changed = asyncio.Event()
         self._has_new_names = asyncio.Event()
@@ -144,13 +144,13 @@ class DeviceKeeper:
             self._answers[name] = answer
             self._changed.set()
 
-    async def _observe(self) -> Facts:
+    async def _observe(self) -> ServingFacts:
         machine = await asyncio.to_thread(self._read_machine) if self._assignment.devices else None
         devices = self._assignment.devices
         answers = (addresses_of(device, self._answers) for device in devices)
         addresses = {address for row in answers if isinstance(row, tuple) for address in row}
         holders = {device.name: self._registry.holder_of(device.name) for device in devices}
-        return Facts(
+        return ServingFacts(
             networks=self._assignment.networks,
             devices=devices,
             machine=machine,
@@ -186,7 +186,7 @@ class DeviceKeeper:
         elif self._saved != self._state:
             await self._save()
 
-    async def _register(self, facts: Facts, *, saves: bool = False) -> None:
+    async def _register(self, facts: ServingFacts, *, saves: bool = False) -> None:
         earlier = self._state
         self._state, refusals = plan(facts, earlier, self._free_ports())
         if saves and self._saved != self._state:

@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 from msgspec import Struct
 
-from proconsul.agent.devices.files import DeviceState, MachineSettings, Placement
+from proconsul.agent.devices.files import DevicePlacement, MachineSettings, StoredDevices
 from proconsul.domain.mesh.config_entries.devices import Device
 from proconsul.domain.mesh.device_networks import address_problem
 from proconsul.net.local_addresses import is_routable
@@ -25,7 +25,7 @@ _NO_ENVOY = Refusal("the machine has no shared Envoy: run `proconsul setup` ther
 _NO_PORT = Refusal("no port from ports.sidecar_min_port to sidecar_max_port is free")
 
 
-class Facts(Struct, frozen=True):
+class ServingFacts(Struct, frozen=True):
     """Everything on which a plan depends, apart from the earlier one and the ports in use."""
 
     networks: tuple[str, ...]
@@ -42,15 +42,15 @@ class Facts(Struct, frozen=True):
     adopted: frozenset[str] = frozenset()
 
 
-class Plan(NamedTuple):
-    state: DeviceState
+class ServingPlan(NamedTuple):
+    state: StoredDevices
     refusals: dict[str, Refusal]
     """By the name of each device that is not served."""
 
 
-def plan(facts: Facts, earlier: DeviceState, free_ports: Iterator[int]) -> Plan:
+def plan(facts: ServingFacts, earlier: StoredDevices, free_ports: Iterator[int]) -> ServingPlan:
     """Returns what to serve. A device keeps its sidecar's port, and its address while DNS still has it."""
-    served: dict[str, Placement] = {}
+    served: dict[str, DevicePlacement] = {}
     refusals: dict[str, Refusal] = {}
     for device in facts.devices:
         placed = _place(device, facts, earlier.served.get(device.name), free_ports)
@@ -59,12 +59,12 @@ def plan(facts: Facts, earlier: DeviceState, free_ports: Iterator[int]) -> Plan:
         else:
             served[device.name] = placed
     adopted = facts.adopted.union(served.keys() & facts.adoptable.keys())
-    return Plan(DeviceState(facts.networks, facts.devices, served, adopted), refusals)
+    return ServingPlan(StoredDevices(facts.networks, facts.devices, served, adopted), refusals)
 
 
 def _place(
-    device: Device, facts: Facts, earlier: Placement | None, free_ports: Iterator[int]
-) -> Placement | Refusal:
+    device: Device, facts: ServingFacts, earlier: DevicePlacement | None, free_ports: Iterator[int]
+) -> DevicePlacement | Refusal:
     if facts.machine is None:
         return _NO_ENVOY
     if conflict := facts.occupied.get(device.name):
@@ -84,7 +84,7 @@ def _place(
 
     kept_port = earlier.sidecar_port if earlier else facts.adoptable.get(device.name)
     port = kept_port or next(free_ports, 0)
-    return Placement(address, port) if port else _NO_PORT
+    return DevicePlacement(address, port) if port else _NO_PORT
 
 
 def addresses_of(device: Device, answers: Mapping[str, Answer]) -> Answer:
@@ -97,7 +97,7 @@ def host_names(devices: Iterable[Device]) -> set[str]:
     return {device.address for device in devices if not is_ip(device.address)}
 
 
-def _problem(address: str, facts: Facts, machine: MachineSettings) -> Refusal | None:
+def _problem(address: str, facts: ServingFacts, machine: MachineSettings) -> Refusal | None:
     if problem := address_problem(address, facts.networks):
         return problem
     if address in facts.own_addresses:

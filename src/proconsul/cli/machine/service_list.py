@@ -10,7 +10,12 @@ from proconsul.config.goflags import Parsed
 from proconsul.domain.mesh.shared_envoy import SHARED_ID
 from proconsul.host.installed import Installed
 from proconsul.host.services import declared, sidecar
-from proconsul.host.services.listing import InstanceState, ListedInstance, Origin, list_instances
+from proconsul.host.services.listing import (
+    InstanceOrigin,
+    InstanceState,
+    ListedInstance,
+    list_instances,
+)
 from proconsul.util.command_errors import UsageError
 from proconsul.util.listing import some_names
 from proconsul.util.printable import plain_text, printable
@@ -33,7 +38,7 @@ def run(parsed: Parsed) -> None:
     lines = [*table(["ID", "Origin", "Address", "State", "Reason"], map(_cells, instances))]
     if not instances:
         lines = ["This machine serves nothing"]
-    if not machine.has_units and any(row.origin is Origin.DECLARED for row in instances):
+    if not machine.has_units and any(row.origin is InstanceOrigin.DECLARED for row in instances):
         envoy = shlex.join(sidecar.command(machine, SHARED_ID))
         lines.append(f"Declared devices need this command to keep running: {envoy}")
     if adopted:

@@ -68,9 +68,9 @@ def guards_of(devices: list[DeviceAddress]) -> Guards:
     )
 
 
-def read_state(machine: Installed) -> files.DeviceState:
+def read_state(machine: Installed) -> files.StoredDevices:
     """Returns what the agent has stored last. It is empty if the file cannot be read."""
     with suppress(OSError), host.as_owner(machine.directory):
         if state := files.STATE_FORMAT.read(Path(machine.config.data_dir, files.STATE_FILE)):
             return state
-    return files.DeviceState()
+    return files.StoredDevices()

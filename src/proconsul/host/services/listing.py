@@ -13,7 +13,7 @@ from proconsul.mesh.envoy.external_target import ExternalTarget
 from proconsul.util.address import host_port
 
 
-class Origin(StrEnum):
+class InstanceOrigin(StrEnum):
     DECLARED = "declared"
     ADDED = "added"
     REGISTERED = "registered"
@@ -30,7 +30,7 @@ class InstanceState(StrEnum):
 class ListedInstance(NamedTuple):
     id: str
     name: str
-    origin: Origin
+    origin: InstanceOrigin
     address: str
     """The application's or the device's host and ports, or "" if it has none."""
     state: InstanceState
@@ -51,16 +51,20 @@ def list_instances(
         sidecar_id = service_id + SIDECAR_SUFFIX
         origin = _origin(service)
         state, reason = _state(failing[service_id], failing[sidecar_id])
-        if origin is Origin.DECLARED and service_id == refusal_id(service.service):
+        if origin is InstanceOrigin.DECLARED and service_id == refusal_id(service.service):
             state = InstanceState.NOT_SERVED
         address = _address(service, services.get(sidecar_id))
         yield ListedInstance(service_id, service.service, origin, address, state, reason)
 
 
-def _origin(service: AgentService) -> Origin:
+def _origin(service: AgentService) -> InstanceOrigin:
     if DECLARED_META.items() <= service.meta.items():
-        return Origin.DECLARED
-    return Origin.ADDED if MANAGED_BY.items() <= service.meta.items() else Origin.REGISTERED
+        return InstanceOrigin.DECLARED
+    return (
+        InstanceOrigin.ADDED
+        if MANAGED_BY.items() <= service.meta.items()
+        else InstanceOrigin.REGISTERED
+    )
 
 
 def _state(own: list[AgentCheck], of_sidecar: list[AgentCheck]) -> tuple[InstanceState, str]:

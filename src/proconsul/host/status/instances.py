@@ -11,7 +11,12 @@ from proconsul.domain.diagnosis.findings import Finding
 from proconsul.domain.diagnosis.maintenance import STATES, maintenance_cause
 from proconsul.domain.mesh.shared_envoy import SHARED_ID
 from proconsul.host.services import sidecar
-from proconsul.host.services.listing import InstanceState, ListedInstance, Origin, list_instances
+from proconsul.host.services.listing import (
+    InstanceOrigin,
+    InstanceState,
+    ListedInstance,
+    list_instances,
+)
 from proconsul.host.services.ports import exposure
 from proconsul.host.status.observations import (
     LocalMachine,
@@ -51,7 +56,7 @@ def instance_rows(observed: MachineObservations) -> Iterator[StatusRow]:
             finding = machine.found(causes.NAME_UNDECIDED, warning, added.name, instance=added.id)
             yield StatusRow.of(f"Name {added.name}", finding)
     for listed in list_instances(registered.services, registered.checks):
-        if listed.origin is Origin.DECLARED:
+        if listed.origin is InstanceOrigin.DECLARED:
             others -= {listed.id, listed.id + SIDECAR_SUFFIX}
             yield _device_row(machine, registered, listed)
     for role in proxies_of(machine.roles):
