@@ -59,6 +59,40 @@ def _intentions(rules: Iterable[Rule]) -> Iterable[Rule]:
         yield Rule(rule.name, policy)
 
 
+class CompiledRules:
+    """The rules of a token, indexed for the checks. They never change."""
+
+    def __init__(self, rules: PolicyRules, *, default_allow: bool) -> None:
+        self.default = default_allow
+        self.acl = level_of(rules.acl)
+        self.keyring = level_of(rules.keyring)
+        self.operator = level_of(rules.operator)
+        self.mesh = level_of(rules.mesh)
+        self.peering = level_of(rules.peering)
+        names = {
+            kind: Names(rules.exact.get(kind, ()), rules.prefix.get(kind, ())) for kind in Resource
+        }
+        self.agents = names[Resource.AGENT]
+        self.dialled = names[Resource.DIAL]
+        self.events = names[Resource.EVENT]
+        self.keys = names[Resource.KEY]
+        self.nodes = names[Resource.NODE]
+        self.queries = names[Resource.QUERY]
+        self.services = names[Resource.SERVICE]
+        self.sessions = names[Resource.SESSION]
+        self.intentions = Names(
+            _intentions(rules.exact.get(Resource.SERVICE, ())),
+            _intentions(rules.prefix.get(Resource.SERVICE, ())),
+        )
+        listed = {"intention": self.intentions, "node": self.nodes, "service": self.services,
+                  "session": self.sessions}  # fmt: skip
+        self.wholly_readable = frozenset(
+            resource
+            for resource, its_rules in listed.items()
+            if its_rules.all_readable_below("", default_allow=default_allow)
+        )
+
+
 class Authorizer:
     """Decides what a token with these rules may do. `default_allow` decides if no rule applies.
 
@@ -66,34 +100,7 @@ class Authorizer:
     """
 
     def __init__(self, rules: PolicyRules, *, default_allow: bool) -> None:
-        self._default = default_allow
-        self._acl = level_of(rules.acl)
-        self._keyring = level_of(rules.keyring)
-        self._operator = level_of(rules.operator)
-        self._mesh = level_of(rules.mesh)
-        self._peering = level_of(rules.peering)
-        names = {
-            kind: Names(rules.exact.get(kind, ()), rules.prefix.get(kind, ())) for kind in Resource
-        }
-        self._agents = names[Resource.AGENT]
-        self._dialled = names[Resource.DIAL]
-        self._events = names[Resource.EVENT]
-        self._keys = names[Resource.KEY]
-        self._nodes = names[Resource.NODE]
-        self._queries = names[Resource.QUERY]
-        self._services = names[Resource.SERVICE]
-        self._sessions = names[Resource.SESSION]
-        self._intentions = Names(
-            _intentions(rules.exact.get(Resource.SERVICE, ())),
-            _intentions(rules.prefix.get(Resource.SERVICE, ())),
-        )
-        listed = {"intention": self._intentions, "node": self._nodes, "service": self._services,
-                  "session": self._sessions}  # fmt: skip
-        self._wholly_readable = frozenset(
-            resource
-            for resource, its_rules in listed.items()
-            if its_rules.all_readable_below("", default_allow=default_allow)
-        )
+        self.rules = CompiledRules(rules, default_allow=default_allow)
 
     def is_unrestricted(self) -> bool:
         """Returns True if there are no ACLs, so that callers may skip their checks of single rows."""
@@ -117,7 +124,7 @@ class Authorizer:
         A rule for a name is about our own rows. A token reads all imported rows of a kind if it is that of a
         service, or if it may read all our own.
         """
-        is_service = self._services.any_allow(MAY_WRITE) == MAY_WRITE
+        is_service = self.rules.services.any_allow(MAY_WRITE) == MAY_WRITE
         return _catalog_reader(
             DownPolicy if isinstance(self, DownPolicy) else Authorizer,
             nodes=is_service or self.reads_all("node"),
@@ -143,81 +150,81 @@ class Authorizer:
         return error if accessor is None else error.for_token(accessor)
 
     def acl_read(self) -> bool:
-        return self._acl >= MAY_READ
+        return self.rules.acl >= MAY_READ
 
     def acl_write(self) -> bool:
-        return self._acl == MAY_WRITE
+        return self.rules.acl == MAY_WRITE
 
     def agent_read(self, node: str) -> bool:
-        return level >= MAY_READ if (level := self._agents(node)) else self._default
+        return level >= MAY_READ if (level := self.rules.agents(node)) else self.rules.default
 
     def agent_write(self, node: str) -> bool:
-        return level == MAY_WRITE if (level := self._agents(node)) else self._default
+        return level == MAY_WRITE if (level := self.rules.agents(node)) else self.rules.default
 
     def dial(self, identity: str) -> bool:
         """Returns True if a person with these rules gets leaves of this name. No default policy applies."""
-        return self._dialled(identity) == MAY_WRITE
+        return self.rules.dialled(identity) == MAY_WRITE
 
     def dial_any(self) -> bool:
-        return self._dialled.any_allow(MAY_WRITE) == MAY_WRITE
+        return self.rules.dialled.any_allow(MAY_WRITE) == MAY_WRITE
 
     def event_read(self, name: str) -> bool:
-        return level >= MAY_READ if (level := self._events(name)) else self._default
+        return level >= MAY_READ if (level := self.rules.events(name)) else self.rules.default
 
     def event_write(self, name: str) -> bool:
-        return level == MAY_WRITE if (level := self._events(name)) else self._default
+        return level == MAY_WRITE if (level := self.rules.events(name)) else self.rules.default
 
     def intention_default_allow(self) -> bool:
-        return self._default
+        return self.rules.default
 
     def intention_read(self, service: str) -> bool:
-        rules = self._intentions
+        rules = self.rules.intentions
         level = rules.any_allow(MAY_READ) if service == "*" else rules(service)
-        return level >= MAY_READ if level else self._default
+        return level >= MAY_READ if level else self.rules.default
 
     def intention_write(self, service: str) -> bool:
-        rules = self._intentions
+        rules = self.rules.intentions
         level = rules.all_allow(MAY_WRITE) if service == "*" else rules(service)
-        return level == MAY_WRITE if level else self._default
+        return level == MAY_WRITE if level else self.rules.default
 
     def key_list(self, prefix: str) -> bool:
-        return level >= MAY_LIST if (level := self._keys(prefix)) else self._default
+        return level >= MAY_LIST if (level := self.rules.keys(prefix)) else self.rules.default
 
     def key_read(self, key: str) -> bool:
-        return level >= MAY_READ if (level := self._keys(key)) else self._default
+        return level >= MAY_READ if (level := self.rules.keys(key)) else self.rules.default
 
     def key_read_all(self, prefix: str) -> bool:
         """Returns True if every key below `prefix` is readable."""
-        return self._keys.all_readable_below(prefix, default_allow=self._default)
+        return self.rules.keys.all_readable_below(prefix, default_allow=self.rules.default)
 
     def key_read_any(self, prefix: str) -> bool:
         """Returns True if any key below `prefix` may be readable."""
-        return self._keys.has_scopes(prefix, default_allow=self._default)
+        return self.rules.keys.has_scopes(prefix, default_allow=self.rules.default)
 
     def key_scopes(self, prefix: str) -> list[NameScope]:
         """Returns the parts below `prefix` that may have readable keys, in order and without overlap.
 
         Each key must still be checked with `key_read`.
         """
-        return self._keys.scopes(prefix, default_allow=self._default)
+        return self.rules.keys.scopes(prefix, default_allow=self.rules.default)
 
     def key_write(self, key: str) -> bool:
-        return level == MAY_WRITE if (level := self._keys(key)) else self._default
+        return level == MAY_WRITE if (level := self.rules.keys(key)) else self.rules.default
 
     def key_write_prefix(self, prefix: str) -> bool:
         """Returns True if no rule prevents writing any key that begins with `prefix`."""
-        over = self._keys.longest_prefix(prefix)
+        over = self.rules.keys.longest_prefix(prefix)
         if over not in (NO_RULE, MAY_WRITE):
             return False
-        if self._keys.has_unwritable_below(prefix):
+        if self.rules.keys.has_unwritable_below(prefix):
             return False
-        return over == MAY_WRITE or self._default
+        return over == MAY_WRITE or self.rules.default
 
     def keyring_read(self) -> bool:
-        return self._keyring >= MAY_READ if self._keyring else self._default
+        return self.rules.keyring >= MAY_READ if self.rules.keyring else self.rules.default
 
     def keyring_write(self) -> bool:
-        return self._keyring == MAY_WRITE if self._keyring else self._default
+        return self.rules.keyring == MAY_WRITE if self.rules.keyring else self.rules.default
 
     def secret_keys_read(self) -> bool:
         """Returns False if config entries that hold a secret key are hidden from the token.
@@ -225,86 +232,94 @@ class Authorizer:
         That takes an explicit `keyring = "deny"`. Proxies and replication need those entries, so a token that
         writes a service or the mesh is exempt.
         """
-        is_denied = self._keyring == level_of(DENY)
+        is_denied = self.rules.keyring == level_of(DENY)
         return not is_denied or self.service_write_any() or self.mesh_write()
 
     def mesh_read(self) -> bool:
-        return self._mesh >= MAY_READ if self._mesh else self.operator_read()
+        return self.rules.mesh >= MAY_READ if self.rules.mesh else self.operator_read()
 
     def mesh_write(self) -> bool:
-        return self._mesh == MAY_WRITE if self._mesh else self.operator_write()
+        return self.rules.mesh == MAY_WRITE if self.rules.mesh else self.operator_write()
 
     def node_read(self, node: str) -> bool:
-        return level >= MAY_READ if (level := self._nodes(node)) else self._default
+        return level >= MAY_READ if (level := self.rules.nodes(node)) else self.rules.default
 
     def node_read_any(self) -> bool:
-        return self._nodes.any_from(MAY_READ, default_allow=self._default)
+        return self.rules.nodes.any_from(MAY_READ, default_allow=self.rules.default)
 
     def node_write(self, node: str) -> bool:
-        return level == MAY_WRITE if (level := self._nodes(node)) else self._default
+        return level == MAY_WRITE if (level := self.rules.nodes(node)) else self.rules.default
 
     def operator_read(self) -> bool:
-        return self._operator >= MAY_READ if self._operator else self._default
+        return self.rules.operator >= MAY_READ if self.rules.operator else self.rules.default
 
     def operator_write(self) -> bool:
-        return self._operator == MAY_WRITE if self._operator else self._default
+        return self.rules.operator == MAY_WRITE if self.rules.operator else self.rules.default
 
     def peering_read(self) -> bool:
-        return self._peering >= MAY_READ if self._peering else self.operator_read()
+        return self.rules.peering >= MAY_READ if self.rules.peering else self.operator_read()
 
     def peering_write(self) -> bool:
-        return self._peering == MAY_WRITE if self._peering else self.operator_write()
+        return self.rules.peering == MAY_WRITE if self.rules.peering else self.operator_write()
 
     def prepared_query_read(self, name: str) -> bool:
-        return level >= MAY_READ if (level := self._queries(name)) else self._default
+        return level >= MAY_READ if (level := self.rules.queries(name)) else self.rules.default
 
     def prepared_query_write(self, name: str) -> bool:
-        return level == MAY_WRITE if (level := self._queries(name)) else self._default
+        return level == MAY_WRITE if (level := self.rules.queries(name)) else self.rules.default
 
     def reads_all(self, *resources: Listed) -> bool:
         """Returns True if the token may read these resources under every name."""
-        return self._wholly_readable.issuperset(resources)
+        return self.rules.wholly_readable.issuperset(resources)
 
     def reads_whole_catalog(self) -> bool:
         """Returns True if no node and no service is hidden from the token."""
         return self.reads_all(*CATALOG)
 
     def service_read(self, service: str) -> bool:
-        return level >= MAY_READ if (level := self._services(service)) else self._default
+        return level >= MAY_READ if (level := self.rules.services(service)) else self.rules.default
 
     def service_read_any(self) -> bool:
-        return self._services.any_from(MAY_READ, default_allow=self._default)
+        return self.rules.services.any_from(MAY_READ, default_allow=self.rules.default)
 
     def service_write(self, service: str) -> bool:
-        return level == MAY_WRITE if (level := self._services(service)) else self._default
+        return level == MAY_WRITE if (level := self.rules.services(service)) else self.rules.default
 
     def service_write_any(self) -> bool:
         """Returns True if the token may write any service."""
-        return self._services.any_allow(MAY_WRITE) == MAY_WRITE or (
-            self._default and not self._services.longest_prefix("")
+        return self.rules.services.any_allow(MAY_WRITE) == MAY_WRITE or (
+            self.rules.default and not self.rules.services.longest_prefix("")
         )
 
     def session_read(self, node: str) -> bool:
-        return level >= MAY_READ if (level := self._sessions(node)) else self._default
+        return level >= MAY_READ if (level := self.rules.sessions(node)) else self.rules.default
 
     def session_read_any(self) -> bool:
-        return self._sessions.any_from(MAY_READ, default_allow=self._default)
+        return self.rules.sessions.any_from(MAY_READ, default_allow=self.rules.default)
 
     def session_write(self, node: str) -> bool:
-        return level == MAY_WRITE if (level := self._sessions(node)) else self._default
+        return level == MAY_WRITE if (level := self.rules.sessions(node)) else self.rules.default
 
     def snapshot(self) -> bool:
-        return self._acl == MAY_WRITE
+        return self.rules.acl == MAY_WRITE
 
     def writes_anything(self) -> bool:
         """Returns True if the token may change anything at all."""
-        if self._default or MAY_WRITE in (self._acl, self._keyring, self._mesh, self._operator):
+        rules = self.rules
+        if rules.default or MAY_WRITE in (rules.acl, rules.keyring, rules.mesh, rules.operator):
             return True
         named = (
-            self._agents, self._events, self._intentions, self._keys, self._nodes, self._queries,
-            self._services, self._sessions,
+            rules.agents, rules.events, rules.intentions, rules.keys, rules.nodes, rules.queries,
+            rules.services, rules.sessions,
         )  # fmt: skip
         return any(names.any_allow(MAY_WRITE) == MAY_WRITE for names in named)
+
+
+class DerivedAuthorizer(Authorizer):
+    """Shares the compiled rules of another authorizer. Its subclasses override single checks."""
+
+    def __init__(self, granted: Authorizer) -> None:
+        self.rules = granted.rules
 
 
 class AllowAll(Authorizer):

@@ -22,7 +22,7 @@ from collections.abc import Callable
 from copy import replace
 from typing import NamedTuple, override
 
-from proconsul.domain.acl.authorizer import Authorizer, Permission
+from proconsul.domain.acl.authorizer import Authorizer, DerivedAuthorizer, Permission
 from proconsul.domain.acl.types import ACLToken
 from proconsul.domain.catalog.types import SIDECAR_SUFFIX
 from proconsul.domain.enrolment.grants import service_kind, service_of
@@ -84,7 +84,7 @@ def confined_to(token: ACLToken) -> TokenOwner | None:
     return owner if owner and owner.services else None
 
 
-class InstanceAuthorizer(Authorizer):
+class InstanceAuthorizer(DerivedAuthorizer):
     """The permissions of a gateway's, an edge's or a service's token in one datacenter.
 
     It denies `service:write` for the owner's `services`, whatever the policies in `granted` say. `on_node`
@@ -92,7 +92,7 @@ class InstanceAuthorizer(Authorizer):
     """
 
     def __init__(self, granted: Authorizer, owner: TokenOwner, datacenter: str) -> None:
-        vars(self).update(vars(granted))  # the compiled rules never change, so they are shared
+        super().__init__(granted)
         self._granted = granted
         self._owner = owner
         self._datacenter = datacenter
@@ -126,14 +126,14 @@ class InstanceAuthorizer(Authorizer):
         super().require(permission, *name)
 
 
-class AgentAuthorizer(Authorizer):
+class AgentAuthorizer(DerivedAuthorizer):
     """The permissions of a machine's agent token, which also writes its declared devices on its own node.
 
     `serves(name)` is asked at each check, so a change of an entry ends none of the token's blocking queries.
     """
 
     def __init__(self, granted: Authorizer, node: str, serves: Callable[[str], bool]) -> None:
-        vars(self).update(vars(granted))
+        super().__init__(granted)
         self._node = node
         self._with_devices = _WithDevices(granted, serves)
 
@@ -150,9 +150,9 @@ class AgentAuthorizer(Authorizer):
         return self._with_devices
 
 
-class _WithDevices(Authorizer):
+class _WithDevices(DerivedAuthorizer):
     def __init__(self, granted: Authorizer, serves: Callable[[str], bool]) -> None:
-        vars(self).update(vars(granted))
+        super().__init__(granted)
         self._serves = serves
 
     @override
