@@ -294,6 +294,8 @@ def test_a_proxy_that_knows_no_ports_leads_a_named_port_nowhere(factory: Factory
         assert factory.call(local[name, 7081]) is None, name
         assert "Cannot reach" in factory.dial("poller", f"{name}.factory/7081"), name
     assert events() == before
+    why = factory.command("mesh", "why", "poller", "old-device.factory/7081")
+    assert "does not serve the port 7081" in why
 
 
 def test_the_built_in_proxy_names_a_port_and_the_previous_release_refuses_to(

@@ -110,10 +110,15 @@ class TwoDatacenters:
             run_blocking(server.apply(MessageType.FEDERATION_STATE, request))
 
     def why(
-        self, source: str = "web", datacenter: str = "dc1", upstream: str = "", home: str = ""
+        self,
+        source: str = "web",
+        datacenter: str = "dc1",
+        upstream: str = "",
+        home: str = "",
+        destination: str = "api",
     ) -> Report:
-        """Asks an agent of dc1 about calls to `api`. With `home="dc1"`, it also measures."""
-        call = facts.MeshCall(source, "api", datacenter, upstream)
+        """Asks an agent of dc1 about a call. With `home="dc1"`, it also measures."""
+        call = facts.MeshCall(source, destination, datacenter, upstream)
         known = facts.Facts(call, self.dc1.authorizer, self.default_allows, NOW, home)
         report = run_blocking(collector.explain(known, "secret", self.rpc))
         assert not known.missing

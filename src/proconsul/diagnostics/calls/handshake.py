@@ -15,6 +15,7 @@ from proconsul.net.gateway_probes import is_refused
 from proconsul.net.tcp import ConnectError, connect
 from proconsul.net.tls import client_handshake
 from proconsul.net.tls_errors import (
+    TlsAlpnError,
     TlsClientCertificateError,
     TlsEofError,
     TlsError,
@@ -37,6 +38,8 @@ class Handshake(NamedTuple):
     roots: str
     leaves_datacenter: bool = False
     """True if the address is that of our gateway, and the name is in another datacenter."""
+    port_hints: tuple[str, ...] = ()
+    """The ALPN names that ask for a port of a device. The proxy must choose one of them."""
 
 
 class Reach(Enum):
@@ -49,6 +52,8 @@ class Reach(Enum):
     CLOSED = auto()
     """A gateway closes if it has no route, and a TCP proxy if its application has stopped listening."""
     BAD_CERTIFICATE = auto()
+    NO_PORT = auto()
+    """The proxy has ignored the `port_hints`."""
     VERIFIED = auto()
 
 
@@ -61,6 +66,8 @@ class HandshakeResult(NamedTuple):
 async def shake_hands(request: Handshake) -> HandshakeResult:
     """Makes the handshake. Raises OSError or ValueError for unusable roots or names."""
     context = await compute(_context, request.roots)
+    if request.port_hints:
+        context.set_alpn_protocols(request.port_hints)
     deadline = asyncio.get_running_loop().time() + HANDSHAKE_S
     reach, error = await _attempt(request, context, deadline)
     may_be_refused = reach is Reach.CLOSED and request.leaves_datacenter
@@ -76,8 +83,14 @@ async def _attempt(request: Handshake, context: ssl.SSLContext, deadline: float)
         return HandshakeResult(Reach.NOT_CONNECTED, str(error))
     try:
         await client_handshake(
-            raw, context, deadline=deadline, server_name=request.server_name or None
+            raw,
+            context,
+            deadline=deadline,
+            server_name=request.server_name or None,
+            needed_alpns=request.port_hints,
         )
+    except TlsAlpnError as error:
+        return HandshakeResult(Reach.NO_PORT, str(error))
     except TlsEofError as error:
         return HandshakeResult(Reach.CLOSED, str(error))
     except TlsTimeoutError as error:

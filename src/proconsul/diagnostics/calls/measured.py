@@ -15,7 +15,7 @@ import msgspec
 
 from proconsul.diagnostics.calls.dead_tokens import dead_token_hops
 from proconsul.diagnostics.calls.evaluator import Leg
-from proconsul.diagnostics.calls.facts import Fact, Facts
+from proconsul.diagnostics.calls.facts import Fact, Facts, MeshCall
 from proconsul.diagnostics.calls.handshake import Handshake, Reach
 from proconsul.diagnostics.calls.instances import restart_sidecars
 from proconsul.diagnostics.calls.intentions import intention_hop
@@ -44,7 +44,7 @@ from proconsul.domain.mesh.local_listeners import is_outbound_only
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.federation.status.faults import clock_skew
 from proconsul.federation.status.reports import ProbeReport
-from proconsul.mesh.envoy.names import service_sni
+from proconsul.mesh.envoy.names import caller_hints, port_hints, service_sni
 from proconsul.rpc import methods
 from proconsul.util.address import Address, host_port
 
@@ -212,7 +212,7 @@ def _to_destination(facts: Facts, leg: Leg) -> Iterator[Hop]:
     else:
         addresses = [row.best_address(wan=there != facts.home) for row in proxies[:DIALS_MAX]]
     name = _server_name(facts, target.service, there, target.service_subset)
-    hop = _dial(facts, Hop("handshake", there), addresses, name, proxies)
+    hop = _dial(facts, Hop("handshake", there), addresses, name, proxies, _port_hints(facts.call))
     if hop and hop.has_cause(calls.NOT_CONNECTED) and has_gateways and leaves_site:
         mode = investigate('set MeshGateway.Mode = "local"')
         only_gateways = provided("only gateways may cross the firewall", mode)
@@ -226,6 +226,14 @@ def _to_destination(facts: Facts, leg: Leg) -> Iterator[Hop]:
         )
         hop = hop.with_steps(hop.steps + provided(NO_HELP, other))
     yield from filter(None, [hop])
+
+
+def _port_hints(call: MeshCall) -> tuple[str, ...]:
+    """The catalog has the ports of a device, but only its proxy shows whether it serves them."""
+    if call.source_peer or not call.device_port:  # A peer's call has other filter chains.
+        return ()
+    hints = caller_hints(call.source, call.datacenter)
+    return port_hints(call.device_port, hints, is_udp=call.is_udp)
 
 
 def _to_source(facts: Facts, leg: Leg) -> Iterator[Hop]:
@@ -293,7 +301,12 @@ def answers_now(facts: Facts, proxy: CheckServiceNode) -> bool:
 
 
 def _dial(
-    facts: Facts, hop: Hop, addresses: Sequence[Address], name: str, proxies: InstanceRows
+    facts: Facts,
+    hop: Hop,
+    addresses: Sequence[Address],
+    name: str,
+    proxies: InstanceRows,
+    alpn: tuple[str, ...] = (),
 ) -> Hop | None:
     """Evaluates the handshake that got furthest, since Envoy tries other addresses, too."""
     roots = trusted_roots(facts, hop.datacenter)
@@ -302,7 +315,8 @@ def _dial(
     pem = "\n".join(root.root_cert for root in roots.roots)
     exits = gateway_addresses(facts, facts.home) if hop.datacenter != facts.home else []
     results = [
-        (facts.handshake(Handshake(at, name, pem, at in exits)), host_port(at)) for at in addresses
+        (facts.handshake(Handshake(at, name, pem, at in exits, alpn)), host_port(at))
+        for at in addresses
     ]
     if failed := next((found for found, _ in results if found.error), None):
         return failed.unknown_hop(hop)
@@ -331,6 +345,10 @@ def _dial(
                 f" not know the address from which {facts.node} connects."
             )
             return hop.unknown(calls.CALLER_REFUSED.found(reason))
+        case Reach.NO_PORT:
+            reason = f"The proxy behind {address} does not serve the port {facts.call.port_text}."
+            remedy = investigate("upgrade the device's machine, and run `proconsul status` there")
+            return conclude(calls.NO_PORT.found(reason, remedy=remedy))
         case Reach.NOT_ANSWERED | Reach.CLOSED:
             reason = f"No proxy answers a TLS handshake through {address}: {error}"
             return conclude(cause.found(reason, values={"restart": restart_sidecars(proxies)}))

@@ -33,3 +33,15 @@ async def test_the_outcome_names_the_step_that_fails(
         address = closed_port() if case == "no gateway" else gateway
         name = "other" if case == "no route" else "api"
         assert (await shake_hands(Handshake(address, name, roots)))[0] is reach
+
+
+@pytest.mark.deadline(60)
+async def test_a_proxy_that_ignores_the_named_port_does_not_serve_it(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(handshake, "HANDSHAKE_S", 30.0)
+    authority = TestAuthority(tmp_path)
+    roots = Path(authority.ca_file).read_text(encoding="ascii")
+    async with TestServer(contexts(authority.server("s1", "dc2"))).listening() as address:
+        request = Handshake(address, "api", roots, port_hints=("proconsul-port-502",))
+        assert (await shake_hands(request)).reach is Reach.NO_PORT

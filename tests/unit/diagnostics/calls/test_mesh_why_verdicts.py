@@ -104,6 +104,21 @@ def test_a_sidecar_that_has_started_since_its_last_check_is_not_called_down(
     assert mesh.outcome(home="dc1") == expected
 
 
+def test_a_named_port_fails_at_a_proxy_that_knows_no_ports(
+    mesh: TwoDatacenters, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def respond(request: Handshake) -> HandshakeResult:
+        return HandshakeResult(Reach.NO_PORT if request.port_hints else Reach.VERIFIED)
+
+    monkeypatch.setattr(collector, "shake_hands", AsyncMock(side_effect=respond))
+    config = {"external_host": "192.0.2.7"}
+    device = catalog.ConnectProxyConfig("api", local_service_port=502, config=config)
+    mesh.dc1.register("api-sidecar-proxy", kind=catalog.CONNECT_PROXY, proxy=device)
+    mesh.dc1.sidecar("web", to_api(), replace(to_api(), local_bind_port=5020, device_port=502))
+    assert mesh.outcome(home="dc1") == "works"
+    assert mesh.outcome(home="dc1", destination="api/502") == "fails at handshake: no-port"
+
+
 def test_sources_that_choose_their_own_route_are_not_evaluated(mesh: TwoDatacenters) -> None:
     mesh.dc1.register("own", connect=catalog.ServiceConnect(native=True))
     assert mesh.outcome("own") == "unknown at source: native"
