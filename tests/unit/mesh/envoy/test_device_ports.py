@@ -42,16 +42,21 @@ TRUST = tls.ProxyTrust("t.consul", "", branches={"shop": "roots"})
 
 
 def device(
-    *ports: int, access: ServiceAccess = WEB_AND_API, protocol: str = "tcp", **fields: Any
+    *ports: int,
+    access: ServiceAccess = WEB_AND_API,
+    protocol: str = "tcp",
+    host: str = "192.0.2.7",
+    declared_address: str = "",
+    **fields: Any,
 ) -> ResourceSet:
     snapshot = SidecarSnapshot(
         TRUST,
         tls.Leaf("hmi", "", ""),
         Bind("public", "10.0.0.1", 21000),
-        ClusterEndpoint("192.0.2.7", ports[0]),
+        ClusterEndpoint(declared_address or host, ports[0]),
         protocol,
         access,
-        device=ExternalTarget(host="192.0.2.7", port=ports[0], further_ports=ports[1:]),
+        device=ExternalTarget.at(host, PortList(ports), declared_address=declared_address),
         device_ports=DevicePorts(PortList(ports), knows_curve=True),
         **fields,
     )
@@ -232,6 +237,18 @@ def test_a_change_ends_the_connections_that_it_forbids_and_no_others(
     }
     proxy.update(change)
     assert {key for key in chains if not proxy.is_open(chains[key].SerializeToString())} == ended
+
+
+@pytest.mark.parametrize("was_declared", [True, False], ids=["declared", "adopted"])
+@pytest.mark.parametrize(("host", "stays_open"), [("hmi.test", True), ("other.test", False)])
+def test_another_declared_host_ends_all_connections_but_another_answer_of_dns_ends_none(
+    was_declared: bool, host: str, stays_open: bool
+) -> None:
+    proxy = Proxy()
+    proxy.update(device(80, 5900, host="hmi.test", declared_address="192.0.2.7" * was_declared))
+    chains = [select_chain(proxy.listener, "tls", "", offer(port)) for port in (0, 5900)]
+    proxy.update(device(80, 5900, host=host, declared_address="192.0.2.8"))
+    assert [proxy.is_open(chain.SerializeToString()) for chain in chains] == [stays_open] * 2
 
 
 def test_with_very_many_callers_each_port_keeps_the_chain_that_they_share() -> None:
