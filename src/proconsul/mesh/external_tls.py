@@ -11,8 +11,9 @@ from pathlib import Path
 
 from proconsul.mesh.envoy.external_target import ExternalCredentials, ExternalTarget
 from proconsul.net import trust
-from proconsul.net.pinning import parse_fingerprint, require_certificate
+from proconsul.net.pinning import require_certificate
 from proconsul.util.errors import ConfigError
+from proconsul.util.fingerprints import parse_fingerprint
 
 _ENVOY_CIPHERS = "ECDHE+AESGCM:ECDHE+CHACHA20"
 """What Envoy offers in TLS 1.2. With more, the check of a target would pass although all calls fail."""

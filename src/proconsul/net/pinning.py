@@ -3,25 +3,14 @@
 The certificate's issuer, names and dates do not count. The server must still prove that it has the key.
 """
 
-import hashlib
-import re
 import ssl
 from typing import override
+
+from proconsul.util.fingerprints import fingerprint_of
 
 
 class PinMismatchError(ssl.SSLCertVerificationError):
     """The server has shown another certificate than the pinned one."""
-
-
-def fingerprint_of(der: bytes) -> str:
-    """Returns the fingerprint of a certificate, as 64 hexadecimal digits in lower case."""
-    return hashlib.sha256(der).hexdigest()
-
-
-def parse_fingerprint(text: str) -> str | None:
-    """Returns the form of `fingerprint_of` for those that browsers and `openssl x509` show, or None."""
-    digits = re.sub(r"\Asha256(:| fingerprint=)|[: ]", "", text.lower())
-    return digits if re.fullmatch("[0-9a-f]{64}", digits) else None
 
 
 def require_certificate(context: ssl.SSLContext, fingerprint: str) -> None:

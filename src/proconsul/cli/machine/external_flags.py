@@ -4,11 +4,12 @@ import re
 
 from proconsul.config.goflags import Parsed, bool_flag, string_flag
 from proconsul.domain.catalog.definitions import is_any_address
-from proconsul.domain.mesh.device_ports import PORTS_MAX, PortList, is_group_address
+from proconsul.domain.mesh.device_networks import is_group_address
+from proconsul.domain.mesh.device_ports import PORTS_MAX, PortList
 from proconsul.mesh.envoy.external_target import ExternalTarget
-from proconsul.net.pinning import parse_fingerprint
 from proconsul.util.address import is_ip, is_resolvable
 from proconsul.util.command_errors import UsageError
+from proconsul.util.fingerprints import parse_fingerprint
 
 EXTERNAL_FLAGS = (
     string_flag(

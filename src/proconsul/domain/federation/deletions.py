@@ -133,10 +133,10 @@ def members_of(group: DatacenterGroupConfigEntry | None) -> set[AccessKey]:
 
 def missing_ports(entry: DevicesConfigEntry, other: DevicesConfigEntry) -> Iterator[AccessKey]:
     """Yields a key for each device of `entry` with ports that `other` lacks at the same address."""
-    others = {(row.name, row.address): row.single_ports for row in other.devices or ()}
+    others = {(row.name, row.address): row.port_list.singles() for row in other.devices or ()}
     for device in entry.devices or ():
         kept = others.get((device.name, device.address), ())
-        if ports := [port for port in device.single_ports if port not in kept]:
+        if ports := [port for port in device.port_list.singles() if port not in kept]:
             yield _ports_key(entry, device, ",".join(ports))
 
 
@@ -148,9 +148,9 @@ def without_ports(entry: DevicesConfigEntry, keys: Set[AccessKey]) -> DevicesCon
         if device.name not in names:
             devices.append(device)
             continue
-        singles = device.single_ports
+        singles = device.port_list.singles()
         if ports := [port for port in singles if _ports_key(entry, device, port) not in keys]:
-            devices.append(device if ports == singles else replace(device, ports=ports))
+            devices.append(device if ports == singles else device.with_ports(ports))
     return replace(entry, devices=devices or None)
 
 

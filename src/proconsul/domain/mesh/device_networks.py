@@ -40,9 +40,21 @@ def special_address(text: str) -> Refusal | None:
         return Refusal(f"{text} is an address of the serving machine itself")
     if address.is_link_local or "%" in text:
         return Refusal(f"{text} is a link-local address")
-    if address.is_multicast or address == _LIMITED_BROADCAST:
+    if is_group_address(text):
         return Refusal(f"{text} is not the address of a single host")
     return None
+
+
+def is_group_address(host: str) -> bool:
+    """Returns True for a multicast address, and for the broadcast address of all networks.
+
+    The kernel refuses that of one network, since Envoy's sockets lack SO_BROADCAST.
+    """
+    try:
+        address = _unmapped(host)
+    except ValueError:
+        return False
+    return address.is_multicast or address == _LIMITED_BROADCAST
 
 
 def address_problem(text: str, networks: Collection[str]) -> Refusal | None:

@@ -5,7 +5,6 @@ They are not Consul's `Service.Ports`, which are the named ports of an applicati
 
 import re
 from collections.abc import Iterable, Iterator
-from ipaddress import ip_address
 from itertools import groupby
 from typing import Self, override
 
@@ -61,6 +60,10 @@ class PortList(Struct, frozen=True):
             tuple(port for port in self.udp if port not in other.udp),
         )
 
+    def singles(self) -> list[str]:
+        """Returns the input of `parse` with each range spelled out."""
+        return [*map(str, self.tcp), *(port_text(port, is_udp=True) for port in self.udp)]
+
     def texts(self) -> Iterator[str]:
         """Yields the shortest input of `parse` that keeps the order."""
         for ports, suffix in ((self.tcp, ""), (self.udp, UDP_SUFFIX)):
@@ -86,19 +89,6 @@ def _parse_range(text: str) -> range:
     raise ValueError(
         "each must be a port from 1 to 65535, or a range such as 5900-5903, and may end in /udp"
     )
-
-
-def is_group_address(host: str) -> bool:
-    """Returns True for a multicast address, and for the broadcast address of all networks.
-
-    The kernel refuses that of one network, since Envoy's sockets lack SO_BROADCAST.
-    """
-    try:
-        address = ip_address(host)
-    except ValueError:
-        return False
-    address = getattr(address, "ipv4_mapped", None) or address
-    return address.is_multicast or str(address) == "255.255.255.255"
 
 
 def split_device_port(name: str) -> tuple[str, int]:

@@ -33,8 +33,8 @@ from proconsul.domain.mesh.device_ports import PortList, with_device_port
 from proconsul.domain.mesh.service_options import NO_CHECK, RESERVED_META
 from proconsul.mesh.envoy.external_target import ExternalTarget
 from proconsul.mesh.envoy.settings import Settings
-from proconsul.net.pinning import parse_fingerprint
 from proconsul.util.address import Address
+from proconsul.util.fingerprints import parse_fingerprint
 from proconsul.util.goduration import format_duration
 
 _LOOPBACK = "127.0.0.1"

@@ -83,10 +83,8 @@ class MachineRows:
         target = sidecar and ExternalTarget.from_config(
             sidecar.proxy.config, sidecar.proxy.local_service_port
         )
-        if not (sidecar and target) or (target.host, target.ports) != (
-            device.address,
-            device.port_list,
-        ):
+        is_current = target and (target.host, target.ports) == (device.address, device.port_list)
+        if not (sidecar and is_current):
             return Verdict(DeviceState.NOT_SERVED, _NOT_YET)
         for check in self._failing[sidecar.id]:
             if check.type != "alias":

@@ -15,7 +15,7 @@ lazy from cryptography import x509
 from proconsul.mesh.envoy.external_target import ExternalTarget
 from proconsul.mesh.external_tls import context_for
 from proconsul.net import trust
-from proconsul.net.pinning import fingerprint_of
+from proconsul.util.fingerprints import fingerprint_of
 
 HANDSHAKE_TIMEOUT_S = 3.0
 _OLD_VERSIONS = {"SSLv3": "SSL 3", "TLSv1": "TLS 1.0", "TLSv1.1": "TLS 1.1"}

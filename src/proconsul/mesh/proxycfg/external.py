@@ -4,7 +4,8 @@ import asyncio
 from copy import replace
 
 from proconsul.domain.catalog.types import NodeService
-from proconsul.domain.mesh.device_ports import PORTS_MAX, is_group_address
+from proconsul.domain.mesh.device_networks import is_group_address
+from proconsul.domain.mesh.device_ports import PORTS_MAX
 from proconsul.mesh.envoy.device_ports import DevicePorts
 from proconsul.mesh.envoy.endpoints import ClusterEndpoint
 from proconsul.mesh.envoy.external_target import (

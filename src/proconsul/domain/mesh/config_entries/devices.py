@@ -30,6 +30,7 @@ from proconsul.domain.mesh.service_options import (
     name_problem,
 )
 from proconsul.util.address import is_ip, is_resolvable
+from proconsul.util.fingerprints import parse_fingerprint
 from proconsul.util.goquote import go_quote as quote
 
 DEVICES = "devices"
@@ -69,21 +70,17 @@ class Device(GoStruct, frozen=True, gc=False):
         return PortList.parse(self.ports or ())
 
     @property
-    def single_ports(self) -> list[str]:
-        """The `ports` of a valid device, with each range spelled out."""
-        singles: list[str] = []
-        for text in self.ports or ():
-            numbers, slash, transport = text.partition("/")
-            low, _, high = numbers.partition("-")
-            singles += (
-                f"{port}{slash}{transport}" for port in range(int(low), int(high or low) + 1)
-            )
-        return singles
-
-    @property
     def uses_tls(self) -> bool:
         """Each setting for TLS implies it."""
         return self.tls or bool(self.tls_server_name or self.tls_ca_certificates or self.tls_pin)
+
+    def with_ports(self, ports: list[str]) -> Device:
+        """Returns the device with other ports. Without one of TCP, it loses the options that need one."""
+        if PortList.parse(ports).tcp:
+            return replace(self, ports=ports)
+        return Device(
+            name=self.name, address=self.address, ports=ports, tags=self.tags, meta=self.meta
+        )
 
     def normalize(self) -> Self:
         """Returns the device with host names in lower case, and with only the digits of a fingerprint."""
@@ -92,7 +89,7 @@ class Device(GoStruct, frozen=True, gc=False):
             address=self.address.lower(),
             protocol=self.protocol.lower(),
             tls_server_name=self.tls_server_name.lower(),
-            tls_pin=re.sub(r"\Asha256(:| fingerprint=)|[: ]", "", self.tls_pin.lower()),
+            tls_pin=parse_fingerprint(self.tls_pin) or self.tls_pin,
         )
 
     def problems(self) -> Iterator[str]:
@@ -103,21 +100,22 @@ class Device(GoStruct, frozen=True, gc=False):
             yield 'Address must be an IP address or a host name, such as "192.168.1.20", without a port'
         elif is_ip(self.address) and (refusal := special_address(self.address)):
             yield f"{refusal.reason}, which no entry may name"
-        try:
-            ports = PortList.parse(self.ports or ())
-        except ValueError as error:
-            yield f"Ports: {error}"
-        else:
-            is_checked = self.check not in ("", NO_CHECK) or self.check_interval_ns
-            if not ports.tcp and (
-                is_checked or self.protocol or self.uses_tls or self.proxy_headers
-            ):
-                yield "Protocol, a check, TLS and ProxyHeaders need a TCP port: add one, or leave them out"
+        yield from self._port_problems()
         if self.protocol not in ("", *PROTOCOLS):
             yield f"Protocol must be one of {', '.join(PROTOCOLS)}"
         yield from self._check_problems()
         yield from self._tls_problems()
         yield from self._label_problems()
+
+    def _port_problems(self) -> Iterator[str]:
+        try:
+            has_tcp = bool(self.port_list.tcp)
+        except ValueError as error:
+            yield f"Ports: {error}"
+            return
+        is_checked = self.check not in ("", NO_CHECK) or self.check_interval_ns
+        if not has_tcp and (is_checked or self.protocol or self.uses_tls or self.proxy_headers):
+            yield "Protocol, a check, TLS and ProxyHeaders need a TCP port: add one, or leave them out"
 
     def _check_problems(self) -> Iterator[str]:
         if self.check != NO_CHECK and not CHECK_PATH.fullmatch(self.check):
@@ -130,7 +128,7 @@ class Device(GoStruct, frozen=True, gc=False):
     def _tls_problems(self) -> Iterator[str]:
         if self.tls_server_name and not _is_host(self.tls_server_name):
             yield "TLSServerName must be a host name or an IP address"
-        if self.tls_pin and not re.fullmatch("[0-9a-f]{64}", self.tls_pin):
+        if self.tls_pin and not parse_fingerprint(self.tls_pin):
             yield "TLSPin must be a SHA-256 fingerprint of 64 hexadecimal digits"
         if self.tls_pin and self.tls_ca_certificates:
             yield "give either TLSPin or TLSCACertificates"

@@ -7,6 +7,7 @@ import pytest
 
 from proconsul.domain.acl import types as t
 from proconsul.domain.federation import deletions
+from proconsul.domain.mesh.config_entries.devices import Device, DevicesConfigEntry
 from proconsul.domain.mesh.config_entries.forms import from_map
 from proconsul.domain.mesh.destination_names import scope_of
 from proconsul.domain.mesh.intentions import types as ixn
@@ -156,6 +157,17 @@ async def test_removed_devices_and_ports_stay_out_unless_the_new_primary_declare
             assert {row.name: str(row.port_list) for row in devices} == {
                 "fewer": "1,3", "again": "1", "back": "2", "wanted": "1", "added": "1"
             }  # fmt: skip
+
+
+def test_a_device_that_loses_its_last_tcp_port_stays_valid() -> None:
+    hmi = Device(
+        name="hmi", address="hmi.test", ports=["443", "161/udp"], protocol="http", tls=True
+    )
+    entry = DevicesConfigEntry(name="shop", devices=[hmi])
+    gone = deletions.AccessKey(datacenter="shop", device="hmi", address="hmi.test", ports="443")
+    reduced = deletions.without_ports(entry, {gone})
+    assert list(reduced.problems()) == []
+    assert reduced.devices == [Device(name="hmi", address="hmi.test", ports=["161/udp"])]
 
 
 async def test_a_source_with_permissions_stays_if_its_deletion_would_allow_more(
