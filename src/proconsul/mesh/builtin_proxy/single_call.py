@@ -238,9 +238,8 @@ class SingleCall:
             listed = await self._listed_protocols(route)
             if not listed or _first_http([*listed, *await self._own_protocol(route)]):
                 await self._has_responses.wait()
-        with suppress(
-            StreamError
-        ):  # The service may have closed the connection after its response.
+        # The service may have closed the connection after its response.
+        with suppress(StreamError):
             await stdio.end_input(stream)
 
     async def _require_responses(self, route: DialRoute, *, has_output: bool) -> None:
