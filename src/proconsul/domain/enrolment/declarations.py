@@ -41,9 +41,8 @@ cannot prevent that: nobody may reduce a signed row, and a branch does not know 
 """
 TLS_PIN_KEY = "proconsul-tls-pin"
 PROXY_HEADERS_KEY = "proconsul-proxy-headers"
-FURTHER_PORTS_KEY = "proconsul-further-ports"
-ALL_PORTS_KEY = "proconsul-ports"
-"""It replaces `FURTHER_PORTS_KEY` for a device with UDP, whose first port may be none of TCP."""
+PORTS_KEY = "proconsul-ports"
+"""It has all ports of a device, unless there is only one of TCP."""
 PORT_UPSTREAM_PREFIX = "proconsul-upstream-"
 """With its local port, it is the key of an upstream that names a device's port. The value is its JSON."""
 PORT_UPSTREAMS_MAX = 56
@@ -56,7 +55,7 @@ OMISSIBLE = ESSENTIAL | {"-check", "-meta", "-tag", "-upstream", "-upstream-bind
 
 def is_option_key(key: str) -> bool:
     """Returns True if a key in `meta` stands for another flag than `-meta`, as `CHECK_INTERVAL_KEY` does."""
-    fixed = (CHECK_INTERVAL_KEY, TLS_PIN_KEY, PROXY_HEADERS_KEY, FURTHER_PORTS_KEY, ALL_PORTS_KEY)
+    fixed = (CHECK_INTERVAL_KEY, TLS_PIN_KEY, PROXY_HEADERS_KEY, PORTS_KEY)
     return key in fixed or key.startswith(PORT_UPSTREAM_PREFIX)
 
 
@@ -149,9 +148,8 @@ class ServiceDeclaration(GoStruct, frozen=True, omit_defaults=True):
 
     @property
     def ports(self) -> PortList:
-        """Those of `-external`. An invalid list of further ports counts as none."""
-        meta = self.meta or {}
-        text = meta.get(ALL_PORTS_KEY) or f"{self.port},{meta.get(FURTHER_PORTS_KEY, '')}"
+        """Those of `-external`. Without a valid list, there is only `port`."""
+        text = (self.meta or {}).get(PORTS_KEY, "")
         try:
             return PortList.parse(text.split(","))
         except ValueError:

@@ -13,13 +13,12 @@ from proconsul.domain.catalog.definitions import ServiceDefinition
 from proconsul.domain.catalog.types import NodeService, Upstream
 from proconsul.domain.enrolment.declarations import (
     ALL_OPTIONS,
-    ALL_PORTS_KEY,
     CHECK_INTERVAL,
     CHECK_INTERVAL_KEY,
-    FURTHER_PORTS_KEY,
     INSTANCES_MAX,
     PORT_UPSTREAM_PREFIX,
     PORT_UPSTREAMS_MAX,
+    PORTS_KEY,
     PROXY_HEADERS_KEY,
     SERVICES_BYTES_MAX,
     TLS_PIN_KEY,
@@ -29,7 +28,7 @@ from proconsul.domain.enrolment.declarations import (
 )
 from proconsul.domain.enrolment.grants import MANAGED_BY
 from proconsul.domain.mesh import local_listeners as listeners
-from proconsul.domain.mesh.device_ports import PortList, with_device_port
+from proconsul.domain.mesh.device_ports import with_device_port
 from proconsul.domain.mesh.service_options import NO_CHECK, RESERVED_META
 from proconsul.mesh.envoy.external_target import ExternalTarget
 from proconsul.mesh.envoy.settings import Settings
@@ -110,10 +109,8 @@ def _options(definition: ServiceDefinition, target: ExternalTarget | None) -> di
         options[CHECK_INTERVAL_KEY] = interval
     if target and (pin := parse_fingerprint(target.pin)):
         options[TLS_PIN_KEY] = pin
-    if target and target.udp_ports:
-        options[ALL_PORTS_KEY] = str(target.ports)
-    elif target and target.further_ports:
-        options[FURTHER_PORTS_KEY] = str(PortList(target.further_ports))
+    if target and (target.further_ports or target.udp_ports):
+        options[PORTS_KEY] = str(target.ports)
     if target and target.proxy_headers:
         options[PROXY_HEADERS_KEY] = "true"
     return options
