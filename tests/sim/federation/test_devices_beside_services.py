@@ -1,6 +1,6 @@
-"""An entry takes over nothing on a machine but a device from `services add -external`."""
+"""Declaring and withdrawing devices leaves the other services of their machine alone."""
 
-from tests.sim.federation.layouts import hub_and_branch, starts_from
+from tests.sim.federation.layouts import hub_and_branch, server_and_client, starts_from
 from tests.support.simulation.declared_devices import NETWORK, declare, device, states
 from tests.support.simulation.federation import Federation
 
@@ -22,3 +22,26 @@ def test_an_entry_neither_replaces_nor_removes_an_application_with_the_same_id(
 
     declare(hub, "dc2")
     federation.until(lambda: box.agent.local.services() == before)
+
+
+@starts_from(server_and_client)
+def test_the_servers_deregister_only_the_withdrawn_devices_of_a_silent_machine(
+    federation: Federation,
+) -> None:
+    s1, c1 = federation["s1"], federation["c1"]
+
+    def instances() -> set[str]:
+        return set(s1.get("/v1/catalog/node/c1")["Services"])
+
+    s1.run("machines grant c1 till")
+    s1.run(f"machines grant -devices {NETWORK} c1")
+    assert c1.as_root("services add till -port 8080")
+    declare(s1, "dc1", device("plc"), device("hmi", 21))
+    till, plc, hmi = ({name, f"{name}-sidecar-proxy"} for name in ("till", "plc", "hmi"))
+    federation.until(lambda: instances() == till | plc | hmi)
+
+    c1.power_off()
+    s1.run("machines withdraw c1 plc")
+    federation.until(lambda: instances() == till | hmi)
+    s1.run("machines withdraw -devices c1")
+    federation.until(lambda: instances() == till)
