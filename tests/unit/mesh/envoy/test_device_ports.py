@@ -145,7 +145,12 @@ def test_a_call_reaches_the_port_that_it_names_or_none(protocol: str) -> None:
     assert [reached(single, port) for port in (0, 80, 5900)] == [80, 80, None]
 
 
-def test_the_port_from_ssh_matters_only_to_a_device_with_several() -> None:
+def test_a_declared_device_takes_only_its_own_port_from_ssh() -> None:
+    declared = device(80, declared_address="192.0.2.7")
+    assert [reached(declared, port, is_optional=True) for port in (80, 5900)] == [80, None]
+
+
+def test_the_port_from_ssh_matters_to_an_added_device_only_if_it_has_several() -> None:
     wanted = (80, 5900, 22, 0)
     assert [reached(device(80, 5900), port, is_optional=True) for port in wanted] == [
         80,
