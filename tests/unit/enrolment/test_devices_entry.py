@@ -65,6 +65,7 @@ def entry_with(*devices: dict[str, Any], site: str = "dc1") -> Any:
         ({"Address": "0.0.0.0"}, "serving machine itself"),
         ({"Address": "169.254.0.7"}, "link-local"),
         ({"Address": "fe80::1"}, "link-local"),
+        ({"Address": "64:ff9b::169.254.0.7"}, "link-local"),
         ({"Address": "224.0.0.1"}, "single host"),
         ({"Ports": []}, "needs a port"),
         ({"Ports": ["1-65"]}, "at most 64"),
@@ -102,6 +103,15 @@ def test_the_certificates_of_a_ca_are_accepted_only_without_its_key() -> None:
         entry_with(PLC | {"TLSCACertificates": root + KEY}).validate()
 
 
+@pytest.mark.parametrize(
+    "ports", [["80/tcp", "443/TCP", "161/UDP"], "80,443,161/udp", ["80, 443", " 161/udp"]]
+)
+def test_ports_may_be_spelled_as_in_a_manual_or_in_a_command(ports: str | list[str]) -> None:
+    entry = entry_with(PLC | {"Ports": ports})
+    entry.validate()
+    assert entry.devices[0].ports == ["80", "443", "161/udp"]
+
+
 def test_ports_may_be_numbers_and_a_pin_may_have_the_form_that_browsers_show() -> None:
     entry = entry_with(PLC | {"Ports": [502, "80-81"], "TLSPin": ":".join(["AB"] * 32)})
     entry.validate()
@@ -118,7 +128,8 @@ def test_a_grant_is_an_applications_unless_its_machine_uses_it_for_a_device(
     added = () if host is None else (ServiceDeclaration("plc", "plc", external_host=host),)
     rows = BOX, Grant("enrolment", "plc", 1), Declarations("dc1", "box", "key", 1, added)
     record = Membership.of(*rows, *[NAMED] * is_named)
-    assert (application_holder(record, {"plc"}) is not None) == is_application
+    holder = application_holder(record, {"plc"}, lambda _site: {"plc"})
+    assert (holder is not None) == is_application
 
 
 def test_proxies_refuse_the_leaves_of_a_replaced_machine_that_has_served_devices() -> None:

@@ -12,7 +12,7 @@ register a device on its own node, and get its certificates, while none of these
 See docs/design/branches.md.
 """
 
-from collections.abc import Set
+from collections.abc import Callable, Set
 
 from proconsul.domain.federation.membership import Membership
 from proconsul.domain.federation.membership_indexes import by_enrolment
@@ -51,11 +51,13 @@ def serving_problem(record: Membership, machine: ListedMachine, device: Device) 
     return address_problem(device.address, networks) if is_ip(device.address) else None
 
 
-def application_holder(record: Membership, names: Set[str]) -> tuple[str, ListedMachine] | None:
+def application_holder(
+    record: Membership, names: Set[str], declared_in: Callable[[str], Set[str]]
+) -> tuple[str, ListedMachine] | None:
     """Returns one of the names that a full member has granted to an application, with its machine.
 
     A grant is a device's if its machine has added the name only with `-external`. The same holds for an
-    unused grant of a machine that serves declared devices, since an adoption leaves those behind.
+    unused grant of a named machine whose own site declares the name, since an adoption leaves those behind.
     """
     grants = sorted(row for row in record.grants.values() if row.is_active and row.service in names)
     for grant in grants:
@@ -65,6 +67,8 @@ def application_holder(record: Membership, names: Set[str]) -> tuple[str, Listed
             declarations = record.declarations.get(machine.id)
             services = declarations.services if declarations else ()
             hosts = [row.external_host for row in services if row.name == grant.service]
-            if not all(hosts) or not (hosts or networks_of(record, machine)):
+            is_declared = grant.service in declared_in(machine.datacenter)
+            is_left_behind = is_declared and networks_of(record, machine)
+            if not all(hosts) or not (hosts or is_left_behind):
                 return grant.service, machine
     return None
