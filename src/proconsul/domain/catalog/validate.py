@@ -22,7 +22,6 @@ from proconsul.domain.catalog.types import (
     Weights,
 )
 from proconsul.domain.golang.parse import NESTING_MAX
-from proconsul.domain.mesh.device_ports import UDP_SUFFIX, port_text
 from proconsul.util.address import host_port
 from proconsul.util.goquote import go_quote
 from proconsul.util.refusal import Refusal
@@ -241,15 +240,16 @@ def _wrong_upstreams(upstreams: Iterable[Upstream]) -> Iterator[str]:
         if (problem := _upstream_problem(upstream)) is not None:
             yield problem.reason
             continue
+        transport = "/udp" if upstream.device_udp else ""
         key = (
             upstream.destination_type, upstream.destination_name,
             upstream.destination_namespace, upstream.datacenter, upstream.destination_peer or "",
-            port_text(upstream.device_port or 0, is_udp=bool(upstream.device_udp)),
+            f"{upstream.device_port or 0}{transport}",
         )  # fmt: skip
         address = upstream.local_bind_socket_path or host_port(
             (upstream.local_bind_address or "127.0.0.1", upstream.local_bind_port)
         )
-        address += UDP_SUFFIX if upstream.device_udp else ""
+        address += transport
         if key in keys:
             shown = "[type={}, name={}, namespace={}, datacenter={}]".format(*map(go_quote, key))
             yield f"upstreams cannot contain duplicates of {shown}"
