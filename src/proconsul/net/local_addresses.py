@@ -32,12 +32,19 @@ def is_routable(host: str) -> bool:
     return ip is not None and not any(ip in network for network in _NETWORKS)
 
 
-def is_own(ip: IpAddress) -> bool:
-    """Returns True if the kernel routes the address to this machine. No packet is sent."""
+def is_own(ip: IpAddress, *, if_unknown: bool = False) -> bool:
+    """Returns True if the kernel routes the address to this machine. No packet is sent.
+
+    Returns `if_unknown` if the process lacks the descriptors or the memory to ask.
+    """
     if ip.is_loopback or ip.is_unspecified:
         return True
     family = socket.AF_INET if ip.version == 4 else socket.AF_INET6
-    with suppress(OSError), socket.socket(family, socket.SOCK_DGRAM) as probe:
+    try:
+        probe = socket.socket(family, socket.SOCK_DGRAM)
+    except OSError as error:
+        return if_unknown and error.errno != errno.EAFNOSUPPORT
+    with suppress(OSError), probe:
         if ip.version == 4:  # otherwise the source would be the interface's first address
             probe.bind((str(ip), 0))
         probe.connect((str(ip), 9))  # with `ip_nonlocal_bind`, binding alone proves nothing

@@ -253,7 +253,9 @@ def _sockets(patch: pytest.MonkeyPatch) -> None:
     _replace_defaults(patch, {id(real): sockaddr.interfaces})
     patch.setattr("proconsul.host.services.ports.listeners", lambda *_, **__: [])
     patch.setattr("proconsul.agent.devices.keeper.listeners", lambda _: [])
-    patch.setattr("proconsul.agent.devices.keeper.is_own", lambda ip: current().host.owns(str(ip)))
+    patch.setattr(
+        "proconsul.agent.devices.keeper.is_own", lambda ip, **_: current().host.owns(str(ip))
+    )
     patch.setattr("proconsul.net.netlink._dump", no_netlink)
     _replace(patch, socket.socket, "bind", bind)
     for name in ("connect", "connect_ex", "listen", "sendto"):

@@ -7,7 +7,7 @@ root's settings every `LOOK_S`. Until it has noticed a new address, the firewall
 
 import asyncio
 import logging
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Set
 from contextlib import suppress
 from copy import replace
 from pathlib import Path
@@ -149,13 +149,14 @@ class DeviceKeeper:
         devices = self._assignment.devices
         answers = (addresses_of(device, self._answers) for device in devices)
         addresses = {address for row in answers if isinstance(row, tuple) for address in row}
+        served = {place.address for place in self._state.served.values()}
         holders = {device.name: self._registry.holder_of(device.name) for device in devices}
         return Facts(
             networks=self._assignment.networks,
             devices=devices,
             machine=machine,
             answers=dict(self._answers),
-            own_addresses=frozenset(filter(_is_own, addresses)),
+            own_addresses=own_addresses(addresses, served),
             occupied={name: row for name, row in holders.items() if isinstance(row, Refusal)},
             adoptable={name: row for name, row in holders.items() if isinstance(row, int)},
             adopted=frozenset(self._agent.configured.adopted),
@@ -219,6 +220,10 @@ class DeviceKeeper:
             self._saved = state
 
 
-def _is_own(address: str) -> bool:
-    ip = parse_ip(address)
-    return ip is None or is_own(ip)
+def own_addresses(addresses: Set[str], served: Set[str]) -> frozenset[str]:
+    """Returns those that lead to this machine. If the kernel cannot be asked, only the `served` ones pass."""
+    return frozenset(
+        address
+        for address in addresses
+        if (ip := parse_ip(address)) is None or is_own(ip, if_unknown=address not in served)
+    )
