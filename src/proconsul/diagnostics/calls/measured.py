@@ -15,7 +15,7 @@ import msgspec
 
 from proconsul.diagnostics.calls.dead_tokens import dead_token_hops
 from proconsul.diagnostics.calls.evaluator import Leg
-from proconsul.diagnostics.calls.facts import Fact, Facts, MeshCall
+from proconsul.diagnostics.calls.facts import Fact, Facts
 from proconsul.diagnostics.calls.handshake import Handshake, Reach
 from proconsul.diagnostics.calls.instances import restart_sidecars
 from proconsul.diagnostics.calls.intentions import intention_hop
@@ -212,7 +212,7 @@ def _to_destination(facts: Facts, leg: Leg) -> Iterator[Hop]:
     else:
         addresses = [row.best_address(wan=there != facts.home) for row in proxies[:DIALS_MAX]]
     name = _server_name(facts, target.service, there, target.service_subset)
-    hop = _dial(facts, Hop("handshake", there), addresses, name, proxies, _port_hints(facts.call))
+    hop = _dial(facts, Hop("handshake", there), addresses, name, proxies, _port_hints(facts, leg))
     if hop and hop.has_cause(calls.NOT_CONNECTED) and has_gateways and leaves_site:
         mode = investigate('set MeshGateway.Mode = "local"')
         only_gateways = provided("only gateways may cross the firewall", mode)
@@ -228,9 +228,14 @@ def _to_destination(facts: Facts, leg: Leg) -> Iterator[Hop]:
     yield from filter(None, [hop])
 
 
-def _port_hints(call: MeshCall) -> tuple[str, ...]:
+def _port_hints(facts: Facts, leg: Leg) -> tuple[str, ...]:
     """The catalog has the ports of a device, but only its proxy shows whether it serves them."""
+    call = facts.call
     if call.source_peer or not call.device_port:  # A peer's call has other filter chains.
+        return ()
+    target = leg.target
+    access = intention_hop(facts, target.service, target.datacenter, leg.proxies.arrival.healthy)
+    if access.verdict is not Verdict.WORKS:  # A port that admits nobody has no filter chain.
         return ()
     hints = caller_hints(call.source, call.datacenter)
     return port_hints(call.device_port, hints, is_udp=call.is_udp)

@@ -117,6 +117,8 @@ def test_a_named_port_fails_at_a_proxy_that_knows_no_ports(
     mesh.dc1.sidecar("web", to_api(), replace(to_api(), local_bind_port=5020, device_port=502))
     assert mesh.outcome(home="dc1") == "works"
     assert mesh.outcome(home="dc1", destination="api/502") == "fails at handshake: no-port"
+    mesh.dc1.intend("web", "api", "deny")
+    assert mesh.outcome(home="dc1", destination="api/502").startswith("fails at intention")
 
 
 def test_sources_that_choose_their_own_route_are_not_evaluated(mesh: TwoDatacenters) -> None:
