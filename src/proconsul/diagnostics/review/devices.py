@@ -34,13 +34,13 @@ def unserved_remarks(record: Membership, entry: DevicesConfigEntry) -> Iterator[
 
 def removal_remarks(stored: DevicesConfigEntry, entry: DevicesConfigEntry) -> Iterator[Remark]:
     """A write replaces the whole entry, so a file with only the new device removes all others."""
-    kept = {device.name: set(device.single_ports) for device in entry.devices or ()}
+    kept = {device.name: set(device.port_list.singles()) for device in entry.devices or ()}
     lost = [device.name for device in stored.devices or () if device.name not in kept]
     lost += (
         f"{device.name}/{port}"
         for device in stored.devices or ()
         if device.name in kept
-        for port in device.single_ports
+        for port in device.port_list.singles()
         if port not in kept[device.name]
     )
     if lost:
