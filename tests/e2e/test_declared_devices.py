@@ -74,7 +74,8 @@ def _at(address: str, *ports: str) -> dict[str, object]:
 
 
 def _adopt(factory: Factory) -> HeldCall:
-    hub, box = factory.hub, factory.box
+    hub = factory.hub
+    box = factory.box
     old = factory.hold("old.f1")
     printed = hub.until("proconsul machines devices -entry f1 | tee adopted.hcl", "line1")
     assert 'CheckInterval = "7s"' in printed

@@ -35,7 +35,8 @@ def test_a_write_says_what_nobody_will_serve_and_what_it_removes(federation: Fed
 
 @starts_from(server_and_client)
 def test_mesh_why_says_why_a_declared_device_is_not_served(federation: Federation) -> None:
-    s1, c1 = federation["s1"], federation["c1"]
+    s1 = federation["s1"]
+    c1 = federation["c1"]
     s1.run(f"machines grant -devices {NETWORK} c1")
     declare(s1, "dc1", FAR)
     assert 'No service "far"' not in s1.try_run("intention create admin far").output

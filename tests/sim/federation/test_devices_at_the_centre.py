@@ -34,7 +34,8 @@ FAR = {"Name": "far", "Address": "192.168.2.9", "Ports": ["22"]}
 def test_only_a_named_machine_gets_its_devices_and_only_within_its_networks(
     federation: Federation,
 ) -> None:
-    s1, c1 = federation["s1"], federation["c1"]
+    s1 = federation["s1"]
+    c1 = federation["c1"]
     declare(s1, "dc1", device("plc"), FAR)
     declare(s1, "dc9", device("other"))
     assert (assigned(c1), gets_leaf(c1, "plc"), registers(c1, "plc")) == ([], False, False)
@@ -171,7 +172,8 @@ def test_a_directory_declares_exports_and_removes_devices(federation: Federation
 
 @starts_from(hub_and_branch)
 def test_a_branch_decides_without_the_centre_but_names_no_machine(federation: Federation) -> None:
-    s1, t1 = federation["s1"], federation["t1"]
+    s1 = federation["s1"]
+    t1 = federation["t1"]
     declare(s1, "dc2", device("plc"), device("hmi", 21))
     declare(s1, "dc1", device("press"))
     s1.run(f"machines grant -devices {NETWORK} s1")
@@ -196,7 +198,8 @@ def test_a_branch_decides_without_the_centre_but_names_no_machine(federation: Fe
 @pytest.mark.ci
 @starts_from(server_and_client)
 def test_a_replacement_gets_the_networks_and_the_withdrawals(federation: Federation) -> None:
-    s1, c1 = federation["s1"], federation["c1"]
+    s1 = federation["s1"]
+    c1 = federation["c1"]
     declare(s1, "dc1", device("plc"), device("hmi", 21))
     s1.run(f"machines grant -devices {NETWORK},10.0.0.0/8 c1")
     c1.lose_disk()
@@ -223,7 +226,8 @@ def test_a_replacement_gets_the_networks_and_the_withdrawals(federation: Federat
 @pytest.mark.ci
 @starts_from(server_and_client)
 def test_a_replacement_that_is_named_only_later_has_the_withdrawals(federation: Federation) -> None:
-    s1, c1 = federation["s1"], federation["c1"]
+    s1 = federation["s1"]
+    c1 = federation["c1"]
     declare(s1, "dc1", device("plc"), device("hmi", 21))
     s1.run(f"machines grant -devices {NETWORK} c1")
     s1.run("machines withdraw c1 hmi")
@@ -241,7 +245,8 @@ def test_a_replacement_that_is_named_only_later_has_the_withdrawals(federation: 
 def test_a_branch_gets_its_devices_again_after_the_procedure_for_a_theft(
     federation: Federation,
 ) -> None:
-    s1, t1 = federation["s1"], federation["t1"]
+    s1 = federation["s1"]
+    t1 = federation["t1"]
     declare(s1, "dc2", device("plc"))
     s1.run(f"machines grant -devices {NETWORK} dc2/t1")
     t1.lose_disk()
@@ -260,7 +265,8 @@ def test_a_branch_gets_its_devices_again_after_the_procedure_for_a_theft(
 def test_a_full_member_keeps_its_devices_separate_and_through_a_promotion(
     federation: Federation,
 ) -> None:
-    s1, t1 = federation["s1"], federation["t1"]
+    s1 = federation["s1"]
+    t1 = federation["t1"]
     AddedService(t1, "web")
     s1.put("/v1/config", {"Kind": "service-failover", "Name": "*", "Mode": "nearest"})
 

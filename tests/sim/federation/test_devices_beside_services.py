@@ -9,7 +9,8 @@ from tests.support.simulation.federation import Federation
 def test_an_entry_neither_replaces_nor_removes_an_application_with_the_same_id(
     federation: Federation,
 ) -> None:
-    hub, box = federation["s1"], federation["t1"]
+    hub = federation["s1"]
+    box = federation["t1"]
     hub.run("machines grant dc2/t1 till")
     hub.run(f"machines grant -devices {NETWORK} dc2/t1")
     federation.until(lambda: bool(box.as_root("services add till -port 8080")))
@@ -28,7 +29,8 @@ def test_an_entry_neither_replaces_nor_removes_an_application_with_the_same_id(
 def test_the_servers_deregister_only_the_withdrawn_devices_of_a_silent_machine(
     federation: Federation,
 ) -> None:
-    s1, c1 = federation["s1"], federation["c1"]
+    s1 = federation["s1"]
+    c1 = federation["c1"]
 
     def instances() -> set[str]:
         return set(s1.get("/v1/catalog/node/c1")["Services"])

@@ -51,7 +51,8 @@ def named(name: str, address: str) -> dict[str, Any]:
 
 @starts_from(server_and_client)
 def test_no_declaration_leads_a_machine_beyond_its_bounds(federation: Federation) -> None:
-    s1, c1 = federation["s1"], federation["c1"]
+    s1 = federation["s1"]
+    c1 = federation["c1"]
     records = c1.network.records
     records["plc.test"] = "192.168.1.20"
     for node in ("s1", "c1"):
@@ -97,7 +98,8 @@ def test_no_declaration_leads_a_machine_beyond_its_bounds(federation: Federation
 def test_a_printed_entry_adopts_devices_which_then_outlast_a_reboot_without_the_centre(
     federation: Federation,
 ) -> None:
-    hub, box = federation["s1"], federation["t1"]
+    hub = federation["s1"]
+    box = federation["t1"]
     records = box.network.records
     records |= {"plc.test": box.address, "hmi.test": box.address}  # It refuses without a timeout.
     hub.run("machines grant dc2/t1 plc hmi")
@@ -144,7 +146,8 @@ def test_a_printed_entry_adopts_devices_which_then_outlast_a_reboot_without_the_
 @pytest.mark.ci
 @starts_from(server_and_client)
 def test_a_replacement_leaves_its_predecessors_device_to_the_entry(federation: Federation) -> None:
-    s1, c1 = federation["s1"], federation["c1"]
+    s1 = federation["s1"]
+    c1 = federation["c1"]
     s1.run("machines grant c1 plc")
     assert c1.as_root("services add plc -external 192.168.1.20:502")
     federation.until(lambda: "192.168.1.20" in s1.try_run("machines devices -entry dc1").output)

@@ -41,7 +41,8 @@ class DeviceRegistry:
         if all(map(self._is_declared, found)):
             return None
         is_added = len(found) == len(ids) and all(self._has_mark(row, MANAGED_BY) for row in found)
-        service, sidecar = found[0], found[-1]
+        service = found[0]
+        sidecar = found[-1]
         settings = Settings(sidecar.proxy.config)
         if not (is_added and service.service == name and settings.text("external_host")):
             return Refusal(f"another service of this machine has the ID {service.id}")

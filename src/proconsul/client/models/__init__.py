@@ -213,6 +213,7 @@ lazy from proconsul.client.models.coordinate import (
 lazy from proconsul.client.models.entrance import (
     ConnectionDelivery,
     ConnectionEntry,
+    ConnectionGap,
     ConnectionPage,
     ConnectionReport,
     EntranceEntry,
@@ -223,7 +224,6 @@ lazy from proconsul.client.models.entrance import (
     ReachList,
     ReachVerdict,
     RecordedConnection,
-    RecordGap,
 )
 lazy from proconsul.client.models.event import CustomEvent
 lazy from proconsul.client.models.federation import (
@@ -519,6 +519,7 @@ __all__ = [
     "ConnectProxyConfig",
     "ConnectionDelivery",
     "ConnectionEntry",
+    "ConnectionGap",
     "ConnectionPage",
     "ConnectionReport",
     "ConsoleInfo",
@@ -728,7 +729,6 @@ __all__ = [
     "ReachVerdict",
     "ReachedService",
     "ReceiverResult",
-    "RecordGap",
     "RecordedConnection",
     "Reference",
     "RegisterRequest",

@@ -37,6 +37,17 @@ class ConnectionEntry(Model):
     bytes_received: int | None = json_field("BytesReceived")
 
 
+class ConnectionGap(Model):
+    """An object of `entrance.connections`."""
+
+    began: str = json_field("Began")
+    until: str = json_field("Until")
+    datacenter: str = json_field("Datacenter")
+    reason: str = json_field("Reason")
+    entrance: str = json_field("Entrance")
+    person: str = json_field("Person")
+
+
 class ConnectionPage(Model):
     """An object of `entrance.record`."""
 
@@ -52,7 +63,7 @@ class ConnectionReport(Model):
     since: str = json_field("Since")
     until: str = json_field("Until")
     connections: list[models.ConnectionEntry] = json_field("Connections")
-    gaps: list[models.RecordGap] = json_field("Gaps")
+    gaps: list[models.ConnectionGap] = json_field("Gaps")
     entrances: list[models.EntranceEntry] = json_field("Entrances")
     next: str = json_field("Next")
     note: str = json_field("Note")
@@ -116,17 +127,6 @@ class ReachedService(Model):
     ports: list[int] = json_field("Ports")
     only_some_requests: bool = json_field("OnlySomeRequests")
     checks_port: bool = json_field("ChecksPort")
-
-
-class RecordGap(Model):
-    """An object of `entrance.connections`."""
-
-    began: str = json_field("Began")
-    until: str = json_field("Until")
-    datacenter: str = json_field("Datacenter")
-    reason: str = json_field("Reason")
-    entrance: str = json_field("Entrance")
-    person: str = json_field("Person")
 
 
 class RecordedConnection(Model):

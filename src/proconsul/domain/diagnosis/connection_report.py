@@ -68,7 +68,7 @@ class ConnectionEntry(ReportRecord, frozen=True):
     bytes_received: int | None
 
 
-class RecordGap(ReportRecord, frozen=True, order=True):
+class ConnectionGap(ReportRecord, frozen=True, order=True):
     """A time of which connections may be missing."""
 
     began: str
@@ -96,7 +96,7 @@ class ConnectionReport(ReportRecord, frozen=True):
     until: str
     connections: tuple[ConnectionEntry, ...] = ()
     """Those that were open at some time of the period, the newest first."""
-    gaps: tuple[RecordGap, ...] = ()
+    gaps: tuple[ConnectionGap, ...] = ()
     entrances: tuple[EntranceEntry, ...] = ()
     next: str = ""
     """If set, older connections match too. Pass it as `before` to get them."""
@@ -113,7 +113,7 @@ def queried_target(text: str) -> str:
     return f"{name}:{match['port']}" if match["port"] else name
 
 
-def connections_csv(connections: Iterable[ConnectionEntry], gaps: Iterable[RecordGap]) -> str:
+def connections_csv(connections: Iterable[ConnectionEntry], gaps: Iterable[ConnectionGap]) -> str:
     """Returns a table as in RFC 4180. The gaps are its first rows, so that no export hides them."""
     table = io.StringIO()
     writer = csv.DictWriter(table, _COLUMNS)
@@ -137,7 +137,7 @@ def connections_csv(connections: Iterable[ConnectionEntry], gaps: Iterable[Recor
     return table.getvalue()
 
 
-def _names(row: ConnectionEntry | RecordGap) -> dict[str, str]:
+def _names(row: ConnectionEntry | ConnectionGap) -> dict[str, str]:
     names = {"Person": row.person, "Entrance": row.entrance, "Datacenter": row.datacenter}
     return {column: _name(name) for column, name in names.items()}
 

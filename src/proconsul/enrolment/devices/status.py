@@ -44,7 +44,7 @@ RESPONSE_S = 5.0
 _NOT_YET = "it has not applied the entry yet, which needs this release and a shared Envoy there"
 
 
-class Verdict(NamedTuple):
+class MachineVerdict(NamedTuple):
     """The state of one device on one machine."""
 
     state: DeviceState
@@ -67,16 +67,16 @@ class MachineRows:
             if check.status == CRITICAL:
                 self._failing[check.service_id].append(check)
 
-    def evaluate(self, device: Device) -> Verdict:
+    def evaluate(self, device: Device) -> MachineVerdict:
         """Returns the state of a device that the servers let this machine serve."""
         if not self._is_listed:
-            return Verdict(DeviceState.NOT_SERVED, "it is not in the catalog")
+            return MachineVerdict(DeviceState.NOT_SERVED, "it is not in the catalog")
         for check in self._failing[""]:
             is_gone = check.check_id == SERF_CHECK_ID
             reason = "its agent does not respond" if is_gone else f"it fails {_describe(check)}"
-            return Verdict(DeviceState.NOT_SERVED, reason)
+            return MachineVerdict(DeviceState.NOT_SERVED, reason)
         for check in self._failing[refusal_id(device.name)]:
-            return Verdict(DeviceState.NOT_SERVED, plain_text(check.output))
+            return MachineVerdict(DeviceState.NOT_SERVED, plain_text(check.output))
 
         # A sidecar with the earlier address or ports does not serve what is declared now.
         sidecar = self._sidecars.get(device.name)
@@ -85,15 +85,15 @@ class MachineRows:
         )
         is_current = target and (target.host, target.ports) == (device.address, device.port_list)
         if not (sidecar and is_current):
-            return Verdict(DeviceState.NOT_SERVED, _NOT_YET)
+            return MachineVerdict(DeviceState.NOT_SERVED, _NOT_YET)
         for check in self._failing[sidecar.id]:
             if check.type != "alias":
-                return Verdict(DeviceState.NOT_SERVED, f"its Envoy fails {_describe(check)}")
+                return MachineVerdict(DeviceState.NOT_SERVED, f"its Envoy fails {_describe(check)}")
         for check in self._failing[device.name]:
-            return Verdict(
+            return MachineVerdict(
                 DeviceState.DOWN, plain_text(check.output) or "the check has not passed yet"
             )
-        return Verdict(DeviceState.SERVED)
+        return MachineVerdict(DeviceState.SERVED)
 
 
 def _describe(check: HealthCheck) -> str:
@@ -110,15 +110,15 @@ def evaluate(
         for machine in machines:
             rows = catalogs[machine.node]
             if problem := serving_problem(record, machine, device):
-                verdicts[machine.node] = Verdict(DeviceState.NOT_SERVED, problem.reason)
+                verdicts[machine.node] = MachineVerdict(DeviceState.NOT_SERVED, problem.reason)
             elif isinstance(rows, Refusal):
-                verdicts[machine.node] = Verdict(DeviceState.UNKNOWN, rows.reason)
+                verdicts[machine.node] = MachineVerdict(DeviceState.UNKNOWN, rows.reason)
             else:
                 verdicts[machine.node] = rows.evaluate(device)
         yield _combined(device, entry.name, verdicts)
 
 
-def _combined(device: Device, site: str, verdicts: Mapping[str, Verdict]) -> DeviceStatus:
+def _combined(device: Device, site: str, verdicts: Mapping[str, MachineVerdict]) -> DeviceStatus:
     states = {verdict.state for verdict in verdicts.values()}
     reasons = [f"{node}: {row.reason}" for node, row in verdicts.items() if row.reason]
     if not verdicts:

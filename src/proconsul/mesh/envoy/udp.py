@@ -21,7 +21,9 @@ from envoy.extensions.filters.network.connection_limit.v3.connection_limit_pb2 i
 from envoy.extensions.filters.network.http_connection_manager.v3.http_connection_manager_pb2 import (
     HttpConnectionManager,
 )
-from envoy.extensions.filters.udp.udp_proxy.session.http_capsule.v3 import http_capsule_pb2
+from envoy.extensions.filters.udp.udp_proxy.session.http_capsule.v3.http_capsule_pb2 import (
+    FilterConfig,
+)
 from envoy.extensions.filters.udp.udp_proxy.v3.route_pb2 import Route
 from envoy.extensions.filters.udp.udp_proxy.v3.udp_proxy_pb2 import UdpProxyConfig
 from envoy.extensions.upstreams.http.v3.http_protocol_options_pb2 import HttpProtocolOptions
@@ -68,7 +70,7 @@ def upstream_listener(bind: Bind, chain: CompiledDiscoveryChain, port: int) -> P
     route.typed_config.CopyFrom(pack(Route(cluster=entry_cluster(chain, chain.start_node))))
     proxy.session_filters.add(
         name="envoy.filters.udp.session.http_capsule",
-        typed_config=pack(http_capsule_pb2.FilterConfig()),
+        typed_config=pack(FilterConfig()),
     )
     tunnel = proxy.tunneling_config
     tunnel.proxy_host = tunnel.target_host = "device"

@@ -8,9 +8,9 @@ It has no path and no private key, because a machine applies it without anybody 
 import re
 from collections import Counter
 from collections.abc import Iterable, Iterator
+from copy import replace
 from typing import Annotated, Self, override
 
-from msgspec.structs import replace
 lazy from cryptography import x509
 
 from proconsul.compat.capabilities import Capability

@@ -285,11 +285,20 @@ export interface ConnectionEntry {
   BytesReceived: number | null;
 }
 
+export interface ConnectionGap {
+  Began: string;
+  Until: string;
+  Datacenter: string;
+  Reason: string;
+  Entrance: string;
+  Person: string;
+}
+
 export interface ConnectionReport {
   Since: string;
   Until: string;
   Connections: ConnectionEntry[];
-  Gaps: RecordGap[];
+  Gaps: ConnectionGap[];
   Entrances: EntranceEntry[];
   Next: string;
   Note: string;
@@ -1084,15 +1093,6 @@ export interface RankedRow {
   Steps: Step[];
   Suspects: string[];
   Fault: string;
-}
-
-export interface RecordGap {
-  Began: string;
-  Until: string;
-  Datacenter: string;
-  Reason: string;
-  Entrance: string;
-  Person: string;
 }
 
 export interface Remark {

@@ -74,5 +74,5 @@ def _csv(report: r.ConnectionReport) -> bytes:
         reason = (
             "this export has only the newest rows, and `proconsul people connections -csv` has all"
         )
-        gaps.append(r.RecordGap(report.since, report.connections[-1].began, "", reason))
+        gaps.append(r.ConnectionGap(report.since, report.connections[-1].began, "", reason))
     return r.connections_csv(report.connections, gaps).encode()

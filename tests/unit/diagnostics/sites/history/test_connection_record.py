@@ -239,7 +239,7 @@ async def test_names_stay_text_in_a_spreadsheet(name: str, cell: str) -> None:
     await store.add([], [page(60, reason="=1")])
     [entry] = (await read(store)).connections
     entry = replace(entry, person=name, target=name, identity=name, entrance=name, datacenter=name)
-    gap = r.RecordGap("", "", name, "+1", name, name)
+    gap = r.ConnectionGap("", "", name, "+1", name, name)
     first, second = csv.DictReader(io.StringIO(r.connections_csv([entry], [gap])))
     assert {first[column] for column in ("Person", "Entrance", "Datacenter")} == {cell}
     assert {second[column] for column in ("Person", "Target", "Identity", "Entrance")} == {cell}

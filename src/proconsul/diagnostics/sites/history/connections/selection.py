@@ -42,7 +42,7 @@ class ConnectionSelection:
         self._since_ns = max(query.since_s * c.SECOND_NS, now_ns - c.KEPT_DAYS * c.DAY_NS)
         # Without an end, no row is too new, since an entrance's clock may be ahead.
         self._until_ns = (query.until_s + 1) * c.SECOND_NS - 1 if query.until_s else math.inf
-        self._gaps: list[r.RecordGap] = []
+        self._gaps: list[r.ConnectionGap] = []
 
     def add_gap(
         self,
@@ -60,7 +60,7 @@ class ConnectionSelection:
             began = _time(max(began_ns, self._since_ns))
             until = _time(min(until_ns, self._until_ns, max(self._now_ns, began_ns)))
             where = datacenter or self._datacenter
-            self._gaps.append(r.RecordGap(began, until, where, reason, entrance, person))
+            self._gaps.append(r.ConnectionGap(began, until, where, reason, entrance, person))
 
     async def report(self, listed: Mapping[str, int]) -> r.ConnectionReport:
         """Returns the newest rows, and one more than the limit if there is one. Raises `DomainError`.

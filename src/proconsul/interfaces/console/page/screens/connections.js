@@ -13,7 +13,7 @@ import { ACL_READ, OPERATOR_READ } from "../parts/reads.js";
 import { answered } from "../parts/states.js";
 import { table } from "../parts/table.js";
 
-/** @import {ConnectionEntry, ConnectionReport, EntranceEntry, RecordGap} from "../../types/api.js" */
+/** @import {ConnectionEntry, ConnectionReport, EntranceEntry, ConnectionGap} from "../../types/api.js" */
 /** @import {Tone} from "../parts/icons.js" */
 
 const ENDPOINT = "entrance/connections";
@@ -76,7 +76,7 @@ function overview({ Connections, Gaps, Entrances, Next, Note }) {
   ];
 }
 
-/** @param {RecordGap} gap */
+/** @param {ConnectionGap} gap */
 function gap({ Began, Until, Datacenter, Entrance, Person, Reason }) {
   const place = [Datacenter, Entrance].filter(Boolean).join("/");
   return html`<p>${Person && `${Person} at `}${place}, from ${date(Began)} to ${date(Until)}: ${Reason}</p>`;
