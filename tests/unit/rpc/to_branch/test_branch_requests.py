@@ -30,12 +30,16 @@ NO_CREDENTIALS = {
     "ACLAuthMethodSetRequest.auth_method.token_name_format",
     "CARequest.roots.private_key_type",
     "DeclareRequest.row.key_id",
+    "DeliveryRequest.delivery.pages.rows.key_fingerprint",
+    "HistoryCopyRequest.connections.digests.key",
+    "HistoryCopyRequest.connections.pages.rows.key_fingerprint",
     "InheritedKeysRequest.keys",
     "KVSRequest.dir_ent.key",
     "KeyRequest.key",
     "TxnRequest.ops.kv.dir_ent.key",
     "TxnReadRequest.ops.kv.dir_ent.key",
     "RevokeRequest.key",
+    "SshChangeRequest.change.keys",
 }
 """These have suspicious names and do pass, which also shows that the test sees a leak."""
 
