@@ -11,6 +11,7 @@ import random
 from base64 import b64encode
 from collections.abc import Callable, Iterable
 from contextlib import suppress
+from enum import StrEnum
 from types import NoneType, UnionType
 from typing import Annotated, Any, Union, get_args, get_origin, get_type_hints
 
@@ -436,6 +437,10 @@ def _filled(type_: Any, depth: int = 0) -> Any:
         return _filled(next(a for a in get_args(type_) if a is not NoneType), depth)
     if type_ is Severity:
         return Severity.WARNING
+    if isinstance(type_, type) and issubclass(type_, StrEnum):
+        return next(iter(type_))
+    if isinstance(type_, type) and issubclass(type_, tuple):
+        return type_(*(_filled(hint, depth + 1) for hint in get_type_hints(type_).values()))
     if type_ is ConfigEntry:
         return from_map({"Kind": "service-defaults", "Name": "web", "Protocol": "http"})
     if type_ is msgspec.Raw:

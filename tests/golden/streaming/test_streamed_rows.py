@@ -39,6 +39,7 @@ NOT_SENT = {
     "Gateway.ExtAuthz", "Filters.ExtAuthz", "HeaderMatch.Invert", "QueryMatch.Invert",
     # Only the agent that has the registration uses these.
     "Connect.SidecarService", "Upstream.IngressHosts", "Proxy.MutualTLSMode",
+    "Upstream.DevicePort", "Upstream.DeviceUDP",
 }  # fmt: skip
 IN_THE_ENVELOPE = {"Kind", "Name", "CreateIndex", "ModifyIndex"}
 ALWAYS_DEFAULT = {"Namespace", "Partition"}

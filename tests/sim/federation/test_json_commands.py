@@ -62,6 +62,8 @@ def test_the_commands_for_sites_and_machines(federation: Federation) -> None:
     granted = document(s1, "machines grant dc1/s1 web api")
     assert granted == {"Node": "dc1/s1", "Services": ["api", "web"]}
     assert document(s1, "machines withdraw dc1/s1 web")["Services"] == ["api"]
+    s1.run("machines grant -devices 192.0.2.0/24 dc1/s1")
+    assert document(s1, "machines devices dc1")["Networks"] == {"s1": ["192.0.2.0/24"]}
     assert "c2" in [row["Node"] for row in document(s1, "machines list")["Machines"]]
     assert "c2" in str(document(s1, "machines revoke dc2/c2"))
     assert document(s1, "federation promote -dry-run dc2")["Target"] == "dc2"
@@ -83,6 +85,7 @@ def test_the_commands_for_sites_and_machines(federation: Federation) -> None:
     assert document(s1, "people restrict people")["Restricted"] == ["people"]
     assert document(s1, "people add ada")["SecretID"]
     assert document(s1, "people list")["People"][0]["Roles"] == ["people-read"]
+    assert document(s1, "people connections")["Connections"] == []
     assert document(s1, "people remove ada")["Person"]["Active"] == 1
     assert "s1" in str(document(s1, "certificates"))
     assert document(s1, "tls ca status")["Phase"] == "stable"
@@ -101,6 +104,7 @@ def test_the_commands_for_services(federation: Federation) -> None:
     added = document(s1, f"services add {options}", as_root=True)
     assert [row["Address"] for row in added["Upstreams"]] == ["127.0.0.1:9000"]
     assert added["SidecarCommand"][1:3] == ["connect", "envoy"]
+    assert "web" in [row["ID"] for row in document(s1, "services list", as_root=True)]
     assert "api" in str(document(s1, "services names", as_root=True))
     assert "Service api" in [row["Subject"] for row in document(s1, "status", as_root=True)]
     assert "Calls" in document(s1, "mesh top")

@@ -1,5 +1,6 @@
 """Turns a declared device into the service definition that `services add -external` would write."""
 
+from copy import replace
 from pathlib import Path
 
 from proconsul.agent.devices.files import DevicePlacement, ca_file
@@ -18,9 +19,8 @@ from proconsul.util.goduration import format_duration
 def target_of(device: Device, address: str, data_dir: Path) -> ExternalTarget:
     """Returns the last hop of a device whose IP address is `address`."""
     pem = device.tls_ca_certificates
-    return ExternalTarget.at(
-        device.address,
-        device.port_list,
+    return replace(
+        ExternalTarget.at(device.address, device.port_list),
         declared_address=address,
         uses_tls=device.uses_tls,
         server_name=device.tls_server_name,

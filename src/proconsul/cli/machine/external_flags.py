@@ -1,6 +1,7 @@
 """The flags of `services add` for a service outside the mesh."""
 
 import re
+from copy import replace
 
 from proconsul.config.goflags import Parsed, bool_flag, string_flag
 from proconsul.domain.catalog.definitions import is_any_address
@@ -75,9 +76,8 @@ def external_target(parsed: Parsed) -> ExternalTarget | None:
         raise UsageError("-tls-server-name must be a host name or an IP address")
     if values["tls-pin"] and values["tls-ca-file"]:
         raise UsageError("Give either -tls-pin or -tls-ca-file")
-    return ExternalTarget.at(
-        host.lower(),
-        ports,
+    return replace(
+        ExternalTarget.at(host.lower(), ports),
         uses_tls=any(parsed[name] for name in tls_flags),
         server_name=values["tls-server-name"].lower(),
         ca_file=values["tls-ca-file"],

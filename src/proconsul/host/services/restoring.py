@@ -86,9 +86,8 @@ def _request(machine: Installed, declared: ServiceDeclaration, report: Progress)
 
 def request_for(declared: ServiceDeclaration) -> InstanceRequest:
     """Returns the options of the instance itself. The request never grants its name."""
-    external = ExternalTarget.at(
-        declared.external_host,
-        declared.ports,
+    external = replace(
+        ExternalTarget.at(declared.external_host, declared.ports),
         uses_tls=declared.tls or bool(declared.tls_server_name or declared.tls_pin),
         server_name=declared.tls_server_name,
         pin=declared.tls_pin,

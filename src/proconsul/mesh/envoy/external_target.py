@@ -6,7 +6,7 @@ They are the keys `external_*` of the proxy's `config`, which Consul does not ha
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 from itertools import chain
-from typing import Any, Self
+from typing import Any, Protocol, Self
 
 from proconsul.domain.mesh.device_ports import UDP_SUFFIX, PortList, port_text
 from proconsul.mesh.envoy.settings import Settings
@@ -56,15 +56,14 @@ class ExternalTarget:
     """True if HTTP requests keep the headers that proxies have added, such as the caller's certificate."""
 
     @classmethod
-    def at(cls, host: str, ports: PortList, **options: Any) -> Self:
-        """Returns the target with these ports. The `options` are its other fields."""
+    def at(cls, host: str, ports: PortList) -> Self:
+        """Returns the target with these ports, and without options."""
         return cls(
             host=host,
             port=ports.first,
             further_ports=ports.further,
             udp_ports=ports.udp,
             is_udp_only=not ports.tcp,
-            **options,
         )
 
     @classmethod
@@ -175,6 +174,16 @@ def device_ports(config: object, port: int) -> PortList | None:
     return target.ports if target else None
 
 
+class ListedProxy(Protocol):
+    """An instance's `proxy`, as a struct or as the client's model."""
+
+    @property
+    def config(self) -> object: ...
+
+    @property
+    def local_service_port(self) -> int: ...
+
+
 @dataclass(frozen=True, slots=True)
 class ServicePorts:
     """What the catalog says about the ports that the callers of one service can name."""
@@ -183,8 +192,8 @@ class ServicePorts:
     """One for each instance. None stands for one that is no device."""
 
     @classmethod
-    def behind(cls, proxies: Iterable[Any]) -> ServicePorts:
-        """Reads the `proxy` of each instance, as a struct or as the client's model."""
+    def behind(cls, proxies: Iterable[ListedProxy]) -> ServicePorts:
+        """Reads the `proxy` of each instance."""
         return cls(tuple(device_ports(row.config, row.local_service_port) for row in proxies))
 
     @property

@@ -255,7 +255,8 @@ def test_the_remedies_that_a_branch_can_select_concern_only_itself() -> None:
     for cause in (cause for cause in CAUSES if cause.branch_may_report):
         for step in cause.remedy_for(datacenter="shop", node="box"):
             is_local = step.datacenter == "shop" or step.action in (Action.WAIT, Action.INVESTIGATE)
-            assert is_local or step.argv[-1] == "shop/box", cause
+            only_reads = step.argv[-3:] == ("machines", "devices", "shop")
+            assert is_local or only_reads or step.argv[-1] == "shop/box", cause
             # On the branch's own server, `connect ca rotate` replaces only the root of that branch.
             shared = "(?<!connect ca )rotate|keyring|promote|restore shop"
             assert not re.search(shared, step.what), cause

@@ -1,5 +1,6 @@
 """Which port of a device a call reaches, and when it ends. `tests/e2e` has the same with real Envoys."""
 
+from copy import replace
 from itertools import product
 from typing import Any
 
@@ -56,7 +57,7 @@ def device(
         ClusterEndpoint(declared_address or host, ports[0]),
         protocol,
         access,
-        device=ExternalTarget.at(host, PortList(ports), declared_address=declared_address),
+        device=replace(ExternalTarget.at(host, PortList(ports)), declared_address=declared_address),
         device_ports=DevicePorts(PortList(ports), knows_curve=True),
         **fields,
     )
