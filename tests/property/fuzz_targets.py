@@ -11,7 +11,6 @@ import random
 from base64 import b64encode
 from collections.abc import Callable, Iterable
 from contextlib import suppress
-from enum import StrEnum
 from types import NoneType, UnionType
 from typing import Annotated, Any, Union, get_args, get_origin, get_type_hints
 
@@ -39,6 +38,7 @@ from proconsul.domain.catalog.types import (
 )
 from proconsul.domain.codec.decoding import decode_large, token_in
 from proconsul.domain.codec.json_view import json_view
+from proconsul.domain.diagnosis.connections import ConnectionOutcome
 from proconsul.domain.diagnosis.findings import Severity
 from proconsul.domain.errors import DomainError
 from proconsul.domain.filters.cache import compile_filter
@@ -437,8 +437,8 @@ def _filled(type_: Any, depth: int = 0) -> Any:
         return _filled(next(a for a in get_args(type_) if a is not NoneType), depth)
     if type_ is Severity:
         return Severity.WARNING
-    if isinstance(type_, type) and issubclass(type_, StrEnum):
-        return next(iter(type_))
+    if type_ is ConnectionOutcome:
+        return ConnectionOutcome.ANSWERED
     if isinstance(type_, type) and issubclass(type_, tuple):
         return type_(*(_filled(hint, depth + 1) for hint in get_type_hints(type_).values()))
     if type_ is ConfigEntry:
