@@ -40,6 +40,7 @@ from proconsul.domain.codec.decoding import decode_large, token_in
 from proconsul.domain.codec.json_view import json_view
 from proconsul.domain.diagnosis.connections import ConnectionOutcome
 from proconsul.domain.diagnosis.findings import Severity
+from proconsul.domain.enrolment.device_reports import DeviceState
 from proconsul.domain.errors import DomainError
 from proconsul.domain.filters.cache import compile_filter
 from proconsul.domain.filters.filter import FilterError
@@ -437,8 +438,8 @@ def _filled(type_: Any, depth: int = 0) -> Any:
         return _filled(next(a for a in get_args(type_) if a is not NoneType), depth)
     if type_ is Severity:
         return Severity.WARNING
-    if type_ is ConnectionOutcome:
-        return ConnectionOutcome.ANSWERED
+    if type_ in (ConnectionOutcome, DeviceState):
+        return next(iter(type_))
     if isinstance(type_, type) and issubclass(type_, tuple):
         return type_(*(_filled(hint, depth + 1) for hint in get_type_hints(type_).values()))
     if type_ is ConfigEntry:

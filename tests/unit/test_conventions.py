@@ -23,6 +23,8 @@ OWN_LOOPS = {
     "rpc_capture_current.py": "it is a program",
     "test_blocking.py": "a query is cancelled while its loop does not run",
     "test_durable_writers.py": "a power cut comes between the steps of synchronous writers",
+    "test_envoy_devices.py": "synchronous tests share the Envoys of their module",
+    "test_envoy_udp.py": "synchronous tests share the Envoys of their module",
     "test_fuzz_wake_ups.py": "the steps of Hypothesis's state machines are synchronous",
     "traffic.py": "the calls run in a thread",
 }

@@ -1,6 +1,7 @@
 """What `people add -ssh-key` stores, and what the entrances get for it (docs/design/certificates.md)."""
 
 import asyncio
+from collections.abc import Callable
 from datetime import datetime
 from functools import partial
 from typing import Any, cast
@@ -43,6 +44,11 @@ from tests.support.ssh_keys import public_key, rsa_key
 ENDED_S = 5
 SET = "/v1/operator/people/ssh"
 ADA = "ada@example.com"
+
+
+def run_on[T](machine: Machine, call: Callable[[], T]) -> T:
+    """Returns the result of a blocking call in this machine's network."""
+    return machine.wait(run_blocking(call))
 
 
 @pytest.fixture
@@ -387,7 +393,7 @@ def test_a_takeover_brings_back_no_access_that_has_ended(federation: Federation)
                 granted_s=granted_s,
             )
 
-        return s1.wait(run_blocking(take))
+        return run_on(s1, take)
 
     delete_token(s1, tokens["dora"])
     add_with_key(s1, "eve")

@@ -29,6 +29,7 @@ from msgspec import Struct
 from proconsul.compat.capabilities import Capability
 from proconsul.domain.enrolment.machines import EDGE_SERVICE
 from proconsul.domain.errors import DomainError, GrantRefusedError
+from proconsul.domain.fields import Tag
 from proconsul.domain.mesh.service_options import MANAGED_BY_KEY, name_problem
 from proconsul.domain.options import WriteRequest
 
@@ -109,9 +110,9 @@ class GrantRequest(WriteRequest, frozen=True):
     to_branch: bool = False
     """True if the names are those of the branch `target` itself. There is no `node` then."""
     keep_connections: bool = False
-    of_devices: Annotated[bool, Capability.DEVICES] = False
+    of_devices: Annotated[bool, Capability.DEVICES, Tag.DROPPABLE] = False
     """True if it names the machine to serve declared devices, or ends that. There are no `services` then."""
-    networks: Annotated[tuple[str, ...], Capability.DEVICES] = ()
+    networks: Annotated[tuple[str, ...], Capability.DEVICES, Tag.DROPPABLE] = ()
 
 
 def branch_mark(branch: str) -> dict[str, str]:

@@ -230,7 +230,7 @@ class InviteRequest(WriteRequest, frozen=True, gc=False):
     retire_after_ns: Annotated[int | None, Capability.PRUNING] = None
     replaces: Annotated[str, Capability.DECLARATIONS, Tag.DROPPABLE] = ""
     """The name of a machine of `target`, whose roles and grants the invitation takes over."""
-    device_networks: Annotated[tuple[str, ...], Capability.DEVICES] = ()
+    device_networks: Annotated[tuple[str, ...], Capability.DEVICES, Tag.DROPPABLE] = ()
 
     def validate(self) -> None:
         """Raises `DomainError` for a value that no invitation may have."""
