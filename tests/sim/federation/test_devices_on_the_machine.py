@@ -10,6 +10,8 @@ from tests.sim.federation.layouts import hub_and_branch, server_and_client, star
 from tests.support.simulation.declared_devices import NETWORK, declare, device, states
 from tests.support.simulation.federation import Federation
 from tests.support.simulation.machine import Machine
+from tests.support.simulation.many_sites import add_hub, add_sites, mean_usage
+from tests.support.simulation.wan_meter import WanMeter
 
 PIN = "ab" * 32
 
@@ -163,3 +165,25 @@ def test_a_replacement_leaves_its_predecessors_device_to_the_entry(federation: F
     declare(s1, "dc1")
     federation.until(lambda: not dialled(c1))
     assert "no services to restore" in c1.as_root("services restore").output
+
+
+@pytest.mark.nightly
+def test_declared_devices_cost_an_idle_site_no_traffic(federation: Federation) -> None:
+    def idle_bytes_per_s() -> float:
+        federation.sleep(200)
+        meter.take()
+        federation.sleep(900)
+        _, sizes = mean_usage(meter.take(), ["dc2"], 900)
+        return sum(sizes.values())
+
+    with WanMeter(federation.network).installed() as meter:
+        add_hub(federation)
+        add_sites(federation, ["dc2"], branches=["dc2"])
+        hub = federation.server()
+        (box,) = federation.of("dc2")
+        without_devices = idle_bytes_per_s()
+        hub.run(f"machines grant -devices {NETWORK} dc2/{box.name}")
+        declare(hub, "dc2", *(device(f"plc{n}", n, "502,161/udp", Check="none") for n in (1, 2, 3)))
+        federation.until(lambda: len(sidecars(box)) == 3)
+        with_devices = idle_bytes_per_s()
+        assert 0 < with_devices < without_devices * 1.05
