@@ -28,7 +28,8 @@ def devices_behind(router: Machine, directory: Path, number: int) -> Iterator[Ma
     """Yields a machine that plays the devices at all three addresses. They respond with `number`."""
     # The kernel may pass bridged packets through the rules for forwarding.
     router.types("iptables -I FORWARD -i bridge -o bridge -j ACCEPT")
-    shell = Machine(number, directory / f"devices{number}", ALL_OPEN)
+    # Each machine of a test needs a number of its own.
+    shell = Machine(50 + number, directory / f"devices{number}", ALL_OPEN)
     with shell.running(router.namespace):
         shell.types("ip addr flush dev lan")
         for address in (PLC, HMI, SPARE):

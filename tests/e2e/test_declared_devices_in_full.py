@@ -46,7 +46,7 @@ def company(tmp_path: Path, packages: Path) -> Iterator[Company]:
         boxes = {}
         for number, router in routers.items():
             start_router(router)
-            _start_snmp(stack.enter_context(devices_behind(router, tmp_path, number)))
+            _start_snmp(stack.enter_context(devices_behind(router, tmp_path, number)), number)
             box = behind(router, tmp_path / f"box{number}", 100 + number)
             boxes[number] = stack.enter_context(box)
         install([hub, *boxes.values()], packages)
@@ -58,8 +58,8 @@ def company(tmp_path: Path, packages: Path) -> Iterator[Company]:
         yield Company(hub, boxes, routers)
 
 
-def _start_snmp(devices: Machine) -> None:
-    settings = f"--rocommunity=public --sysLocation=factory{devices.number} --persistentDir=$PWD"
+def _start_snmp(devices: Machine, number: int) -> None:
+    settings = f"--rocommunity=public --sysLocation=factory{number} --persistentDir=$PWD"
     command = f"{peers.snmpd()} -f -C -Le -m '' -I system_mib,vacm_conf {settings} udp:{PLC}:161"
     devices.types(f"{command} > snmpd.log 2>&1 & disown")
 
