@@ -36,7 +36,7 @@ REFUSED_FOR_ANOTHER_REASON = {
     "POST /v1/operator/raft/transfer-leader": "cannot find peer",
     "PUT /v1/agent/force-leave/:member": "No node found",
     "DELETE /v1/operator/machines/services": "was not granted",
-    "DELETE /v1/operator/machines/devices": "was not named",
+    "DELETE /v1/operator/machines/devices": r"was not named|^\[\]$",  # It succeeds after the PUT.
     "POST /v1/peering/establish": "server addresses value is empty",
     "PUT /v1/internal/machine-retirement": "must be a request",
     "PUT /v1/internal/machine-tokens": "must be a claim",

@@ -1,5 +1,7 @@
 """The operations for the record of connections through SSH entrances."""
 
+from typing import Literal
+
 from proconsul.domain.diagnosis.connection_report import ROWS_DEFAULT, ROWS_MAX, ConnectionReport
 from proconsul.domain.diagnosis.connections import ConnectionDelivery
 from proconsul.interfaces.http.operation import (
@@ -34,7 +36,9 @@ OPERATIONS = (
             QueryParameter("until", str, "The end of the period, in the same form"),
             QueryParameter("limit", int, f"Up to {ROWS_MAX:,} rows. Default: {ROWS_DEFAULT:,}"),
             QueryParameter("before", str, "The `Next` of a response, for the older rows"),
-            QueryParameter("format", str, "`csv` gives a table", returns=Media("text/csv")),
+            QueryParameter(
+                "format", Literal["csv"], "`csv` gives a table", returns=Media("text/csv")
+            ),
         ],
         returns=ConnectionReport,
         statuses=[NOT_IMPLEMENTED],
