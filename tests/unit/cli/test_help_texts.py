@@ -42,6 +42,7 @@ _NOT_ALONE = (
     "reset",
     "services add",
     "services firewall",
+    "services list",
     "services names",
     "services move",
     "services remove",
