@@ -71,7 +71,7 @@ def test_snmpget_reaches_a_branch_behind_nat_from_the_centre_and_from_another_br
             "proconsul mesh why scada switch.shop1/161/udp; true",
             "has the port 161/udp.*handshake +shop1 +works",
         )
-        hub.until("proconsul status -dir own; true", r"healthy +scada -> switch.shop1/161/udp")
+        hub.until("proconsul status -dir own; true", r"switch.shop1/161/udp +127.*Everything works")
         assert "no TCP port" in hub.shell.tries("proconsul mesh why -dial scada switch.shop1")[0]
 
 
