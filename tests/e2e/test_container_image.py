@@ -5,6 +5,7 @@ import os
 import signal
 import subprocess
 from collections.abc import Iterator
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
@@ -72,9 +73,19 @@ def test_sigterm_stops_the_start_if_the_entry_point_is_replaced(
     arguments = [IN_ROOT, tmp_path, image, f"{volume}:/mnt", "--", *command.split()]
     # The pipe opens once the program reads it, and then holds the program there.
     with subprocess.Popen(arguments) as started, (volume / "pipe.json").open("w"):
+        pid = int((tmp_path / "pid").read_text())
+
+        def has_stopped() -> bool:
+            """Python misses a signal that arrives just before its `read` blocks, so this repeats it."""
+            with suppress(ProcessLookupError):
+                os.kill(pid, signal.SIGTERM)
+            with suppress(subprocess.TimeoutExpired):
+                started.wait(5)
+            return started.returncode is not None
+
         try:
-            os.kill(int((tmp_path / "pid").read_text()), signal.SIGTERM)
-            assert started.wait(30) == 128 + signal.SIGTERM
+            until(has_stopped, "the end of the program", 30, accept=bool)
+            assert started.returncode == 128 + signal.SIGTERM
         finally:
             started.kill()
 

@@ -116,9 +116,9 @@ class History:
         if not result:
             assert desk.primary.state() == before, result.output
             # Single writes can reach a state that is invalid as a whole, since each checks only a part.
-            assert not await can_rewrite(author, files) or "cannot introduce" in result.output, (
-                result.output
-            )
+            # These refusals concern only what is new, so they depend on the order of the writes.
+            is_of_order = re.search("cannot introduce|the denial would not hold", result.output)
+            assert is_of_order or not await can_rewrite(author, files), result.output
             return
         assert contents(desk.primary.state()) == contents(author.state())
         assert is_copied(copies, desk.primary)
