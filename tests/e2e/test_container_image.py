@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+from proconsul.dev.waiting import until
 from tests.e2e.bare_machines import IN_ROOT, OLD, packages
 from tests.e2e.containers import container, image
 from tests.e2e.typed_machines import Machine, some_machines, until_seen
