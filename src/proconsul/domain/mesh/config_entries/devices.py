@@ -8,9 +8,9 @@ It has no path and no private key, because a machine applies it without anybody 
 import re
 from collections import Counter
 from collections.abc import Iterable, Iterator
-from copy import replace
 from typing import Annotated, Self, override
 
+from msgspec import structs
 lazy from cryptography import x509
 
 from proconsul.compat.capabilities import Capability
@@ -78,7 +78,7 @@ class Device(GoStruct, frozen=True, gc=False):
     def with_ports(self, ports: list[str]) -> Device:
         """Returns the device with other ports. Without one of TCP, it loses the options that need one."""
         if PortList.parse(ports).tcp:
-            return replace(self, ports=ports)
+            return structs.replace(self, ports=ports)
         return Device(
             name=self.name, address=self.address, ports=ports, tags=self.tags, meta=self.meta
         )
@@ -86,7 +86,7 @@ class Device(GoStruct, frozen=True, gc=False):
     def normalize(self) -> Self:
         """Returns the device with one spelling of its host names, its ports and its fingerprint."""
         ports = (part for text in self.ports or () for part in text.lower().split(","))
-        return replace(
+        return structs.replace(
             self,
             address=self.address.lower(),
             ports=[part.strip().removesuffix("/tcp") for part in ports] or None,
@@ -196,7 +196,7 @@ class DevicesConfigEntry(ConfigEntry, frozen=True, gc=False):
     @override
     def normalize(self) -> Self:
         devices = [row.normalize() for row in self.devices or ()]
-        return replace(super().normalize(), devices=devices or None)
+        return structs.replace(super().normalize(), devices=devices or None)
 
     @override
     def problems(self) -> Iterator[str]:
