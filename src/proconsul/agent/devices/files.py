@@ -27,7 +27,7 @@ _CA_DIRECTORY = "device-cas"
 
 
 class MachineSettings(msgspec.Struct, frozen=True):
-    """What root has decided about the devices of this machine."""
+    """Root writes these settings for the devices of this machine."""
 
     shared_envoy: str
     """The digest of the secret of the shared Envoy."""
