@@ -12,6 +12,7 @@ from envoy.extensions.filters.network.http_connection_manager.v3 import (
 )
 from google.protobuf import json_format
 
+from proconsul.mesh.envoy.assembly import Assembly
 from proconsul.mesh.envoy.clusters import socket_address
 from proconsul.mesh.envoy.listeners import tcp_filter
 from proconsul.mesh.envoy.resources import (
@@ -24,6 +25,7 @@ from proconsul.mesh.envoy.resources import (
     ResourceSet,
     pack,
 )
+from proconsul.mesh.envoy.successors import with_successors
 from tests.interop.envoy_support import envoy_binary
 
 _AGENT = {
@@ -40,11 +42,12 @@ _AGENT = {
 
 
 def validation_errors(resources: ResourceSet, folder: Path) -> str:
-    """Returns what Envoy finds wrong, or nothing.
+    """Returns what Envoy finds wrong or deprecated, or nothing.
 
     Envoy is given all resources at its start. Endpoints, routes and filters cannot stand by themselves there,
     so each of them gets a cluster or a listener of its own.
     """
+    resources = with_successors(resources, Assembly(), is_extended=True)
     bootstrap = json_format.ParseDict(_AGENT, bootstrap_pb2.Bootstrap())
     static = bootstrap.static_resources
     for resource in resources.of_type(CLUSTER).values():
@@ -72,6 +75,7 @@ def validation_errors(resources: ResourceSet, folder: Path) -> str:
         listener.filter_chains.add(filters=[tested, tcp_filter("last", "agent", 1)])
     config = folder / "validated.pb"
     config.write_bytes(bootstrap.SerializeToString())
-    argv = [envoy_binary(), "--mode", "validate", "-l", "error", "-c", str(config)]
+    argv = [envoy_binary(), "--mode", "validate", "-l", "warning", "-c", str(config)]
     outcome = subprocess.run(argv, capture_output=True, text=True, check=False)
-    return "" if outcome.returncode == 0 else outcome.stderr + outcome.stdout
+    is_accepted = outcome.returncode == 0 and "deprecated" not in outcome.stderr.lower()
+    return "" if is_accepted else outcome.stderr + outcome.stdout

@@ -52,14 +52,19 @@ def shared(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ExtendedSidecar
 
 
 @pytest.fixture
-def mesh(shared: ExtendedSidecars) -> ExtendedSidecars:
+def mesh(shared: ExtendedSidecars) -> Iterator[ExtendedSidecars]:
     """The status 202 shows that Envoy has nothing of an earlier test."""
     shared.callees.denies_all = False
     shared.extend(responding(202))
     shared.responds(202)
     shared.extend()
     shared.responds(200)
-    return shared
+    yield shared
+    for envoy in ("db", "web"):
+        counters = shared.api(
+            "GET", "/stats?format=json&filter=deprecated_feature_use", envoy=envoy
+        )
+        assert counters["stats"] == [{"name": "runtime.deprecated_feature_use", "value": 0}]
 
 
 def test_lua_knows_the_true_caller_and_cuts_no_connection(mesh: ExtendedSidecars) -> None:

@@ -4,6 +4,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from envoy.config.cluster.v3.cluster_pb2 import Cluster
 
 from proconsul.domain.catalog.types import ExposePath, ServiceName
 from proconsul.domain.federation.gateway_banner import Banner
@@ -33,7 +34,7 @@ from proconsul.mesh.envoy.mesh_gateway import (
     mesh_gateway_resources,
 )
 from proconsul.mesh.envoy.options import ProxyOptions, apply_options
-from proconsul.mesh.envoy.resources import ResourceSet
+from proconsul.mesh.envoy.resources import ResourceSet, XdsResource
 from proconsul.mesh.envoy.sidecar import SidecarSnapshot, sidecar_resources
 from proconsul.mesh.envoy.terminating_gateway import (
     ExternalService,
@@ -184,3 +185,8 @@ def test_every_type_of_resource_is_checked(tmp_path: Path) -> None:
     good = https_proxy(("127.0.0.1", 1), "a", backend, files)
     assert validation_errors(good, tmp_path) == ""
     assert "Cluster" in validation_errors(https_proxy(("::1", 1), "", backend, files), tmp_path)
+
+
+def test_a_deprecated_field_is_reported(tmp_path: Path) -> None:
+    cluster = XdsResource.of("db", Cluster(name="db", max_requests_per_connection={"value": 1}))
+    assert "max_requests_per_connection" in validation_errors(ResourceSet.of([cluster]), tmp_path)

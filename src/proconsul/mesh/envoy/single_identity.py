@@ -35,6 +35,7 @@ def identity_filter(identity: str) -> Filter:
 
     Honest certificates may have host names and a subject. Without a slash, neither can be a SPIFFE ID.
     """
+    # Unlike Envoy's own matcher, which has deprecated it, that of xDS requires the engine.
     only_uri = StringMatcher(safe_regex={"google_re2": {}, "regex": identity})
     slash = StringMatcher(contains="/")
     conditions = [

@@ -27,7 +27,7 @@ from proconsul.domain.catalog.types import (
 from proconsul.domain.errors import AclNotFoundError, DomainError
 from proconsul.domain.federation.gateway_banner import Banner
 from proconsul.domain.mesh.config_entries.mesh import MeshConfigEntry
-from proconsul.mesh.envoy import pooled_callers
+from proconsul.mesh.envoy import pooled_callers, successors
 from proconsul.mesh.envoy.assembly import Assembly, SharedParts
 from proconsul.mesh.envoy.edge.gateway import api_gateway_resources
 from proconsul.mesh.envoy.errors import ProxyDeniedError, TokenRefusedError, UnknownProxyError
@@ -137,9 +137,11 @@ class _Builder:
 
     def __init__(self, shared: SharedParts, envoy_version: tuple[int, ...] = ()) -> None:
         self._can_keep_callers = envoy_version >= pooled_callers.ENVOY_VERSION_MIN
+        self._knows_successors = envoy_version >= successors.ENVOY_VERSION_MIN
         self._parts = Assembly(shared)
         self._parts_with_options = Assembly()
         self._parts_with_extensions: Assembly | None = None
+        self._parts_with_successors = Assembly()
         self._parts_with_renewal = Assembly()
         self.plan: ExtensionPlan | None = None
         self.snapshot: Any = None
@@ -165,6 +167,9 @@ class _Builder:
             built = build()
         if plan is not None:
             built = await compute(self._extend, built, plan)
+        if self._knows_successors:
+            update = partial(successors.with_successors, built, self._parts_with_successors)
+            built = await compute(partial(update, is_extended=True)) if plan else update()
         if self._can_keep_callers and proxy.kind in _CALLED_KINDS:
             built = await self._keep_callers(built)
         # A mesh gateway selects its other clusters by server name, so a removed one would get new calls.

@@ -239,7 +239,6 @@ def _patterns(patterns: Sequence[ext_authz.HeaderNamePattern]) -> ListStringMatc
 
 
 def _otel_log(config: OtelConfig, cluster: str) -> Message:
-    """`common_config` is deprecated since Envoy 1.37, but the Envoys of dataplanes know nothing else."""
     retries = _retries(config.retry_policy) if config.retry_policy else None
     return OpenTelemetryAccessLogConfig(
         common_config={
