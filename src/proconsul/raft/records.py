@@ -20,6 +20,8 @@ WITHOUT_JOURNAL = 2
 FORMAT_KEY = b"Format"
 HARD_KEY = b"HardState"
 JOURNAL_KEY = b"Journal"
+_ENGINE = 0
+"""LMDB 0.9. The library also bundles 1.0, which writes other pages than those that this module checks."""
 _META_BYTES = 152
 """The length of a meta page up to the end of the transaction's number (MDB_meta in lmdb.h, 64 bits)."""
 MAP_BYTES = 64 << 20
@@ -32,7 +34,9 @@ class DamagedError(Exception):
 
 def open_environment(path: Path, map_bytes: int = MAP_BYTES) -> Any:
     """Opens the environment in the directory `path`. Raises `lmdb.Error`."""
-    return lmdb.open(str(path), map_size=map_bytes, max_dbs=4, mode=0o600, max_readers=16)
+    return lmdb.open(
+        str(path), map_size=map_bytes, max_dbs=4, mode=0o600, max_readers=16, lib_version=_ENGINE
+    )
 
 
 def pad_truncated_file(env: Any, path: Path) -> None:

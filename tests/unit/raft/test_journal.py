@@ -2,6 +2,8 @@
 
 import os
 import shutil
+import subprocess
+import sys
 from pathlib import Path
 
 import lmdb
@@ -202,3 +204,13 @@ def test_a_log_without_a_journal_gets_one(tmp_path: Path) -> None:
     _write(store, _entry(2))
     store.close()
     assert _log(tmp_path) == [_entry(1), _entry(2)]
+
+
+def test_the_environment_cannot_select_another_engine_of_lmdb(tmp_path: Path) -> None:
+    script = (
+        "import sys; from proconsul.raft.records import open_environment;"
+        " print(open_environment(sys.argv[1]).lib_version()[:2])"
+    )
+    environment = os.environ | {"LMDB_DEFAULT_LIB_VERSION": "1"}
+    printed = subprocess.check_output([sys.executable, "-c", script, tmp_path], env=environment)
+    assert printed == b"(0, 9)\n"
