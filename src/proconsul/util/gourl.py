@@ -13,6 +13,7 @@ from proconsul.util.address import host_port, is_ip
 
 _PORTS = {"http": 80, "https": 443}
 _CONTROL = re.compile(r"[\x00-\x1f\x7f]")
+_CREDENTIALS = re.compile(r"^( *\w+://)([^/?#]*)(?=@)")
 _BAD_ESCAPE = re.compile(r"%(?![0-9a-fA-F]{2})")
 _ESCAPED_PATH = re.compile(r"[\w!$%&'()*+,./:;=@\[\]~-]*", re.ASCII)
 
@@ -40,6 +41,8 @@ def parse_url(text: str) -> Url:
     """Parses a URL. A port without a host means this machine. Raises ValueError."""
     if _CONTROL.search(text):
         raise ValueError("invalid control character in URL")
+    # `urlsplit` would take brackets in a password for those of an IPv6 address.
+    text = _CREDENTIALS.sub(lambda found: found[1] + quote(found[2], safe="%:"), text)
     parts = urlsplit(text)
     userinfo, has_user, authority = parts.netloc.rpartition("@")
     if parts.scheme not in _PORTS or not authority or parts.port == 0:

@@ -1,6 +1,7 @@
 """Tunnels through an HTTP proxy, and the names of its faults."""
 
 import asyncio
+import base64
 from collections.abc import AsyncIterator
 from contextlib import suppress
 from functools import partial
@@ -87,6 +88,16 @@ def test_a_malformed_url_is_refused_without_quoting_it(url: str) -> None:
     with pytest.raises(ValueError, match="must have the form") as raised:
         parse_proxy(url)
     assert "s3cret" not in str(raised.value)
+
+
+@pytest.mark.parametrize(
+    "password", ["a[b", "a]b", "[::1]", "a@b:c d", "\\^`{|}<>\"'", "\N{CARE OF}é"]
+)
+@pytest.mark.parametrize("host", ["proxy", "[::1]"])
+def test_a_password_needs_no_other_escapes_than_the_refusal_names(password: str, host: str) -> None:
+    proxy = parse_proxy(f"http://ada:{password}@{host}:3128")
+    assert (proxy.host, proxy.port) == (host.strip("[]"), 3128)
+    assert base64.b64decode(proxy.authorization.split()[1]).decode() == f"ada:{password}"
 
 
 @pytest.mark.virtual_time
