@@ -6,8 +6,10 @@ values. If the receiver cannot be reached, this is logged, and the metrics of th
 
 import asyncio
 import logging
+import os
 import socket
 from collections.abc import Iterator
+from contextlib import ExitStack, suppress
 from typing import Any
 
 from msgspec import Struct, field
@@ -110,30 +112,41 @@ class MetricsPush:
 
     async def _send(self, found: Iterator[bytes]) -> None:
         loop = asyncio.get_running_loop()
-        with await self._connect() as connection:
+        if (first := next(found, None)) is None:
+            return
+        with await self._begin(first) as connection:
             for packet in found:
                 # This waits while the queue of a Unix socket is full, even for datagrams.
                 await loop.sock_sendall(connection, packet)
                 await asyncio.sleep(0)  # lets other tasks run
 
-    async def _connect(self) -> socket.socket:
-        """Opens a new connection each time, because addresses may change and receivers may restart."""
-        loop = asyncio.get_running_loop()
+    async def _begin(self, packet: bytes) -> socket.socket:
+        """Sends the first packet to the first address that does not refuse it, and returns the connection.
+
+        It is a new one each time, because addresses may change and receivers may restart.
+        """
         kind = socket.SOCK_STREAM if self._stream else socket.SOCK_DGRAM
-        target: Any
         if self._address.startswith("unix://"):
-            family = socket.AF_UNIX
-            target = self._address.removeprefix("unix://")
-        else:
-            host, _, port = self._address.rpartition(":")
-            found = await loop.getaddrinfo(host.strip("[]") or "127.0.0.1", int(port), type=kind)
-            family = found[0][0]
-            target = found[0][4]
-        connection = socket.socket(family, kind)
+            return await _open(socket.AF_UNIX, kind, self._address.removeprefix("unix://"), packet)
+        host, _, port = self._address.rpartition(":")
+        loop = asyncio.get_running_loop()
+        found = await loop.getaddrinfo(host.strip("[]") or "127.0.0.1", int(port), type=kind)
+        # Another machine refuses a datagram too late for us to notice, so IPv4 is first, as in Go.
+        *others, last = sorted(found, key=lambda row: row[0] != socket.AF_INET)
+        for family, *_, target in others:
+            with suppress(OSError):
+                return await _open(family, kind, target, packet)
+        return await _open(last[0], kind, last[4], packet)
+
+
+async def _open(family: int, kind: int, target: Any, packet: bytes) -> socket.socket:
+    loop = asyncio.get_running_loop()
+    with ExitStack() as on_failure:
+        connection = on_failure.enter_context(socket.socket(family, kind))
         connection.setblocking(False)
-        try:
-            await loop.sock_connect(connection, target)
-        except BaseException:
-            connection.close()
-            raise
-        return connection
+        await loop.sock_connect(connection, target)
+        await loop.sock_sendall(connection, packet)
+        if code := connection.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR):
+            raise OSError(code, os.strerror(code))
+        on_failure.pop_all()
+    return connection

@@ -3,6 +3,7 @@
 import asyncio
 import socket
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -113,3 +114,28 @@ async def test_a_receiver_that_is_missing_does_no_harm(caplog: pytest.LogCapture
     (push,) = telemetry.pushes(config, _counted()).values()
     await push.push()
     assert "cannot send metrics: address=127.0.0.1:1" in caplog.text
+
+
+@pytest.mark.parametrize("kind", [socket.SOCK_DGRAM, socket.SOCK_STREAM])
+@pytest.mark.parametrize("listening", ["127.0.0.1", "127.0.0.2"])
+async def test_metrics_reach_whichever_address_of_a_name_listens(
+    monkeypatch: pytest.MonkeyPatch, listening: str, kind: socket.SocketKind
+) -> None:
+    loop = asyncio.get_running_loop()
+    with socket.socket(type=kind) as receiver:
+        receiver.bind((listening, 0))
+        receiver.settimeout(5)
+        port = receiver.getsockname()[1]
+        if is_stream := kind == socket.SOCK_STREAM:
+            receiver.listen()
+
+        async def resolve(host: str, port: int, **_: object) -> list[Any]:
+            hosts = ["::1", "127.0.0.1", "127.0.0.2"] if host == "localhost" else [host]
+            return [socket.getaddrinfo(address, port, type=kind)[0] for address in hosts]
+
+        monkeypatch.setattr(loop, "getaddrinfo", resolve)
+        style = metrics_push.Style()
+        push = metrics_push.MetricsPush(Metrics(), f"localhost:{port}", style, stream=is_stream)
+        await push._send(iter([b"a:1|c\n"]))
+        with receiver.accept()[0] if is_stream else receiver as connection:
+            assert connection.recv(100) == b"a:1|c\n"
