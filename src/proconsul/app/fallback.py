@@ -39,6 +39,7 @@ from proconsul.domain.federation.self_check import CONFIG_FAULT_CHARS_MAX
 from proconsul.runtime import systemd
 from proconsul.settings.agent import AgentConfig
 from proconsul.util.errors import ConfigError, ListenError, NewerDataError
+from proconsul.util.exhaustion import NO_RESOURCES, NO_SPACE
 from proconsul.util.listing import some_names
 from proconsul.util.redact import redact_credentials, redact_keys
 lazy from proconsul.raft.core.types import RaftError
@@ -47,9 +48,7 @@ log = logging.getLogger("proconsul.agent")
 
 FAILED_STARTS = 5
 """Valid files get this many attempts. With systemd's pause of 2 s, they outlast a fault of 8 s or more."""
-_FAULTS_OF_MACHINE = frozenset(
-    {errno.EADDRINUSE, errno.EDQUOT, errno.EIO, errno.EMFILE, errno.ENFILE, errno.ENOMEM, errno.ENOSPC}
-)  # fmt: skip
+_FAULTS_OF_MACHINE = NO_SPACE | NO_RESOURCES | {errno.EADDRINUSE, errno.EIO}
 _AFTER_POSITION = re.compile(r"(?<=: At )(\d+:\d+): .*", re.DOTALL)
 
 

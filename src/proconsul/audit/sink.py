@@ -20,6 +20,7 @@ from pathlib import Path
 from proconsul.settings.telemetry import AuditSink
 from proconsul.telemetry.log_outputs import RotatingFile
 from proconsul.util.errors import ConfigError
+from proconsul.util.exhaustion import NO_SPACE
 from proconsul.util.refusal import Refusal
 
 QUEUE_BYTES_MAX = 16 << 20
@@ -65,7 +66,7 @@ class AuditFileSink:
         """Starts writing. Raises `ConfigError` if the path is unusable, but not if its disk is full."""
         self._thread.start()
         self._has_tried.wait(WAIT_S)
-        if (error := self._error) and error.errno not in (errno.ENOSPC, errno.EDQUOT, errno.EIO):
+        if (error := self._error) and error.errno not in {*NO_SPACE, errno.EIO}:
             raise ConfigError(
                 f'audit.sink "{self.settings.name}": cannot write {self.settings.path}: {error.strerror}. '
                 "Its directory must belong to the agent's user. Under systemd, use /var/log/proconsul or "

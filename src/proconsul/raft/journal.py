@@ -18,7 +18,6 @@ from the leader again, and a sole server has lost them.
 segments would have to replace what LMDB does well: truncation, reading old entries, and recovery.
 """
 
-import errno
 import math
 import os
 import struct
@@ -28,6 +27,7 @@ from pathlib import Path
 
 from proconsul.raft.records import DamagedError
 from proconsul.runtime import portable
+from proconsul.util.exhaustion import NO_SPACE
 from proconsul.wire.raft import Entry, encode_entries
 
 FILE_BYTES = 4 << 20
@@ -39,7 +39,6 @@ _PAGE_BYTES = 4096
 _HEADER = struct.Struct(">QIII")
 _ENTRY = struct.Struct(">QI")
 """Precedes each entry in a record: its index and length."""
-_NO_SPACE = (errno.ENOSPC, errno.EDQUOT)
 
 
 def create(path: Path) -> None:
@@ -125,7 +124,7 @@ class Journal:
                 return False
             portable.sync_data(self._fd)
         except OSError as error:
-            if error.errno in _NO_SPACE:  # some file systems never overwrite blocks in place
+            if error.errno in NO_SPACE:  # some file systems never overwrite blocks in place
                 return False
             raise
         self._remember(encoded, len(payload))

@@ -7,7 +7,6 @@ names are ignored. All calls block, so use worker threads.
 """
 
 import contextlib
-import errno
 import json
 import logging
 import os
@@ -26,6 +25,7 @@ from proconsul.raft.core.types import RaftError, SnapshotMeta
 from proconsul.runtime import portable
 from proconsul.runtime.atomic_file import make_directory, sync_directory
 from proconsul.util.errors import WireError
+from proconsul.util.exhaustion import NO_RESOURCES
 from proconsul.wire.raft import decode_configuration, encode_configuration
 
 log = logging.getLogger("proconsul.snapshot")
@@ -185,7 +185,7 @@ class FileSnapshotStore:
         except ValueError:
             return False
         except OSError as error:
-            if error.errno in (errno.EMFILE, errno.ENFILE, errno.ENOMEM):
+            if error.errno in NO_RESOURCES:
                 raise
             return False
         matches = (crc, size) == (fields.get("CRC32"), fields.get("Size"))

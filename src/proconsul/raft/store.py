@@ -44,6 +44,7 @@ from proconsul.raft.snapshots import snapshot_directories
 from proconsul.runtime import portable
 from proconsul.runtime.atomic_file import make_directory, sync_directory
 from proconsul.util.errors import WireError
+from proconsul.util.exhaustion import NO_SPACE
 from proconsul.wire.raft import Entry, decode_entry, encode_entry
 
 LOCK_FILE = "in-use.lock"
@@ -54,7 +55,7 @@ _INDEX_MAX = (1 << 64) - 1
 _COMMITTED = struct.Struct(">QQ")
 _COMMITTED_AT = 16
 
-_FULL = tuple(os.strerror(code) for code in (errno.ENOSPC, errno.EDQUOT))
+_FULL = tuple(os.strerror(code) for code in NO_SPACE)
 _FULL_BYTES = 1 << 20
 """With less free space, LMDB's EIO means that a full disk interrupted the write."""
 

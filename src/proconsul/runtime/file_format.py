@@ -22,6 +22,7 @@ import msgspec
 
 from proconsul.domain.errors import DomainError
 from proconsul.runtime import atomic_file, regular_file
+from proconsul.util.exhaustion import NO_RESOURCES
 
 log = logging.getLogger("proconsul.agent")
 
@@ -32,8 +33,6 @@ UNREADABLE = ".unreadable-"
 """Follows the name of a file that was kept, and is followed by the time."""
 DAMAGE = ValueError, RecursionError, msgspec.DecodeError, DomainError
 """The errors of decoding."""
-_EXHAUSTION = errno.EMFILE, errno.ENFILE, errno.ENOMEM
-"""These say nothing about the file."""
 
 
 class NewerFormatError(ValueError):
@@ -117,7 +116,7 @@ class FileFormat[T]:
         try:
             return self.read(path)
         except OSError as error:
-            if error.errno in _EXHAUSTION:
+            if error.errno in NO_RESOURCES:  # This says nothing about the file.
                 raise
             keep_unreadable(path, error.strerror)
             return None

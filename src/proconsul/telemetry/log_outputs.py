@@ -1,10 +1,12 @@
 """Log outputs besides the terminal: rotated files with Consul's names, the journal, and syslog."""
 
+import errno
 import logging
 import os
 import re
 import socket
 import stat
+import sys
 import syslog
 import time
 from contextlib import suppress
@@ -149,6 +151,7 @@ class LogFile(logging.Handler):
     def __init__(self, path: str, *, bytes_max: int, age_s_max: float, archives_max: int) -> None:
         """Raises `ConfigError`."""
         super().__init__()
+        self._is_failing = False
         directory, name = os.path.split(path)
         self._file = RotatingFile(
             Path(directory, name or "consul.log"),
@@ -168,8 +171,13 @@ class LogFile(logging.Handler):
     def emit(self, record: logging.LogRecord) -> None:
         try:
             self._file.write(f"{self.format(record)}\n".encode("utf-8", "backslashreplace"))
-        except OSError:  # the disk is full, or the file is closed
-            self.handleError(record)
+        except OSError as error:  # the disk is full, or the file is closed
+            if not self._is_failing:
+                with suppress(OSError):
+                    sys.stderr.write(f"log_file: lines are lost until it can be written: {error}\n")
+            self._is_failing = True
+        else:
+            self._is_failing = False
 
     @override
     def close(self) -> None:
@@ -212,16 +220,32 @@ class Syslog(logging.Handler):
         line = (head + self.format(record)).encode("utf-8", "backslashreplace")
         for _ in range(2):  # syslog may have been restarted
             try:
-                if self._socket is None:
-                    self._socket = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
-                    self._socket.setblocking(False)
-                    self._socket.connect(self._path)
-                self._socket.send(line)
+                self._send(line)
                 return
             except BlockingIOError:
                 return
             except OSError:
                 self._disconnect()
+
+    def _send(self, line: bytes) -> None:
+        connection = self._socket = self._socket or self._connect()
+        if connection.type == socket.SOCK_STREAM:  # There, a line break ends a message.
+            line = line.replace(b"\n", b"\\n") + b"\n"
+        if connection.send(line) < len(line):
+            self._disconnect()  # The next line must not continue this one.
+
+    def _connect(self, kind: int = socket.SOCK_DGRAM) -> socket.socket:
+        """Most daemons take datagrams, but syslog-ng is often set up with a stream."""
+        connection = socket.socket(socket.AF_UNIX, kind)
+        try:
+            connection.setblocking(False)
+            connection.connect(self._path)
+        except OSError as error:
+            connection.close()
+            if error.errno == errno.EPROTOTYPE and kind == socket.SOCK_DGRAM:
+                return self._connect(socket.SOCK_STREAM)
+            raise
+        return connection
 
     def _disconnect(self) -> None:
         if self._socket is not None:

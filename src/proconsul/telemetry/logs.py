@@ -1,7 +1,8 @@
 """Structured logs in Consul's layout, as text or JSON.
 
 Loggers are named `proconsul.<subsystem>` and shown as `agent.<subsystem>`, like Consul's. A message is one
-line. Control characters are escaped, so that a peer cannot forge lines.
+line. Control characters are escaped, so that a peer cannot forge lines. A traceback follows only for a fault
+of ours, and not when the machine has run out of space or of file descriptors.
 """
 
 import json
@@ -17,6 +18,7 @@ from typing import TextIO, override
 from proconsul.runtime import systemd
 from proconsul.settings.telemetry import Logging
 from proconsul.telemetry.log_outputs import LogFile, Syslog, SystemdJournal
+from proconsul.util.exhaustion import exhaustion_in
 from proconsul.util.throttle import LogDeduplicator, Throttle
 
 TRACE = 5
@@ -155,9 +157,11 @@ class TextFormatter(logging.Formatter):
         level = f"[{_NAMES.get(record.levelno, record.levelname)}]".ljust(7)
         message = _message(record, _one_line)
         line = f"{_stamp(record.created)} {level} {_subsystem(record.name)}: {message}"
-        if record.exc_info:
-            line += "\n" + self.formatException(record.exc_info)
-        return line
+        if not record.exc_info:
+            return line
+        if shortage := exhaustion_in(record.exc_info[1]):
+            return f"{line}: {_one_line(str(shortage))}"
+        return f"{line}\n{self.formatException(record.exc_info)}"
 
 
 class JsonFormatter(logging.Formatter):
@@ -172,7 +176,8 @@ class JsonFormatter(logging.Formatter):
             "@timestamp": _stamp(record.created),
         }
         if record.exc_info:
-            entry["error"] = self.formatException(record.exc_info)
+            shortage = exhaustion_in(record.exc_info[1])
+            entry["error"] = str(shortage or self.formatException(record.exc_info))
         return json.dumps(entry)
 
 

@@ -1,9 +1,12 @@
+import errno
 import io
 import json
 import logging
+import os
 import re
 import socket
 from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -250,3 +253,49 @@ def test_a_fault_that_returns_after_its_recovery_is_logged_again(
         log.info("dc2 responds again")
         assert fail(1) == outages
     assert fail(60) == 19 + 6
+
+
+def test_syslog_on_a_stream_gets_one_line_for_each_message(tmp_path: Path) -> None:
+    path = str(tmp_path / "log")
+    with (
+        socket.socket(socket.AF_UNIX) as daemon,
+        closing(log_outputs.Syslog("user", path)) as output,
+    ):
+        daemon.bind(path)
+        daemon.listen()
+        for text in ("first\nstill first", "second"):
+            output.emit(logging.makeLogRecord({"msg": text, "levelno": logging.ERROR}))
+        with daemon.accept()[0] as connection:
+            received = re.sub(r"\[\d+\]", "", connection.recv(1000).decode())
+    assert received == "<11>consul: first\\nstill first\n<11>consul: second\n"
+
+
+def _logged(error: Exception, *, as_json: bool) -> str:
+    out = io.StringIO()
+    logs.setup(Logging("info", json=as_json), stream=out)
+    try:
+        raise error
+    except Exception:
+        logging.getLogger("proconsul.runtime").exception("a task failed")
+    return out.getvalue()
+
+
+@pytest.mark.parametrize("as_json", [False, True])
+@pytest.mark.parametrize("code", [errno.EMFILE, errno.ENFILE, errno.ENOSPC, errno.EDQUOT])
+def test_an_exhausted_machine_is_reported_without_a_traceback(code: int, *, as_json: bool) -> None:
+    shortage = OSError(code, os.strerror(code))
+    wrapped = RuntimeError("cannot save")
+    wrapped.__cause__ = shortage
+    for error in (shortage, wrapped, ExceptionGroup("", [wrapped, shortage])):
+        (line,) = _logged(error, as_json=as_json).splitlines()
+        assert os.strerror(code) in line
+        assert "Traceback" not in line
+    assert "Traceback" in _logged(ExceptionGroup("", [shortage, KeyError()]), as_json=as_json)
+
+
+def test_a_log_file_on_a_full_disk_is_reported_once(capsys: pytest.CaptureFixture[str]) -> None:
+    logs.setup(Logging("info", file="/dev/full"), stream=io.StringIO())
+    for text in ("first", "second"):
+        logging.getLogger("proconsul.agent").info(text)
+    (line,) = capsys.readouterr().err.splitlines()
+    assert line.endswith("No space left on device")
