@@ -99,7 +99,7 @@ def figures(options: argparse.Namespace, size: state.Size) -> Iterator[Figure]:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--current", help="the path of Consul 1.16 or later")
+    parser.add_argument("--current", help="the path of Consul 2.0.4")
     parser.add_argument("--only", default="", help="a regular expression for `family operation`")
     parser.add_argument("--sizes", type=int, nargs="+", choices=(1, 10), default=(1, 10))
     parser.add_argument("--save", type=Path, help="write all figures to this file")

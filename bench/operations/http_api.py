@@ -68,6 +68,9 @@ def acl(size: Size) -> list[Operation]:
         names = (f"p{(number + n) % size.services}" for n in range(size.few))
         return {"Policies": [{"Name": name} for name in names]}
 
+    def login(number: int) -> object:
+        return {"AuthMethod": "pods", "BearerToken": state.issuer().sign(sub=f"s{number}")}
+
     create_token = put("/v1/acl/token", {"Policies": [{"Name": "p0"}]})
     create_policy = put("/v1/acl/policy", partial(policy, 3))
     create_role = put("/v1/acl/role", lambda n: {"Name": f"new{n}", "Policies": [{"Name": "p0"}]})
@@ -92,6 +95,7 @@ def acl(size: Size) -> list[Operation]:
         Operation("delete a policy", delete("/v1/acl/policy/{made[ID]}"), create_policy),
         Operation("list roles", get("/v1/acl/roles"), create_role),
         Operation("create a role", create_role),
+        Operation("log in with a JWT", send("POST", "/v1/acl/login", login, token="")),
     ]  # fmt: skip
 
 
@@ -136,6 +140,8 @@ def catalog(_: Size) -> list[Operation]:
               change_check),
         _slow("list nodes", get("/v1/catalog/nodes"), change_node),
         Operation("nodes by `node-meta`", get("/v1/catalog/nodes?node-meta=rack:r0"), change_node),
+        Operation("a tenth of the nodes by `node-meta`", get("/v1/catalog/nodes?node-meta=zone:z0"),
+                  change_node),
         Operation("nodes, filtered", get(f"/v1/catalog/nodes?{_filter('Meta.rack == r0')}"), change_node),
         _slow("list services", get("/v1/catalog/services"), change_instance),
         Operation("services by `node-meta`", get("/v1/catalog/services?node-meta=rack:r0"), change_instance),
@@ -254,6 +260,7 @@ def overviews(_: Size) -> list[Operation]:
         Operation("overview of one node", get("/v1/internal/ui/node/n0"), change_check),
         _slow("overview of services", get("/v1/internal/ui/services"), change_check),
         Operation("topology of a service", get("/v1/internal/ui/service-topology/s0?kind="), change_check),
+        _slow("topology of the big service", get("/v1/internal/ui/service-topology/big?kind="), change_big),
     ]  # fmt: skip
 
 

@@ -4,6 +4,7 @@ import asyncio
 import uuid
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
+from functools import cache
 
 import uvloop
 
@@ -12,6 +13,7 @@ from bench.datacenter import write_policy
 from bench.http_session import session
 from bench.operations.operation import OPERATOR
 from bench.table.quorum import put, transact
+from tests.support.issuer_support import Issuer
 
 INSTANCES = 7
 SOURCES = 5
@@ -66,8 +68,8 @@ def identifier(number: int) -> str:
 
 
 def node(number: int, version: int = 0) -> dict[str, object]:
-    """Returns the fields of a node. Ten nodes share a rack."""
-    meta = {"rack": f"r{number // 10}", "version": str(version)}
+    """Returns the fields of a node. Ten nodes share a rack, and a tenth of them a zone."""
+    meta = {"rack": f"r{number // 10}", "zone": f"z{number % 10}", "version": str(version)}
     return {"Node": f"n{number}", "Address": f"10.1.{number >> 8}.{number & 255}", "Meta": meta}
 
 
@@ -111,11 +113,21 @@ def session_on(node_number: int) -> dict[str, object]:
     return {"Node": f"n{node_number}", "NodeChecks": [], "TTL": "3600s"}
 
 
+@cache
+def issuer() -> Issuer:
+    """Returns the signer of the JWTs that the auth method `pods` accepts."""
+    return Issuer()
+
+
 def fill(host: str, size: Size) -> None:
     """Writes the data. Raises SystemExit or OSError."""
     write_policy(host, "operator", _RULES)
     put(host, "/v1/acl/token", {"SecretID": OPERATOR, "Policies": [{"Name": "operator"}]})
     put(host, "/v1/agent/token/default", {"Token": OPERATOR})  # DNS uses it
+    config = issuer().config() | {"JWTSupportedAlgs": ["ES256"]}
+    put(host, "/v1/acl/auth-method", {"Name": "pods", "Type": "jwt", "Config": config})
+    rule = {"AuthMethod": "pods", "BindType": "service", "BindName": "${value.name}"}
+    put(host, "/v1/acl/binding-rule", rule)
     transact(host, [*_catalog(size), *_keys(size)])
     for writes in (_independent_rows(size), _linking_rows(size)):
         uvloop.run(_write_all(host, writes))
