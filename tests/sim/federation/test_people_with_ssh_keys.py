@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Callable
+from copy import replace
 from datetime import datetime
 from functools import partial
 from typing import Any, cast
@@ -113,7 +114,7 @@ def test_a_repetition_changes_only_what_it_names_and_no_restore_undoes_it(
     entrance = Entrance(federation["e1"])
     configure(s1, provider)
     add_with_key(s1, "-identity contractor -expires 2m -sign-in staff carl", "stolen")
-    add_with_key(s1, "-identity contractor dora")
+    add_with_key(s1, "-identity contractor dora", "desktop")
     first = entrance.people()["carl"]
     snapshot = federation.snapshot("dc1")
 
@@ -255,7 +256,7 @@ def test_an_entrance_works_without_the_primary_and_after_a_promotion(
     s1, t1, e2 = (federation[name] for name in ("s1", "t1", "e2"))
     entrance = Entrance(e2)
     for name in "carl", "dora":
-        add_with_key(e2, f"-identity contractor {name}")
+        add_with_key(e2, f"-identity contractor {name}", name)
     add_with_key(s1, "carl", "new")
     s1.run("people remove dora")
     s1.power_off()
@@ -367,7 +368,7 @@ def test_nobody_gets_keys_or_the_role_until_all_full_members_are_upgraded(
 
     with mock.patch.object(replicas, "datacenters_without", outdated):
         with pytest.raises(AssertionError, match="first upgrade the servers of dc2"):
-            add_with_key(s1, "-identity support dora")
+            add_with_key(s1, "-identity support dora", "desktop")
         assert "first upgrade" in s1.try_run("federation invite -role ssh dc1").output
         assert "has ended" in add_with_key(s1, "carl", "new")
     assert not s1.http("GET", "/v1/acl/role/name/people-dial-support")
@@ -396,7 +397,7 @@ def test_a_takeover_brings_back_no_access_that_has_ended(federation: Federation)
         return run_on(s1, take)
 
     delete_token(s1, tokens["dora"])
-    add_with_key(s1, "eve")
+    add_with_key(s1, "eve", "tablet")
     s1.try_run("people remove ada")
     assert account_of("ada") == AccountTakeover(None, "she was removed")
     assert account_of("bob", lasts_s=-1) == AccountTakeover(None, "her access has expired")
@@ -418,7 +419,7 @@ def test_the_first_server_can_be_an_entrance(federation: Federation) -> None:
 
 
 @starts_from(one_entrance)
-def test_the_operator_learns_of_a_shared_key_and_of_an_identity_without_intentions(
+def test_a_new_shared_key_is_refused_and_an_old_one_or_an_identity_without_intentions_is_named(
     federation: Federation,
 ) -> None:
     s1 = federation["s1"]
@@ -426,6 +427,15 @@ def test_the_operator_learns_of_a_shared_key_and_of_an_identity_without_intentio
     s1.run("intention create -deny contractr plc")
     assert "Warning" not in add_with_key(s1, "-identity contractor carl")
 
+    path = federation.directory / "laptop.pub"
+    refusal = s1.try_run(f"people add -ssh-key {path} -identity contractr karl")
+    assert not refusal
+    assert f"the key {fingerprint(public_key('laptop'))} belongs to carl" in refusal.output
+
+    # The record has such a pair after a split, or after the takeover of two Unix accounts.
+    membership = s1.agent.core.server.context.membership
+    stored = replace(membership.current.ssh_grants["carl"], name="karl")
+    s1.wait(membership.commit(stored), unit="agent")
     printed = add_with_key(s1, "-identity contractr karl")
     assert "no intention that allows contractr" in printed
     assert "Her key also admits carl." in printed

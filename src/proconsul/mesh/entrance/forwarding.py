@@ -14,6 +14,7 @@ import asyncssh
 from proconsul.domain.diagnosis.connections import ConnectionOutcome
 from proconsul.mesh.builtin_proxy.open_calls import CallCutError
 from proconsul.mesh.builtin_proxy.routes import CalledService
+from proconsul.mesh.entrance import wording
 from proconsul.mesh.entrance.browser import BrowserRequest
 from proconsul.mesh.entrance.context import EntranceContext
 from proconsul.mesh.entrance.recorder import RecordTicket
@@ -171,7 +172,7 @@ class ForwardedConnection:
     def _refuse(self, obstacle: Obstacle) -> None:
         self._outcome = ConnectionOutcome.REFUSED
         self.reason = obstacle.value
-        self._decline(self._context.greeter.explain(obstacle, self._visitor, self._target))
+        self._decline(wording.reason(obstacle, self._target))
 
     def _decline(self, words: str) -> None:
         """There is one code for all reasons, so that a missing name looks like a denied one."""

@@ -118,11 +118,6 @@ class SshGreeter:
         store_newest(self._allowed_until, key, until, ALLOWED_MAX)
         return None
 
-    @staticmethod
-    def explain(obstacle: Obstacle, _visitor: Visitor, target: SshTarget | None) -> str:
-        """Returns one line that says why a request is refused, or a session is ended."""
-        return wording.reason(obstacle, target)
-
     async def explain_failure(self, visitor: Visitor, target: SshTarget) -> str:
         """Returns one line about a failed dial. A name that does not exist reads like a denied one."""
         if target.callee is None:

@@ -12,6 +12,7 @@ from typing import Any, NoReturn, override
 import asyncssh
 
 from proconsul.domain.acl.ssh_keys import fingerprint, key_of_blob
+from proconsul.mesh.entrance import wording
 from proconsul.mesh.entrance.context import EntranceContext, free_place, take_place
 from proconsul.mesh.entrance.forwarding import ForwardedConnection, record_excess
 from proconsul.mesh.entrance.ssh_library import ForwardChannel, KeyOnlyConnection
@@ -73,7 +74,7 @@ class EntranceSession(asyncssh.SSHServer):
         for forwarding, task in self._forwardings.items():
             forwarding.reason = obstacle.value
             task.cancel()
-        words = self._context.greeter.explain(obstacle, visitor, None)
+        words = wording.reason(obstacle, None)
         self._notify(words)
         self.connection.disconnect(asyncssh.DISC_BY_APPLICATION, words)
         self._leave()
@@ -147,7 +148,7 @@ class EntranceSession(asyncssh.SSHServer):
     @override
     def session_requested(self) -> SshTerminal:
         self._require_access()
-        refusal = self._context.greeter.explain(Obstacle.ONLY_FORWARDING, self._visitor, None)
+        refusal = wording.reason(Obstacle.ONLY_FORWARDING, None)
         return SshTerminal(self._greet, refusal)
 
     def _greet(self, terminal: SshTerminal) -> asyncio.Task[Any]:
@@ -200,6 +201,6 @@ class EntranceSession(asyncssh.SSHServer):
             raise asyncssh.ChannelOpenError(asyncssh.OPEN_CONNECT_FAILED, "The session has ended.")
 
     def _refuse(self, obstacle: Obstacle) -> NoReturn:
-        words = self._context.greeter.explain(obstacle, self._visitor, None)
+        words = wording.reason(obstacle, None)
         self._notify(words)
         raise asyncssh.ChannelOpenError(asyncssh.OPEN_ADMINISTRATIVELY_PROHIBITED, words)

@@ -21,9 +21,10 @@ from proconsul.domain.acl.ready_roles import (
     dialling_role,
     identity_of,
 )
-from proconsul.domain.acl.ssh_keys import SshKeyError, read_public_keys
+from proconsul.domain.acl.ssh_keys import SshKeyError, fingerprint, read_public_keys
 from proconsul.domain.acl.types import AUTH_METHOD_NAME, IDENTITY_NAME, ACLToken
 from proconsul.domain.enrolment.machines import SSH
+from proconsul.domain.federation.membership import SSH_GRANTS
 from proconsul.domain.federation.removed_people import (
     all_ssh_access,
     operator_removal_ns,
@@ -50,7 +51,7 @@ async def _set_access(
     context = system.context
     change = _validated(system, request.change)
     name = change.name
-    async with people.exclusively(context, name):
+    async with people.exclusively(context, name), context.exclusively(SSH_GRANTS):
         earlier = ssh_access_of(context.membership.refresh(), name)
         if earlier is None:  # An outdated member must not keep a stolen key from being replaced.
             refuse(check_support(context))
@@ -60,6 +61,7 @@ async def _set_access(
         if 0 < change.granted_s <= _ended_ns(context, name) // 10**9:
             return replace(report, outcome=s.SshOutcome.REMOVED)
 
+        _refuse_keys_of_others(context, change, earlier)
         grant = await _planned(system, change, earlier)
         access = grant.access
         if not change.as_service:
@@ -81,6 +83,19 @@ async def _set_access(
         return replace(report, ended_tokens=len(tokens))
     kept = [row for row in tokens if not (row.auth_method or row.is_expired(context.unix_ns()))]
     return replace(report, kept_tokens=len(kept))
+
+
+def _refuse_keys_of_others(
+    context: ServerContext, change: s.SshChange, earlier: s.SshAccess | None
+) -> None:
+    """A shared key would enter under either name. One that she or her Unix account already has stays."""
+    new = set() if change.granted_s else set(change.keys) - set(earlier.keys if earlier else ())
+    for other in all_ssh_access(context.membership.refresh()) if new else ():
+        for key in sorted(new.intersection(other.keys)):
+            raise RequestError(
+                f"the key {fingerprint(key)} belongs to {other.name}: give {change.name} a key of her own,"
+                f" or first run `proconsul people remove {other.name}`"
+            )
 
 
 def _ended_ns(context: ServerContext, name: str) -> int:
